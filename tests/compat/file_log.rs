@@ -1,0 +1,203 @@
+//! Opens copies of the file logs that `generate/file_fixture.rs` wrote with version 0.1.0.
+
+use std::fs;
+use std::path::Path;
+use std::sync::mpsc;
+
+use futures::executor::block_on;
+use procession::{
+    Batch, Budget, Class, Epoch, Failure, FileLog, Key, LetterKind, Letters, Log, Offset,
+    OffsetStore, Outcome, Partition, Policy, Record, Sequence, Stored, Turn, Want,
+};
+use tempfile::TempDir;
+
+#[test]
+fn released_logs_keep_every_record() {
+    for (name, count) in [("clean", 15), ("crashed", 17)] {
+        let fixture = Fixture::copy(name);
+        assert_eq!(fixture.orders.recovery().clean, name == "clean");
+        let max = Budget::new(100, 1 << 20);
+        let want = Want { partition: Partition::new(0), from: Offset::ZERO, max };
+        let records = block_on(fixture.orders.read(&[want], max)).unwrap().remove(0).records;
+        assert_eq!(records.len(), count);
+        for (offset, stored) in (0..15).zip(&records) {
+            let key = ["ok", "blocked", "parked", "dead", "redriven"][offset as usize % 5];
+            assert_eq!(stored.offset.get(), offset);
+            assert_eq!(stored.sequence, Some(Sequence::new(offset / 5)));
+            assert_eq!(payload(stored), format!("{key}-{}", offset / 5));
+        }
+    }
+}
+
+#[test]
+fn released_progress_keeps_its_holes() {
+    assert_eq!(Fixture::copy("clean").unfinished(0, 15), [6, 11]);
+    let crashed = Fixture::copy("crashed");
+    assert_eq!(crashed.unfinished(0, 17), [6, 11, 15, 16]);
+    assert_eq!(crashed.unfinished(1, 2), [0, 1]);
+}
+
+#[test]
+fn released_dead_letters_keep_their_origin_and_cause() {
+    let fixture = Fixture::copy("clean");
+    assert_eq!(letters(&fixture.parked), "parked-1 parked-2");
+    assert_eq!(letters(&fixture.dead), "dead-1");
+    for (log, kind, offset, class, cause) in [
+        (&fixture.parked, LetterKind::Parked, 7, Class::Permanent, "no account"),
+        (&fixture.dead, LetterKind::Dead, 8, Class::Corrupt, "bad payload"),
+    ] {
+        let head = block_on(Letters::new(log.clone()).list()).unwrap().remove(0).head;
+        assert_eq!((&*head.origin, head.stored.offset.get()), (&fixture.key(0), offset));
+        assert_eq!((head.kind, head.class, head.attempts), (kind, Some(class), 1));
+        assert!(head.error.unwrap().contains(cause));
+    }
+}
+
+#[test]
+fn a_released_subscription_resumes_and_its_parked_group_waits_for_a_redrive() {
+    let fixture = Fixture::copy("clean");
+    fixture.append("dead-3 ok-3 parked-3 redriven-3");
+    assert_eq!(fixture.run(), "blocked-1 blocked-2 dead-3 ok-3 redriven-3");
+
+    let fixture = fixture.reopen();
+    assert_eq!(fixture.run(), "");
+    assert_eq!(letters(&fixture.parked), "parked-1 parked-2 parked-3");
+    fixture.redrive();
+    fixture.append("parked-4");
+    assert_eq!(fixture.run(), "dead-1 parked-1 parked-2 parked-3 parked-4");
+    assert_eq!(letters(&fixture.parked) + &letters(&fixture.dead), "");
+}
+
+#[test]
+fn a_released_dead_letter_that_progress_does_not_cover_is_not_delivered_twice() {
+    let fixture = Fixture::copy("crashed");
+    fixture.append("late_parked-3");
+    assert_eq!(fixture.run(), "blocked-1 blocked-2 late_dead-2");
+
+    let fixture = fixture.reopen();
+    assert_eq!(fixture.run(), "");
+    let parked = "late_parked-1 late_parked-2 late_parked-3 parked-1 parked-2";
+    assert_eq!(letters(&fixture.parked), parked);
+    assert_eq!(letters(&fixture.dead), "dead-1 late_dead-1");
+    fixture.redrive();
+    assert_eq!(fixture.run(), format!("dead-1 late_dead-1 {parked}"));
+}
+
+#[test]
+fn released_dead_letters_can_be_redriven_before_the_first_run() {
+    let fixture = Fixture::copy("clean");
+    fixture.redrive();
+    assert_eq!(fixture.run(), "blocked-1 blocked-2 dead-1 parked-1 parked-2");
+}
+
+#[test]
+fn released_progress_still_requires_its_park_log() {
+    let fixture = Fixture::copy("clean");
+    let consumer = fixture.orders.subscribe("billing").until_end();
+    let error = block_on(consumer.run(|_| async { Ok::<_, Failure>(()) })).unwrap_err();
+    let park_log = format!("{:08x}", fixture.parked.info().uuid.as_u128() >> 96);
+    assert!(error.to_string().contains(&park_log), "{error}");
+}
+
+struct Fixture {
+    orders: FileLog,
+    parked: FileLog,
+    dead: FileLog,
+    folder: TempDir,
+}
+
+impl Fixture {
+    const LOGS: [&str; 3] = ["orders", "parked", "dead"];
+
+    fn copy(name: &str) -> Self {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/0.1.0");
+        let folder = tempfile::tempdir().unwrap();
+        for log in Self::LOGS {
+            let target = folder.path().join(log);
+            fs::create_dir(&target).unwrap();
+            for file in fs::read_dir(source.join(name).join(log)).unwrap().map(Result::unwrap) {
+                fs::copy(file.path(), target.join(file.file_name())).unwrap();
+            }
+        }
+        Self::open(folder)
+    }
+
+    /// Uses the generator's options, as an upgraded program would.
+    fn open(folder: TempDir) -> Self {
+        let [orders, parked, dead] = Self::LOGS.map(|name| {
+            let options = FileLog::open(folder.path().join(name)).partitions(2);
+            let options = options.segment_bytes(16 << 10).round_bytes_max(3 << 10);
+            options.record_bytes_max(1000).progress_bytes(4 << 10).open_blocking().unwrap()
+        });
+        Self { orders, parked, dead, folder }
+    }
+
+    fn reopen(self) -> Self {
+        for log in [self.orders, self.parked, self.dead] {
+            block_on(log.close()).unwrap();
+        }
+        Self::open(self.folder)
+    }
+
+    fn key(&self, partition: u32) -> Key {
+        let (log, partition) = (self.orders.info().uuid, Partition::new(partition));
+        Key { subscription: "billing".into(), log, partition }
+    }
+
+    fn unfinished(&self, partition: u32, end: u64) -> Vec<u64> {
+        let claimed = block_on(self.orders.store().claim(&self.key(partition), Epoch::FIRST, None));
+        let (epoch, progress) = claimed.unwrap().unwrap();
+        assert!(epoch.get() > 2, "epochs continue after the generator's runs");
+        (0..end).filter(|offset| !progress.covers(Offset::new(*offset))).collect()
+    }
+
+    fn append(&self, payloads: &str) {
+        for payload in payloads.split(' ') {
+            let record = Record::new(group(payload).to_owned(), payload.to_owned());
+            let batch = Batch::one(Partition::new(0), record.with_header("trace", payload));
+            let outcomes = block_on(self.orders.append(batch));
+            assert!(outcomes.iter().all(|outcome| matches!(outcome, Outcome::Stored(_))));
+        }
+    }
+
+    fn redrive(&self) {
+        for log in [&self.parked, &self.dead] {
+            block_on(Letters::new(log.clone()).redrive_all()).unwrap();
+        }
+    }
+
+    /// Runs the subscription to the end and returns the payloads that it delivered.
+    fn run(&self) -> String {
+        let (sender, handled) = mpsc::channel();
+        let consumer = self.orders.subscribe("billing").until_end();
+        let run = consumer
+            .on_exhausted(Policy::park(self.parked.clone()))
+            .on_exhausted_of(Class::Corrupt, Policy::dead_letter(self.dead.clone()))
+            .run(move |turn: Turn| std::future::ready(sender.send(payload(turn.record()))));
+        assert_eq!(block_on(run).unwrap().turns_failed, 0);
+        by_group(handled.try_iter().collect())
+    }
+}
+
+fn letters(log: &FileLog) -> String {
+    let letters = block_on(Letters::new(log.clone()).show_all()).unwrap();
+    by_group(letters.iter().map(|(_, letter)| payload(&letter.stored)).collect())
+}
+
+/// Returns the payload, after checking that the key and the header match it.
+fn payload(stored: &Stored) -> String {
+    let payload = String::from_utf8(stored.payload().to_vec()).unwrap();
+    assert_eq!(stored.key().unwrap().as_str(), Some(group(&payload)));
+    assert_eq!(stored.headers().get("trace"), Some(stored.payload()));
+    payload
+}
+
+/// The sort is stable, so the result shows the order within each group.
+fn by_group(mut payloads: Vec<String>) -> String {
+    payloads.sort_by(|a, b| group(a).cmp(group(b)));
+    payloads.join(" ")
+}
+
+fn group(payload: &str) -> &str {
+    payload.split_once('-').unwrap().0
+}
