@@ -82,17 +82,17 @@
 
 pub use procession_core::{
     AbsentKey, Appending, Bare, Batch, BoxError, BoxFuture, Budget, Chains, ChainsOptions, Chunk,
-    Claim, Class, Codec, Commit, Committed, Completed, Consumer, ConsumerBuilder, Credit,
-    Deliveries, Delivery, Drain, Drained, Durability, Enlisted, Epoch, Error, ErrorKind, Event,
-    Explain, Failure, Fence, GroupExecutor, GroupKey, GroupLetters, GroupState, Handle, Headers,
-    HeadersIter, Hold, IdentityBuilder, Inlet, Key, LETTER_HEADER, Letter, LetterKind, Letters,
-    Load, LocalMembership, Log, LogId, LogInfo, LogUuid, Membership, Next, Offset, OffsetStore,
-    OffsetWindow, OneOrMany, OneOrManyIntoIter, Order, OutOfRange, Outcome, Partition, PartitionId,
-    Permit, Placed, Policy, Position, Producer, ProducerBuilder, ProducerId, Progress, Ranges,
-    Receipt, Receipts, Record, Rest, Retry, Revoke, Router, RouterId, RoutingEpoch, Runtime,
-    SCHEMA_HEADER, Scope, Seat, SendError, Sending, Sequence, SipRouter, Stamp, Start, Stored,
-    Subscription, Summary, Timer, Timestamp, Turn, TurnId, Typed, TypedBatch, Verdict, Version,
-    Want, Warning, Whose, router, typed, typed_batch, typed_blocking,
+    Claim, Class, CleanupPolicy, Codec, Commit, Committed, Completed, Consumer, ConsumerBuilder,
+    Credit, Deliveries, Delivery, Drain, Drained, Durability, Enlisted, Epoch, Error, ErrorKind,
+    Event, Explain, Failure, Fence, GroupExecutor, GroupKey, GroupLetters, GroupState, Handle,
+    Headers, HeadersIter, Hold, IdentityBuilder, Inlet, Key, LETTER_HEADER, Letter, LetterKind,
+    Letters, Load, LocalMembership, Log, LogId, LogInfo, LogUuid, Membership, Next, Offset,
+    OffsetStore, OffsetWindow, OneOrMany, OneOrManyIntoIter, Order, OutOfRange, Outcome, Partition,
+    PartitionId, Permit, Placed, Policy, Position, Producer, ProducerBuilder, ProducerId, Progress,
+    Ranges, Receipt, Receipts, Record, Rest, Retry, Revoke, Router, RouterId, RoutingEpoch,
+    Runtime, SCHEMA_HEADER, Scope, Seat, SendError, Sending, Sequence, SipRouter, Stamp, Start,
+    Stored, Subscription, Summary, Timer, Timestamp, Turn, TurnId, Typed, TypedBatch, Verdict,
+    Version, Want, Warning, Whose, router, typed, typed_batch, typed_blocking,
 };
 
 #[cfg(feature = "json")]

@@ -36,8 +36,8 @@ pub use executor::{
 };
 pub use letters::{GroupLetters, LETTER_HEADER, Letter, LetterKind, Letters, Placed, Whose};
 pub use log::{
-    Appending, Batch, Chunk, Durability, Log, LogInfo, Outcome, Position, Receipt, Receipts,
-    Version, Want,
+    Appending, Batch, Chunk, CleanupPolicy, Durability, Log, LogInfo, Outcome, Position, Receipt,
+    Receipts, Version, Want,
 };
 pub use membership::{Drained, Event, Inlet, LocalMembership, Membership, Seat, Subscription};
 pub use observe::{

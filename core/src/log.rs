@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use async_trait::async_trait;
 
@@ -83,6 +84,14 @@ pub trait Log: Send + Sync {
     /// What is fixed about this log while it is open. Cheap.
     fn info(&self) -> Arc<LogInfo>;
 
+    /// When this log deletes records on its own, as far as the backend knows. Cheap.
+    ///
+    /// A consumer checks its dead-letter and park logs at start: it warns about a time or size limit and
+    /// refuses compaction. The default reports no limit.
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        CleanupPolicy::default()
+    }
+
     /// Takes a batch, in the order of the calls. The returned future tells the outcome of each
     /// record; it need not be polled for the append to happen.
     ///
@@ -145,6 +154,7 @@ macro_rules! forward_log {
         #[deny(clippy::missing_trait_methods)]
         impl<L: Log + ?Sized> Log for $ty {
             fn info(&self) -> Arc<LogInfo> { (**self).info() }
+            fn cleanup_policy(&self) -> CleanupPolicy { (**self).cleanup_policy() }
             fn append(&self, batch: Batch) -> Appending { (**self).append(batch) }
             async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
                 (**self).read(wants, max).await
@@ -197,6 +207,18 @@ impl fmt::Debug for LogInfo {
             .field("delivers", &self.delivers)
             .finish_non_exhaustive()
     }
+}
+
+/// When a log deletes records on its own. The default never deletes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CleanupPolicy {
+    /// Records older than this may be deleted.
+    pub retain_for: Option<Duration>,
+    /// The oldest records may be deleted beyond this many bytes.
+    pub retain_bytes: Option<u64>,
+    /// A record may be deleted once a newer record has the same key.
+    pub compacts: bool,
 }
 
 /// How much a record survives. Ordered: a higher level includes the lower ones.
