@@ -391,19 +391,20 @@ fn no_permission_is_said_as_such() {
     };
     let root = std::fs::metadata(office.letters()).unwrap().uid() == 0;
     allow(office.0.path(), 0o755);
+    // Another user may be unable to reach the build folder, so run a copy. With `fs::copy`, children
+    // of other tests could inherit the open file, and starting it would fail with ETXTBSY.
+    let program = office.0.path().join("procession");
+    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_procession")).arg(&program).status();
+    assert!(copied.unwrap().success());
+    allow(&program, 0o755);
     let start = |words: &str| {
-        let mut command = procession(words, &office.letters());
+        let mut command = Command::new(&program);
+        command.args(procession(words, &office.letters()).get_args());
         if root {
             command.uid(65_534).gid(65_534);
         }
         command
     };
-    if let Err(e) = start("parked list").output() {
-        let line =
-            format!("\nSKIPPED no_permission_is_said_as_such: cannot start as nobody ({e})\n");
-        let _ = std::io::stderr().write_all(line.as_bytes());
-        return;
-    }
     allow(&office.letters(), 0o000);
     let said = run(start("parked list"), "");
     allow(&office.letters(), 0o755);

@@ -9,8 +9,9 @@ use std::time::Duration;
 use support::{Brokers, Site};
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn brokers_that_hang_and_restart_one_by_one_cost_no_record_and_no_order() {
-    let Some(brokers) = Brokers::start(3) else { return };
+    let brokers = Brokers::start(3);
     let site = Site::at(brokers.servers.clone(), "outage").set("session.timeout.ms", 30_000);
     let six = NonZeroU32::new(6).unwrap();
     site.options().create(six, 3).connect_blocking().unwrap();

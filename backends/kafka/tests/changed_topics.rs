@@ -24,8 +24,9 @@ use support::{Admin, PATIENCE, Site, topic_name};
 const QUICK: Duration = Duration::from_millis(2);
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn an_unknown_topic_is_an_error_unless_it_is_to_be_created() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let topic = topic_name("unknown");
     let error = KafkaLog::connect(&brokers, &topic).connect_blocking().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotFound);
@@ -39,8 +40,9 @@ fn an_unknown_topic_is_an_error_unless_it_is_to_be_created() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_topic_that_is_deleted_ends_its_run_and_one_made_anew_is_read_from_its_start() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "anew", 2).set("topic.metadata.refresh.interval.ms", 100);
     let records = site.fill(10, 10);
     let member = site.join("m1", QUICK);
@@ -59,8 +61,9 @@ fn a_topic_that_is_deleted_ends_its_run_and_one_made_anew_is_read_from_its_start
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_topic_made_anew_under_a_running_member_ends_its_run_if_it_is_shorter() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     // So rarely looked at that the member does not see it missing.
     let site = Site::new(&brokers, "swapped", 1).set("topic.metadata.refresh.interval.ms", 600_000);
     let old = site.fill(10, 5);
@@ -76,8 +79,9 @@ fn a_topic_made_anew_under_a_running_member_ends_its_run_if_it_is_shorter() {
 /// Goal: what a member did of a deleted topic is not taken for done in the next one of that name. Method: it is busy,
 /// and commits all the time, while the topic is made anew; that one has grown longer by the next run.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn nothing_of_a_topic_made_anew_passes_for_done_though_a_member_went_on_committing() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "busy", 1).set("topic.metadata.refresh.interval.ms", 600_000);
     site.fill(50, 20);
     let member = site.join("m1", Duration::from_millis(20));
@@ -94,8 +98,9 @@ fn nothing_of_a_topic_made_anew_passes_for_done_though_a_member_went_on_committi
 /// Goal: a topic made anew has nothing to do with the letters of the one before it, nor a log of letters with those of
 /// its own predecessor. Method: the new records lie where those lay that were parked.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn letters_of_a_deleted_topic_are_not_taken_for_those_of_the_next_one() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let (site, parked) = (Site::new(&brokers, "letters", 1), Site::new(&brokers, "parked", 1));
     let anew = |topic: &str| Admin::new(&brokers).make_anew(&brokers, topic, 1);
     let run = || {
@@ -128,8 +133,9 @@ fn letters_of_a_deleted_topic_are_not_taken_for_those_of_the_next_one() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn records_that_were_removed_end_the_run_or_are_skipped_as_chosen() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     for (choice, next) in [
         (OutOfRange::Fail, None),
         (OutOfRange::Earliest, Some(60)),
@@ -169,8 +175,9 @@ fn records_that_were_removed_end_the_run_or_are_skipped_as_chosen() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn records_that_are_removed_under_a_running_member_are_skipped_as_chosen() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "trimming", 1)
         .set("fetch.message.max.bytes", 1000)
         .set("queued.min.messages", 1)
@@ -200,8 +207,9 @@ fn records_that_are_removed_under_a_running_member_are_skipped_as_chosen() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn partitions_that_are_added_are_read_too() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "wider", 1).set("topic.metadata.refresh.interval.ms", 100);
     site.append(0, [Record::new("a", "")]);
     let member = site.join("m1", QUICK);
@@ -222,8 +230,9 @@ fn partitions_that_are_added_are_read_too() {
 /// compresses anew what it takes.
 #[cfg(not(feature = "zstd"))]
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_topic_that_this_build_cannot_decompress_ends_the_run_and_says_what_is_missing() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::at(brokers.clone(), "codec");
     block_on(Admin::new(&brokers).create(&site.topic, 1, &[("compression.type", "zstd")]));
     site.append(0, (0..10).map(|n| Record::new("a", format!("{n} of many that look alike"))));
@@ -235,11 +244,10 @@ fn a_topic_that_this_build_cannot_decompress_ends_the_run_and_says_what_is_missi
 /// Goal: progress never passes a record that could not be read. Method: one byte of it is changed where the
 /// broker has it, between others that are sound.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_damaged_record_ends_the_run_and_is_still_there_when_it_is_mended() {
-    let Some(brokers) = support::broker() else { return };
-    let Some(state) = support::variable("PROCESSION_KAFKA_STATE") else {
-        return support::skipped("no folder of a broker: PROCESSION_KAFKA_STATE is not set");
-    };
+    let brokers = support::broker();
+    let state = support::variable("PROCESSION_KAFKA_STATE").expect("scripts/kafka sets it");
     let site = Site::new(&brokers, "damaged", 1).set("check.crcs", true);
     for payload in ["sound", "brittle", "behind"] {
         site.append(0, (0..3).map(|n| Record::new(n.to_string(), payload)));
@@ -293,8 +301,9 @@ fn send(producer: &BaseProducer, topic: &str, payload: &str) {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn only_committed_transactions_are_handled_and_the_lag_reaches_zero_behind_their_markers() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "transactions", 1);
     let payloads: Arc<Mutex<Vec<String>>> = Arc::default();
     let seen = Arc::clone(&payloads);
@@ -348,8 +357,9 @@ fn only_committed_transactions_are_handled_and_the_lag_reaches_zero_behind_their
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn records_that_compaction_removes_above_an_unfinished_one_hold_nothing_up() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::at(brokers.clone(), "compacted");
     let compact = [
         ("cleanup.policy", "compact"),

@@ -31,7 +31,7 @@ fn released_commits_resume_on_the_mock_cluster() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn released_commits_resume_on_a_broker() {
-    let (brokers, topic) = (support::variable("PROCESSION_KAFKA").unwrap(), topic_name("compat"));
+    let (brokers, topic) = (support::broker(), topic_name("compat"));
     block_on(Admin::new(&brokers).create(&topic, 1, &[]));
     check_commits(&brokers, &topic);
 }

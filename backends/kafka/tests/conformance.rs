@@ -63,7 +63,7 @@ impl LogFactory for Topics {
     }
 }
 
-procession_conformance::log_suite!(match support::broker() {
-    Some(brokers) => Topics { brokers, topic: Mutex::default() },
-    None => return,
-});
+procession_conformance::log_suite!(
+    #[ignore = "needs a Kafka broker; see scripts/kafka"]
+    Topics { brokers: support::broker(), topic: Mutex::default() }
+);

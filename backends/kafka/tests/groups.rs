@@ -221,8 +221,9 @@ fn forget_in_the_middle_of_a_drain() -> bool {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn commits_every_millisecond_survive_members_that_come_and_go() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "churn", 8);
     let records = site.fill(200, 40);
     let commit_often = |name: &str| {
@@ -244,8 +245,9 @@ fn commits_every_millisecond_survive_members_that_come_and_go() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn of_two_members_with_one_instance_id_the_older_ends_and_says_why() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "static", 4).set("group.instance.id", "one");
     let first = site.join("m1", Duration::from_millis(100));
     first.wait_for_partitions(4);
@@ -273,8 +275,9 @@ fn of_two_members_with_one_instance_id_the_older_ends_and_says_why() {
 /// group gives it half of the partitions all the same, until its session is over. With an instance id a client ends
 /// without a word to the group.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_run_to_the_end_sees_to_what_a_killed_member_has_left() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "left", 4).protocol(Protocol::Eager);
     let site = site.set("heartbeat.interval.ms", 1000);
     let records = site.fill(40, 10);
@@ -301,8 +304,9 @@ fn a_run_to_the_end_sees_to_what_a_killed_member_has_left() {
 /// Goal: who stops by plan costs the others no session, whenever it stops. Method: it has just joined, and the group
 /// waits for the other one.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_that_leaves_while_it_joins_keeps_no_partition() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "hasty", 4).set("session.timeout.ms", 40_000);
     let first = site.join("m1", QUICK);
     first.wait_for_partitions(4);
@@ -341,8 +345,9 @@ fn plain(site: &Site, brokers: &str, instance: Option<&str>) -> BaseConsumer {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_plain_consumer_of_the_same_group_gets_its_share_and_its_commits_count() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "mixed", 4).protocol(Protocol::Eager);
     let member = site.join("m1", QUICK);
     member.wait_for_partitions(4);

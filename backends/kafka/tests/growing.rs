@@ -26,8 +26,9 @@ use support::{Admin, Cluster, Member, Site};
 /// Goal: whoever asks for the ends of a log never hears that a partition does not exist which the
 /// log itself has just counted. Method: ask right after each new one, when not everybody knows it.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_partition_that_was_just_added_has_an_end() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let topic = support::topic_name("growing");
     let one = NonZeroU32::MIN;
     let log = KafkaLog::connect(&brokers, &topic).create(one, 1).connect_blocking().unwrap();
@@ -47,8 +48,9 @@ fn a_partition_that_was_just_added_has_an_end() {
 /// Goal: a member that is given a new partition can claim it, though the broker that its log asks has not heard of
 /// it yet. Method: ask for the end of one that is only then added.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn the_end_of_a_partition_that_is_about_to_be_known_is_waited_for() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let topic = support::topic_name("awaited");
     let one = NonZeroU32::MIN;
     let log = KafkaLog::connect(&brokers, &topic).create(one, 1).connect_blocking().unwrap();
@@ -60,8 +62,9 @@ fn the_end_of_a_partition_that_is_about_to_be_known_is_waited_for() {
 /// Goal: all who send agree where a key belongs, also after partitions were added. Method: one that was there before,
 /// and one that came later.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_producer_learns_of_new_partitions_and_places_keys_as_newcomers_do() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "placed", 2).set("topic.metadata.refresh.interval.ms", 100);
     let old = site.log();
     let place = |producer: &Producer, n: usize| {
@@ -115,15 +118,17 @@ fn wait(what: &str, mut is_there: impl FnMut() -> bool) {
 /// turns are slow, and partitions come, one for each look that members take at the topic, until the other
 /// members have any. Not for ever: each has the group begin anew.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn partitions_that_are_added_during_a_handoff_leave_none_with_two_owners_or_unread() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     grow_during_a_handoff(&brokers, Protocol::Eager, &["m2"]);
 }
 
 /// The same, and the group takes more from who drains: it is told so before it has answered the first time.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_handoff_that_begins_during_another_one_leaves_nothing_with_two_owners_or_unread() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     grow_during_a_handoff(&brokers, Protocol::Cooperative, &["m2", "m3", "m4"]);
 }
 
@@ -206,8 +211,9 @@ fn grow_during_a_handoff(brokers: &str, protocol: Protocol, names: &[&str]) {
 /// Goal: a member that was asked anew before it had answered goes on taking part in the group. Method: one
 /// partition comes while the first member drains, and later one more member, and nothing else.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_whose_handoff_was_cut_short_goes_on_rebalancing() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let topic = support::topic_name("cut-short");
     let log = KafkaLog::connect(&brokers, &topic)
         .create(NonZeroU32::new(4).unwrap(), 1)
@@ -256,8 +262,9 @@ fn handled(site: &Site) -> Vec<(u32, u64)> {
 /// Goal: what is written after a subscription began at the end is not lost. Method: a partition is added, and written
 /// before any member has heard of it.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_partition_that_is_added_while_a_member_runs_is_read_from_its_first_record() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "added", 1).set("topic.metadata.refresh.interval.ms", 2_000);
     site.append(0, records(5));
     let member = site.run(site.builder("m1").start(Start::Latest), async |_| {});
@@ -291,8 +298,9 @@ fn a_partition_that_was_added_while_nobody_ran_is_read_from_its_first_record() {
 
 /// Goal: a run to the end has one, though the topic grows. Method: no turn ends before the new partition is there.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn until_end_ends_though_a_partition_is_added_meanwhile() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "widened", 2).set("topic.metadata.refresh.interval.ms", 200);
     site.fill(10, 1);
     let (open, opened) = oneshot::channel::<()>();

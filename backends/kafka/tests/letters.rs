@@ -98,8 +98,9 @@ impl Shop {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_dead_letter_lies_in_its_topic_and_comes_back_before_anything_newer() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let shop = Shop::new(&brokers, "dead");
     shop.site.fill(GROUPS, 3);
     let summary = shop.run("m1", Policy::dead_letter);
@@ -118,8 +119,9 @@ fn a_dead_letter_lies_in_its_topic_and_comes_back_before_anything_newer() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_parked_group_waits_through_a_restart_and_comes_back_in_order() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let shop = Shop::new(&brokers, "parked");
     shop.site.fill(GROUPS, 3);
     assert_eq!(shop.run("m1", Policy::park).records_parked, 3);
@@ -135,8 +137,9 @@ fn a_parked_group_waits_through_a_restart_and_comes_back_in_order() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn who_takes_a_partition_over_keeps_its_parked_group_and_brings_it_back() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let shop = Shop::new(&brokers, "taken-over");
     shop.site.fill(GROUPS, 3);
     let first = shop.join("m1", Policy::park);
@@ -164,8 +167,9 @@ fn who_takes_a_partition_over_keeps_its_parked_group_and_brings_it_back() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn letters_stay_in_reach_when_their_topic_gets_more_partitions() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let shop = Shop::new(&brokers, "grown");
     let append = |from: u32, to| {
         // In the last partition, which has had to share one of the letters' topic until now.

@@ -15,8 +15,9 @@ const QUICK: Duration = Duration::from_millis(2);
 const PROTOCOLS: [Protocol; 2] = [Protocol::Cooperative, Protocol::Eager];
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_topic_is_handled_once_and_in_order_and_a_next_run_finds_nothing_left() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     for protocol in [Protocol::Cooperative, Protocol::Eager, Protocol::Consumer] {
         let site = Site::new(&brokers, "once", 8).protocol(protocol);
         let records = site.fill(50, 20);
@@ -33,8 +34,9 @@ fn a_topic_is_handled_once_and_in_order_and_a_next_run_finds_nothing_left() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn members_that_come_and_go_by_plan_neither_overlap_nor_lose_nor_repeat() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     for protocol in PROTOCOLS {
         let site = Site::new(&brokers, "come-and-go", 8).protocol(protocol);
         let records = site.fill(100, 40);
@@ -57,8 +59,9 @@ fn members_that_come_and_go_by_plan_neither_overlap_nor_lose_nor_repeat() {
 /// Goal: a planned stop in the middle of a handoff repeats nothing. Method: real brokers, since the cluster inside
 /// librdkafka takes no commits while a group forms, and can have it form for as long as a member waits.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_can_leave_while_its_partitions_move() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     for protocol in PROTOCOLS {
         let site = Site::new(&brokers, "moving", 4).protocol(protocol);
         let records = site.fill(100, 4);
@@ -79,8 +82,9 @@ fn a_member_can_leave_while_its_partitions_move() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_for_which_no_partition_is_left_is_warned_and_takes_over_when_another_leaves() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     // Others may drain for a third of that, and let go of something after all.
     let site = Site::new(&brokers, "too-many", 1).set("max.poll.interval.ms", 6000);
     let first = site.join("m1", Duration::ZERO);
@@ -101,8 +105,9 @@ fn a_member_for_which_no_partition_is_left_is_warned_and_takes_over_when_another
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_session_that_the_broker_does_not_allow_ends_the_run_and_says_what_it_allows() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     // An hour, where half of it is the most that brokers allow by default.
     let site = Site::new(&brokers, "patient", 1)
         .set("session.timeout.ms", 3_600_000)
@@ -113,8 +118,9 @@ fn a_session_that_the_broker_does_not_allow_ends_the_run_and_says_what_it_allows
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn what_finished_behind_a_stuck_record_is_not_repeated_after_a_crash() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "stuck", 8);
     let records = site.fill(100, 20);
     // The first record of one group never ends; the run is dropped once all others are committed.
@@ -142,8 +148,9 @@ fn what_finished_behind_a_stuck_record_is_not_repeated_after_a_crash() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn records_that_wait_for_room_are_handed_on_as_soon_as_there_is_some() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "room", 8);
     let records = site.fill(40, 8);
     // With Kafka's own session and no commits, nothing but the room itself wakes the member for seconds.
@@ -157,8 +164,9 @@ fn records_that_wait_for_room_are_handed_on_as_soon_as_there_is_some() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_member_that_is_idle_leaves_as_soon_as_it_is_asked_to() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "leave", 8);
     site.fill(1, 1);
     // It looks around every thirty seconds, and has heard of the ends long before the first commit.

@@ -78,8 +78,9 @@ fn read(log: &KafkaLog) -> Vec<(Partition, Offset, usize)> {
 /// Goal: an outcome is true whatever happens to the broker. Method: send without a pause while the broker
 /// restarts, then compare what each record was told with what lies in the topic.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_restart_of_the_broker_makes_no_outcome_false() {
-    let Some(broker) = Brokers::start(1) else { return };
+    let broker = Brokers::start(1);
     let log = KafkaLog::connect(&broker.servers, "outage").create(NonZeroU32::new(3).unwrap(), 1);
     let log = log.connect_blocking().unwrap();
     let done = AtomicBool::new(false);
@@ -119,8 +120,9 @@ fn a_restart_of_the_broker_makes_no_outcome_false() {
 /// finished meanwhile. Method: it hangs for longer than the session, which is over by then, and nobody else is there.
 /// `PROCESSION_OUTAGE` is for how many seconds; the session grows with it.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_broker_that_is_gone_for_longer_than_the_session_costs_no_record_no_order_and_no_repeat() {
-    let Some(broker) = Brokers::start(1) else { return };
+    let broker = Brokers::start(1);
     let outage = std::env::var("PROCESSION_OUTAGE").map_or(9, |seconds| seconds.parse().unwrap());
     let site = Site::at(broker.servers.clone(), "gone").set("session.timeout.ms", outage * 667);
     let log = site.options().create(NonZeroU32::new(4).unwrap(), 1).connect_blocking().unwrap();

@@ -105,8 +105,9 @@ fn what_is_finished_is_committed_to_a_store_of_the_user_before_a_partition_is_le
 /// Goal: the progress of a deleted topic is not taken for that of the next one of its name. Method: a log that was
 /// connected before, by which a store of the user finds it.
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn whoever_keeps_a_log_does_not_join_another_topic_with_it() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let site = Site::new(&brokers, "kept", 1);
     let database = Database::default();
     let run = |log: &KafkaLog| {

@@ -24,16 +24,17 @@ fn connect(topic: &str, user: &str, password: &str) -> KafkaOptions {
 }
 
 /// A topic that everybody may read, or nobody but its owner.
-fn topic(purpose: &str) -> Option<String> {
-    let brokers = support::broker()?;
+fn topic(purpose: &str) -> String {
+    let brokers = support::broker();
     let topic = topic_name(purpose);
     block_on(Admin::new(&brokers).create(&topic, 1, &[]));
-    Some(topic)
+    topic
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_wrong_password_and_a_wrong_certificate_are_named() {
-    let Some(topic) = topic("open-secret") else { return };
+    let topic = topic("open-secret");
     let wrong = connect(&topic, "reader", "guess").connect_blocking().unwrap_err();
     assert_eq!(wrong.kind(), ErrorKind::Denied, "{wrong:?}");
     assert!(format!("{wrong:?}").to_lowercase().contains("authentication"), "{wrong:?}");
@@ -45,8 +46,9 @@ fn a_wrong_password_and_a_wrong_certificate_are_named() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_reader_reads_and_is_refused_what_is_not_its_own() {
-    let Some(open) = topic("open-reader") else { return };
+    let open = topic("open-reader");
     let writer = connect(&open, "writer", "writer-secret").connect_blocking().unwrap();
     block_on(writer.producer().send(Record::new("a", "1"))).unwrap();
     let reader = connect(&open, "reader", "reader-secret").connect_blocking().unwrap();
@@ -61,7 +63,7 @@ fn a_reader_reads_and_is_refused_what_is_not_its_own() {
     assert_eq!(error.kind(), ErrorKind::Denied, "{error:?}");
     let sent = block_on(reader.producer().send(Record::new("a", "2")));
     assert_eq!(sent.unwrap_err().kind(), ErrorKind::Denied);
-    let closed = topic("closed").unwrap();
+    let closed = topic("closed");
     let error = connect(&closed, "reader", "reader-secret").connect_blocking().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Denied, "{error:?}");
 }

@@ -31,8 +31,9 @@ fn lag(log: &KafkaLog, subscription: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_pattern_opens_every_topic_whose_whole_name_matches() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let name = topic_name("pattern");
     for suffix in ["-b", "-a", "-a-old"] {
         create(&brokers, &format!("{name}{suffix}"));
@@ -49,8 +50,9 @@ fn a_pattern_opens_every_topic_whose_whole_name_matches() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn equal_keys_of_two_topics_are_two_groups() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let name = topic_name("two-groups");
     for suffix in ["-a", "-b"] {
         send(&create(&brokers, &format!("{name}{suffix}")), &["same", "same"]);
@@ -79,8 +81,9 @@ fn equal_keys_of_two_topics_are_two_groups() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn the_lag_is_what_is_not_finished() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let (topic, subscription) = (topic_name("lag"), topic_name("lag"));
     let log = create(&brokers, &topic);
     send(&log, &["a", "b", "c"]);

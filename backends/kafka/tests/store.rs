@@ -116,7 +116,7 @@ impl StoreFactory for Brokers {
     }
 }
 
-procession_conformance::store_suite!(match support::broker() {
-    Some(brokers) => Brokers(brokers),
-    None => return,
-});
+procession_conformance::store_suite!(
+    #[ignore = "needs a Kafka broker; see scripts/kafka"]
+    Brokers(support::broker())
+);

@@ -86,8 +86,9 @@ fn payloads(log: &KafkaLog) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn only_committed_transactions_are_read() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let log = log(&brokers, "transactions", &[]);
     let topic = &log.info().name;
     let begin = |name: &str| {
@@ -125,8 +126,9 @@ fn only_committed_transactions_are_read() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn others_read_what_was_sent_and_are_read_as_they_sent() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let log = log(&brokers, "others", &[]);
     let topic = &log.info().name;
     let headers = Headers::EMPTY.with("trace", Some(b"00-1")).with("absent", None);
@@ -178,8 +180,9 @@ fn others_read_what_was_sent_and_are_read_as_they_sent() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn compressed_topics_are_read_and_written() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     for codec in ["gzip", "snappy", "lz4"] {
         // Once compressed by the broker, and once by us.
         for (property, log_codec) in [(codec, "none"), ("producer", codec)] {
@@ -196,8 +199,9 @@ fn compressed_topics_are_read_and_written() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn records_larger_than_a_fetch_are_read() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let log = log(&brokers, "large", &[("max.message.bytes", "4000000")]);
     assert!(log.info().record_bytes_max > 3_999_000);
     let sizes = [3_000_000, 10, 3_999_000, 0, 2_000_000];
@@ -206,8 +210,9 @@ fn records_larger_than_a_fetch_are_read() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn many_small_records_make_no_batch_that_is_too_large() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let log = log(&brokers, "small", &[("max.message.bytes", "3000")]);
     append(&log, (0..2000).map(|n| Record::new("k", format!("{n:0100}"))));
     let read = payloads(&log);
@@ -216,8 +221,9 @@ fn many_small_records_make_no_batch_that_is_too_large() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn log_time_is_the_brokers_where_the_topic_says_so() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let log = log(&brokers, "time", &[("message.timestamp.type", "LogAppendTime")]);
     let long_ago = Timestamp::from_millis(1000);
     let record = |payload: &str| Record::new("k", payload.to_owned()).with_timestamp(long_ago);
@@ -231,8 +237,9 @@ fn log_time_is_the_brokers_where_the_topic_says_so() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn partitions_that_are_added_are_found() {
-    let Some(brokers) = support::broker() else { return };
+    let brokers = support::broker();
     let log = log(&brokers, "growing", &[]);
     append(&log, [Record::new("k", "first")]);
     block_on(Admin::new(&brokers).grow(&log.info().name, 3));

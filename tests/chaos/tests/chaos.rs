@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
 use procession_ordercheck::{Checker, Options};
@@ -37,10 +37,6 @@ impl Run {
             .unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         println!("{text}{}", String::from_utf8_lossy(&output.stderr));
-        if let Some(skipped) = text.lines().find(|line| line.starts_with("SKIPPED")) {
-            // Past the harness, which keeps what passing tests print.
-            let _ = io::stderr().write_all(format!("\n{skipped}\n").as_bytes());
-        }
         let counts = text
             .lines()
             .rev()
@@ -87,7 +83,16 @@ fn killed_stopped_and_starved_processes_keep_order_and_lose_nothing() {
     assert!(report.counts.crashes >= run.count("kills"), "{report}");
 }
 
-/// As the one above, where kills and full disks hit a log that removes what is finished.
+/// The other tests fill the disk only where they can mount one. This test requires it.
+#[test]
+#[ignore = "needs permission to mount file systems"]
+fn processes_on_a_full_disk_keep_order_and_lose_nothing() {
+    let run = Run::new(1, &[]);
+    assert!(run.count("full_disks") > 0, "the disk was never full");
+    assert_eq!((run.count("lost"), run.count("anomalies"), run.count("failures")), (0, 0, 0));
+}
+
+/// Kills and full disks hit a log that removes finished segments.
 #[test]
 fn killed_processes_lose_nothing_of_a_log_that_removes_what_is_finished() {
     let run = Run::new(number("PROCESSION_SECONDS").unwrap_or(6), &["--retain-bytes=300000"]);

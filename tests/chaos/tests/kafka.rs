@@ -3,17 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 use std::collections::HashMap;
-use std::io::{self, Write};
 use std::process::Command;
 
-/// The counts of a run's last two lines, and its exit code. `None` without a broker.
-fn run(seconds: u64, rest: &[&str]) -> Option<(HashMap<String, u64>, Option<i32>)> {
-    if std::env::var_os("PROCESSION_KAFKA").is_none_or(|brokers| brokers.is_empty()) {
-        let why = "\nSKIPPED chaos on Kafka: PROCESSION_KAFKA is not set; see scripts/kafka\n";
-        // Past the harness, which keeps what passing tests print.
-        let _ = io::stderr().write_all(why.as_bytes());
-        return None;
-    }
+/// The counts of a run's last two lines, and its exit code.
+fn run(seconds: u64, rest: &[&str]) -> (HashMap<String, u64>, Option<i32>) {
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_procession-chaos"))
         .args(["kafka", &format!("--seconds={seconds}")])
@@ -31,13 +24,14 @@ fn run(seconds: u64, rest: &[&str]) -> Option<(HashMap<String, u64>, Option<i32>
         .filter_map(|word| word.split_once('='))
         .filter_map(|(name, count)| Some((name.to_owned(), count.parse().ok()?)))
         .collect();
-    Some((counts, output.status.code()))
+    (counts, output.status.code())
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn killed_and_stopped_members_keep_order_and_lose_nothing() {
     // In 10 s, one run of eight met no partition that was taken from a stopped member.
-    let Some((counts, code)) = run(40, &[]) else { return };
+    let (counts, code) = run(40, &[]);
     assert_eq!(code, Some(0));
     let needed = [
         "kills",
@@ -58,16 +52,18 @@ fn killed_and_stopped_members_keep_order_and_lose_nothing() {
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_subscription_that_somebody_moved_to_the_end_is_told_as_lost() {
-    let Some((counts, code)) = run(3, &["--plant=lost"]) else { return };
+    let (counts, code) = run(3, &["--plant=lost"]);
     assert_eq!(code, Some(1));
     assert!(counts["lost"] > 0);
     assert_eq!((counts["missing"], counts["unseen"]), (0, 0), "the topic has all of it");
 }
 
 #[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_subscription_that_keeps_no_order_is_told_as_overlaps() {
-    let Some((counts, code)) = run(3, &["--plant=overlap"]) else { return };
+    let (counts, code) = run(3, &["--plant=overlap"]);
     assert_eq!(code, Some(1));
     assert!(counts["overlaps"] > 0 && counts["reordered"] > 0);
 }

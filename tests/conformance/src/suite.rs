@@ -5,6 +5,9 @@
 /// Takes an expression of a [`LogFactory`](crate::LogFactory), which is evaluated anew for each
 /// check. To run the suite over several factories, put each call into a module of its own.
 ///
+/// If the backend needs a server, write `#[ignore = "reason"]` before the expression. Every test then
+/// has that attribute.
+///
 /// ```no_run
 /// # use std::sync::Arc;
 /// # use procession_conformance::{LogFactory, LogSetup};
@@ -34,8 +37,11 @@
 /// ```
 #[macro_export]
 macro_rules! log_suite {
-    ($factory:expr $(,)?) => {
-        $crate::__async_suite! { log_suite, log, $factory;
+    (#[ignore = $reason:literal] $factory:expr $(,)?) => {
+        $crate::log_suite!(@each ignore = $reason, $factory);
+    };
+    (@each $attribute:meta, $factory:expr) => {
+        $crate::__async_suite! { $attribute, log_suite, log, $factory;
             appends_in_call_order_however_futures_are_polled
             a_batch_keeps_its_order_and_its_partitions
             receipts_name_the_place_and_the_level
@@ -57,16 +63,24 @@ macro_rules! log_suite {
             reading_below_the_earliest_is_trimmed
         }
     };
+    ($factory:expr $(,)?) => {
+        $crate::log_suite!(@each cfg(test), $factory);
+    };
 }
 
 /// Every check of [`store`](crate::store) as a `#[test]`, in a module `store_suite`.
 ///
 /// Takes an expression of a [`StoreFactory`](crate::StoreFactory), which is evaluated anew for each
 /// check: `procession_conformance::store_suite!(MyStores);`
+///
+/// Accepts `#[ignore = "reason"]` before the expression, like [`log_suite!`](crate::log_suite).
 #[macro_export]
 macro_rules! store_suite {
-    ($factory:expr $(,)?) => {
-        $crate::__async_suite! { store_suite, store, $factory;
+    (#[ignore = $reason:literal] $factory:expr $(,)?) => {
+        $crate::store_suite!(@each ignore = $reason, $factory);
+    };
+    (@each $attribute:meta, $factory:expr) => {
+        $crate::__async_suite! { $attribute, store_suite, store, $factory;
             a_new_key_needs_a_start
             the_start_of_a_new_key_is_kept
             every_claim_raises_the_epoch
@@ -82,6 +96,9 @@ macro_rules! store_suite {
             survives_a_reopen
             no_epoch_is_above_the_last_one
         }
+    };
+    ($factory:expr $(,)?) => {
+        $crate::store_suite!(@each cfg(test), $factory);
     };
 }
 
@@ -154,13 +171,14 @@ macro_rules! __executor_suite {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __async_suite {
-    ($module:ident, $checks:ident, $factory:expr; $($name:ident)*) => {
+    ($attribute:meta, $module:ident, $checks:ident, $factory:expr; $($name:ident)*) => {
         mod $module {
             #[allow(unused_imports, reason = "the factory may be named by a full path")]
             use super::*;
 
             $(
                 #[test]
+                #[$attribute]
                 fn $name() {
                     $crate::__private::block_on($crate::$checks::$name(&$factory));
                 }

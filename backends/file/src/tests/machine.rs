@@ -112,32 +112,24 @@ fn a_log_open_in_another_process_is_locked_until_that_process_is_gone() {
 struct Mount(TempDir);
 
 impl Mount {
-    /// A small file system of its own. `None`, said loudly, where this process may not mount.
-    fn tmpfs(test: &str) -> Option<Self> {
-        Self::new(test, &[&["-t", "tmpfs", "-o", "size=1m", "tmpfs"]])
+    /// A small file system of its own.
+    fn tmpfs() -> Self {
+        Self::new(&[&["-t", "tmpfs", "-o", "size=1m", "tmpfs"]])
     }
 
     /// The same folder at another place, where it is read-only.
-    fn read_only(test: &str, folder: &Path) -> Option<Self> {
+    fn read_only(folder: &Path) -> Self {
         let folder = folder.to_str().unwrap();
-        Self::new(test, &[&["--bind", folder], &["-o", "remount,bind,ro"]])
+        Self::new(&[&["--bind", folder], &["-o", "remount,bind,ro"]])
     }
 
-    fn new(test: &str, steps: &[&[&str]]) -> Option<Self> {
+    fn new(steps: &[&[&str]]) -> Self {
         let mount = Self(tempfile::tempdir().unwrap());
         for step in steps {
-            let why = match Command::new("mount").args(*step).arg(mount.0.path()).output() {
-                Ok(done) if done.status.success() => continue,
-                Ok(done) => String::from_utf8_lossy(&done.stderr).into_owned(),
-                Err(e) => e.to_string(),
-            };
-            let why = why.lines().next().unwrap_or_default();
-            let line = format!("\nSKIPPED {test}: cannot mount ({why})\n");
-            // Past the harness, which keeps what passing tests print.
-            let _ = std::io::stderr().write_all(line.as_bytes());
-            return None;
+            let done = Command::new("mount").args(*step).arg(mount.0.path()).output().unwrap();
+            assert!(done.status.success(), "cannot mount; run this test as root: {done:?}");
         }
-        Some(mount)
+        mount
     }
 
     fn at(&self, name: &str) -> PathBuf {
@@ -167,12 +159,12 @@ impl Drop for Mount {
 }
 
 #[test]
+#[ignore = "needs permission to mount file systems"]
 fn a_read_only_file_system_is_denied_and_nothing_is_harmed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
     create(&path);
-    let test = "a_read_only_file_system_is_denied_and_nothing_is_harmed";
-    let Some(mount) = Mount::read_only(test, folder.path()) else { return };
+    let mount = Mount::read_only(folder.path());
     for name in ["log", "new"] {
         let error = options(&mount.at(name)).open_blocking().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
@@ -191,12 +183,9 @@ fn a_read_only_file_system_is_denied_and_nothing_is_harmed() {
 /// is preallocated, and on until rolling finds no room, while a subscription handles and commits
 /// what is stored; reopen without any room; make room.
 #[test]
+#[ignore = "needs permission to mount file systems"]
 fn a_full_file_system_refuses_what_needs_room_while_reads_and_commits_go_on() {
-    let Some(mount) =
-        Mount::tmpfs("a_full_file_system_refuses_what_needs_room_while_reads_and_commits_go_on")
-    else {
-        return;
-    };
+    let mount = Mount::tmpfs();
     let path = mount.at("log");
     create(&path);
     let log = options(&path).open_blocking().unwrap();
@@ -265,8 +254,9 @@ impl Drop for Stop {
 }
 
 #[test]
+#[ignore = "needs permission to mount file systems"]
 fn a_killed_log_reopens_on_a_full_file_system() {
-    let Some(mount) = Mount::tmpfs("a_killed_log_reopens_on_a_full_file_system") else { return };
+    let mount = Mount::tmpfs();
     let path = mount.at("log");
     create(&path);
     mount.fill();
@@ -296,12 +286,9 @@ fn a_killed_log_reopens_on_a_full_file_system() {
 }
 
 #[test]
+#[ignore = "needs permission to mount file systems"]
 fn progress_that_finds_no_room_to_grow_is_refused_and_goes_on_when_there_is_room() {
-    let Some(mount) = Mount::tmpfs(
-        "progress_that_finds_no_room_to_grow_is_refused_and_goes_on_when_there_is_room",
-    ) else {
-        return;
-    };
+    let mount = Mount::tmpfs();
     let path = mount.at("log");
     create(&path);
     let log = options(&path).open_blocking().unwrap();

@@ -11,22 +11,16 @@ pub(crate) struct Brokers {
 }
 
 impl Brokers {
-    /// `None` where no tests with real brokers are wanted, or `scripts/kafka` lacks what it needs.
-    pub(crate) fn start(count: u32) -> Option<Self> {
-        // Whoever has no broker for the other tests does not want any to be fetched for this.
-        super::broker()?;
+    /// Starts them with `scripts/kafka`. Tests that call this are `#[ignore]`d.
+    pub(crate) fn start(count: u32) -> Self {
         let state = std::env::temp_dir().join(super::topic_name("procession-brokers"));
         let mut brokers = Self { state, servers: String::new() };
-        let started = brokers.script(&["start", "--brokers", &count.to_string()]);
-        let Some(output) = started.filter(|output| output.status.code() != Some(3)) else {
-            super::skipped("scripts/kafka cannot start brokers here");
-            return None;
-        };
+        let output = brokers.script(&["start", "--brokers", &count.to_string()]).unwrap();
         assert!(output.status.success(), "{output:?}");
         let variables = String::from_utf8(output.stdout).unwrap();
         let servers = variables.lines().find_map(|line| line.split_once("PROCESSION_KAFKA="));
         brokers.servers = servers.expect("it prints where they are").1.to_owned();
-        Some(brokers)
+        brokers
     }
 
     /// What an operator does: `restart`, `pause` or `resume`, to all of them or to one `--node`.

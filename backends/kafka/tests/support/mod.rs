@@ -9,7 +9,6 @@ mod site;
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
-use std::io::Write;
 use std::thread;
 
 use futures::executor::block_on;
@@ -26,26 +25,18 @@ pub(crate) use cluster::Cluster;
 pub(crate) use forgetful::Forgetful;
 pub(crate) use site::{Member, PATIENCE, Place, Site, Step, Story, sleep};
 
-/// The real brokers that `scripts/kafka` started: `scripts/kafka run -- cargo test -p procession-kafka`.
-/// Without them the test passes, and says aloud that it was skipped.
-pub(crate) fn broker() -> Option<String> {
-    let brokers = variable("PROCESSION_KAFKA");
-    if brokers.is_none() {
-        skipped("no broker: PROCESSION_KAFKA is not set; see scripts/kafka");
-    }
-    brokers
+/// The address of the brokers that `scripts/kafka` started. Tests that call this are `#[ignore]`d.
+#[track_caller]
+pub(crate) fn broker() -> String {
+    variable("PROCESSION_KAFKA").expect(
+        "PROCESSION_KAFKA is not set; run `scripts/kafka run -- cargo test -p procession-kafka -- \
+         --include-ignored`",
+    )
 }
 
 /// A variable that `scripts/kafka` sets.
 pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
-/// Past the test harness, which keeps the output of tests that pass.
-pub(crate) fn skipped(why: &str) {
-    let thread = thread::current();
-    let line = format!("\nSKIPPED {}: {why}\n", thread.name().unwrap_or("a test"));
-    let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
 /// The name of a topic or a subscription that no other test has, nor another run.
