@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, Durability, Error, ErrorKind, Log, LogInfo, LogUuid, Offset,
-    Partition, Position, Producer, RoutingEpoch, Version, Want,
+    Appending, Batch, Budget, Chunk, CleanupPolicy, Durability, Error, ErrorKind, Log, LogInfo,
+    LogUuid, Offset, Partition, Position, Producer, RoutingEpoch, Version, Want,
 };
 use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
@@ -24,7 +24,7 @@ use crate::inquiry::Inquiry;
 use crate::known::Known;
 use crate::native::{self, Kind, Queue, TopicId};
 use crate::read::Reader;
-use crate::topic::{batch_bytes_max, count_partitions, create, identify};
+use crate::topic::{TopicConfig, count_partitions, create, describe, identify};
 
 /// A topic as a log. Clones are handles to the same connections.
 ///
@@ -54,6 +54,8 @@ pub(crate) struct Shared {
     /// The name that the cluster has for itself.
     pub(crate) cluster: String,
     sender: Sender,
+    /// As of connecting; `None` if the topic's properties could not be read.
+    cleanup: Option<CleanupPolicy>,
 }
 
 /// The largest batch that every broker takes unless it was told otherwise.
@@ -101,6 +103,10 @@ impl Log for KafkaLog {
         self.0.known.info()
     }
 
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        self.0.cleanup.unwrap_or_default()
+    }
+
     fn append(&self, batch: Batch) -> Appending {
         self.0.sender.append(&self.info(), batch)
     }
@@ -138,7 +144,10 @@ pub(crate) fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
     }
     let partitions =
         count_partitions(&inquiry, &options.topic, deadline, options.create.is_some())?;
-    let batch_bytes_max = batch_bytes_max(&inquiry, &options, deadline).unwrap_or(BATCH_BYTES_MAX);
+    let described = describe(&inquiry, &options, deadline);
+    let cleanup = described.as_ref().map(TopicConfig::cleanup_policy);
+    let batch_bytes_max =
+        described.and_then(|topic| topic.batch_bytes_max()).unwrap_or(BATCH_BYTES_MAX);
     let id = identify(&inquiry, &[&options.topic], deadline)
         .map_err(|code| Error::new(kind_of(code), operation.clone()).with_hint(code.to_string()))?;
     let info = LogInfo {
@@ -166,7 +175,7 @@ pub(crate) fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
         }
     });
     let sender = Sender::new(Arc::clone(&known.line));
-    Ok(KafkaLog(Arc::new(Shared { known, cluster, sender })))
+    Ok(KafkaLog(Arc::new(Shared { known, cluster, sender, cleanup })))
 }
 
 /// How often librdkafka looks at its topics; we do so as often. It looks never if that is below zero.

@@ -1,5 +1,6 @@
 //! Connecting to a topic: what can be chosen.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::num::NonZeroU32;
@@ -28,6 +29,7 @@ pub struct KafkaOptions {
     refused: Option<Error>,
     pub(crate) router: Arc<dyn Router>,
     pub(crate) create: Option<(NonZeroU32, u16)>,
+    pub(crate) topic_config: BTreeMap<String, String>,
     pub(crate) protocol: Protocol,
     pub(crate) progress_bytes_max: usize,
     pub(crate) connect_within: Duration,
@@ -57,6 +59,7 @@ impl KafkaOptions {
             refused: None,
             router: Arc::new(Murmur2),
             create: None,
+            topic_config: BTreeMap::new(),
             protocol: Protocol::default(),
             progress_bytes_max: 4096,
             connect_within: Duration::from_secs(10),
@@ -85,6 +88,24 @@ impl KafkaOptions {
     /// Creates the topic with so many partitions and replicas if there is none. An existing one is taken as it is.
     pub const fn create(mut self, partitions: NonZeroU32, replicas: u16) -> Self {
         self.create = Some((partitions, replicas));
+        self
+    }
+
+    /// Sets a property of the topic that [`create`](Self::create) creates, by Kafka's name. An existing topic is
+    /// not changed. A dead-letter or park topic should have unlimited retention:
+    ///
+    /// ```no_run
+    /// # use std::num::NonZeroU32;
+    /// # use procession_kafka::KafkaLog;
+    /// # async fn f() -> Result<(), procession_core::Error> {
+    /// let parked = KafkaLog::connect("localhost:9092", "orders-parked")
+    ///     .create(NonZeroU32::MIN, 3)
+    ///     .topic_config("retention.ms", "-1")
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn topic_config(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.topic_config.insert(name.into(), value.into());
         self
     }
 

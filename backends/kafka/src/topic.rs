@@ -1,5 +1,6 @@
 //! What the brokers say of a topic, and making one.
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::num::NonZeroU32;
 use std::pin::pin;
@@ -8,7 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use procession_core::{Error, ErrorKind};
+use procession_core::{CleanupPolicy, Error, ErrorKind};
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -19,13 +20,39 @@ use crate::errors::{error, kind_of};
 use crate::inquiry::{Inquiry, may_ask_again};
 use crate::native::{TopicId, controller, topic_ids};
 
-/// The largest batch that the topic takes (`max.message.bytes`); `None` if the brokers do not say,
-/// because we may not ask them or they are too old.
-pub(crate) fn batch_bytes_max(
+/// The properties of a topic, by Kafka's names.
+#[derive(Debug)]
+pub(crate) struct TopicConfig(HashMap<String, String>);
+
+impl TopicConfig {
+    /// The largest batch that the topic accepts, after compression.
+    pub(crate) fn batch_bytes_max(&self) -> Option<usize> {
+        self.0.get("max.message.bytes")?.parse().ok()
+    }
+
+    pub(crate) fn cleanup_policy(&self) -> CleanupPolicy {
+        let policies = self.0.get("cleanup.policy").map_or("delete", String::as_str);
+        // Both -1 and `Long.MAX_VALUE` are used for "unlimited".
+        let limit = |name: &str| {
+            let value = self.0.get(name)?.parse::<i64>().ok()?;
+            u64::try_from(value).ok().filter(|_| value < i64::MAX)
+        };
+        let mut policy = CleanupPolicy::default();
+        policy.compacts = policies.contains("compact");
+        if policies.contains("delete") {
+            policy.retain_for = limit("retention.ms").map(Duration::from_millis);
+            policy.retain_bytes = limit("retention.bytes");
+        }
+        policy
+    }
+}
+
+/// Reads the topic's properties; `None` if the brokers do not provide them.
+pub(crate) fn describe(
     inquiry: &Inquiry,
     options: &KafkaOptions,
     deadline: Instant,
-) -> Option<usize> {
+) -> Option<TopicConfig> {
     let left = || deadline.saturating_duration_since(Instant::now());
     // A cluster that names no broker for it would let us wait in vain.
     let brokers = inquiry.metadata(&options.topic, deadline).ok()?;
@@ -37,7 +64,8 @@ pub(crate) fn batch_bytes_max(
     let topic = ResourceSpecifier::Topic(&options.topic);
     let answers = wait(admin.describe_configs([&topic], &how)).ok()?;
     let described = answers.into_iter().next()?.ok()?;
-    described.get("max.message.bytes")?.value.as_ref()?.parse().ok()
+    let entries = described.entries.into_iter();
+    Some(TopicConfig(entries.filter_map(|entry| Some((entry.name, entry.value?))).collect()))
 }
 
 /// How many partitions the topic has. One that was `just_created` may take a moment to be known.
@@ -112,6 +140,8 @@ pub(crate) fn create(
     let partitions = i32::try_from(partitions.get()).unwrap_or(i32::MAX);
     let topic =
         NewTopic::new(&options.topic, partitions, TopicReplication::Fixed(i32::from(replicas)));
+    let topic =
+        options.topic_config.iter().fold(topic, |topic, (name, value)| topic.set(name, value));
     let left = deadline.saturating_duration_since(Instant::now());
     let how = AdminOptions::new().operation_timeout(Some(left)).request_timeout(Some(left));
     let results = wait(admin.create_topics([&topic], &how)).map_err(failed)?;
