@@ -109,7 +109,7 @@ pub use procession_file::{
 };
 #[cfg(feature = "kafka")]
 pub use procession_kafka::{
-    ConsistentCrc32, Fnv1a, KafkaLog, KafkaOptions, KafkaStore, Murmur2, Protocol,
+    ConsistentCrc32, Fnv1a, KafkaLog, KafkaOptions, KafkaStore, Murmur2, OAuthToken, Protocol,
 };
 #[cfg(feature = "memory")]
 pub use procession_memory::{MemoryLog, MemoryLogBuilder, MemoryStore};

@@ -1,26 +1,7 @@
 //! What librdkafka logs goes to `tracing`.
 
-use rdkafka::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::consumer::ConsumerContext;
-use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-
-/// A client that has nothing to say but its log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Quiet;
-
-impl ClientContext for Quiet {
-    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        log(level, facility, message);
-    }
-
-    fn error(&self, error: KafkaError, reason: &str) {
-        // Told to whoever waits for the answer.
-        passing(error.rdkafka_error_code(), reason);
-    }
-}
-
-impl ConsumerContext for Quiet {}
+use rdkafka::error::RDKafkaErrorCode as Code;
 
 /// As much of librdkafka's log as somebody listens to. Without this it would ask the `log` crate.
 pub(crate) fn log_level() -> RDKafkaLogLevel {
@@ -46,7 +27,10 @@ pub(crate) fn passing(code: Option<Code>, reason: &str) {
 
 /// One line of librdkafka's log.
 pub(crate) fn log(level: RDKafkaLogLevel, facility: &str, message: &str) {
-    match level {
+    // Every client gets all of the user's properties, and the one that validates them has no brokers.
+    let expected = facility == "CONFWARN"
+        && (message.contains("will be ignored by this") || message.contains("`bootstrap.servers`"));
+    match if expected { RDKafkaLogLevel::Debug } else { level } {
         RDKafkaLogLevel::Emerg
         | RDKafkaLogLevel::Alert
         | RDKafkaLogLevel::Critical

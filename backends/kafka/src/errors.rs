@@ -22,7 +22,12 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     (
         "libzstd not available",
-        "zstd needs the feature `kafka-zstd` of `procession` (`zstd` of `procession-kafka`)",
+        "the dynamically linked librdkafka lacks zstd; the bundled one has it",
+    ),
+    ("OIDC depends on libcurl", "fetch the token in `KafkaOptions::oauth_token` instead"),
+    (
+        "No SASL mechanism using callbacks",
+        "`oauth_token` needs `security.protocol` SASL_SSL or SASL_PLAINTEXT",
     ),
 ];
 
@@ -47,7 +52,10 @@ pub(crate) fn error(operation: impl Into<String>, cause: KafkaError) -> Error {
                 None => why.clone(),
             })
         }
-        _ => error,
+        _ => match cause.rdkafka_error_code() {
+            Some(code) => error.with_hint(explain(code)),
+            None => error,
+        },
     };
     match cause {
         // It would print the value as well, which may be a password.
@@ -56,7 +64,20 @@ pub(crate) fn error(operation: impl Into<String>, cause: KafkaError) -> Error {
     }
 }
 
-/// What a code of Kafka's or librdkafka's own means to a program.
+/// The hint for an error of which only the code is known.
+pub(crate) fn explain(code: Code) -> String {
+    match code {
+        Code::Authentication => {
+            "TLS or SASL authentication failed; check the credentials and certificates, and \
+             see the log for the broker's reason"
+                .to_owned()
+        }
+        _ => code.to_string(),
+    }
+}
+
+/// What a code of Kafka's or librdkafka's own means to a program. A broker's error is permanent unless it is
+/// listed as transient.
 pub(crate) const fn kind_of(code: Code) -> ErrorKind {
     match code {
         Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownPartition => {
@@ -67,6 +88,11 @@ pub(crate) const fn kind_of(code: Code) -> ErrorKind {
         | Code::ClusterAuthorizationFailed
         | Code::Authentication
         | Code::SaslAuthenticationFailed
+        | Code::UnsupportedSASLMechanism
+        | Code::IllegalSASLState
+        | Code::TransactionalIdAuthorizationFailed
+        | Code::DelegationTokenAuthorizationFailed
+        | Code::DelegationTokenExpired
         | Code::SSL => ErrorKind::Denied,
         Code::MessageSizeTooLarge
         | Code::MessageBatchTooLarge
@@ -84,30 +110,102 @@ pub(crate) const fn kind_of(code: Code) -> ErrorKind {
         | Code::AssignmentLost
         | Code::StaleMemberEpoch
         | Code::FencedMemberEpoch => ErrorKind::Fenced,
-        Code::InvalidConfig
-        | Code::InvalidArgument
-        | Code::InvalidGroupId
-        | Code::InvalidSessionTimeout
-        | Code::InconsistentGroupProtocol => ErrorKind::Config,
+        Code::InvalidArgument => ErrorKind::Config,
         Code::InvalidMessage | Code::BadCompression | Code::BadMessage => ErrorKind::Corrupt,
         Code::UnsupportedVersion
         | Code::UnsupportedFeature
         | Code::UnsupportedCompressionType
+        | Code::UnsupportedForMessageFormat
         | Code::NotImplemented => ErrorKind::Unsupported,
-        _ => ErrorKind::Unavailable,
+        _ if is_transient(code) => ErrorKind::Unavailable,
+        _ => ErrorKind::Config,
     }
 }
 
-/// Whether nobody has answered.
-pub(crate) fn is_silence(cause: &KafkaError) -> bool {
+const fn is_transient(code: Code) -> bool {
+    match code {
+        // Leaders, replicas and controllers change.
+        Code::LeaderNotAvailable
+        | Code::NotLeaderForPartition
+        | Code::BrokerNotAvailable
+        | Code::ReplicaNotAvailable
+        | Code::StaleControllerEpoch
+        | Code::NetworkException
+        | Code::NotEnoughReplicas
+        | Code::NotEnoughReplicasAfterAppend
+        | Code::NotController
+        | Code::OperationNotAttempted
+        | Code::KafkaStorageError
+        | Code::ReassignmentInProgress
+        | Code::FetchSessionIdNotFound
+        | Code::InvalidFetchSessionEpoch
+        | Code::ListenerNotFound
+        | Code::FencedLeaderEpoch
+        | Code::UnknownLeaderEpoch
+        | Code::StaleBrokerEpoch
+        | Code::OffsetNotAvailable
+        | Code::PreferredLeaderNotAvailable
+        | Code::EligibleLeadersNotAvailable
+        | Code::ThrottlingQuotaExceeded
+        | Code::UnknownTopicId
+        | Code::InconsistentTopicId
+        | Code::RebootstrapRequired => true,
+        // Coordinators move, and groups form again.
+        Code::CoordinatorLoadInProgress
+        | Code::CoordinatorNotAvailable
+        | Code::NotCoordinator
+        | Code::RebalanceInProgress
+        | Code::GroupIdNotFound
+        | Code::MemberIdRequired
+        | Code::UnreleasedInstanceId
+        | Code::UnstableOffsetCommit
+        | Code::ConcurrentTransactions => true,
+        // A new producer id resolves these.
+        Code::OutOfOrderSequenceNumber
+        | Code::DuplicateSequenceNumber
+        | Code::InvalidProducerEpoch
+        | Code::InvalidProducerIdMapping
+        | Code::UnknownProducerId
+        | Code::ProducerFenced => true,
+        // librdkafka's own states, and UNKNOWN_SERVER_ERROR.
+        _ => (code as i32) < 0,
+    }
+}
+
+/// Whether a request failed because its answer did not arrive in time.
+pub(crate) const fn is_unanswered(code: Code) -> bool {
     matches!(
-        cause.rdkafka_error_code(),
-        Some(Code::BrokerTransportFailure | Code::AllBrokersDown | Code::OperationTimedOut)
+        code,
+        Code::BrokerTransportFailure
+            | Code::AllBrokersDown
+            | Code::OperationTimedOut
+            | Code::TimedOutQueue
+            | Code::WaitingForCoordinator
+            | Code::Partial
     )
 }
 
-/// Whether this is no refusal, though librdkafka calls it one: a connection that ended while it logged in. The
-/// cause is in the text alone, under the name that all errors have that are no broker's.
+/// Whether a connection failed on credentials or certificates.
+pub(crate) fn is_auth_failure(code: Code, reason: &str) -> bool {
+    matches!(
+        code,
+        Code::Authentication
+            | Code::SaslAuthenticationFailed
+            | Code::UnsupportedSASLMechanism
+            | Code::SSL
+    ) && !is_cut_off(code, reason)
+}
+
+/// Whether librdkafka reports a transient failure as an authentication error: the connection ended during the
+/// handshake, or a token refresh failed and will be retried. Only the text tells them apart.
 pub(crate) fn is_cut_off(code: Code, reason: &str) -> bool {
-    code == Code::Authentication && reason.contains("handshake failed: Local: ")
+    let transient = [
+        "handshake failed: Local: ",
+        "Disconnected",
+        "Connection reset",
+        "Broken pipe",
+        "Failed to acquire SASL OAUTHBEARER token",
+    ];
+    matches!(code, Code::Authentication | Code::SSL)
+        && transient.iter().any(|part| reason.contains(part))
 }

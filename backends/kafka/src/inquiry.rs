@@ -5,30 +5,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rdkafka::ClientConfig;
-use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::error::KafkaResult;
-use rdkafka::metadata::Metadata;
+use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
-use crate::context::Quiet;
-use crate::errors::is_silence;
+use crate::config::Config;
+use crate::errors::is_unanswered;
+use crate::native::{Consumer, Metadata};
 
 /// A client that is asked, and a member of nothing. It reads nothing either, so no answer waits behind records.
 pub(crate) struct Inquiry {
-    config: ClientConfig,
-    client: Mutex<Arc<BaseConsumer<Quiet>>>,
+    config: Config,
+    client: Mutex<Arc<Consumer>>,
 }
 
 /// However little time is left, a broker gets so long to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 impl Inquiry {
-    pub(crate) fn new(config: ClientConfig) -> KafkaResult<Self> {
-        let client = Mutex::new(Arc::new(config.create_with_context(Quiet)?));
+    pub(crate) fn new(config: Config) -> KafkaResult<Self> {
+        let client = Mutex::new(Arc::new(Consumer::new(&config)?));
         Ok(Self { config, client })
     }
 
-    pub(crate) fn client(&self) -> Arc<BaseConsumer<Quiet>> {
+    pub(crate) fn client(&self) -> Arc<Consumer> {
         Arc::clone(&self.client.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -39,8 +37,15 @@ impl Inquiry {
             let left = deadline.saturating_duration_since(Instant::now());
             let within = (left / 2).max(ANSWER_WITHIN);
             match self.client().fetch_metadata(Some(topic), within) {
-                Ok(found) if found.brokers().is_empty() && may_ask_again(deadline) => {}
-                Err(cause) if is_silence(&cause) && Instant::now() < deadline => self.renew()?,
+                Ok(found) if found.brokers.is_empty() && may_ask_again(deadline) => {}
+                Err(cause) => match cause.rdkafka_error_code() {
+                    Some(code) if is_unanswered(code) && Instant::now() < deadline => {
+                        self.renew()?
+                    }
+                    // The next call starts without a reconnect back-off, and with a new token.
+                    Some(Code::Authentication) => return self.renew().and(Err(cause)),
+                    _ => return Err(cause),
+                },
                 answer => return answer,
             }
         }
@@ -48,8 +53,13 @@ impl Inquiry {
 
     /// Another client asks from now on.
     pub(crate) fn renew(&self) -> KafkaResult<()> {
-        let next = Arc::new(self.config.create_with_context(Quiet)?);
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = next;
+        let next = Arc::new(Consumer::new(&self.config)?);
+        let old = std::mem::replace(
+            &mut *self.client.lock().unwrap_or_else(PoisonError::into_inner),
+            next,
+        );
+        // Outside the lock: closing a client waits for its threads.
+        drop(old);
         Ok(())
     }
 }

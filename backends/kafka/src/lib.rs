@@ -2,6 +2,8 @@
 //!
 //! ```text
 //!  options.rs, settings.rs   how to reach a topic
+//!  reserved.rs               properties that this crate sets itself
+//!  config.rs, oauth.rs       one client's configuration; its OAuth tokens
 //!  names.rs                  names that nothing can have
 //!  log.rs                    the topic as a log
 //!  topic.rs                  what the brokers say of it
@@ -21,6 +23,7 @@
 mod append;
 mod buffers;
 mod clock;
+mod config;
 mod context;
 mod errors;
 mod inquiry;
@@ -32,8 +35,10 @@ mod member;
 mod metadata;
 mod names;
 mod native;
+mod oauth;
 mod options;
 mod read;
+mod reserved;
 mod router;
 mod settings;
 mod store;
@@ -42,6 +47,7 @@ mod time;
 mod topic;
 
 pub use log::KafkaLog;
+pub use oauth::OAuthToken;
 pub use options::{KafkaOptions, Protocol};
 pub use router::{ConsistentCrc32, Fnv1a, Murmur2};
 pub use store::KafkaStore;

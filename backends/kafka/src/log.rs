@@ -10,21 +10,17 @@ use procession_core::{
     Appending, Batch, Budget, Chunk, CleanupPolicy, Durability, Error, ErrorKind, Log, LogInfo,
     LogUuid, Offset, Partition, Position, Producer, RoutingEpoch, Version, Want,
 };
-use rdkafka::ClientConfig;
-use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use siphasher::sip::SipHasher13;
 
 use crate::KafkaOptions;
-use crate::append::{Line, Sender};
-use crate::context::Quiet;
-use crate::errors::{error, is_cut_off, kind_of};
+use crate::append::{DEFAULT_BATCH_BYTES, Limits, Line, Sender};
+use crate::errors::{error, kind_of};
 use crate::inquiry::Inquiry;
 use crate::known::Known;
-use crate::native::{self, Kind, Queue, TopicId};
+use crate::native::{self, Consumer, TopicId};
 use crate::read::Reader;
-use crate::topic::{TopicConfig, count_partitions, create, describe, identify};
+use crate::topic::{count_partitions, create, describe, identify};
 
 /// A topic as a log. Clones are handles to the same connections.
 ///
@@ -54,16 +50,12 @@ pub(crate) struct Shared {
     /// The name that the cluster has for itself.
     pub(crate) cluster: String,
     sender: Sender,
-    /// As of connecting; `None` if the topic's properties could not be read.
-    cleanup: Option<CleanupPolicy>,
+    /// As of connecting, or why the topic's properties could not be read.
+    cleanup: Result<CleanupPolicy, Code>,
 }
 
-/// The largest batch that every broker takes unless it was told otherwise.
-const BATCH_BYTES_MAX: usize = 1_000_000;
 /// How often a client that waits for its first answer is asked whether something is wrong.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// What a batch of one record has beside its key, payload and headers, at the most.
-const BATCH_COST_BYTES: usize = 128;
 
 impl KafkaLog {
     /// The topic `topic` of the cluster behind `brokers`, a list of `host:port` with commas. Any
@@ -104,7 +96,14 @@ impl Log for KafkaLog {
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        self.0.cleanup.unwrap_or_default()
+        self.0.cleanup.unwrap_or_else(|code| {
+            tracing::warn!(
+                target: "procession::kafka",
+                "cannot check retention and compaction of topic \"{}\": {code}; this needs the DescribeConfigs right",
+                self.topic()
+            );
+            CleanupPolicy::default()
+        })
     }
 
     fn append(&self, batch: Batch) -> Appending {
@@ -140,14 +139,31 @@ pub(crate) fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
     let deadline = Instant::now() + options.connect_within;
     let cluster = cluster_of(&inquiry.client(), &operation, &options, deadline)?;
     if let Some((partitions, replicas)) = options.create {
-        create(&options, partitions, replicas, deadline)?;
+        create(&inquiry, &options, partitions, replicas, deadline)?;
     }
     let partitions =
         count_partitions(&inquiry, &options.topic, deadline, options.create.is_some())?;
-    let described = describe(&inquiry, &options, deadline);
-    let cleanup = described.as_ref().map(TopicConfig::cleanup_policy);
-    let batch_bytes_max =
-        described.and_then(|topic| topic.batch_bytes_max()).unwrap_or(BATCH_BYTES_MAX);
+    let described = describe(&inquiry, &options.topic, deadline);
+    let topic_bytes = match &described {
+        Ok(topic) => topic.batch_bytes_max(),
+        Err(Code::NotController) if options.settings.message_bytes_max().is_none() => {
+            tracing::warn!(
+                target: "procession::kafka",
+                "{operation}: the cluster names no controller to ask for the size limit; assuming \
+                 {DEFAULT_BATCH_BYTES} bytes; set `message.max.bytes` to change that"
+            );
+            Some(DEFAULT_BATCH_BYTES)
+        }
+        Err(code) => {
+            tracing::info!(
+                target: "procession::kafka",
+                "{operation}: cannot read `max.message.bytes`, so the brokers check record sizes: {code}"
+            );
+            None
+        }
+    };
+    let limits = Limits::new(&options.settings, topic_bytes);
+    let cleanup = described.map(|topic| topic.cleanup_policy());
     let id = identify(&inquiry, &[&options.topic], deadline)
         .map_err(|code| Error::new(kind_of(code), operation.clone()).with_hint(code.to_string()))?;
     let info = LogInfo {
@@ -160,13 +176,19 @@ pub(crate) fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
         sequences: false,
         rereadable: false,
         absorbs: false,
-        record_bytes_max: batch_bytes_max.saturating_sub(BATCH_COST_BYTES),
+        record_bytes_max: limits.record_bytes_max(),
     };
     let known = Arc::new_cyclic(|known: &Weak<Known>| {
-        let (known, config) = (Weak::clone(known), sending(&options, batch_bytes_max));
+        let (known, config) = (Weak::clone(known), limits.config(&options.settings));
         let look = Box::new(move || Known::refresh_aside(&known));
         Known {
-            line: Arc::new(Line::new(config, options.topic.clone(), look_every(&options), look)),
+            line: Arc::new(Line::new(
+                config,
+                limits,
+                options.topic.clone(),
+                look_every(&options),
+                look,
+            )),
             reader: Reader::new(options.clone(), partitions.get() as usize),
             info: Mutex::new(Arc::new(info)),
             looking: Mutex::default(),
@@ -188,13 +210,11 @@ fn look_every(options: &KafkaOptions) -> Duration {
 /// The name of the cluster. A wrong password or certificate is told as soon as it is known: to a client
 /// it looks like brokers that do not answer, and it would go on trying.
 fn cluster_of(
-    client: &BaseConsumer<Quiet>,
+    client: &Consumer,
     operation: &str,
     options: &KafkaOptions,
     deadline: Instant,
 ) -> Result<String, Error> {
-    let queue = Queue::main(client);
-    let mut trouble = String::new();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if let Some(cluster) = client.client().fetch_cluster_id(left.min(LOOK_EVERY)) {
@@ -203,17 +223,12 @@ fn cluster_of(
         // A cluster whose brokers all hung says for a moment that it has none, and nothing more. Who was
         // told so by the first answer goes on waiting, and asks no more.
         let _ = client.fetch_metadata(Some(&options.topic), left.min(LOOK_EVERY));
-        while let Some(event) = queue.poll(Duration::ZERO) {
-            let Kind::Failed { code, reason, .. } = event.kind() else { continue };
-            if kind_of(code) == ErrorKind::Denied && !is_cut_off(code, &reason) {
-                return Err(Error::new(ErrorKind::Denied, operation.to_owned()).with_hint(reason));
-            }
-            // That all brokers are down follows from it.
-            if code != Code::AllBrokersDown {
-                trouble = format!(": {reason}");
-            }
+        if let Some(reason) = client.auth_failure() {
+            return Err(Error::new(ErrorKind::Denied, operation.to_owned()).with_hint(reason));
         }
         if left <= LOOK_EVERY {
+            let trouble =
+                client.last_failure().map(|reason| format!(": {reason}")).unwrap_or_default();
             return Err(Error::new(ErrorKind::Unavailable, operation.to_owned()).with_hint(
                 format!(
                     "no broker answered at {} within {:?}{trouble}",
@@ -224,28 +239,10 @@ fn cluster_of(
     }
 }
 
-/// How the client that sends is set up.
-fn sending(options: &KafkaOptions, batch_bytes_max: usize) -> ClientConfig {
-    // librdkafka takes no smaller number.
-    let bytes = batch_bytes_max.max(1000).to_string();
-    let fixed = [
-        ("enable.idempotence", "true"),
-        ("acks", "all"),
-        // Producers bound what is in flight. A bound here would refuse a record and take the next.
-        ("queue.buffering.max.messages", "0"),
-        ("queue.buffering.max.kbytes", "2147483647"),
-        // A batch of many small records must not be larger than the topic takes.
-        ("message.max.bytes", &bytes),
-    ];
-    options.settings.client(&[], &fixed)
-}
-
 /// librdkafka says what a producer cannot work with when one is made, and ours is made for the first record. So
 /// one is made before, that knows no broker and asks none.
 pub(crate) fn check_sending(options: &KafkaOptions) -> Result<(), Error> {
-    let mut config = sending(options, BATCH_BYTES_MAX);
-    // Otherwise it would warn that it knows none.
-    config.remove("bootstrap.servers").set_log_level(RDKafkaLogLevel::Error);
+    let config = Limits::new(&options.settings, None).config(&options.settings).offline();
     let refused = |cause| error(format!("connect to topic {:?}", options.topic), cause);
     native::Producer::new(&config, "none").map(drop).map_err(refused)
 }

@@ -3,12 +3,11 @@
 use std::time::Instant;
 
 use procession_core::{Error, ErrorKind};
-use rdkafka::consumer::{BaseConsumer, Consumer};
 use regex_lite::Regex;
 
-use crate::context::Quiet;
 use crate::errors::error;
 use crate::names::check_pattern;
+use crate::native::Consumer;
 use crate::options::on_a_thread;
 use crate::{KafkaLog, KafkaOptions};
 
@@ -72,16 +71,18 @@ fn topics(options: &KafkaOptions, pattern: &str, operation: &str) -> Result<Vec<
         .map_err(|cause| Error::new(ErrorKind::Config, operation.to_owned()).caused_by(cause))?;
     let failed = |cause| error(operation.to_owned(), cause);
     let config = options.settings.client(&[], &[]);
-    let client: BaseConsumer<Quiet> = config.create_with_context(Quiet).map_err(failed)?;
+    let client = Consumer::new(&config).map_err(failed)?;
     let asked = Instant::now();
     let metadata = client.fetch_metadata(None, options.connect_within).map_err(|cause| {
-        failed(cause).with_hint(format!(
-            "no answer from the brokers at {} after {:?}",
-            options.settings.brokers,
-            asked.elapsed()
-        ))
+        failed(cause).with_hint(client.auth_failure().unwrap_or_else(|| {
+            format!(
+                "no answer from the brokers at {} after {:?}",
+                options.settings.brokers,
+                asked.elapsed()
+            )
+        }))
     })?;
-    let names = metadata.topics().iter().map(|topic| topic.name());
+    let names = metadata.topics.iter().map(|(name, _)| name.as_str());
     let matching = names.filter(|name| !name.starts_with("__") && regex.is_match(name));
     let mut topics: Vec<String> = matching.map(str::to_owned).collect();
     topics.sort_unstable();

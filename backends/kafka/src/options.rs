@@ -10,11 +10,13 @@ use std::thread;
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use procession_core::{Error, ErrorKind, Router};
+use procession_core::{BoxError, Error, ErrorKind, Router};
 
 use crate::KafkaLog;
 use crate::log::{check_sending, enter};
 use crate::names::check_topic;
+use crate::oauth::{OAuthToken, Tokens};
+use crate::reserved;
 use crate::router::Murmur2;
 use crate::settings::Settings;
 
@@ -67,13 +69,46 @@ impl KafkaOptions {
     }
 
     /// Sets a property of librdkafka, by its own name: `security.protocol`, `client.rack`,
-    /// `fetch.min.bytes`. It goes to every client that is made for this topic. Those that carry promises of this
-    /// crate, or would have no effect here (`statistics.interval.ms`), are refused when the options are used,
-    /// with the reason; so are unknown ones, and those that cannot work with the others.
+    /// `fetch.min.bytes`. It goes to every client that is made for this topic.
+    ///
+    /// Properties that this crate sets itself are accepted only with the same value (`acks=all`,
+    /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused with the
+    /// reason when connecting.
     pub fn set(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         if let Err(error) = self.settings.set(name.into(), value.into()) {
             self.refused.get_or_insert(error);
         }
+        self
+    }
+
+    /// Authenticates with SASL/OAUTHBEARER, as used for OIDC and Amazon MSK IAM. `security.protocol` then
+    /// defaults to `SASL_SSL`. Needs the feature `ssl` (`kafka-ssl` of `procession`).
+    ///
+    /// `provider` is called when connecting, and then on a background thread in the second half of each token's
+    /// lifetime. All clients created from these options and their clones share the token. The provider may block,
+    /// but needs a timeout of its own: connecting and closing a client wait for it.
+    ///
+    /// If the first call fails, connecting fails with [`Denied`](ErrorKind::Denied). Later failures are logged and
+    /// retried, and the current token stays in use until a broker rejects it.
+    ///
+    /// ```no_run
+    /// # use std::time::{Duration, SystemTime};
+    /// # use procession_kafka::{KafkaLog, OAuthToken};
+    /// # fn request_jwt() -> std::io::Result<(String, Duration)> { Ok(Default::default()) }
+    /// # async fn f() -> Result<(), procession_core::Error> {
+    /// let log = KafkaLog::connect("localhost:9093", "orders")
+    ///     .oauth_token(|| {
+    ///         let (jwt, expires_in) = request_jwt()?;
+    ///         Ok(OAuthToken::new(jwt, SystemTime::now() + expires_in))
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn oauth_token(
+        mut self,
+        provider: impl Fn() -> Result<OAuthToken, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        self.settings.tokens = Some(Arc::new(Tokens::new(Box::new(provider))));
         self
     }
 
@@ -85,7 +120,8 @@ impl KafkaOptions {
         self
     }
 
-    /// Creates the topic with so many partitions and replicas if there is none. An existing one is taken as it is.
+    /// Creates the topic with so many partitions and replicas if there is none. An existing one is taken as it is,
+    /// and needs no Create right.
     pub const fn create(mut self, partitions: NonZeroU32, replicas: u16) -> Self {
         self.create = Some((partitions, replicas));
         self
@@ -156,9 +192,11 @@ impl KafkaOptions {
             return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
         }
         self.refused.clone().map_or(Ok(()), Err)?;
+        self.settings.check_reserved(|name, value| reserved::agrees(self, name, value))?;
         if self.protocol != Protocol::Consumer {
             self.settings.check_session()?;
         }
+        self.settings.check_tokens()?;
         check_sending(self)
     }
 }

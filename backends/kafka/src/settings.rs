@@ -1,71 +1,96 @@
 //! What librdkafka is told: the user's properties, and those that this crate answers for.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use procession_core::{Error, ErrorKind};
-use rdkafka::ClientConfig;
 
-use crate::context::log_level;
-
-/// Properties of librdkafka that are not the user's: they carry promises of this crate, or would have no
-/// effect. And what to do instead.
-const OWNED: &[(&str, &str)] = &[
-    ("bootstrap.servers", "the brokers are named in `KafkaLog::connect`"),
-    ("metadata.broker.list", "the brokers are named in `KafkaLog::connect`"),
-    ("group.id", "the name of the subscription is the group; see `KafkaLog::subscribe`"),
-    ("enable.auto.commit", "what is finished is committed, and nothing else"),
-    ("enable.auto.offset.store", "what is finished is committed, and nothing else"),
-    ("auto.offset.reset", "choose with `ConsumerBuilder::start` and `out_of_range`"),
-    ("enable.partition.eof", "it is needed to commit positions behind the last record"),
-    ("partition.assignment.strategy", "choose with `KafkaOptions::protocol`"),
-    ("group.protocol", "choose with `KafkaOptions::protocol`"),
-    ("partitioner", "choose with `KafkaOptions::router`"),
-    ("enable.idempotence", "without it retries would swap the records of a group"),
-    ("acks", "a receipt says that all in-sync replicas have the record"),
-    ("request.required.acks", "a receipt says that all in-sync replicas have the record"),
-    ("transactional.id", "this producer has no transactions"),
-    ("delivery.report.only.error", "a receipt is a delivery report"),
-    ("queue.buffering.max.messages", "producers bound it: `ProducerBuilder::bytes_in_flight_max`"),
-    ("queue.buffering.max.kbytes", "producers bound it: `ProducerBuilder::bytes_in_flight_max`"),
-    ("message.max.bytes", "the topic says it (`max.message.bytes`)"),
-    (
-        "statistics.interval.ms",
-        "clients are watched by it; for numbers ask `Handle` and `KafkaLog::lag`",
-    ),
-];
+use crate::config::{Config, canonical};
+use crate::oauth::Tokens;
+use crate::reserved;
 
 /// Brokers and properties; cheap enough to clone where a client is made.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) brokers: String,
+    pub(crate) tokens: Option<Arc<Tokens>>,
     properties: BTreeMap<String, String>,
+    /// Checked when the options are complete, and never passed to librdkafka.
+    reserved: BTreeMap<String, String>,
+    /// `message.max.bytes`, for the producer only: it would raise the fetch size of consumers.
+    message_bytes_max: Option<usize>,
 }
 
 impl Settings {
     pub(crate) fn new(brokers: String) -> Self {
-        Self { brokers, properties: BTreeMap::new() }
+        Self {
+            brokers,
+            tokens: None,
+            properties: BTreeMap::new(),
+            reserved: BTreeMap::new(),
+            message_bytes_max: None,
+        }
     }
 
     /// Takes a property of librdkafka as it is; whether it exists is known when a client is made.
     pub(crate) fn set(&mut self, name: String, value: String) -> Result<(), Error> {
-        let refuse = |hint: String| {
-            let operation = format!("set the librdkafka property {name:?}");
-            Err(Error::new(ErrorKind::Config, operation).with_hint(hint))
-        };
-        if let Some((_, instead)) = OWNED.iter().find(|(owned, _)| *owned == name) {
-            return refuse(format!("it is not to be set: {instead}"));
-        }
         // Without the value: it may be a password.
         if name.contains('\0') || value.contains('\0') {
-            return refuse("neither its name nor its value can have a zero byte".to_owned());
+            return refuse(&name, "neither its name nor its value can have a zero byte");
         }
-        self.properties.insert(name, value);
+        if name == "message.max.bytes" {
+            let Ok(bytes @ 1000..) = value.trim().parse() else {
+                return refuse(&name, "it must be a number of bytes, at least 1000");
+            };
+            self.message_bytes_max = Some(bytes);
+        } else if reserved::reason(&name).is_some() {
+            self.reserved.insert(name, value);
+        } else {
+            self.properties.insert(canonical(&name).to_owned(), value);
+        }
         Ok(())
     }
 
+    /// Refuses a reserved property unless its value `agrees` with ours.
+    pub(crate) fn check_reserved(&self, agrees: impl Fn(&str, &str) -> bool) -> Result<(), Error> {
+        for (name, value) in &self.reserved {
+            if let Some(reason) = reserved::reason(name).filter(|_| !agrees(name, value)) {
+                return refuse(name, &format!("it cannot be {value:?}: {reason}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches the first token. Without one, librdkafka would wait and never connect.
+    pub(crate) fn check_tokens(&self) -> Result<(), Error> {
+        let Some(tokens) = &self.tokens else {
+            let has = |name, part| {
+                self.get(name).is_some_and(|value| value.to_uppercase().contains(part))
+            };
+            let built_in = has("sasl.oauthbearer.method", "OIDC")
+                || self.get("enable.sasl.oauthbearer.unsecure.jwt").is_some();
+            if has("security.protocol", "SASL") && has("sasl.mechanism", "OAUTHBEARER") && !built_in
+            {
+                return refuse("sasl.mechanism", "OAUTHBEARER needs `KafkaOptions::oauth_token`");
+            }
+            return Ok(());
+        };
+        if self.get("sasl.mechanism").is_some_and(|chosen| chosen != "OAUTHBEARER") {
+            return refuse("sasl.mechanism", "`KafkaOptions::oauth_token` needs OAUTHBEARER");
+        }
+        tokens.get().map(drop).map_err(|cause| {
+            let hint = format!("the provider given to `oauth_token` failed: {cause}");
+            Error::new(ErrorKind::Denied, "get an OAuth token").with_hint(hint).caused_by(cause)
+        })
+    }
+
+    pub(crate) const fn message_bytes_max(&self) -> Option<usize> {
+        self.message_bytes_max
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.properties.get(name).map(String::as_str)
+        self.properties.get(canonical(name)).map(String::as_str)
     }
 
     /// How long is meant by a number of milliseconds. What is no number librdkafka refuses by itself.
@@ -97,41 +122,35 @@ impl Settings {
     }
 
     /// The configuration of a client: `defaults`, then what the user chose, then what is `fixed`.
-    pub(crate) fn client(&self, defaults: &[(&str, &str)], fixed: &[(&str, &str)]) -> ClientConfig {
+    pub(crate) fn client(&self, defaults: &[(&str, &str)], fixed: &[(&str, &str)]) -> Config {
         // OpenSSL would clean up after itself when `main` returns, while threads of librdkafka go on
         // that need it: a process that leaves a client behind ended with SIGSEGV now and then. Whoever
         // initialises it first decides, and this says that it must not.
         #[cfg(feature = "ssl")]
         openssl_sys::init();
-        let mut config = ClientConfig::new();
-        config.set_log_level(log_level());
+        let mut config = Config::new(self.tokens.clone());
+        // Every client that fetches has a group. Brokers do not verify what they read from disk.
+        if fixed.iter().any(|(name, _)| *name == "group.id") {
+            config.set("check.crcs", "true");
+        }
+        if self.tokens.is_some() {
+            config.set("security.protocol", "SASL_SSL").set("sasl.mechanism", "OAUTHBEARER");
+        }
         for (name, value) in defaults {
-            config.set(*name, *value);
+            config.set(name, *value);
         }
         for (name, value) in &self.properties {
             config.set(name, value);
         }
         config.set("bootstrap.servers", &self.brokers);
         for (name, value) in fixed {
-            config.set(*name, *value);
+            config.set(name, *value);
         }
         config
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn properties_with_promises_are_refused_with_the_reason() {
-        let mut settings = Settings::new("localhost:9092".to_owned());
-        for (name, _) in OWNED {
-            let error = settings.set((*name).to_owned(), "1".to_owned()).unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::Config);
-            assert!(error.to_string().contains(name), "{error}");
-        }
-        settings.set("client.rack".to_owned(), "a".to_owned()).unwrap();
-        assert_eq!(settings.client(&[("client.rack", "b")], &[]).get("client.rack"), Some("a"));
-    }
+fn refuse(name: &str, hint: &str) -> Result<(), Error> {
+    let operation = format!("set the librdkafka property {name:?}");
+    Err(Error::new(ErrorKind::Config, operation).with_hint(hint.to_owned()))
 }

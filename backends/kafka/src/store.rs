@@ -9,17 +9,15 @@ use procession_core::{
     Commit, Committed, Epoch, Error, ErrorKind, Key, Log, LogId, LogInfo, Offset, OffsetStore,
     Partition, PartitionId, Progress,
 };
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as Start, TopicPartitionList};
 
 use crate::KafkaLog;
-use crate::context::Quiet;
 use crate::errors::{error, kind_of};
 use crate::log::is_of;
 use crate::metadata::Note;
 use crate::names::check_subscription;
-use crate::native::{Found, Place, TopicId, committed, committed_by, topic_ids};
+use crate::native::{Consumer, Found, Place, TopicId, committed, committed_by, topic_ids};
 use crate::options::on_a_thread;
 
 /// The progress of the subscriptions of one topic, as their members commit it.
@@ -138,19 +136,12 @@ impl OffsetStore for KafkaStore {
         let log = self.0.clone();
         on_a_thread("list subscriptions", move || {
             let failed = |cause| error("list subscriptions", cause);
-            let groups =
-                log.0.known.inquiry.client().fetch_group_list(None, ASK_WITHIN).map_err(failed)?;
-            let names: Vec<_> = groups.groups().iter().map(|group| group.name()).collect();
+            let groups = log.0.known.inquiry.client().group_names(ASK_WITHIN).map_err(failed)?;
+            let names: Vec<_> = groups.iter().map(String::as_str).collect();
             let names: Vec<_> = names.into_iter().filter(|name| !name.is_empty()).collect();
             // Its own client: one that has outlived its brokers would ask those that are gone.
-            let client: BaseConsumer<Quiet> = log
-                .0
-                .known
-                .options
-                .settings
-                .client(&[], &[])
-                .create_with_context(Quiet)
-                .map_err(failed)?;
+            let client =
+                Consumer::new(&log.0.known.options.settings.client(&[], &[])).map_err(failed)?;
             let found = committed_by(&client, &names, &all_partitions(&log), ASK_WITHIN);
             let found = found.map_err(|code| {
                 Error::new(kind_of(code), "list subscriptions").with_hint(code.to_string())
@@ -280,7 +271,7 @@ fn notes(found: Vec<Found>) -> impl Iterator<Item = Result<(Partition, Note), (P
 
 /// A client that names the group and never joins it.
 struct Outsider {
-    consumer: BaseConsumer<Quiet>,
+    consumer: Consumer,
     log: KafkaLog,
     group: String,
     doing: &'static str,
@@ -291,7 +282,7 @@ impl Outsider {
         check_subscription(group, doing)?;
         let fixed = [("group.id", group), ("enable.auto.commit", "false")];
         let config = log.0.known.options.settings.client(&[], &fixed);
-        let consumer = config.create_with_context(Quiet).map_err(|cause| error(doing, cause))?;
+        let consumer = Consumer::new(&config).map_err(|cause| error(doing, cause))?;
         Ok(Self { consumer, log, group: group.to_owned(), doing })
     }
 
@@ -338,20 +329,16 @@ impl Outsider {
         // Never negative.
         let _ = element.set_offset(Start::Offset(Note::place(offset)));
         element.set_metadata(note.encode(offset));
-        self.consumer.commit(&list, CommitMode::Sync).map_err(|cause| {
-            match cause.rdkafka_error_code() {
-                Some(
-                    Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress,
-                ) => self.error(ErrorKind::Locked, partition).with_hint(
+        self.consumer.commit(&list).map_err(|cause| match cause.rdkafka_error_code() {
+            Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
+                self.error(ErrorKind::Locked, partition).with_hint(
                     "the subscription has members, and the broker takes commits of theirs alone",
-                ),
-                Some(Code::OffsetMetadataTooLarge) => {
-                    self.error(ErrorKind::TooLarge, partition).with_hint(
-                        "the progress is longer than the brokers' `offset.metadata.max.bytes`",
-                    )
-                }
-                _ => error(self.doing, cause),
+                )
             }
+            Some(Code::OffsetMetadataTooLarge) => self
+                .error(ErrorKind::TooLarge, partition)
+                .with_hint("the progress is longer than the brokers' `offset.metadata.max.bytes`"),
+            _ => error(self.doing, cause),
         })
     }
 }

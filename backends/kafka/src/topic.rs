@@ -1,24 +1,16 @@
 //! What the brokers say of a topic, and making one.
 
 use std::collections::HashMap;
-use std::future::Future;
 use std::num::NonZeroU32;
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use procession_core::{CleanupPolicy, Error, ErrorKind};
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
-use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::KafkaOptions;
-use crate::context::Quiet;
 use crate::errors::{error, kind_of};
 use crate::inquiry::{Inquiry, may_ask_again};
-use crate::native::{TopicId, controller, topic_ids};
+use crate::native::{TopicId, controller, create_topic, topic_config, topic_ids};
 
 /// The properties of a topic, by Kafka's names.
 #[derive(Debug)]
@@ -47,25 +39,27 @@ impl TopicConfig {
     }
 }
 
-/// Reads the topic's properties; `None` if the brokers do not provide them.
+/// Reads the topic's properties. Fails with [`Code::NotController`] if the cluster has no admin API.
 pub(crate) fn describe(
     inquiry: &Inquiry,
-    options: &KafkaOptions,
+    topic: &str,
     deadline: Instant,
-) -> Option<TopicConfig> {
-    let left = || deadline.saturating_duration_since(Instant::now());
-    // A cluster that names no broker for it would let us wait in vain.
-    let brokers = inquiry.metadata(&options.topic, deadline).ok()?;
-    let controller = controller(inquiry.client().client());
-    brokers.brokers().iter().find(|broker| broker.id() == controller)?;
-    let config = options.settings.client(&[], &[]);
-    let admin: AdminClient<Quiet> = config.create_with_context(Quiet).ok()?;
-    let how = AdminOptions::new().request_timeout(Some(left()));
-    let topic = ResourceSpecifier::Topic(&options.topic);
-    let answers = wait(admin.describe_configs([&topic], &how)).ok()?;
-    let described = answers.into_iter().next()?.ok()?;
-    let entries = described.entries.into_iter();
-    Some(TopicConfig(entries.filter_map(|entry| Some((entry.name, entry.value?))).collect()))
+) -> Result<TopicConfig, Code> {
+    let metadata = inquiry.metadata(topic, deadline);
+    let metadata = metadata.map_err(|cause| cause.rdkafka_error_code().unwrap_or(Code::Fail))?;
+    // The request would wait for a controller until it times out.
+    if !metadata.brokers.contains(&controller(inquiry.client().client())) {
+        return Err(Code::NotController);
+    }
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        match topic_config(&inquiry.client(), topic, left).map_err(|(code, _)| code) {
+            // A new topic reaches the brokers one by one.
+            Err(Code::UnknownTopicOrPartition | Code::BrokerTransportFailure)
+                if may_ask_again(deadline) => {}
+            answer => return answer.map(TopicConfig),
+        }
+    }
 }
 
 /// How many partitions the topic has. One that was `just_created` may take a moment to be known.
@@ -79,13 +73,12 @@ pub(crate) fn count_partitions(
     loop {
         let metadata =
             inquiry.metadata(topic, deadline).map_err(|cause| error(operation.clone(), cause))?;
-        let found = metadata.topics().iter().find(|found| found.name() == topic);
-        let count = found.map_or(0, |found| found.partitions().len() as u32);
-        let code = found.and_then(|found| found.error()).map(Code::from);
-        match (code, NonZeroU32::new(count)) {
+        let found = metadata.topics.iter().find(|(name, _)| name == topic);
+        let count = found.map_or(Ok(0), |(_, count)| *count);
+        match (count.err(), count.ok().and_then(NonZeroU32::new)) {
             (None, Some(count)) => return Ok(count),
             (Some(Code::LeaderNotAvailable | Code::UnknownTopicOrPartition), _) | (None, None)
-                if just_created && Instant::now() < deadline => {}
+                if just_created && may_ask_again(deadline) => {}
             (Some(code), _) => {
                 let error = Error::new(kind_of(code), operation);
                 return Err(match kind_of(code) {
@@ -110,7 +103,8 @@ pub(crate) fn identify(
 ) -> Result<Vec<Option<TopicId>>, Code> {
     loop {
         let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_secs(1));
-        let answer = topic_ids(inquiry.client().client(), topics, left);
+        let client = inquiry.client();
+        let answer = client.request(left, |within| topic_ids(client.client(), topics, within));
         let code =
             match answer.map(|ids| topics.iter().map(|name| ids.get(*name).copied()).collect()) {
                 Ok(Some(ids)) => return Ok(ids),
@@ -118,7 +112,7 @@ pub(crate) fn identify(
                 Ok(None) => Code::UnknownTopicOrPartition,
                 Err(code) => code,
             };
-        if !may_ask_again(deadline) {
+        if kind_of(code) == ErrorKind::Denied || !may_ask_again(deadline) {
             // It may have lost its brokers for good (see `native::Lifeline`). Without another one the next who
             // asks hears why.
             let _ = inquiry.renew();
@@ -127,48 +121,23 @@ pub(crate) fn identify(
     }
 }
 
+/// Creates the topic unless it exists.
 pub(crate) fn create(
+    inquiry: &Inquiry,
     options: &KafkaOptions,
     partitions: NonZeroU32,
     replicas: u16,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let operation = format!("create topic \"{}\"", options.topic);
-    let failed = |cause| error(operation.clone(), cause);
-    let config = options.settings.client(&[], &[]);
-    let admin: AdminClient<Quiet> = config.create_with_context(Quiet).map_err(failed)?;
-    let partitions = i32::try_from(partitions.get()).unwrap_or(i32::MAX);
-    let topic =
-        NewTopic::new(&options.topic, partitions, TopicReplication::Fixed(i32::from(replicas)));
-    let topic =
-        options.topic_config.iter().fold(topic, |topic, (name, value)| topic.set(name, value));
+    let KafkaOptions { topic, topic_config, .. } = options;
+    let size = (i32::try_from(partitions.get()).unwrap_or(i32::MAX), i32::from(replicas));
     let left = deadline.saturating_duration_since(Instant::now());
-    let how = AdminOptions::new().operation_timeout(Some(left)).request_timeout(Some(left));
-    let results = wait(admin.create_topics([&topic], &how)).map_err(failed)?;
-    match results.into_iter().next() {
-        Some(Err((_, code))) if code != Code::TopicAlreadyExists => {
-            Err(Error::new(kind_of(code), operation).with_hint(code.to_string()))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Waits for an answer. Unlike an executor's `block_on` it may be called from within one.
-fn wait<F: Future>(future: F) -> F::Output {
-    struct Unpark(Thread);
-
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
+    match create_topic(&inquiry.client(), topic, size, topic_config, left) {
+        Ok(()) | Err((Code::TopicAlreadyExists, _)) => Ok(()),
+        // Brokers check the Create right before they check whether the topic exists.
+        Err(_) if count_partitions(inquiry, topic, deadline, false).is_ok() => Ok(()),
+        Err((code, reason)) => Err(Error::new(kind_of(code), format!("create topic \"{topic}\""))
+            .with_hint(reason)
+            .caused_by(code)),
     }
 }

@@ -226,21 +226,6 @@ fn partitions_that_are_added_are_read_too() {
 
 // ---- Records that cannot be read -------------------------------------------------------------
 
-/// Goal: a partition never stays unread in silence. Method: a codec that only a feature brings; the broker
-/// compresses anew what it takes.
-#[cfg(not(feature = "zstd"))]
-#[test]
-#[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_topic_that_this_build_cannot_decompress_ends_the_run_and_says_what_is_missing() {
-    let brokers = support::broker();
-    let site = Site::at(brokers.clone(), "codec");
-    block_on(Admin::new(&brokers).create(&site.topic, 1, &[("compression.type", "zstd")]));
-    site.append(0, (0..10).map(|n| Record::new("a", format!("{n} of many that look alike"))));
-    let error = site.join("m1", QUICK).end().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unsupported, "{error:?}");
-    assert!(format!("{error:?}").contains("zstd"), "{error:?}");
-}
-
 /// Goal: progress never passes a record that could not be read. Method: one byte of it is changed where the
 /// broker has it, between others that are sound.
 #[test]
@@ -248,7 +233,7 @@ fn a_topic_that_this_build_cannot_decompress_ends_the_run_and_says_what_is_missi
 fn a_damaged_record_ends_the_run_and_is_still_there_when_it_is_mended() {
     let brokers = support::broker();
     let state = support::variable("PROCESSION_KAFKA_STATE").expect("scripts/kafka sets it");
-    let site = Site::new(&brokers, "damaged", 1).set("check.crcs", true);
+    let site = Site::new(&brokers, "damaged", 1);
     for payload in ["sound", "brittle", "behind"] {
         site.append(0, (0..3).map(|n| Record::new(n.to_string(), payload)));
     }

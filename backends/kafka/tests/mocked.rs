@@ -121,7 +121,6 @@ fn what_this_build_cannot_do_is_said_with_the_feature_that_can() {
         (cfg!(feature = "ssl"), "ssl.ca.location", "/ca.pem", "`kafka-ssl`"),
         // Nobody has asked for Kerberos here, and it is meant.
         (cfg!(feature = "gssapi"), "security.protocol", "sasl_plaintext", "`kafka-gssapi`"),
-        (cfg!(feature = "zstd"), "compression.codec", "zstd", "`kafka-zstd`"),
     ];
     for (is_there, name, value, feature) in needs {
         if is_there {

@@ -1,6 +1,6 @@
 //! One record on its way: what is sent, who waits for it, and what became of it.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 
@@ -19,6 +19,8 @@ pub(crate) struct Letter {
     number: u64,
     /// How many clients gave it back.
     returned: AtomicU8,
+    /// How many Produce requests its client had sent when it took the record.
+    pub(crate) requests_before: AtomicU64,
     info: Arc<LogInfo>,
     partition: Partition,
     state: Mutex<State>,
@@ -51,7 +53,14 @@ impl Letter {
         permit: Option<Share>,
     ) -> Arc<Self> {
         let state = Mutex::new(State::Underway { record, permit, waker: None });
-        Arc::new(Self { number, returned: AtomicU8::new(0), info, partition, state })
+        Arc::new(Self {
+            number,
+            returned: AtomicU8::new(0),
+            requests_before: AtomicU64::new(0),
+            info,
+            partition,
+            state,
+        })
     }
 
     pub(super) const fn number(&self) -> u64 {
@@ -85,9 +94,16 @@ impl Letter {
                 Outcome::Stored(Receipt::new(self.partition, offset, None, self.info.delivers))
             }
             Report::Somewhere => Outcome::Unknown(self.error(ErrorKind::Repeated)),
+            // Brokers before Kafka 2.4 answer CORRUPT_MESSAGE.
+            Report::Refused(code @ (Code::InvalidRecord | Code::InvalidMessage)) if record.key().is_none() => {
+                let hint = "the broker rejected a record without a key, as it does on a compacted topic; compaction \
+                            needs a key in every record, and a dead-letter or park topic needs `cleanup.policy=delete`";
+                Outcome::Refused(reveal(record), self.because(code, fatal).with_hint(hint))
+            }
             Report::Refused(code) => Outcome::Refused(reveal(record), self.because(code, fatal)),
             Report::Unknown(code) => {
-                let hint = format!("nobody can say whether it was written ({code})");
+                let reason = fatal.map_or_else(|| code.to_string(), |(_, reason)| reason.clone());
+let hint = format!("the record may or may not be stored: {reason}");
                 let error = self.error(ErrorKind::Unknown).with_hint(hint);
                 Outcome::Unknown(error.caused_by(KafkaError::MessageProduction(code)))
             }
@@ -128,16 +144,20 @@ impl Letter {
                 .caused_by(cause),
             (Code::MessageSizeTooLarge, _) => self.too_large("max.message.bytes").caused_by(cause),
             (Code::MessageBatchTooLarge, _) => self.too_large("segment.bytes").caused_by(cause),
-            _ => self.error(kind_of(code)).caused_by(cause),
+            (Code::InvalidTimestamp, _) => {
+                let hint = "its timestamp is outside the topic's `message.timestamp.before.max.ms` or \
+                            `message.timestamp.after.max.ms`";
+                self.error(kind_of(code)).with_hint(hint).caused_by(cause)
+            }
+            _ => self.error(kind_of(code)).with_hint(code.to_string()).caused_by(cause),
         }
     }
 
-    /// The limit that we were told when we connected was none, or is none any more.
+    /// The topic's limit was unknown, has been lowered, or is exceeded even after compression.
     fn too_large(&self, setting: &str) -> Error {
         self.error(ErrorKind::TooLarge).with_hint(format!(
-            "the brokers take less than {} bytes, the limit when this log was connected; raise `{setting}` of the \
-             topic, or connect again and keep the body elsewhere",
-            self.info.record_bytes_max
+            "the broker rejected the record's batch as too large; raise `{setting}` of the topic, set the client \
+             property `message.max.bytes` to it, or keep the body elsewhere"
         ))
     }
 

@@ -1,14 +1,15 @@
 //! The thread that owns the client: makes it, hears its reports, and replaces it when it has ended.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use procession_core::{ErrorKind, Permit};
-use rdkafka::ClientConfig;
+use procession_core::{ErrorKind, Permit, Record};
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
+use super::Limits;
 use super::letter::{Letter, Share};
+use crate::config::Config;
 use crate::errors::{error, kind_of};
 use crate::native::{Producer, Report};
 
@@ -17,7 +18,8 @@ const CLOSE_WITHIN: Duration = Duration::from_millis(if cfg!(test) { 300 } else 
 
 /// Where letters wait, or leave at once.
 pub(crate) struct Line {
-    config: ClientConfig,
+    config: Config,
+    limits: Limits,
     topic: String,
     look_every: Duration,
     look: Look,
@@ -25,6 +27,8 @@ pub(crate) struct Line {
     /// Until when the last records may be on their way, once nothing more will come.
     closing: OnceLock<Instant>,
     numbers: AtomicU64,
+    /// Set under the `state` lock by the first record that needs compression, and never cleared.
+    compress: AtomicBool,
 }
 
 /// Looks whether the topic has more partitions. It must not wait.
@@ -43,13 +47,14 @@ pub(super) enum State {
 impl Line {
     /// While there is a client it looks for more partitions every so often.
     pub(crate) fn new(
-        config: ClientConfig,
+        config: Config,
+        limits: Limits,
         topic: String,
         look_every: Duration,
         look: Look,
     ) -> Self {
-        let (state, closing, numbers) = Default::default();
-        Self { config, topic, look_every, look, state, closing, numbers }
+        let (state, closing, numbers, compress) = Default::default();
+        Self { config, limits, topic, look_every, look, state, closing, numbers, compress }
     }
 
     /// Partitions were added: a client that does not know them would refuse their records.
@@ -64,6 +69,24 @@ impl Line {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing panics while it is held that could leave it half changed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether `record` needs compression. A client's codec is fixed, so the first such record, and all
+    /// after it, are held until the current client has drained and a compressing one has replaced it.
+    pub(super) fn compress_if_needed(&self, state: &mut State, record: &Record) -> bool {
+        let needed = self.limits.needs_compression(record);
+        if needed
+            && !self.compress.swap(true, Ordering::SeqCst)
+            && let State::Open(producer) = state
+        {
+            producer.wake();
+            *state = State::Held(Vec::new());
+        }
+        needed
+    }
+
+    fn compresses(&self) -> bool {
+        self.compress.load(Ordering::SeqCst)
     }
 
     /// Nothing more will come.
@@ -81,10 +104,13 @@ impl Line {
 
     /// The whole life of the thread.
     pub(super) fn run(&self) {
-        while let Some(producer) = self.open() {
+        while let Some((producer, compresses)) = self.open() {
             let mut unsent = Vec::new();
             let mut looked = Instant::now();
-            while !self.is_closing() && producer.fatal().is_none() {
+            while !self.is_closing()
+                && compresses == self.compresses()
+                && producer.fatal().is_none()
+            {
                 self.hear(&producer, self.look_every.min(Duration::from_secs(1)), &mut unsent);
                 if looked.elapsed() >= self.look_every {
                     looked = Instant::now();
@@ -117,10 +143,16 @@ impl Line {
         self.closing.get().is_some()
     }
 
-    /// Makes a client and gives it what has waited.
-    fn open(&self) -> Option<Arc<Producer>> {
-        let made = Producer::new(&self.config, &self.topic);
+    /// Makes a client and gives it what has waited. Also returns whether it compresses dead letters.
+    fn open(&self) -> Option<(Arc<Producer>, bool)> {
+        let compresses = self.compresses();
+        let config = compresses.then(|| self.limits.compressing(&self.config));
+        let made = Producer::new(config.as_ref().unwrap_or(&self.config), &self.topic);
         let mut state = self.lock();
+        if compresses != self.compresses() {
+            drop((state, made));
+            return self.open();
+        }
         let State::Held(letters) = std::mem::replace(&mut *state, State::Idle) else {
             return None;
         };
@@ -145,7 +177,7 @@ impl Line {
                     true => State::Open(Arc::clone(&producer)),
                     false => State::Held(held),
                 };
-                Some(producer)
+                Some((producer, compresses))
             }
             Err(cause) => {
                 let error = error(format!("append to log \"{}\"", self.topic), cause);

@@ -9,8 +9,10 @@
 //! The client is made by a thread of its own, when the first record comes, and again after an error
 //! that ended it (librdkafka: "fatal"): what the old one had is reported first; the new one gets what
 //! was never sent, and then what came meanwhile. So records of a group never pass each other.
+//! The client is replaced in the same way when authentication fails, and when a dead letter needs compression.
 
 mod letter;
+mod limits;
 mod line;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 pub(crate) use letter::Letter;
 use letter::{Share, appending, error};
+pub(crate) use limits::{DEFAULT_BATCH_BYTES, Limits};
 pub(crate) use line::Line;
 use line::State;
 
@@ -49,7 +52,9 @@ impl Sender {
         let mut refused = Vec::new();
         let mut line = self.line.lock();
         let letters = records.into_iter().map(|(partition, record)| {
-            let objection = objection(info, durability, stamp.is_some(), partition, &record);
+            let compressed = self.line.compress_if_needed(&mut line, &record);
+            let objection =
+                objection(info, durability, stamp.is_some(), partition, &record, compressed);
             let (number, info) = (self.line.number(), Arc::clone(info));
             let letter = Letter::new(number, info, partition, disguise(record), share());
             let taken = match objection {
@@ -111,6 +116,7 @@ fn objection(
     stamped: bool,
     partition: Partition,
     record: &Record,
+    compressed: bool,
 ) -> Option<Error> {
     let error = |kind| error(kind, info, partition);
     if stamped {
@@ -120,10 +126,10 @@ fn objection(
         Some(error(ErrorKind::Unsupported))
     } else if partition.get() >= info.partitions.get() {
         Some(error(ErrorKind::NotFound))
-    } else if record.size_bytes() > info.record_bytes_max {
+    } else if !compressed && record.size_bytes() > info.record_bytes_max {
         let hint = format!(
-            "the record has {} bytes, the limit is {}; raise `max.message.bytes` of the topic and connect \
-             again, or keep the body elsewhere",
+            "the record has {} bytes, the limit is {}; raise `max.message.bytes` of the topic (and \
+             `message.max.bytes` if you set it) and connect again, or keep the body elsewhere",
             record.size_bytes(),
             info.record_bytes_max
         );

@@ -48,7 +48,7 @@ use self::home::home;
 use self::others::Others;
 use self::owner::{Manner, Owner};
 use self::seat::KafkaSeat;
-use crate::errors::{error, kind_of};
+use crate::errors::{error, explain, kind_of};
 use crate::inquiry::Inquiry;
 use crate::log::is_of;
 use crate::native::{Feed, GroupClient, TopicId};
@@ -122,7 +122,7 @@ impl Joining {
         let names: Vec<_> = self.topics.iter().map(String::as_str).collect();
         let deadline = Instant::now() + self.options.connect_within;
         let ids = identify(&self.inquiry, &names, deadline)
-            .map_err(|code| failed(code).with_hint(code.to_string()))?;
+            .map_err(|code| failed(code).with_hint(explain(code)))?;
         let is_other =
             |(name, id): &(&&str, Option<TopicId>)| id.is_some_and(|id| !self.is_same(name, id));
         match names.iter().zip(ids).find(is_other) {

@@ -1,14 +1,16 @@
 //! What happened.
 
 use std::ffi::{CStr, c_char};
-use std::ptr::NonNull;
+use std::ptr::{self, NonNull};
 
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{TopicPartitionList, bindings};
 
-use super::Message;
+use super::client::logged;
+use super::code::{self, RawCode};
 use super::message::lent;
+use super::{Message, array};
 
 /// One event, freed when it is dropped.
 #[derive(Debug)]
@@ -64,11 +66,23 @@ impl Event {
         }
     }
 
+    /// Passes a log event on to `tracing`; does nothing for other events.
+    pub(super) fn log(&self) {
+        let (event, mut facility, mut line, mut level) =
+            (self.0.as_ptr(), ptr::null(), ptr::null(), 0);
+        // SAFETY: the event is alive, and so are the strings of a log event.
+        unsafe {
+            if bindings::rd_kafka_event_log(event, &mut facility, &mut line, &mut level) == 0 {
+                logged(ptr::null(), level, facility, line);
+            }
+        }
+    }
+
     fn failure(&self) -> Kind<'_> {
         let event = self.0.as_ptr();
         // SAFETY: as in `kind`; the topic partition is ours to free, and is copied before.
         unsafe {
-            let code = Code::from(bindings::rd_kafka_event_error(event));
+            let code = Code::from(code::rd_kafka_event_error(event));
             let partition = bindings::rd_kafka_event_topic_partition(event);
             let place = partition.as_ref().map(|p| Place::copy(p));
             if !partition.is_null() {
@@ -110,7 +124,10 @@ pub(super) unsafe fn places(
     // SAFETY: promised by the caller.
     let elements = unsafe { elements(list) };
     // SAFETY: as above; topics are strings that end with a zero.
-    elements.iter().map(|e| (unsafe { Place::copy(e) }, result(e.err))).collect()
+    elements
+        .iter()
+        .map(|e| unsafe { (Place::copy(e), result(RawCode::read(&raw const e.err))) })
+        .collect()
 }
 
 /// # Safety
@@ -119,17 +136,11 @@ unsafe fn elements<'a>(
     list: *const bindings::rd_kafka_topic_partition_list_t,
 ) -> &'a [bindings::rd_kafka_topic_partition_t] {
     // SAFETY: promised by the caller; `cnt` elements lie at `elems`.
-    unsafe {
-        let Some(list) = list.as_ref() else { return &[] };
-        match usize::try_from(list.cnt) {
-            Ok(count) if count > 0 => std::slice::from_raw_parts(list.elems, count),
-            _ => &[],
-        }
-    }
+    unsafe { list.as_ref().map_or(&[], |list| array(list.elems, list.cnt)) }
 }
 
-pub(super) fn result(code: bindings::rd_kafka_resp_err_t) -> Result<(), Code> {
-    match Code::from(code) {
+pub(super) fn result(code: impl Into<Code>) -> Result<(), Code> {
+    match code.into() {
         Code::NoError => Ok(()),
         code => Err(code),
     }

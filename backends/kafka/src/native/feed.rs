@@ -7,6 +7,7 @@ use std::time::Duration;
 use rdkafka::bindings;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::code::RawCode;
 use super::event::text;
 use super::member::Ear;
 use super::{Kind, Message, Place, Queue};
@@ -108,7 +109,8 @@ impl std::fmt::Debug for Feed {
 /// # Safety
 /// `message` is one of librdkafka's: a record, or an error in the shape of one.
 unsafe fn kind(message: &bindings::rd_kafka_message_t) -> Kind<'_> {
-    let code = match Code::from(message.err) {
+    // SAFETY: the message is alive.
+    let code = match Code::from(unsafe { RawCode::read(&raw const message.err) }) {
         Code::NoError => return Kind::Message(Message::new(message)),
         code => code,
     };

@@ -7,16 +7,15 @@ use std::time::{Duration, Instant};
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings::{self, rd_kafka_admin_op_t};
 use rdkafka::client::{Client, ClientContext};
-use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::event::{Found, found, result};
-use super::{Event, Queue};
+use super::{Consumer, Event, Queue, code};
 
 /// What each of `groups` has committed for `partitions`. As many questions are under way as there are
 /// groups; an answer that is late is an error.
-pub(crate) fn committed_by<C: ConsumerContext>(
-    client: &BaseConsumer<C>,
+pub(crate) fn committed_by(
+    client: &Consumer,
     groups: &[&str],
     partitions: &TopicPartitionList,
     within: Duration,
@@ -46,9 +45,9 @@ impl Queue {
         Self(NonNull::new(queue).expect("a queue is made or the process ends"))
     }
 
-    fn ask<C: ConsumerContext>(
+    fn ask(
         &self,
-        client: &BaseConsumer<C>,
+        client: &Consumer,
         group: &str,
         partitions: &TopicPartitionList,
         id: usize,
@@ -86,7 +85,7 @@ impl Event {
         // SAFETY: the event is alive, and so is the one group that was asked for. On an event of
         // another type the accessors return null.
         unsafe {
-            result(bindings::rd_kafka_event_error(event))?;
+            result(code::rd_kafka_event_error(event))?;
             let answer = bindings::rd_kafka_event_ListConsumerGroupOffsets_result(event);
             if answer.is_null() {
                 return Err(Code::Fail);
@@ -99,7 +98,7 @@ impl Event {
             }
             let error = bindings::rd_kafka_group_result_error(*groups);
             if !error.is_null() {
-                return Err(Code::from(bindings::rd_kafka_error_code(error)));
+                return Err(Code::from(code::rd_kafka_error_code(error)));
             }
             let partitions = bindings::rd_kafka_group_result_partitions(*groups);
             Ok((bindings::rd_kafka_event_opaque(event).addr(), found(partitions)))

@@ -6,10 +6,11 @@
 
 use std::ffi::{CStr, CString};
 
+use rdkafka::bindings;
 use rdkafka::client::{Client, ClientContext};
-use rdkafka::{ClientConfig, bindings};
 
 use super::Event;
+use crate::config::Config;
 
 /// What a client is started with, and held by. For those that somebody polls all the time: others would keep
 /// their statistics for ever.
@@ -21,12 +22,18 @@ const LOOK_EVERY: &str = "5000";
 
 impl Lifeline {
     /// Gives the configuration for a client that is to be held.
-    pub(crate) fn tie(config: &ClientConfig) -> (ClientConfig, Self) {
+    pub(crate) fn tie(config: &Config) -> (Config, Self) {
         let mut config = config.clone();
         config.set("statistics.interval.ms", LOOK_EVERY);
+        let lifeline = Self::new(&config);
+        (config, lifeline)
+    }
+
+    /// Has an effect only if `config` came from [`tie`](Self::tie), which turns statistics on.
+    pub(super) fn new(config: &Config) -> Self {
         // A name with a zero byte finds no broker anyway.
         let brokers = CString::new(config.get("bootstrap.servers").unwrap_or_default());
-        (config, Self(brokers.unwrap_or_default()))
+        Self(brokers.unwrap_or_default())
     }
 
     /// Holds the client whose event this is.

@@ -5,22 +5,25 @@
 //! it hears, in the thread that polls, and the [`Feed`] hands it on behind the records that came before.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use rdkafka::TopicPartitionList;
 use rdkafka::bindings::{self, rd_kafka_resp_err_t, rd_kafka_topic_partition_list_t};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::producer::PARTITION_UA;
 use rdkafka::types::RDKafkaType;
-use rdkafka::{ClientConfig, TopicPartitionList};
 
-use super::event::{log_level, places, result, text};
-use super::{Feed, Kind, Lifeline, Queue, TopicId, topic_ids};
-use crate::context;
+use super::client::{Context, fatal_error, metadata, start};
+use super::code::{self, RawCode};
+use super::event::{places, result, text};
+use super::{Feed, Kind, Lifeline, Queue, TopicId, millis, topic_ids};
+use crate::config::Config;
+use crate::oauth::Tokens;
 
 /// A member of a group. Dropping it leaves the group, which takes as long as its coordinator.
 pub(crate) struct GroupClient {
@@ -47,13 +50,20 @@ pub(super) struct Ear {
     /// Nobody listens any more: the group is answered at once.
     deaf: AtomicBool,
     lifeline: Lifeline,
+    tokens: Option<Arc<Tokens>>,
 }
 
 impl ClientContext for Ear {}
 
+impl Context for Ear {
+    fn tokens(&self) -> Option<&Tokens> {
+        self.tokens.as_deref()
+    }
+}
+
 impl GroupClient {
     /// Joins the group that `config` names, with these topics. What happens is told to the feed.
-    pub(crate) fn join(config: &ClientConfig, topics: &[String]) -> KafkaResult<(Self, Feed)> {
+    pub(crate) fn join(config: &Config, topics: &[String]) -> KafkaResult<(Self, Feed)> {
         let (config, lifeline) = Lifeline::tie(config);
         let native = config.create_native_config()?;
         // SAFETY: the configuration is ours until the client takes it over. Each callback is given the
@@ -61,11 +71,10 @@ impl GroupClient {
         unsafe {
             bindings::rd_kafka_conf_set_rebalance_cb(native.ptr(), Some(rebalance));
             bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
-            bindings::rd_kafka_conf_set_log_cb(native.ptr(), Some(logged));
             bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(counted));
         }
-        let ear = Ear { lifeline, ..Ear::default() };
-        let client = Client::new(&config, native, RDKafkaType::RD_KAFKA_CONSUMER, ear)?;
+        let ear = Ear { lifeline, tokens: config.tokens(), ..Ear::default() };
+        let client = start(&config, native, RDKafkaType::RD_KAFKA_CONSUMER, ear)?;
         // SAFETY: the client is alive. Everything that it says comes on one queue from here on.
         unsafe { bindings::rd_kafka_poll_set_consumer(client.native_ptr()) };
         let is_static = config.get("group.instance.id").is_some_and(|id| !id.is_empty());
@@ -140,7 +149,7 @@ impl GroupClient {
         // SAFETY: all are alive during the call, which copies the list and keeps the queue. The opaque
         // pointer is never followed: it carries a number there and back.
         result(unsafe {
-            bindings::rd_kafka_commit_queue(
+            code::rd_kafka_commit_queue(
                 self.native(),
                 offsets.ptr(),
                 queue.0.as_ptr(),
@@ -158,7 +167,7 @@ impl GroupClient {
     ) -> Result<(), Code> {
         let millis = i32::try_from(within.as_millis()).unwrap_or(i32::MAX);
         // SAFETY: both are alive.
-        result(unsafe { bindings::rd_kafka_committed(self.native(), partitions.ptr(), millis) })
+        result(unsafe { code::rd_kafka_committed(self.native(), partitions.ptr(), millis) })
     }
 
     /// The identities of these topics.
@@ -177,20 +186,31 @@ impl GroupClient {
         partition: i32,
         within: Duration,
     ) -> KafkaResult<(i64, i64)> {
-        self.client.fetch_watermarks(topic, partition, within)
+        let (topic, mut low, mut high) = (CString::new(topic)?, -1, -1);
+        // SAFETY: client and name are alive.
+        let code = unsafe {
+            code::rd_kafka_query_watermark_offsets(
+                self.native(),
+                topic.as_ptr(),
+                partition,
+                &mut low,
+                &mut high,
+                millis(within),
+            )
+        };
+        result(code).map(|()| (low, high)).map_err(KafkaError::MetadataFetch)
     }
 
     /// All topics that a broker knows. Only the answer to the question for all of them lets librdkafka look anew at
     /// those that it has subscribed to.
     pub(crate) fn topics(&self, within: Duration) -> KafkaResult<BTreeSet<String>> {
-        let metadata = self.client.fetch_metadata(None, within)?;
-        let known = metadata.topics().iter().filter(|topic| topic.error().is_none());
-        Ok(known.map(|topic| topic.name().to_owned()).collect())
+        let all = metadata(&self.client, None, within).map_err(KafkaError::MetadataFetch)?.topics;
+        Ok(all.into_iter().filter_map(|(name, found)| found.is_ok().then_some(name)).collect())
     }
 
     /// Why it does nothing any more, if that is so.
     pub(crate) fn fatal_error(&self) -> Option<Code> {
-        self.client.fatal_error().map(|(code, _)| code)
+        fatal_error(&self.client).map(|(code, _)| code)
     }
 
     /// What it knows of itself as a member. librdkafka's own thread answers that at once.
@@ -239,7 +259,7 @@ impl Drop for GroupClient {
             if !self.is_static {
                 bindings::rd_kafka_unsubscribe(self.native());
             }
-            bindings::rd_kafka_consumer_close(self.native());
+            code::rd_kafka_consumer_close(self.native());
         }
     }
 }
@@ -302,7 +322,7 @@ unsafe extern "C" fn rebalance(
 /// A commit is answered.
 unsafe extern "C" fn committed(
     client: *mut bindings::rd_kafka_t,
-    code: rd_kafka_resp_err_t,
+    code: RawCode,
     partitions: *mut rd_kafka_topic_partition_list_t,
     id: *mut c_void,
 ) {
@@ -319,19 +339,9 @@ unsafe extern "C" fn failed(
 ) {
     // SAFETY: librdkafka calls this with a live client and a text that ends with a zero.
     unsafe {
-        let code = rd_kafka_resp_err_t::try_from(code).map_or(Code::Fail, Code::from);
+        let code = Code::from(RawCode(code));
         hear(client, Kind::Failed { code, reason: text(reason), place: None });
     }
-}
-
-unsafe extern "C" fn logged(
-    _client: *const bindings::rd_kafka_t,
-    level: c_int,
-    facility: *const c_char,
-    line: *const c_char,
-) {
-    // SAFETY: librdkafka calls this with texts that end with a zero.
-    unsafe { context::log(log_level(level), &text(facility), &text(line)) }
 }
 
 /// There are statistics.
@@ -385,7 +395,7 @@ unsafe fn outcome(error: *mut bindings::rd_kafka_error_t) -> Result<(), Code> {
     }
     // SAFETY: promised by the caller.
     unsafe {
-        let code = Code::from(bindings::rd_kafka_error_code(error));
+        let code = Code::from(code::rd_kafka_error_code(error));
         bindings::rd_kafka_error_destroy(error);
         Err(code)
     }

@@ -5,9 +5,15 @@
 
 #![expect(unsafe_code, reason = "calls into librdkafka; each is argued where it stands")]
 
+use std::time::Duration;
+
 use rdkafka::bindings;
 use rdkafka::client::{Client, ClientContext};
 
+mod admin;
+mod client;
+mod code;
+mod consumer;
 mod event;
 mod feed;
 mod groups;
@@ -20,6 +26,9 @@ mod producer;
 mod queue;
 mod topics;
 
+pub(crate) use admin::{create_topic, topic_config};
+pub(crate) use client::Metadata;
+pub(crate) use consumer::Consumer;
 pub(crate) use event::{Event, Found, Kind, Place, committed};
 pub(crate) use feed::Feed;
 pub(crate) use groups::committed_by;
@@ -36,4 +45,18 @@ pub(crate) use topics::{TopicId, topic_ids};
 pub(crate) fn controller<C: ClientContext>(client: &Client<C>) -> i32 {
     // SAFETY: the client is alive. The call answers at once, below zero if nobody was named.
     unsafe { bindings::rd_kafka_controllerid(client.native_ptr(), 0) }
+}
+
+fn millis(timeout: Duration) -> i32 {
+    i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX)
+}
+
+/// # Safety
+/// If `count` is positive, that many elements lie at `first` for as long as `'a`.
+unsafe fn array<'a, T>(first: *const T, count: impl TryInto<usize>) -> &'a [T] {
+    match count.try_into() {
+        // SAFETY: promised by the caller.
+        Ok(count @ 1..) => unsafe { std::slice::from_raw_parts(first, count) },
+        _ => &[],
+    }
 }

@@ -1,31 +1,47 @@
 //! Records into a producer, and what it reports of each.
 
-use std::ffi::{CString, c_char, c_void};
-use std::ptr::{self, NonNull};
-use std::sync::Arc;
-use std::time::Duration;
+use std::ffi::{c_char, c_int, c_void};
+use std::ptr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
-use procession_core::{Headers, Offset};
-use rdkafka::ClientConfig;
-use rdkafka::bindings::{self, rd_kafka_vtype_t as arg};
-use rdkafka::client::ClientContext;
-use rdkafka::config::RDKafkaLogLevel;
+use procession_core::{ErrorKind, Headers, Offset};
+use rdkafka::bindings::rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED as NOT_PERSISTED;
+use rdkafka::bindings::{self, rd_kafka_resp_err_t, rd_kafka_t, rd_kafka_vtype_t as arg};
+use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::message::DeliveryResult;
-use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
+use rdkafka::types::{RDKafkaApiKey, RDKafkaType};
 
-use super::{Event, Lifeline, Queue};
+use super::client::{Context, Topic, fatal_error, metadata, start};
+use super::code::{self, RawCode};
+use super::{Event, Kind, Lifeline, Queue};
 use crate::append::Letter;
-use crate::context::Quiet;
+use crate::config::Config;
+use crate::context::passing;
+use crate::errors::{is_auth_failure, kind_of};
+use crate::oauth::Tokens;
 
 /// A client that sends records to one topic.
 pub(crate) struct Producer {
     // Fields are dropped in this order: what refers to the client goes before it.
     topic: Topic,
     queue: Queue,
-    client: BaseProducer<Reports>,
+    client: Client<Shared>,
     lifeline: Lifeline,
+    /// Treated as fatal: librdkafka would retry until every record has timed out.
+    auth_failure: OnceLock<(Code, String)>,
 }
+
+/// The state that librdkafka's threads use.
+struct Shared {
+    /// Produce requests written to a socket.
+    requests: AtomicU64,
+    tokens: Option<Arc<Tokens>>,
+}
+
+/// How long a dropped producer waits for the reports of purged records.
+const PURGE_WITHIN: Duration = Duration::from_secs(5);
 
 /// What became of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,18 +58,34 @@ pub(crate) enum Report {
 }
 
 impl Producer {
-    pub(crate) fn new(config: &ClientConfig, topic: &str) -> KafkaResult<Self> {
+    pub(crate) fn new(config: &Config, topic: &str) -> KafkaResult<Self> {
         let (config, lifeline) = Lifeline::tie(config);
-        let client: BaseProducer<Reports> = config.create_with_context(Reports)?;
-        let topic = Topic::new(&client, topic)?;
-        let queue = Queue::of_producer(&client);
-        Ok(Self { topic, queue, client, lifeline })
+        let native = config.create_native_config()?;
+        let events = bindings::RD_KAFKA_EVENT_DR
+            | bindings::RD_KAFKA_EVENT_STATS
+            | bindings::RD_KAFKA_EVENT_ERROR;
+        // SAFETY: the configuration is ours until the client takes it; the name is copied.
+        unsafe {
+            bindings::rd_kafka_conf_set_events(native.ptr(), events);
+            bindings::rd_kafka_conf_interceptor_add_on_new(
+                native.ptr(),
+                c"procession".as_ptr(),
+                Some(created),
+                ptr::null_mut(),
+            );
+        }
+        let shared = Shared { requests: AtomicU64::new(0), tokens: config.tokens() };
+        let client = start(&config, native, RDKafkaType::RD_KAFKA_PRODUCER, shared)?;
+        let topic = Topic::new(&client, topic).map_err(KafkaError::Global)?;
+        let queue = Queue::main(&client);
+        Ok(Self { topic, queue, client, lifeline, auth_failure: OnceLock::new() })
     }
 
     /// Takes a record, behind all that were taken before. It is reported once, through
     /// [`poll`](Self::poll); until then `letter` must not let go of its record, because the payload
     /// is sent from where it lies.
     pub(crate) fn send(&self, letter: &Arc<Letter>) -> Result<(), Code> {
+        letter.requests_before.store(self.requests(), Ordering::Relaxed);
         letter.lend(|partition, record, millis| {
             let headers = HeaderList::new(record.headers())?;
             // A zero-length slice has an address too, so an empty value is not an absent one.
@@ -65,10 +97,10 @@ impl Producer {
             // reference in `opaque` keeps `letter`. The types of the arguments are those that
             // their tags name.
             let code = unsafe {
-                bindings::rd_kafka_producev(
-                    self.client.client().native_ptr(),
+                code::rd_kafka_producev(
+                    self.client.native_ptr(),
                     arg::RD_KAFKA_VTYPE_RKT,
-                    self.topic.0.as_ptr(),
+                    self.topic.as_ptr(),
                     arg::RD_KAFKA_VTYPE_PARTITION,
                     partition,
                     arg::RD_KAFKA_VTYPE_VALUE,
@@ -104,7 +136,15 @@ impl Producer {
     /// `each`.
     pub(crate) fn poll(&self, timeout: Duration, mut each: impl FnMut(Arc<Letter>, Report)) {
         let Some(event) = self.queue.poll(timeout) else { return };
-        self.lifeline.hold(self.client.client(), &event);
+        self.lifeline.hold(&self.client, &event);
+        event.log();
+        if let Kind::Failed { code, reason, .. } = event.kind() {
+            passing(Some(code), &reason);
+            if is_auth_failure(code, &reason) {
+                self.client.context().tokens().inspect(|tokens| tokens.invalidate());
+                self.auth_failure.get_or_init(|| (code, reason));
+            }
+        }
         // An event tells of one batch. librdkafka counts on from the offset of its first record, even
         // if that is none (-1): then the others' are none either, though they look like it.
         let mut placed = None;
@@ -113,7 +153,8 @@ impl Producer {
             // back here, once: a record is reported once.
             let letter = unsafe { Arc::from_raw(message._private.cast_const().cast::<Letter>()) };
             let placed = *placed.get_or_insert(message.offset >= 0);
-            each(letter, Report::of(message, placed));
+            let report = self.report(message, &letter, placed);
+            each(letter, report);
         });
     }
 
@@ -124,14 +165,15 @@ impl Producer {
 
     /// Whether nothing is left to report.
     pub(crate) fn is_idle(&self) -> bool {
-        self.client.in_flight_count() == 0
+        // SAFETY: the client is alive.
+        unsafe { bindings::rd_kafka_outq_len(self.client.native_ptr()) == 0 }
     }
 
     /// Sends now what still waits for company.
     pub(crate) fn hurry(&self) {
         // SAFETY: the client is alive. It waits 10 ms at the most, for that long nothing lingers.
         // Whether all is sent is seen from the reports.
-        let _ = unsafe { bindings::rd_kafka_flush(self.client.client().native_ptr(), 10) };
+        let _ = unsafe { bindings::rd_kafka_flush(self.client.native_ptr(), 10) };
     }
 
     /// Reports now what waits in the queues: a client that has ended may keep a record that came at that very
@@ -139,88 +181,118 @@ impl Producer {
     pub(crate) fn give_up_queued(&self) {
         let what = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_NON_BLOCKING;
         // SAFETY: the client is alive. What is purged is reported like anything else.
-        let _ = unsafe { bindings::rd_kafka_purge(self.client.client().native_ptr(), what) };
+        let _ = unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), what) };
     }
 
     /// Looks at the topic again: partitions may have been added.
     pub(crate) fn learn(&self, topic: &str, timeout: Duration) -> KafkaResult<()> {
-        self.client.client().fetch_metadata(Some(topic), timeout).map(drop)
+        metadata(&self.client, Some(topic), timeout).map(drop).map_err(KafkaError::MetadataFetch)
     }
 
     /// Why this client will never send anything again, if so.
     pub(crate) fn fatal(&self) -> Option<(Code, String)> {
-        self.client.client().fatal_error()
+        fatal_error(&self.client).or_else(|| self.auth_failure.get().cloned())
+    }
+
+    /// Interprets a delivery report. Its offset is valid only if it is `placed`.
+    fn report(
+        &self,
+        message: &bindings::rd_kafka_message_t,
+        letter: &Letter,
+        placed: bool,
+    ) -> Report {
+        // SAFETY: the message is alive, and it is a report.
+        let (code, status) = unsafe {
+            (RawCode::read(&raw const message.err), bindings::rd_kafka_message_status(message))
+        };
+        match Code::from(code) {
+            Code::NoError => match u64::try_from(message.offset) {
+                Ok(offset) if placed => Report::Stored(Offset::new(offset)),
+                _ => Report::Somewhere,
+            },
+            code if status == NOT_PERSISTED && !self.may_be_stored(letter, code) => {
+                Report::Refused(code)
+            }
+            code => Report::Unknown(code),
+        }
+    }
+
+    /// librdkafka reports "not persisted" after `NOT_LEADER_OR_FOLLOWER` and unexpected errors, although a broker can
+    /// send those after appending. Only a rejection, or that nothing was sent, proves that a record is not stored.
+    fn may_be_stored(&self, letter: &Letter, code: Code) -> bool {
+        let inconclusive = match code {
+            Code::InvalidDifferentRecord => false,
+            // After a fatal error, queued records are passed to the next client.
+            Code::PurgeQueue | Code::Fatal => fatal_error(&self.client).is_none(),
+            _ => matches!(kind_of(code), ErrorKind::Timeout | ErrorKind::Unavailable),
+        };
+        inconclusive && self.requests() > letter.requests_before.load(Ordering::Relaxed)
+    }
+
+    fn requests(&self) -> u64 {
+        self.client.context().requests.load(Ordering::SeqCst)
     }
 }
 
-impl Report {
-    /// What a message says, whose offset is one if it is `placed`.
-    fn of(message: &bindings::rd_kafka_message_t, placed: bool) -> Self {
-        // SAFETY: the message is alive, and it is a report.
-        let status = unsafe { bindings::rd_kafka_message_status(message) };
-        match (Code::from(message.err), status) {
-            (Code::NoError, _) => match u64::try_from(message.offset) {
-                Ok(offset) if placed => Self::Stored(Offset::new(offset)),
-                _ => Self::Somewhere,
-            },
-            (code, bindings::rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED) => {
-                Self::Refused(code)
-            }
-            (code, _) => Self::Unknown(code),
+impl Drop for Producer {
+    /// Gives every remaining record its outcome.
+    fn drop(&mut self) {
+        let all = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_INFLIGHT;
+        // SAFETY: the client is alive.
+        unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), all) };
+        let deadline = Instant::now() + PURGE_WITHIN;
+        while !self.is_idle() && Instant::now() < deadline {
+            self.poll(Duration::from_millis(100), |letter, report| {
+                drop(letter.settle(report, None))
+            });
         }
     }
 }
 
-/// What librdkafka calls itself: lines of its log, and the reports of what a client still had when
-/// it was dropped.
-struct Reports;
+impl ClientContext for Shared {}
 
-impl ClientContext for Reports {
-    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        Quiet.log(level, facility, message);
-    }
-
-    fn error(&self, error: KafkaError, reason: &str) {
-        Quiet.error(error, reason);
+impl Context for Shared {
+    fn tokens(&self) -> Option<&Tokens> {
+        self.tokens.as_deref()
     }
 }
 
-impl ProducerContext for Reports {
-    type DeliveryOpaque = Arc<Letter>;
-
-    fn delivery(&self, result: &DeliveryResult<'_>, letter: Arc<Letter>) {
-        let message = match result {
-            Ok(message) | Err((_, message)) => message,
-        };
-        // SAFETY: the pointer is that of the message, which is alive. The first of its batch is not
-        // known here, so neither is its place.
-        let report = Report::of(unsafe { &*message.ptr() }, false);
-        drop(letter.settle(report, None));
+/// Interceptors can only be added from this callback.
+unsafe extern "C" fn created(
+    client: *mut rd_kafka_t,
+    _config: *const bindings::rd_kafka_conf_t,
+    opaque: *mut c_void,
+    _reason: *mut c_char,
+    _reason_size: usize,
+) -> rd_kafka_resp_err_t {
+    // SAFETY: librdkafka passes a live client; the name is copied.
+    unsafe {
+        bindings::rd_kafka_interceptor_add_on_request_sent(
+            client,
+            c"procession".as_ptr(),
+            Some(sent),
+            opaque,
+        )
     }
 }
 
-struct Topic(NonNull<bindings::rd_kafka_topic_t>);
-
-// SAFETY: librdkafka's topic handles may be used from any thread, several at once.
-unsafe impl Send for Topic {}
-// SAFETY: as above.
-unsafe impl Sync for Topic {}
-
-impl Topic {
-    fn new(client: &BaseProducer<Reports>, name: &str) -> KafkaResult<Self> {
-        let name = CString::new(name)?;
-        let client = client.client().native_ptr();
-        // SAFETY: client and name are alive; a null configuration means that of the client.
-        let topic = unsafe { bindings::rd_kafka_topic_new(client, name.as_ptr(), ptr::null_mut()) };
-        NonNull::new(topic).map(Self).ok_or_else(|| KafkaError::ClientCreation(format!("{name:?}")))
+unsafe extern "C" fn sent(
+    client: *mut rd_kafka_t,
+    _socket: c_int,
+    _broker_name: *const c_char,
+    _broker_id: i32,
+    api_key: i16,
+    _api_version: i16,
+    _correlation_id: i32,
+    _size: usize,
+    _opaque: *mut c_void,
+) -> rd_kafka_resp_err_t {
+    if api_key == RDKafkaApiKey::Produce as i16 {
+        // SAFETY: librdkafka passes a live client, whose context is a `Shared`.
+        let shared = unsafe { &*bindings::rd_kafka_opaque(client).cast::<Shared>() };
+        shared.requests.fetch_add(1, Ordering::SeqCst);
     }
-}
-
-impl Drop for Topic {
-    fn drop(&mut self) {
-        // SAFETY: the reference that `new` took is given back once.
-        unsafe { bindings::rd_kafka_topic_destroy(self.0.as_ptr()) }
-    }
+    rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
 }
 
 /// Headers as librdkafka has them; null for none.

@@ -4,10 +4,9 @@ use std::ptr::NonNull;
 use std::time::Duration;
 
 use rdkafka::bindings;
-use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
-use rdkafka::producer::{BaseProducer, Producer as _, ProducerContext};
+use rdkafka::client::{Client, ClientContext};
 
-use super::Event;
+use super::{Consumer, Event};
 
 /// A reference to the queue of one consumer. It must be gone before the consumer is.
 #[derive(Debug)]
@@ -20,28 +19,17 @@ unsafe impl Sync for Queue {}
 
 impl Queue {
     /// The queue of a consumer that has a group; `None` without one.
-    pub(crate) fn of<C: ConsumerContext>(consumer: &BaseConsumer<C>) -> Option<Self> {
+    pub(crate) fn of(consumer: &Consumer) -> Option<Self> {
         let client = consumer.client().native_ptr();
         // SAFETY: the client lives as long as `consumer`; the call adds a reference, which `drop`
         // gives back, or returns null.
         NonNull::new(unsafe { bindings::rd_kafka_queue_get_consumer(client) }).map(Self)
     }
 
-    /// The queue on which a consumer without a group is told everything but records.
-    pub(crate) fn main<C: ConsumerContext>(consumer: &BaseConsumer<C>) -> Self {
-        let client = consumer.client().native_ptr();
-        // SAFETY: the client lives as long as `consumer`; the call adds a reference, which `drop`
-        // gives back.
-        let queue = unsafe { bindings::rd_kafka_queue_get_main(client) };
-        Self(NonNull::new(queue).expect("every client has a main queue"))
-    }
-
-    /// The queue on which a producer reports.
-    pub(crate) fn of_producer<C: ProducerContext>(producer: &BaseProducer<C>) -> Self {
-        let client = producer.client().native_ptr();
-        // SAFETY: the client lives as long as `producer`; the call adds a reference, which `drop`
-        // gives back.
-        let queue = unsafe { bindings::rd_kafka_queue_get_main(client) };
+    /// The queue of a client's errors, logs, statistics and delivery reports.
+    pub(super) fn main<C: ClientContext>(client: &Client<C>) -> Self {
+        // SAFETY: the client is alive; the call adds a reference, which `drop` gives back.
+        let queue = unsafe { bindings::rd_kafka_queue_get_main(client.native_ptr()) };
         Self(NonNull::new(queue).expect("every client has a main queue"))
     }
 

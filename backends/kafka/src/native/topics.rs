@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::ffi::CString;
 use std::time::{Duration, Instant};
 
-use rdkafka::bindings::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR as NO_ERROR;
 use rdkafka::bindings::{self, rd_kafka_admin_op_t};
 use rdkafka::client::{Client, ClientContext};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::client::metadata;
 use super::event::{result, text};
-use super::{Event, Queue};
+use super::{Event, Queue, code};
 
 /// A topic for as long as it lives: one that is made anew under the same name has another. As many bits of
 /// Kafka's own, which are random, as are enough against chance.
@@ -25,12 +25,11 @@ pub(crate) fn topic_ids<C: ClientContext>(
     within: Duration,
 ) -> Result<HashMap<String, Option<TopicId>>, Code> {
     // Left to itself the question goes to the controller, and there may be none for a while. Who has answered is there.
-    let failed = |cause: KafkaError| cause.rdkafka_error_code().unwrap_or(Code::Fail);
     let deadline = Instant::now() + within;
-    let ask = || client.fetch_metadata(names.first().copied(), within).map_err(failed);
+    let ask = || metadata(client, names.first().copied(), within);
     let metadata = match ask()? {
         // The first connection of a client has no number, and gives way to one that has.
-        first if first.orig_broker_id() < 0 => ask()?,
+        first if first.origin < 0 => ask()?,
         answer => answer,
     };
     let within = deadline.saturating_duration_since(Instant::now());
@@ -49,7 +48,7 @@ pub(crate) fn topic_ids<C: ClientContext>(
             std::ptr::null_mut(),
             0,
         );
-        let broker = metadata.orig_broker_id();
+        let broker = metadata.origin;
         bindings::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
         let count = pointers.len();
         let topics =
@@ -66,7 +65,7 @@ impl Event {
         // SAFETY: the event is alive, and so is all that it lends. On an event of another type, or of an error,
         // the accessors return null or nothing.
         unsafe {
-            result(bindings::rd_kafka_event_error(self.0.as_ptr()))?;
+            result(code::rd_kafka_event_error(self.0.as_ptr()))?;
             let answer = bindings::rd_kafka_event_DescribeTopics_result(self.0.as_ptr());
             if answer.is_null() {
                 return Err(Code::Fail);
@@ -78,7 +77,7 @@ impl Event {
             }
             let named = |topic: &*const bindings::rd_kafka_TopicDescription_t| {
                 let error = bindings::rd_kafka_TopicDescription_error(*topic);
-                if !error.is_null() && bindings::rd_kafka_error_code(error) != NO_ERROR {
+                if !error.is_null() && result(code::rd_kafka_error_code(error)).is_err() {
                     return None;
                 }
                 let id = bindings::rd_kafka_TopicDescription_topic_id(*topic);

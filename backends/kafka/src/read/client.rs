@@ -3,22 +3,19 @@
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind, Offset, Partition, Position, Timestamp};
-use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::{ClientConfig, Offset as KafkaOffset, TopicPartitionList};
+use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
 use crate::KafkaOptions;
-use crate::context::Quiet;
+use crate::config::Config;
 use crate::errors::error;
 use crate::inquiry::may_ask_again;
-use crate::native::{Event, Lifeline, Queue};
+use crate::native::{Consumer, Event, Lifeline, Queue};
 
 pub(super) struct Client {
     // Dropped in this order: the queue must be gone before the consumer is.
     queue: Queue,
-    consumer: BaseConsumer<Quiet>,
-    /// If it is polled all the time.
-    lifeline: Option<Lifeline>,
+    consumer: Consumer,
     topic: String,
     patience: Duration,
 }
@@ -26,25 +23,20 @@ pub(super) struct Client {
 impl Client {
     /// With these properties, where the user has not chosen others.
     pub(super) fn new(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<Self, Error> {
-        Self::start(options, &config(options, defaults), None)
+        Self::start(options, &config(options, defaults))
     }
 
     /// One that is polled all the time.
     pub(super) fn watching(options: &KafkaOptions) -> Result<Self, Error> {
-        let (config, lifeline) = Lifeline::tie(&config(options, &[]));
-        Self::start(options, &config, Some(lifeline))
+        Self::start(options, &Lifeline::tie(&config(options, &[])).0)
     }
 
-    fn start(
-        options: &KafkaOptions,
-        config: &ClientConfig,
-        lifeline: Option<Lifeline>,
-    ) -> Result<Self, Error> {
+    fn start(options: &KafkaOptions, config: &Config) -> Result<Self, Error> {
         let topic = options.topic.clone();
         let failed = |cause| error(format!("read log \"{topic}\""), cause);
-        let consumer: BaseConsumer<Quiet> = config.create_with_context(Quiet).map_err(failed)?;
+        let consumer = Consumer::new(config).map_err(failed)?;
         let queue = Queue::of(&consumer).expect("a consumer with a group has a queue");
-        Ok(Self { queue, consumer, lifeline, topic, patience: options.connect_within })
+        Ok(Self { queue, consumer, topic, patience: options.connect_within })
     }
 
     /// Reads on from these places, and from nowhere else. What was fetched before is forgotten.
@@ -61,11 +53,18 @@ impl Client {
     }
 
     pub(super) fn poll(&self, timeout: Duration) -> Option<Event> {
-        let event = self.queue.poll(timeout);
-        if let (Some(lifeline), Some(event)) = (&self.lifeline, &event) {
-            lifeline.hold(self.consumer.client(), event);
-        }
-        event
+        self.queue.poll(timeout)
+    }
+
+    /// Fails if authentication does. librdkafka would only keep reconnecting.
+    pub(super) fn check_auth(&self) -> Result<(), Error> {
+        let Some(reason) = self.consumer.auth_failure() else { return Ok(()) };
+        Err(Error::new(ErrorKind::Denied, format!("read log \"{}\"", self.topic)).with_hint(reason))
+    }
+
+    /// Why the last connection attempt failed.
+    pub(super) fn last_failure(&self) -> Option<String> {
+        self.consumer.last_failure()
     }
 
     /// When a wait for the brokers that begins now has taken too long.
@@ -138,12 +137,11 @@ impl Client {
     /// Asks the brokers, from which this client learns of new partitions too.
     fn knows_topic(&self) -> KafkaResult<bool> {
         let metadata = self.consumer.fetch_metadata(Some(&self.topic), self.patience)?;
-        let mut topics = metadata.topics().iter();
-        Ok(topics.any(|topic| topic.name() == self.topic && topic.error().is_none()))
+        Ok(metadata.topics.iter().any(|(name, found)| *name == self.topic && found.is_ok()))
     }
 }
 
-pub(super) fn config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> ClientConfig {
+pub(super) fn config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Config {
     let fixed = [
         // librdkafka assigns nothing without one. Nobody joins it, nothing is committed to it.
         ("group.id", "procession-reader"),

@@ -144,7 +144,7 @@ impl Reader {
         let (tell, answer) = oneshot::channel();
         let job = move |client: Result<&Client, Error>| {
             let answer = client.and_then(question);
-            let silence = [ErrorKind::Unavailable, ErrorKind::Timeout];
+            let silence = [ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Denied];
             let answered = !answer.as_ref().is_err_and(|error| silence.contains(&error.kind()));
             // Nobody listens if the future was dropped.
             drop(tell.send(answer));
@@ -277,13 +277,15 @@ fn gather(
             true => Duration::ZERO,
             false => deadline.saturating_duration_since(Instant::now()),
         };
-        let Some(event) = client.poll(patience) else {
+        let Some(event) = client.poll(patience.min(Duration::from_secs(1))) else {
             if harvest.has_records() {
                 break;
             }
+            client.check_auth().map_err(Lost::Error)?;
             if Instant::now() < deadline {
                 continue;
             }
+            let trouble = trouble.or_else(|| client.last_failure());
             let hint = trouble.unwrap_or_else(|| "no broker answered".to_owned());
             return Err(Lost::Error(Error::new(ErrorKind::Timeout, operation()).with_hint(hint)));
         };
@@ -302,7 +304,14 @@ fn gather(
                 if matches!(code, Code::AutoOffsetReset | Code::OffsetOutOfRange) {
                     return Err(Lost::Place(Partition::new(place.partition as u32)));
                 }
-                let error = Error::new(kind_of(code), operation()).with_hint(reason);
+                let partition =
+                    PartitionId::new(LogId::new(0), Partition::new(place.partition as u32));
+                let mut error = Error::new(kind_of(code), operation())
+                    .in_partition(partition)
+                    .with_hint(reason);
+                if let Ok(offset) = u64::try_from(place.offset) {
+                    error = error.at_offset(Offset::new(offset));
+                }
                 if !error.is_retryable() {
                     return Err(Lost::Error(error));
                 }

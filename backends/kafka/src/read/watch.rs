@@ -10,6 +10,7 @@ use procession_core::{Error, ErrorKind, Offset, Partition, Position};
 use super::client::Client;
 use super::horizon::Horizon;
 use crate::KafkaOptions;
+use crate::errors::kind_of;
 use crate::native::Kind;
 
 /// How long the watch goes on when nobody waits: starting it costs a connection.
@@ -66,7 +67,13 @@ fn watch(options: &KafkaOptions, horizon: &Horizon) -> Result<(), Error> {
                     raise(horizon, message.partition(), message.offset() + 1);
                 }
                 Some(Kind::End(place)) => raise(horizon, place.partition, place.offset),
-                Some(Kind::Failed { place: Some(_), .. }) => break,
+                Some(Kind::Failed { code, reason, place: Some(_) }) => match kind_of(code) {
+                    kind @ (ErrorKind::Denied | ErrorKind::Config) => {
+                        return Err(Error::new(kind, "watch a log for changes").with_hint(reason));
+                    }
+                    _ => break,
+                },
+                None => client.check_auth()?,
                 _ => {}
             }
         }

@@ -5,13 +5,11 @@ use std::time::{Duration, Instant};
 
 use procession_core::Offset;
 use rdkafka::TopicPartitionList;
-use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaResult;
 
 use super::client::config;
 use crate::KafkaOptions;
-use crate::context::Quiet;
-use crate::native::{Kind, Queue};
+use crate::native::{Consumer, Kind, Queue};
 
 /// A partition by its topic and number.
 pub(crate) type Place = (String, i32);
@@ -26,7 +24,7 @@ pub(crate) fn writers(
     within: Duration,
 ) -> KafkaResult<HashMap<Place, i32>> {
     let few = [("fetch.wait.max.ms", "10"), ("queued.min.messages", "1")];
-    let consumer: BaseConsumer<Quiet> = config(options, &few).create_with_context(Quiet)?;
+    let consumer = Consumer::new(&config(options, &few))?;
     let queue = Queue::of(&consumer).expect("a consumer with a group has a queue");
     let mut list = TopicPartitionList::new();
     for ((topic, number), offset) in &records {

@@ -62,6 +62,16 @@ impl Cluster {
         }
     }
 
+    /// Fails the next request of this type with a code that the bindings need not know.
+    #[expect(unsafe_code, reason = "the wrapper takes only known codes")]
+    pub(crate) fn fail_next(&self, api: Api, code: i32) {
+        // SAFETY: the cluster belongs to the client, which is alive. One code follows, as a C `int`.
+        unsafe {
+            let cluster = rd_kafka_handle_mock_cluster(self.0.client().native_ptr());
+            rdkafka::bindings::rd_kafka_mock_push_request_errors(cluster, api.into(), 1, code);
+        }
+    }
+
     /// What can be made to fail.
     pub(crate) fn faults(&self) -> MockCluster<'_, DefaultProducerContext> {
         self.0.client().mock_cluster().unwrap()

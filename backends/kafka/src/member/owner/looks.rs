@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use procession_core::{Claim, Offset, PartitionId};
 use rdkafka::TopicPartitionList;
-use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::Owner;

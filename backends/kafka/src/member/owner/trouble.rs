@@ -215,7 +215,7 @@ fn hint(code: Code, reason: &str) -> String {
                 .to_owned()
         }
         Code::NotImplemented | Code::UnsupportedCompressionType => {
-            format!("{reason}; what is compressed with zstd needs the feature `zstd`")
+            format!("{reason}; the linked librdkafka cannot decode this batch")
         }
         Code::FencedInstanceId => {
             "another member has joined with the same `group.instance.id`, and has its partitions now; each \

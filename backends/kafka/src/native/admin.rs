@@ -1,0 +1,128 @@
+//! The `CreateTopics` and `DescribeConfigs` requests.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::CString;
+use std::ptr;
+use std::time::Duration;
+
+use rdkafka::bindings::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
+use rdkafka::bindings::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY;
+use rdkafka::bindings::{self, rd_kafka_AdminOptions_t, rd_kafka_queue_t, rd_kafka_t};
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::event::{result, text};
+use super::{Consumer, Event, Queue, array, code, millis};
+
+/// An error code and the broker's explanation.
+type Failure = (Code, String);
+
+pub(crate) fn create_topic(
+    client: &Consumer,
+    name: &str,
+    (partitions, replicas): (i32, i32),
+    config: &BTreeMap<String, String>,
+    within: Duration,
+) -> Result<(), Failure> {
+    let name = terminate(name)?;
+    let config = config.iter().map(|(name, value)| Ok((terminate(name)?, terminate(value)?)));
+    let config = config.collect::<Result<Vec<_>, Failure>>()?;
+    let (mut reason, mut count) = ([0; 512], 0);
+    // SAFETY: the calls copy their arguments, and `topic` is destroyed once. The event answers this request and
+    // outlives what it lends.
+    unsafe {
+        let mut topic = bindings::rd_kafka_NewTopic_new(
+            name.as_ptr(),
+            partitions,
+            replicas,
+            reason.as_mut_ptr(),
+            reason.len(),
+        );
+        if topic.is_null() {
+            return Err((Code::InvalidArgument, text(reason.as_ptr())));
+        }
+        for (name, value) in &config {
+            bindings::rd_kafka_NewTopic_set_config(topic, name.as_ptr(), value.as_ptr());
+        }
+        let event = request(client, within, |client, options, queue| {
+            bindings::rd_kafka_CreateTopics(client, &mut topic, 1, options, queue);
+            bindings::rd_kafka_NewTopic_destroy(topic);
+        })?;
+        let answer = bindings::rd_kafka_event_CreateTopics_result(event.0.as_ptr());
+        let topics = bindings::rd_kafka_CreateTopics_result_topics(answer, &mut count);
+        array(topics, count).iter().try_for_each(|topic| {
+            result(code::rd_kafka_topic_result_error(*topic))
+                .map_err(|code| (code, text(bindings::rd_kafka_topic_result_error_string(*topic))))
+        })
+    }
+}
+
+/// The properties of a topic, including those inherited from the broker.
+pub(crate) fn topic_config(
+    client: &Consumer,
+    name: &str,
+    within: Duration,
+) -> Result<HashMap<String, String>, Failure> {
+    let (name, mut count) = (terminate(name)?, 0);
+    // SAFETY: the calls copy their arguments, and `topic` is destroyed once. The event answers this request and
+    // outlives what it lends.
+    unsafe {
+        let mut topic =
+            bindings::rd_kafka_ConfigResource_new(RD_KAFKA_RESOURCE_TOPIC, name.as_ptr());
+        if topic.is_null() {
+            return Err(failure(Code::InvalidArgument));
+        }
+        let event = request(client, within, |client, options, queue| {
+            bindings::rd_kafka_DescribeConfigs(client, &mut topic, 1, options, queue);
+            bindings::rd_kafka_ConfigResource_destroy(topic);
+        })?;
+        let answer = bindings::rd_kafka_event_DescribeConfigs_result(event.0.as_ptr());
+        let topics = bindings::rd_kafka_DescribeConfigs_result_resources(answer, &mut count);
+        let topic = *array(topics, count).first().ok_or_else(|| failure(Code::Fail))?;
+        result(code::rd_kafka_ConfigResource_error(topic)).map_err(failure)?;
+        let entries = bindings::rd_kafka_ConfigResource_configs(topic, &mut count);
+        let entries = array(entries, count).iter().map(|entry| {
+            let name = text(bindings::rd_kafka_ConfigEntry_name(*entry));
+            (name, text(bindings::rd_kafka_ConfigEntry_value(*entry)))
+        });
+        Ok(entries.collect())
+    }
+}
+
+/// Calls `send` and waits for the result on a queue of its own.
+fn request(
+    client: &Consumer,
+    within: Duration,
+    send: impl FnOnce(*mut rd_kafka_t, *const rd_kafka_AdminOptions_t, *mut rd_kafka_queue_t),
+) -> Result<Event, Failure> {
+    let (queue, client) = (Queue::new(client.client()), client.client().native_ptr());
+    // SAFETY: client, queue and event are alive; the options are destroyed once.
+    unsafe {
+        let options = bindings::rd_kafka_AdminOptions_new(client, RD_KAFKA_ADMIN_OP_ANY);
+        bindings::rd_kafka_AdminOptions_set_request_timeout(
+            options,
+            millis(within),
+            ptr::null_mut(),
+            0,
+        );
+        bindings::rd_kafka_AdminOptions_set_operation_timeout(
+            options,
+            millis(within),
+            ptr::null_mut(),
+            0,
+        );
+        send(client, options, queue.0.as_ptr());
+        bindings::rd_kafka_AdminOptions_destroy(options);
+        let event = queue.poll(within).ok_or_else(|| failure(Code::OperationTimedOut))?;
+        result(code::rd_kafka_event_error(event.0.as_ptr())).map_err(failure)?;
+        Ok(event)
+    }
+}
+
+fn terminate(text: &str) -> Result<CString, Failure> {
+    CString::new(text)
+        .map_err(|_| (Code::InvalidArgument, format!("{text:?} contains a zero byte")))
+}
+
+fn failure(code: Code) -> Failure {
+    (code, code.to_string())
+}

@@ -1,0 +1,250 @@
+//! A client that sends requests and reads assigned partitions, but joins no group.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::{self, NonNull};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rdkafka::TopicPartitionList;
+use rdkafka::bindings::{self, rd_kafka_t};
+use rdkafka::client::{Client, ClientContext};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
+use rdkafka::types::RDKafkaType;
+
+use super::client::{Context, Metadata, metadata, start};
+use super::code::{self, RawCode};
+use super::event::{places, result, text};
+use super::{Lifeline, Queue, array, millis};
+use crate::config::Config;
+use crate::context::passing;
+use crate::errors::{is_auth_failure, is_unanswered};
+use crate::oauth::Tokens;
+
+/// It need not be polled: librdkafka's background thread serves its errors, logs and statistics.
+pub(crate) struct Consumer(Client<Monitor>);
+
+/// Records why connections fail.
+pub(crate) struct Monitor {
+    failures: Mutex<Failures>,
+    lifeline: Lifeline,
+    tokens: Option<Arc<Tokens>>,
+}
+
+/// Connection failures since the last successful request.
+#[derive(Default)]
+struct Failures {
+    last: Option<String>,
+    auth: Option<(Instant, String)>,
+}
+
+/// How long a request waits before it checks for an authentication failure.
+const AUTH_CHECK_AFTER: Duration = Duration::from_secs(2);
+/// librdkafka reports a failure that persists every 30 s, so an older one has ended.
+const AUTH_FAILURE_AGE_MAX: Duration = Duration::from_secs(45);
+
+impl Consumer {
+    pub(crate) fn new(config: &Config) -> KafkaResult<Self> {
+        let native = config.create_native_config()?;
+        // SAFETY: the configuration is ours until the client takes it. The callbacks receive a `Monitor`.
+        unsafe {
+            bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
+            bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(counted));
+        }
+        let monitor = Monitor {
+            failures: Mutex::default(),
+            lifeline: Lifeline::new(config),
+            tokens: config.tokens(),
+        };
+        let client = start(config, native, RDKafkaType::RD_KAFKA_CONSUMER, monitor)?;
+        // SAFETY: the client is alive; each `Queue` gives its reference back.
+        unsafe {
+            let background =
+                NonNull::new(bindings::rd_kafka_queue_get_background(client.native_ptr()));
+            let background =
+                Queue(background.ok_or(KafkaError::Global(Code::CriticalSystemResource))?);
+            bindings::rd_kafka_queue_forward(
+                Queue::main(&client).0.as_ptr(),
+                background.0.as_ptr(),
+            );
+        }
+        Ok(Self(client))
+    }
+
+    pub(crate) const fn client(&self) -> &Client<Monitor> {
+        &self.0
+    }
+
+    /// Why the last connection attempt failed.
+    pub(crate) fn last_failure(&self) -> Option<String> {
+        self.0.context().lock().last.clone()
+    }
+
+    /// Why the TLS handshake or SASL authentication fails, if it does.
+    pub(crate) fn auth_failure(&self) -> Option<String> {
+        let (at, reason) = self.0.context().lock().auth.clone()?;
+        (at.elapsed() < AUTH_FAILURE_AGE_MAX).then_some(reason)
+    }
+
+    /// Runs a blocking request that is safe to repeat. librdkafka retries failed authentication until the request
+    /// times out; this returns [`Code::Authentication`] instead, and early.
+    pub(crate) fn request<T>(
+        &self,
+        within: Duration,
+        mut send: impl FnMut(Duration) -> Result<T, Code>,
+    ) -> Result<T, Code> {
+        let mut attempt = |timeout| match send(timeout) {
+            Err(code) if is_unanswered(code) && self.auth_failure().is_some() => {
+                Err(Code::Authentication)
+            }
+            answer => answer.inspect(|_| *self.0.context().lock() = Failures::default()),
+        };
+        let started = Instant::now();
+        match attempt(within.min(AUTH_CHECK_AFTER)) {
+            Err(code) if is_unanswered(code) && within > AUTH_CHECK_AFTER => {
+                attempt(within.saturating_sub(started.elapsed()))
+            }
+            answer => answer,
+        }
+    }
+
+    pub(crate) fn fetch_metadata(
+        &self,
+        topic: Option<&str>,
+        within: Duration,
+    ) -> KafkaResult<Metadata> {
+        self.request(within, |timeout| metadata(&self.0, topic, timeout))
+            .map_err(KafkaError::MetadataFetch)
+    }
+
+    /// Reads these partitions and no others.
+    pub(crate) fn assign(&self, list: &TopicPartitionList) -> KafkaResult<()> {
+        // SAFETY: both are alive, and the list is copied.
+        result(unsafe { bindings::rd_kafka_assign(self.native(), list.ptr()) })
+            .map_err(KafkaError::Rebalance)
+    }
+
+    pub(crate) fn unassign(&self) -> KafkaResult<()> {
+        // SAFETY: the client is alive; null stands for an empty list.
+        result(unsafe { bindings::rd_kafka_assign(self.native(), ptr::null()) })
+            .map_err(KafkaError::Rebalance)
+    }
+
+    /// Looks up the offset for each timestamp in `times`. Fails if any partition does.
+    pub(crate) fn offsets_for_times(
+        &self,
+        times: TopicPartitionList,
+        within: Duration,
+    ) -> KafkaResult<TopicPartitionList> {
+        let send = |timeout| {
+            // A partial answer overwrites some of the timestamps.
+            let list = times.clone();
+            // SAFETY: client and list are alive.
+            unsafe {
+                result(code::rd_kafka_offsets_for_times(
+                    self.native(),
+                    list.ptr(),
+                    millis(timeout),
+                ))?;
+                places(list.ptr()).into_iter().try_for_each(|(_, status)| status)?;
+            }
+            Ok(list)
+        };
+        self.request(within, send).map_err(KafkaError::MetadataFetch)
+    }
+
+    /// Fills in the committed offsets. Read them with [`committed`](super::committed).
+    pub(crate) fn committed_offsets(
+        &self,
+        list: TopicPartitionList,
+        within: Duration,
+    ) -> KafkaResult<TopicPartitionList> {
+        self.request(within, |timeout| {
+            // SAFETY: client and list are alive.
+            result(unsafe { code::rd_kafka_committed(self.native(), list.ptr(), millis(timeout)) })
+        })
+        .map_err(KafkaError::OffsetFetch)?;
+        Ok(list)
+    }
+
+    /// Commits and waits for the answer.
+    pub(crate) fn commit(&self, list: &TopicPartitionList) -> KafkaResult<()> {
+        // SAFETY: client and list are alive.
+        result(unsafe { code::rd_kafka_commit(self.native(), list.ptr(), 0) })
+            .map_err(KafkaError::ConsumerCommit)
+    }
+
+    /// The consumer groups that this user may describe.
+    pub(crate) fn group_names(&self, within: Duration) -> KafkaResult<Vec<String>> {
+        let send = |timeout| {
+            let mut list = ptr::null();
+            // SAFETY: the client is alive. A list, which may come with an error, is ours and is freed once.
+            unsafe {
+                let code = code::rd_kafka_list_groups(
+                    self.native(),
+                    ptr::null(),
+                    &mut list,
+                    millis(timeout),
+                );
+                let mut names = Vec::new();
+                if !list.is_null() {
+                    let groups = array((*list).groups, (*list).group_cnt);
+                    names.extend(groups.iter().map(|group| text(group.group)));
+                    bindings::rd_kafka_group_list_destroy(list);
+                }
+                result(code).map(|()| names)
+            }
+        };
+        self.request(within, send).map_err(KafkaError::GroupListFetch)
+    }
+
+    fn native(&self) -> *mut rd_kafka_t {
+        self.0.native_ptr()
+    }
+}
+
+impl Monitor {
+    fn lock(&self) -> MutexGuard<'_, Failures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ClientContext for Monitor {}
+
+impl Context for Monitor {
+    fn tokens(&self) -> Option<&Tokens> {
+        self.tokens.as_deref()
+    }
+}
+
+unsafe extern "C" fn failed(
+    _client: *mut rd_kafka_t,
+    code: c_int,
+    reason: *const c_char,
+    monitor: *mut c_void,
+) {
+    // SAFETY: librdkafka passes a terminated string and the client's context.
+    let (reason, monitor) = unsafe { (text(reason), &*monitor.cast::<Monitor>()) };
+    let code = Code::from(RawCode(code));
+    // This one only follows from the failures of single brokers.
+    if code == Code::AllBrokersDown {
+        return;
+    }
+    passing(Some(code), &reason);
+    if is_auth_failure(code, &reason) {
+        monitor.tokens().inspect(|tokens| tokens.invalidate());
+        monitor.lock().auth = Some((Instant::now(), reason.clone()));
+    }
+    monitor.lock().last = Some(reason);
+}
+
+unsafe extern "C" fn counted(
+    client: *mut rd_kafka_t,
+    statistics: *mut c_char,
+    _length: usize,
+    monitor: *mut c_void,
+) -> c_int {
+    // SAFETY: librdkafka passes a live client, a terminated string and the client's context.
+    unsafe { (*monitor.cast::<Monitor>()).lifeline.look(client, CStr::from_ptr(statistics)) };
+    // librdkafka frees the string.
+    0
+}

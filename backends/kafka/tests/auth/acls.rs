@@ -1,0 +1,52 @@
+//! Users without the DescribeConfigs and Create rights.
+
+use std::num::NonZeroU32;
+
+use futures::executor::block_on;
+use procession_core::{Error, ErrorKind, Policy, Record};
+use procession_kafka::KafkaOptions;
+
+use crate::support::topic_name;
+use crate::{consume, minimal_topic, promptly, read, scram};
+
+fn options(topic: &str) -> KafkaOptions {
+    scram(topic, "writer", "writer-secret")
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn without_describe_configs_the_broker_enforces_the_size_limit() {
+    let topic = minimal_topic(&[("max.message.bytes", "3000000")]);
+    let log = options(&topic).connect_blocking().unwrap();
+    let send = |bytes| {
+        block_on(log.producer().send(Record::new("a", vec![7; bytes])))
+            .map(drop)
+            .map_err(|error| error.kind())
+    };
+    assert_eq!(send(2_000_000), Ok(()));
+    assert_eq!(send(4_000_000), Err(ErrorKind::TooLarge));
+    assert_eq!(send(1), Ok(()));
+    assert!(read(&log).unwrap() > 0);
+    assert_eq!(consume(&log).unwrap(), 2);
+    assert_eq!(block_on(log.lag(&topic)).unwrap(), [0]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_existing_topic_needs_no_create_right() {
+    let create = |topic: &str| options(topic).create(NonZeroU32::MIN, 1).connect_blocking();
+    create(&minimal_topic(&[])).unwrap();
+    assert_eq!(create(&topic_name("minimal")).unwrap_err().kind(), ErrorKind::Denied);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_compacted_park_topic_is_named_without_describe_configs() {
+    let source = options(&minimal_topic(&[])).connect_blocking().unwrap();
+    let park =
+        options(&minimal_topic(&[("cleanup.policy", "compact")])).connect_blocking().unwrap();
+    block_on(source.producer().send(Record::new("a", "1"))).unwrap();
+    let consumer = source.subscribe(topic_name("minimal")).on_exhausted(Policy::park(park));
+    let error = promptly(consumer.until_end().run(|_| async { Ok::<_, Error>(()) })).unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("compact"), "{error:?}");
+}

@@ -1,0 +1,111 @@
+//! Error codes injected by librdkafka's mock cluster.
+
+use std::time::Duration;
+
+use futures::executor::block_on;
+use procession_core::{
+    Epoch, ErrorKind, Key, Log, Offset, OffsetStore, Outcome, Position, Record, Version,
+};
+use procession_kafka::{KafkaLog, KafkaOptions};
+use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
+
+use crate::support::Cluster;
+use crate::{P0, append, consume, read_all, refusal, store};
+
+/// A cluster whose topic has one record.
+fn setup(configure: impl FnOnce(KafkaOptions) -> KafkaOptions) -> (Cluster, KafkaLog) {
+    let cluster = Cluster::new(1);
+    cluster.create("topic", 1);
+    let options = KafkaLog::connect(cluster.brokers(), "topic");
+    store(&options.clone().connect_blocking().unwrap(), Record::new("a", "1"));
+    (cluster, configure(options).connect_blocking().unwrap())
+}
+
+#[test]
+fn permanent_broker_errors_are_not_retryable() {
+    let (cluster, log) = setup(|options| options);
+    for code in [
+        Answer::RD_KAFKA_RESP_ERR_INVALID_RECORD,
+        Answer::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP,
+        Answer::RD_KAFKA_RESP_ERR_POLICY_VIOLATION,
+        Answer::RD_KAFKA_RESP_ERR_TOPIC_EXCEPTION,
+        Answer::RD_KAFKA_RESP_ERR_INVALID_REQUEST,
+        Answer::RD_KAFKA_RESP_ERR_UNSUPPORTED_FOR_MESSAGE_FORMAT,
+    ] {
+        cluster.faults().request_errors(Api::Produce, &[code]);
+        let error = refusal(append(&log, Record::new("a", "2")));
+        assert!(!error.is_retryable(), "{error:?}");
+    }
+}
+
+/// A leader that is replaced while it waits for its followers sends this error for a record it has appended.
+#[test]
+fn a_timeout_after_a_leader_change_has_an_unknown_outcome() {
+    let (cluster, log) = setup(|options| options.set("delivery.timeout.ms", "5000"));
+    store(&log, Record::new("a", "2"));
+    let moved = [Answer::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION; 10_000];
+    cluster.faults().request_errors(Api::Produce, &moved);
+    let outcome = append(&log, Record::new("a", "3"));
+    assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
+}
+
+#[test]
+fn a_record_that_times_out_unsent_is_handed_back() {
+    let (cluster, log) = setup(|options| options.set("delivery.timeout.ms", "500"));
+    cluster.faults().broker_down(-1).unwrap();
+    assert_eq!(refusal(append(&log, Record::new("a", "2"))).kind(), ErrorKind::Timeout);
+}
+
+#[test]
+fn codes_unknown_to_the_bindings_are_ordinary_errors() {
+    // One in a gap of the enum, and one far beyond its end.
+    for code in [106, 30_000] {
+        let (cluster, log) = setup(|options| options);
+        let key = Key { subscription: "other".into(), log: log.info().uuid, partition: P0 };
+        cluster.fail_next(Api::Produce, code);
+        let outcome = append(&log, Record::new("a", "2"));
+        assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
+        cluster.fail_next(Api::ListOffsets, code);
+        assert!(block_on(log.ends(Position::End)).unwrap_err().is_retryable());
+        for api in [Api::OffsetFetch, Api::OffsetCommit] {
+            cluster.fail_next(api, code);
+            let claimed = block_on(log.store().claim(&key, Epoch::FIRST, Some(Offset::ZERO)));
+            assert!(claimed.unwrap_err().is_retryable());
+        }
+        cluster.fail_next(Api::Fetch, code);
+        assert_eq!(read_all(&log).unwrap().len(), 1);
+        for api in [Api::JoinGroup, Api::Fetch, Api::OffsetCommit] {
+            cluster.fail_next(api, code);
+        }
+        assert_eq!(consume(&log).unwrap(), 1);
+    }
+}
+
+#[test]
+fn waiting_for_changes_without_the_right_to_read_fails() {
+    let (cluster, log) = setup(|options| options);
+    let denied = [Answer::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED; 10_000];
+    cluster.faults().request_errors(Api::Fetch, &denied);
+    let (sender, failure) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let mut seen = Version::default();
+        loop {
+            match block_on(log.changed(seen)) {
+                Ok(version) => seen = version,
+                Err(error) => break sender.send(error),
+            }
+        }
+    });
+    assert_eq!(failure.recv_timeout(Duration::from_secs(30)).unwrap().kind(), ErrorKind::Denied);
+}
+
+/// The bundled librdkafka has every codec; a dynamically linked one may not.
+#[test]
+fn a_topic_that_this_build_cannot_decompress_ends_the_run_and_says_what_is_missing() {
+    let (cluster, log) = setup(|options| options);
+    let unsupported = [Answer::RD_KAFKA_RESP_ERR_UNSUPPORTED_COMPRESSION_TYPE; 100];
+    cluster.faults().request_errors(Api::Fetch, &unsupported);
+    let error = consume(&log).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported, "{error:?}");
+    assert!(error.to_string().contains("compression type"), "{error}");
+}

@@ -1,0 +1,54 @@
+//! Client behaviour with ordinary topic and client settings, and with errors from the brokers.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+mod errors;
+mod properties;
+#[path = "../support/mod.rs"]
+mod support;
+mod topics;
+
+use futures::executor::block_on;
+use procession_core::{
+    Batch, Budget, Error, Log, Offset, Outcome, Partition, Position, Record, Want,
+};
+use procession_kafka::KafkaLog;
+
+const P0: Partition = Partition::new(0);
+
+fn append(log: &KafkaLog, record: Record) -> Outcome {
+    block_on(log.append(Batch::one(P0, record))).into_iter().next().unwrap()
+}
+
+#[track_caller]
+fn store(log: &KafkaLog, record: Record) {
+    if let Outcome::Refused(_, error) | Outcome::Unknown(error) = append(log, record) {
+        panic!("{error:?}");
+    }
+}
+
+#[track_caller]
+fn refusal(outcome: Outcome) -> Error {
+    match outcome {
+        Outcome::Refused(_, error) => error,
+        other => panic!("expected a refusal: {other:?}"),
+    }
+}
+
+fn read_all(log: &KafkaLog) -> Result<Vec<Record>, Error> {
+    let end = block_on(log.ends(Position::End))?[0];
+    let (mut from, mut records) = (Offset::ZERO, Vec::new());
+    while from < end {
+        let want = Want { partition: P0, from, max: Budget::MAX };
+        for chunk in block_on(log.read(&[want], Budget::MAX))? {
+            from = chunk.next;
+            records.extend(chunk.records.into_iter().map(|stored| stored.record));
+        }
+    }
+    Ok(records)
+}
+
+/// Consumes to the end and returns the number of records handled.
+fn consume(log: &KafkaLog) -> Result<u64, Error> {
+    let consumer = log.subscribe(log.info().name.as_str()).until_end();
+    Ok(block_on(consumer.run(|_| async { Ok::<_, Error>(()) }))?.records_done)
+}
