@@ -414,3 +414,11 @@ fn a_codec_may_be_chosen_while_the_program_runs() {
     let record = Record::encode("a", &Order { number: 7 }, &*codec).unwrap();
     assert_eq!(record.decode(&codec).unwrap(), Order { number: 7 });
 }
+
+#[test]
+fn json_with_a_byte_order_mark_is_decoded() {
+    let record = Record::new("key", "\u{feff}7");
+    assert_eq!(record.decode(&Json::<u32>::new()).unwrap(), 7);
+    let upgraded = Json::<u32>::version(2).upgrade(1, |old: u32| Ok(old + 1));
+    assert_eq!(record.decode(&upgraded).unwrap(), 8);
+}

@@ -128,6 +128,8 @@ impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
 
     fn decode(&self, payload: Option<&Bytes>, version: u32) -> Result<T, BoxError> {
         let Some(payload) = payload else { return Ok(serde_json::from_value(Value::Null)?) };
+        // Windows tools write a UTF-8 byte order mark, which RFC 8259 lets a parser ignore.
+        let payload = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
         if version == self.version {
             return Ok(serde_json::from_slice(payload)?);
         }
