@@ -76,14 +76,8 @@ async fn run(url: &str) -> Result<usize, BoxError> {
     let (log, consumer) = open(url, "shop").await?;
     let info = log.info();
     println!("{}: {} partitions; a receipt means {:?}.", info.name, info.partitions, info.delivers);
-    // At least once: an effect needs a name by which a repeat is known.
-    println!(
-        "Events are known by {}.",
-        match info.sequences {
-            true => "their number within the order",
-            false => "partition and offset, since others may write here and number nothing",
-        }
-    );
+    // Delivery is at least once, so an effect needs a key by which to recognise a repeat.
+    println!("Events are known by their record id: {}-<partition>-<offset>.", info.uuid);
 
     let producer = Producer::new(log);
     for status in ["placed", "paid", "shipped"] {

@@ -8,19 +8,19 @@
 //!
 //! The last line is `careful=ok hasty=found`; exit code 1 if it is anything else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use procession::Stored;
+use procession::{RecordId, Stored};
 use procession_sim::Simulation;
 
-/// What survives everything: the balances, and up to where each group is booked.
+/// What survives everything: the balances, and which records are booked.
 #[derive(Default)]
 struct Books {
     balances: BTreeMap<String, u64>,
-    booked: BTreeMap<String, u64>,
+    booked: BTreeSet<RecordId>,
 }
 
 type Bank = Mutex<Books>;
@@ -54,10 +54,9 @@ fn main() -> ExitCode {
         stage.step().await; // wherever the real handler waits, a crash may come
         let stored = turn.record();
         let Books { balances, booked } = &mut *lock(&bank);
-        // One transaction: the effect, and up to where this group is booked.
-        if booked.get(&group_of(stored)).is_none_or(|last| *last < turn.offset().get()) {
+        // One transaction: the effect, and the record's id.
+        if booked.insert(turn.record_id()) {
             *balances.entry(group_of(stored)).or_default() += amount_of(stored);
-            booked.insert(group_of(stored), turn.offset().get());
         }
         Ok::<_, io::Error>(())
     });

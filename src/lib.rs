@@ -77,8 +77,8 @@
 //! # Limits
 //! One process writes a file log, with all its members; others may open it for reading only. A log
 //! keeps its partition count.
-//! Handlers see a record again after a crash: make effects idempotent, by the turn's offset or the
-//! record's sequence.
+//! Handlers see a record again after a crash: make effects idempotent, with [`Turn::record_id`] as
+//! the key.
 
 pub use procession_core::{
     AbsentKey, Appending, Bare, Batch, BoxError, BoxFuture, Budget, Chains, ChainsOptions, Chunk,
@@ -89,10 +89,10 @@ pub use procession_core::{
     Letters, Load, LocalMembership, Log, LogId, LogInfo, LogUuid, Membership, Next, Offset,
     OffsetStore, OffsetWindow, OneOrMany, OneOrManyIntoIter, Order, OutOfRange, Outcome, Partition,
     PartitionId, Permit, Placed, Policy, Position, Producer, ProducerBuilder, ProducerId, Progress,
-    Ranges, Receipt, Receipts, Record, Rest, Retry, Revoke, Router, RouterId, RoutingEpoch,
-    Runtime, SCHEMA_HEADER, Scope, Seat, SendError, Sending, Sequence, SipRouter, Stamp, Start,
-    Stored, Subscription, Summary, Timer, Timestamp, Turn, TurnId, Typed, TypedBatch, Verdict,
-    Version, Want, Warning, Whose, router, typed, typed_batch, typed_blocking,
+    Ranges, Receipt, Receipts, Record, RecordId, Rest, Retry, Revoke, Router, RouterId,
+    RoutingEpoch, Runtime, SCHEMA_HEADER, Scope, Seat, SendError, Sending, Sequence, SipRouter,
+    Stamp, Start, Stored, Subscription, Summary, Timer, Timestamp, Turn, TurnId, Typed, TypedBatch,
+    Verdict, Version, Want, Warning, Whose, router, typed, typed_batch, typed_blocking,
 };
 
 #[cfg(feature = "json")]

@@ -52,7 +52,7 @@ pub use store::{Commit, Committed, Fence, Key, OffsetStore};
 pub use types::{
     Budget, Claim, Credit, Epoch, GroupKey, Headers, HeadersIter, LogId, LogUuid, Offset,
     OneOrMany, OneOrManyIntoIter, Partition, PartitionId, Permit, ProducerId, Progress, Ranges,
-    Record, RoutingEpoch, Sequence, Stored, Timestamp,
+    Record, RecordId, RoutingEpoch, Sequence, Stored, Timestamp,
 };
 
 /// What becomes of records whose key is absent. Declared by the producer and by the subscription.

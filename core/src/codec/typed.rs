@@ -21,13 +21,13 @@ use crate::executor::{Singly, Turn};
 /// #[derive(serde::Serialize, serde::Deserialize)]
 /// struct Order { item: String, pieces: u32 }
 ///
-/// # async fn ship(order: Order, at: Offset) -> Result<(), std::io::Error> { Ok(()) }
+/// # async fn ship(order: Order, id: RecordId) -> Result<(), std::io::Error> { Ok(()) }
 /// # async fn f(producer: Producer, consumer: Consumer) -> Result<(), Box<dyn std::error::Error>> {
 /// let order = Order { item: "lamp".into(), pieces: 2 };
 /// producer.send(Record::encode("order-7", &order, &Json::new())?).await?;
 ///
 /// consumer.run(typed(Json::new(), |order: Order, turn| async move {
-///     ship(order, turn.offset()).await
+///     ship(order, turn.record_id()).await
 /// })).await?;
 /// # Ok(()) }
 /// ```

@@ -4,8 +4,8 @@ use std::fmt;
 use std::num::NonZeroU32;
 
 use crate::types::{
-    Claim, Epoch, GroupKey, Headers, Offset, OneOrMany, OneOrManyIntoIter, PartitionId, Sequence,
-    Stored,
+    Claim, Epoch, GroupKey, Headers, LogUuid, Offset, OneOrMany, OneOrManyIntoIter, PartitionId,
+    RecordId, Sequence, Stored,
 };
 
 /// What a chain is keyed by: a group inside a partition of a log. Identity is the key's bytes,
@@ -58,6 +58,7 @@ pub struct Turn {
     id: TurnId,
     claim: Claim,
     attempt: NonZeroU32,
+    log: LogUuid,
     records: OneOrMany<Stored>,
 }
 
@@ -70,7 +71,13 @@ impl Turn {
         attempt: NonZeroU32,
         records: OneOrMany<Stored>,
     ) -> Self {
-        Self { id, claim, attempt, records }
+        Self { id, claim, attempt, log: LogUuid::from_u128(0), records }
+    }
+
+    /// Sets the log that [`record_id`](Self::record_id) names, which is zero in a new turn. The consumer
+    /// does this before a handler sees the turn; call it when you build turns yourself, as in a test.
+    pub const fn set_log(&mut self, log: LogUuid) {
+        self.log = log;
     }
 
     /// The same turn with its head record alone: the others run again when it has ended.
@@ -138,15 +145,27 @@ impl Turn {
         &self.records.as_slice()[0]
     }
 
-    /// The head record's place in its partition. With [`partition`](Self::partition) it names the
-    /// record for ever: a key for idempotent effects.
+    /// The head record's identity: the key for idempotent effects.
+    #[must_use]
+    pub fn record_id(&self) -> RecordId {
+        RecordId::new(self.log, self.partition().partition, self.offset())
+    }
+
+    /// The identity of each of the [`records`](Self::records), in the same order.
+    pub fn record_ids(&self) -> impl ExactSizeIterator<Item = RecordId> + '_ {
+        let partition = self.partition().partition;
+        self.records().iter().map(move |stored| RecordId::new(self.log, partition, stored.offset))
+    }
+
+    /// The head record's position in its partition. A recreated log reuses offsets, so deduplicate by
+    /// [`record_id`](Self::record_id).
     #[must_use]
     pub fn offset(&self) -> Offset {
         self.record().offset
     }
 
-    /// The head record's number in its group, where the log mints one: as good a key for
-    /// idempotent effects.
+    /// The head record's number in its group, if the log assigns one. Like an offset, it starts
+    /// again in a recreated log.
     #[must_use]
     pub fn sequence(&self) -> Option<Sequence> {
         self.record().sequence
@@ -174,8 +193,8 @@ impl Turn {
 
     /// The same records, each as a turn of its own.
     pub(crate) fn singly(self) -> Singly {
-        let Self { id, claim, attempt, records } = self;
-        Singly { id, claim, attempt, records: records.into_iter() }
+        let Self { id, claim, attempt, log, records } = self;
+        Singly { id, claim, attempt, log, records: records.into_iter() }
     }
 }
 
@@ -185,6 +204,7 @@ pub(crate) struct Singly {
     id: TurnId,
     claim: Claim,
     attempt: NonZeroU32,
+    log: LogUuid,
     records: OneOrManyIntoIter<Stored>,
 }
 
@@ -195,6 +215,7 @@ impl Iterator for Singly {
         let record = self.records.next()?;
         // Only the head was ever tried before.
         let attempt = std::mem::replace(&mut self.attempt, NonZeroU32::MIN);
-        Some(Turn::new(self.id, self.claim, attempt, OneOrMany::One(record)))
+        let Self { id, claim, log, .. } = *self;
+        Some(Turn { id, claim, attempt, log, records: OneOrMany::One(record) })
     }
 }

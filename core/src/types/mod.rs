@@ -8,6 +8,7 @@ mod one_or_many;
 mod progress;
 mod ranges;
 mod record;
+mod record_id;
 
 pub use budget::{Budget, Credit, Permit};
 pub use ids::{
@@ -20,3 +21,4 @@ pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};
 pub use progress::Progress;
 pub use ranges::Ranges;
 pub use record::{Headers, HeadersIter, Record, Stored};
+pub use record_id::RecordId;

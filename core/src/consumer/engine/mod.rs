@@ -67,7 +67,7 @@ use crate::signal::Signal;
 use crate::store::OffsetStore;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Mutex, MutexGuard, PoisonError};
-use crate::types::{Budget, Claim, Offset, PartitionId};
+use crate::types::{Budget, Claim, LogUuid, Offset, PartitionId};
 use crate::{Error, ErrorKind};
 
 pub(crate) struct Engine {
@@ -76,6 +76,7 @@ pub(crate) struct Engine {
     pub(crate) logs: Vec<Arc<dyn Log>>,
     /// What they are called, for people.
     log_names: Arc<[String]>,
+    log_uuids: Vec<LogUuid>,
     /// Where records go that failed for good.
     pub(crate) letters: Vec<Arc<dyn Log>>,
     /// Lanes of letters have become ours.
@@ -214,6 +215,7 @@ impl Engine {
                 outcome: None,
             }),
             runtime,
+            log_uuids: logs.iter().map(|log| log.info().uuid).collect(),
             logs,
             log_names,
             letters,

@@ -148,9 +148,9 @@ impl Engine {
         Spot { log: self.uuid(partition), partition: partition.partition, offset, group }
     }
 
-    fn uuid(&self, partition: PartitionId) -> LogUuid {
+    pub(super) fn uuid(&self, partition: PartitionId) -> LogUuid {
         // Partitions that are not of our logs are never claimed.
-        self.logs[partition.log.get() as usize].info().uuid
+        self.log_uuids[partition.log.get() as usize]
     }
 }
 

@@ -169,6 +169,9 @@ impl State {
             return room > 0;
         }
         let idle = self.take_live(engine, room, now, started, after);
+        for turn in started {
+            turn.set_log(engine.uuid(turn.partition()));
+        }
         // Who has no room in the progress is known once its turn would have come.
         self.look_again(engine, now, after);
         idle
