@@ -222,6 +222,20 @@ impl GroupExecutor for Slots {
     fn load(&self) -> Load {
         Load { groups: self.groups, open: self.turns.len(), held: self.held }
     }
+
+    fn held(&self, claim: Claim) -> Option<Budget> {
+        Some(self.partitions[self.find(claim)?].live.as_ref()?.held)
+    }
+
+    fn cancel_back_off(&mut self, scope: &Scope) {
+        let partition = self.partition(scope.partition);
+        let name = self.name_of(scope.key.as_ref(), None);
+        let group = name.and_then(|name| self.partitions[partition].find(&name));
+        if let (Some(group), Some(now)) = (group, self.now) {
+            self.partitions[partition].groups[group].not_before = None;
+            self.settle(Place { partition, group }, now);
+        }
+    }
 }
 
 impl fmt::Debug for Slots {

@@ -134,10 +134,12 @@ impl ConsumerBuilder {
 
     /// What happens when groups that wait (blocked, or trying again and again) have filled their partition:
     /// by default the others of the partition wait with them. With a log, some of them are parked there, as
-    /// [`Policy::Park`] would, until they are redriven:
+    /// [`Policy::Park`] would, until they are redriven. A back-off is cut short for this, and each group is
+    /// reported as a [`Warning::GroupParked`]. The groups chosen are:
     ///
-    /// - the largest, when together they hold nearly all of the partition's share of the
-    ///   [`budget`](Self::budget). From half of it on there is a [`Warning::HeldBack`], log or not.
+    /// - the largest, when together they hold seven eighths of the partition's share of the
+    ///   [`budget`](Self::budget), until three quarters are left.
+    ///   From half of it on there is a [`Warning::HeldBack`], log or not.
     /// - half of them, from the first unfinished record on, when what is finished behind them makes the
     ///   progress as long as it [may be](Self::progress_bytes_max). From half of that on there is a
     ///   [`Warning::ProgressGrows`].

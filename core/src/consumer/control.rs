@@ -394,7 +394,7 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
     let end_of =
         |position| answer(&engine, wanted, waits, move || log.end(partition.partition, position));
     let mut floor = Epoch::FIRST;
-    let mut start = None;
+    let (mut earliest, mut start) = (None, None);
     loop {
         if !wanted() {
             // Taken away meanwhile: raising the epoch now would fence who has it.
@@ -410,10 +410,8 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
                     .in_partition(partition)
                     .with_hint(hint));
             }
-            start = match engine.start_of(partition) {
-                None => end_of(Position::Earliest).await?,
-                known => known,
-            };
+            earliest = end_of(Position::Earliest).await?;
+            start = engine.start_of(partition).or(earliest);
             if start.is_none() {
                 return Err(engine.error(ErrorKind::NotFound).in_partition(partition));
             }
@@ -422,6 +420,7 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
         let claim = Claim { partition, epoch };
         if start.take().is_some() {
             engine.tell_moved(claim, progress.next);
+            engine.report_start(partition, earliest, progress.next);
         }
         engine.misses_letters(&progress).map_err(|error| error.in_partition(partition))?;
         // A run to the end would have nothing to read, and find out nothing. Others may have gone on since it

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use super::engine::{Ending, Engine, Stop};
 use super::summary::Summary;
-use crate::executor::{Explain, Load, Scope};
+use crate::executor::{Explain, Load};
 use crate::types::{GroupKey, LogId, Partition, PartitionId};
 
 /// Looks at a run and ends it. Cheap to clone; from any thread.
@@ -66,8 +66,10 @@ impl Handle {
     }
 
     /// Why a group is where it is: its head, what that is doing, since when, how often it was
-    /// tried. `None` when nothing of the group is waiting or running here. It is looked for where the
-    /// router of each log puts it; the first log that has something of it answers.
+    /// tried. `None` when nothing of the group is waiting or running here. All owned partitions are
+    /// searched, whichever partitioner the producer used. If several have the key, one in which it has
+    /// failed is preferred. Under [`Order::PerPartition`](crate::Order::PerPartition) the answer is for the
+    /// partition in which the key has failed, or else the one that the log's router chooses.
     ///
     /// ```
     /// # fn f(handle: &procession_core::Handle) {
@@ -80,12 +82,13 @@ impl Handle {
     #[must_use]
     pub fn explain(&self, group: impl Into<GroupKey>) -> Option<Explain> {
         let (group, engine) = (group.into(), self.engine.upgrade()?);
-        engine.logs.iter().enumerate().find_map(|(log, l)| {
+        let routed = engine.logs.iter().enumerate().map(|(log, l)| {
             let info = l.info();
             let partition = Partition::new(info.router.route(group.as_ref(), info.partitions));
-            let partition = PartitionId::new(LogId::new(log as u32), partition);
-            engine.explain(&Scope::new(partition, group.clone()))
-        })
+            PartitionId::new(LogId::new(log as u32), partition)
+        });
+        let routed = routed.collect();
+        engine.explain(group, routed)
     }
 
     /// Lets a group go that a record has [blocked](super::Policy::Block), or one that is too large for the log

@@ -9,7 +9,7 @@ use super::failure::{BoxError, Class, Failure};
 use super::places::Panic;
 use super::policy::Act;
 use super::warning::Warning;
-use crate::executor::{Rest, Scope, Turn, TurnId, Verdict};
+use crate::executor::{Rest, Turn, TurnId, Verdict};
 use crate::letters::Cause;
 use crate::observe::TurnEnd;
 use crate::runtime::later;
@@ -135,15 +135,24 @@ impl Running {
 
     /// Tells somebody while there are attempts left, and when a group waits for long.
     fn alarm(&self, engine: &Engine, at: u32, attempt: u32, failure: &Failure) {
-        engine.waits(Scope { partition: self.claim.partition, key: self.group.clone() });
+        let (partition, offset) = (self.claim.partition, self.offset_of(at));
+        tracing::debug!(
+            subscription = &*engine.subscription,
+            %partition,
+            %offset,
+            attempt,
+            error = chain(failure),
+            "turn failed and will be retried"
+        );
+        engine.waits(partition, self.group.clone(), offset);
         let retry = &engine.options.retry;
         let waits = retry.waited(attempt) >= LASTING && retry.waited(attempt - 1) < LASTING;
         if attempt != retry.alarm_at() && !waits {
             return;
         }
         engine.warn(&Warning::KeepsFailing {
-            partition: self.claim.partition,
-            offset: self.offset_of(at),
+            partition,
+            offset,
             group: self.group.clone(),
             attempts: attempt,
             attempts_max: retry.attempts_max(),
@@ -175,7 +184,7 @@ impl Running {
 }
 
 /// An error and its causes, for people.
-fn chain(error: &dyn StdError) -> String {
+pub(super) fn chain(error: &dyn StdError) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -184,7 +184,7 @@ impl Consumer {
         let places = engine.options.concurrency;
         engine.set_workers(1);
         let mut control = Box::pin(control.run());
-        let mut worker = Box::new(Worker::new(engine, 0, handler, places));
+        let mut worker = Box::new(Worker::new(engine, 0, handler, places).inline());
         poll_fn(|cx| {
             if let Poll::Ready(result) = control.as_mut().poll(cx) {
                 return Poll::Ready(result);
@@ -225,7 +225,7 @@ impl Consumer {
         let engine = &guard.0;
         if threads == 0 {
             let hint = "0 threads would run nothing; there must be at least 1";
-            return Err(engine.error(ErrorKind::Config).with_hint(hint));
+            return engine.close(Err(engine.error(ErrorKind::Config).with_hint(hint)));
         }
         engine.set_workers(threads);
         let handler = Arc::new(handler);
@@ -233,13 +233,15 @@ impl Consumer {
             let handler = Arc::clone(&handler);
             let worker =
                 Worker::new(Arc::clone(engine), index, move |turn| ready(handler(turn)), 1);
-            thread::Builder::new()
+            let spawned = thread::Builder::new()
                 .name(format!("procession-turns-{index}"))
-                .spawn(move || block_on(worker))
-                .map_err(|e| {
-                    let hint = format!("thread {} of {threads} could not be started", index + 1);
-                    engine.error(ErrorKind::Unavailable).with_hint(hint).caused_by(e)
-                })?;
+                .spawn(move || block_on(worker));
+            if let Err(cause) = spawned {
+                let hint = format!("thread {} of {threads} could not be started", index + 1);
+                let error = engine.error(ErrorKind::Unavailable).with_hint(hint).caused_by(cause);
+                tracing::error!(subscription = &*engine.subscription, "{error:?}");
+                return Err(error);
+            }
         }
         control.run().await
     }
@@ -262,10 +264,20 @@ pub(crate) struct CloseOnDrop(Arc<Engine>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        if !self.0.is_closed() {
-            // Nobody is there to be told what it came to.
-            let _ = self.0.close(Ok(()));
+        if self.0.is_closed() {
+            return;
         }
+        let (subscription, started) = (&*self.0.subscription, !self.0.bells().is_empty());
+        if started && thread::panicking() {
+            tracing::error!(subscription, "consumer stopped by a panic in its task");
+        } else if started {
+            tracing::warn!(
+                subscription,
+                "consumer dropped without a shutdown; uncommitted records will be redelivered"
+            );
+        }
+        // There is no caller to return the outcome to; `close` logs it.
+        let _ = self.0.close(Ok(()));
     }
 }
 

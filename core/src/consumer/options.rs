@@ -24,6 +24,11 @@ use crate::{AbsentKey, Error, ErrorKind};
 /// written since the subscription began is not missed. So is any other partition that has no progress while
 /// another one of the log has: one that was forgotten, or never committed by whoever had the subscription
 /// before. Nobody could tell it from an added one.
+///
+/// A subscription whose committed offsets are gone is new again. Kafka deletes the offsets of a group that
+/// has been empty for `offsets.retention.minutes` (7 days by default); `Earliest` then replays the log, and
+/// `Latest` skips the backlog. Every start without a committed offset is logged with its position, and one
+/// that skips records is a [`Warning::BacklogSkipped`](super::Warning::BacklogSkipped).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Start {

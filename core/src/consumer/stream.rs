@@ -12,6 +12,7 @@ use futures::stream::{FusedStream, Stream};
 use super::control::Control;
 use super::delivery::Delivery;
 use super::engine::Engine;
+use super::failure::panic_message;
 use super::places::{Panic, Places};
 use super::{CloseOnDrop, Handle, Summary};
 use crate::executor::Turn;
@@ -172,8 +173,10 @@ impl Deliveries {
     /// would out of a run.
     fn come_out(&mut self, panic: Panic) -> ! {
         self.over = true;
-        // What it came to is told by the panic.
-        let _ = self.guard.0.close(Ok(()));
+        let engine = &self.guard.0;
+        let hint = format!("the consumer panicked: {}", panic_message(&*panic));
+        // The error is logged; the caller gets the panic.
+        let _ = engine.close(Err(engine.error(ErrorKind::Unknown).with_hint(hint)));
         resume_unwind(panic)
     }
 }

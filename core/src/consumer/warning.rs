@@ -50,6 +50,41 @@ pub enum Warning {
     },
     /// There are more members than partitions: this one has none.
     NothingAssigned,
+    /// A partition had no committed offset, and [`Start`](super::Start) put its position past existing
+    /// records. This is expected for a new subscription. For an existing one it means that its offsets
+    /// expired or were deleted.
+    BacklogSkipped {
+        /// The partition.
+        partition: PartitionId,
+        /// The earliest offset in the log.
+        from: Offset,
+        /// The offset at which the subscription starts.
+        to: Offset,
+    },
+    /// A commit failed and is being retried. Until one succeeds, a crash repeats everything since the last
+    /// commit. Reported again only after a commit has succeeded.
+    CommitFailed {
+        /// The error, with its causes.
+        error: String,
+    },
+    /// A waiting group is being parked to free its partition; see
+    /// [`park_when_full`](super::ConsumerBuilder::park_when_full).
+    GroupParked {
+        /// The partition.
+        partition: PartitionId,
+        /// The record that the group was waiting for.
+        offset: Offset,
+        /// The group.
+        group: Option<GroupKey>,
+    },
+    /// The progress of a partition has as many holes as the executor tracks, so the partition is not read
+    /// until waiting groups continue. Reported again only after half of them have.
+    ProgressFull {
+        /// The partition.
+        partition: PartitionId,
+        /// How many of its groups are blocked or retrying.
+        groups: usize,
+    },
     /// Retention removed records that this subscription had not handled.
     Skipped {
         /// In which partition.
@@ -143,6 +178,9 @@ impl Warning {
     pub const fn partition(&self) -> Option<PartitionId> {
         match self {
             Self::ClaimWaits { partition, .. }
+            | Self::BacklogSkipped { partition, .. }
+            | Self::GroupParked { partition, .. }
+            | Self::ProgressFull { partition, .. }
             | Self::Skipped { partition, .. }
             | Self::ProgressGrows { partition, .. }
             | Self::HeldBack { partition, .. }
@@ -151,6 +189,7 @@ impl Warning {
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
             | Self::GroupDominates { .. }
+            | Self::CommitFailed { .. }
             | Self::StartWaits { .. }
             | Self::MemberWaits { .. }
             | Self::NothingAssigned
@@ -174,6 +213,29 @@ impl fmt::Display for Warning {
             ),
             Self::NothingAssigned => f.write_str(
                 "no partition is left for this member: there are more members than partitions",
+            ),
+            Self::BacklogSkipped { partition, from, to } => write!(
+                f,
+                "partition {partition}: no committed offset; starting at offset {to}, which skips \
+                 offsets {from}..{to}; if the subscription is not new, its offsets expired or were \
+                 deleted: reset them to process these records"
+            ),
+            Self::CommitFailed { error } => write!(f, "cannot commit progress, retrying: {error}"),
+            Self::GroupParked { partition, offset, group } => {
+                match group {
+                    Some(group) => write!(f, "partition {partition}: group \"{group}\"")?,
+                    None => write!(f, "partition {partition}: the group without a key")?,
+                }
+                write!(
+                    f,
+                    " is parked from offset {offset}, because waiting groups fill the partition; \
+                     redrive it when the failure is fixed"
+                )
+            }
+            Self::ProgressFull { partition, groups } => write!(
+                f,
+                "partition {partition}: reading is paused, because {groups} blocked or retrying groups \
+                 leave too many holes in its progress; fix their failures or set `park_when_full`"
             ),
             Self::Skipped { partition, from, to } => write!(
                 f,

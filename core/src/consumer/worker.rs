@@ -42,6 +42,7 @@ pub(crate) struct Worker<H, F> {
     /// It gave way without asking for turns: one had held the thread.
     overdue: bool,
     timeouts: Option<Timeouts>,
+    inline: bool,
 }
 
 impl<H, F, E> Worker<H, F>
@@ -68,7 +69,14 @@ where
             cuts_seen: 0,
             take: 1,
             overdue: false,
+            inline: false,
         }
+    }
+
+    /// The worker lives in the consumer's own future, so being dropped with it is not a failure.
+    pub(crate) const fn inline(mut self) -> Self {
+        self.inline = true;
+        self
     }
 
     /// Runs what can run. Ready when the engine is closed; everything was dropped by then.
@@ -207,9 +215,13 @@ impl<H, F> Drop for Worker<H, F> {
         // The engine lets go of its seat with the last worker, so nothing may run behind this.
         self.evict(|_| true);
         self.exchange_ended();
-        if !self.engine.is_closed() {
-            let hint =
-                "a worker task was dropped before the run was over: is its runtime shut down?";
+        if !self.inline && !self.engine.is_closed() {
+            let hint = match std::thread::panicking() {
+                true => "a worker task panicked outside the handler",
+                false => {
+                    "a worker task was dropped before the run was over: is its runtime shut down?"
+                }
+            };
             self.engine.fail(self.engine.error(ErrorKind::Unavailable).with_hint(hint));
         }
         self.engine.holder_ends();

@@ -130,6 +130,19 @@ pub trait GroupExecutor: Send {
 
     /// Counts for gauges and for tests at rest. Cheap.
     fn load(&self) -> Load;
+
+    /// The claim's part of [`Load::held`]. With `None`, the default, the consumer assumes that records
+    /// have the same size in all partitions.
+    fn held(&self, claim: Claim) -> Option<Budget> {
+        let _ = claim;
+        None
+    }
+
+    /// Ends the group's back-off now, if it is in one. The consumer calls this when it parks a group to
+    /// free its partition. The default does nothing, so the group is parked when its back-off ends.
+    fn cancel_back_off(&mut self, scope: &Scope) {
+        let _ = scope;
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -172,6 +185,12 @@ impl<E: GroupExecutor + ?Sized> GroupExecutor for Box<E> {
     }
     fn load(&self) -> Load {
         (**self).load()
+    }
+    fn held(&self, claim: Claim) -> Option<Budget> {
+        (**self).held(claim)
+    }
+    fn cancel_back_off(&mut self, scope: &Scope) {
+        (**self).cancel_back_off(scope);
     }
 }
 

@@ -41,6 +41,11 @@ impl GroupKey {
         std::str::from_utf8(&self.0).ok()
     }
 
+    /// A copy that does not keep the buffer of its record alive.
+    pub(crate) fn detached(&self) -> Self {
+        Self::from(self.as_ref())
+    }
+
     /// The bytes, taken out.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {

@@ -75,6 +75,7 @@ impl Engine {
     /// executor starts nothing of a claim before it is.
     async fn fly(&self, snapshots: Vec<Snapshot>, awaited: bool) -> Result<(), Error> {
         let result = self.store_snapshots(&snapshots).await;
+        self.report_commit(&result);
         match &result {
             Ok(()) => {}
             // The work goes on: what is not durable yet would only run again.

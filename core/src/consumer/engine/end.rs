@@ -130,8 +130,10 @@ impl Engine {
         self.closed.store(true, Ordering::SeqCst);
         self.stopping.store(true, Ordering::SeqCst);
         let now = self.runtime.now();
+        let first;
         let (outcome, summary, seat, flights, lonely) = {
             let mut state = self.lock();
+            first = state.outcome.is_none();
             let lonely = state.unguard(now);
             state.summary.turns_open = state.open();
             let outcome = match state.failure.clone() {
@@ -143,6 +145,9 @@ impl Engine {
             let flights = (state.committing.take(), std::mem::take(&mut state.pending));
             (outcome, state.summary.clone(), state.free_seat(), flights, lonely)
         };
+        if first {
+            self.report_stop(&outcome);
+        }
         drop((seat, flights));
         lonely.iter().for_each(|other| other.notify());
         self.ring_all();
@@ -191,6 +196,10 @@ impl State {
         if load.held.records == 0 || load.open > 0 {
             return load.held.records == 0;
         }
+        // This runs after every change, so the common answer must not take a scan.
+        if load.groups > self.blocked.len() + self.blocked_alone.len() + self.too_large().count() {
+            return false;
+        }
         let waiting = |scope| self.executor.explain(scope).map_or(0, |explain| explain.records);
         let others = self.too_large().filter(|scope| !self.blocked.contains(scope));
         let named: usize = self.blocked.iter().chain(others).map(waiting).sum();
@@ -231,6 +240,12 @@ impl State {
         }
         // What drains goes to somebody else, who ends it.
         let reached = |owned: &super::Owned| owned.end_reached && !owned.draining;
-        self.claims.values().all(reached) && self.letters_are_quiet()
+        // With few partitions a scan is cheaper than a lookup.
+        let known =
+            self.unfinished.filter(|_| self.claims.len() > 16).and_then(|it| self.claims.get(&it));
+        let unfinished =
+            known.into_iter().chain(self.claims.values()).find(|owned| !reached(owned));
+        self.unfinished = unfinished.map(|owned| owned.claim.partition);
+        self.unfinished.is_none() && self.letters_are_quiet()
     }
 }

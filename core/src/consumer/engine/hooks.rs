@@ -99,7 +99,7 @@ impl Engine {
     }
 
     /// What the log of a partition is called, where there are several.
-    fn log_name(&self, partition: PartitionId) -> Option<&str> {
+    pub(super) fn log_name(&self, partition: PartitionId) -> Option<&str> {
         let names = (self.log_names.len() > 1).then_some(&self.log_names)?;
         names.get(partition.log.get() as usize).map(String::as_str)
     }

@@ -13,6 +13,8 @@
 //!  guard.rs      records that may have ended the process
 //!  end.rs        why and how a run ends
 //!  observing.rs  the observer is told
+//!  report.rs     log events for starts, stops and failing commits
+//!  held.rs       partitions that waiting groups fill (counted in waiting.rs)
 //!  stays.rs      turns that nobody can drop
 //! ```
 
@@ -24,7 +26,9 @@ mod held;
 mod hooks;
 mod observing;
 mod ownership;
+mod report;
 mod stays;
+mod waiting;
 mod work;
 
 pub(crate) use book::{Arrival, Job, Move, Notes};
@@ -59,7 +63,7 @@ use super::policy::Act;
 use super::summary::Summary;
 use super::warning::Warning;
 use super::watch::Watch;
-use crate::executor::{Explain, GroupExecutor, Load, Scope};
+use crate::executor::{Explain, GroupExecutor, Load, Order, Scope};
 use crate::log::{Chunk, Log};
 use crate::membership::{Drained, Seat};
 use crate::runtime::Runtime;
@@ -67,7 +71,7 @@ use crate::signal::Signal;
 use crate::store::OffsetStore;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Mutex, MutexGuard, PoisonError};
-use crate::types::{Budget, Claim, LogUuid, Offset, PartitionId};
+use crate::types::{Budget, Claim, GroupKey, LogUuid, Offset, PartitionId};
 use crate::{Error, ErrorKind};
 
 pub(crate) struct Engine {
@@ -128,6 +132,8 @@ struct State {
     ends: Option<Vec<Vec<Offset>>>,
     /// Everything of ours below that is finished.
     at_end: bool,
+    /// A partition that had not reached its end at the last check. It is checked first.
+    unfinished: Option<PartitionId>,
     drains: Vec<Arc<DrainState>>,
     committing: Option<Flight>,
     loads: Vec<(Claim, Offset)>,
@@ -136,8 +142,6 @@ struct State {
     blocked: HashSet<Scope>,
     /// Blocked records that are groups by themselves, of partitions that are ours: no scope names them.
     blocked_alone: HashSet<(PartitionId, Offset)>,
-    /// Groups whose head has failed and is tried again; some have gone on since.
-    waiting: HashSet<Scope>,
     look: Look,
     /// How often a delivery of a record was dropped without a verdict; of records that are here.
     abandoned: HashMap<(PartitionId, Offset), u32>,
@@ -145,6 +149,8 @@ struct State {
     pace: Option<Pace>,
     dirty: bool,
     commit_now: bool,
+    /// The last commit failed, and that was reported.
+    commit_failing: bool,
     retry_at: Option<Instant>,
     stop: Option<Stop>,
     failure: Option<Error>,
@@ -194,19 +200,20 @@ impl Engine {
                 starts: Vec::new(),
                 ends: None,
                 at_end: false,
+                unfinished: None,
                 drains: Vec::new(),
                 committing: None,
                 loads: Vec::new(),
                 book,
                 blocked: HashSet::new(),
                 blocked_alone: HashSet::new(),
-                waiting: HashSet::new(),
                 look: Look::default(),
                 abandoned: HashMap::new(),
                 guard,
                 pace,
                 dirty: false,
                 commit_now: false,
+                commit_failing: false,
                 retry_at: None,
                 stop: None,
                 failure: None,
@@ -346,8 +353,19 @@ impl Engine {
         self.lock().open()
     }
 
-    pub(crate) fn explain(&self, scope: &Scope) -> Option<Explain> {
-        self.lock().executor.explain(scope)
+    /// Searches every owned partition, because other producers may partition by other rules. `routed` are
+    /// the partitions that the logs' routers choose.
+    pub(crate) fn explain(&self, group: GroupKey, routed: Vec<PartitionId>) -> Option<Explain> {
+        let (key, owned) = (Some(group), self.owned());
+        let state = self.lock();
+        let has_failed = |partition: &&PartitionId| {
+            state.claims.get(partition).is_some_and(|owned| owned.waiting.contains(&key))
+        };
+        // Under an order per partition, every partition would answer for every key.
+        let others = if self.options.order == Order::PerGroup { &owned[..] } else { &[] };
+        let mut partitions = owned.iter().filter(has_failed).chain(&routed).chain(others);
+        partitions
+            .find_map(|&partition| state.executor.explain(&Scope { partition, key: key.clone() }))
     }
 
     pub(crate) fn load(&self) -> Load {

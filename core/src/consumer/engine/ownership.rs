@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use futures::future::Shared;
 
 use super::hooks::Call;
+use super::waiting::WaitingGroups;
 use super::{After, Engine, State};
 use crate::consumer::drain::{Drain, DrainHome, DrainState};
 use crate::consumer::{Warning, letters};
@@ -35,8 +36,8 @@ pub(super) struct Owned {
     /// Where the run may end, and whether everything below is finished, or waits for a person.
     pub(super) end: Option<Offset>,
     pub(super) end_reached: bool,
-    /// It was told how much those hold that wait.
-    pub(super) held_told: bool,
+    /// Its groups that are blocked or retrying.
+    pub(super) waiting: WaitingGroups,
     /// It was told that its progress grows.
     pub(super) progress_grows: bool,
     /// Its turns are to be dropped where they stand.
@@ -171,7 +172,7 @@ impl Engine {
                     admitted,
                     end,
                     end_reached,
-                    held_told: false,
+                    waiting: WaitingGroups::default(),
                     progress_grows: false,
                     cut,
                 };
@@ -219,6 +220,7 @@ impl Engine {
                 && !owned.draining
             {
                 self.tell_stored(claim.partition, &chunk);
+                owned.waiting.admitted(&chunk);
                 owned.admitted = owned.admitted.max(chunk.next);
                 state.executor.admit(claim, chunk, now);
                 state.look_at_held();
@@ -297,6 +299,7 @@ impl Engine {
     /// These are somebody else's from now on. After a drain nothing is left to be fenced.
     pub(crate) fn lost(&self, partitions: &[PartitionId]) {
         let now = self.runtime.now();
+        let mut forced = Vec::new();
         self.with(|state, after| {
             let mut claims = Vec::new();
             for partition in partitions {
@@ -309,6 +312,7 @@ impl Engine {
                 state.hand_back(*partition, now);
                 if let Some((claim, drained)) = state.let_go(*partition, now, after) {
                     self.tell_dropped(claim, drained);
+                    forced.extend((!drained).then_some(*partition));
                     claims.push(claim);
                 }
             }
@@ -317,6 +321,7 @@ impl Engine {
                 after.hooks = true;
             }
         });
+        forced.into_iter().for_each(|partition| self.report_lost(partition));
         self.tell_cut();
     }
 
@@ -446,6 +451,9 @@ impl DrainHome for Engine {
             let open = state.revoke(claim, Revoke::Drain);
             state.drained(partition, open)
         });
+        if drained.claim.is_some() && drained.open > 0 {
+            self.report_drain_timeout(partition, drained.open);
+        }
         self.tell_cut();
         drained
     }

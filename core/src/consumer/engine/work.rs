@@ -200,6 +200,7 @@ impl State {
             }
             match self.next(now) {
                 Next::Run(turn) => {
+                    self.touch_waiting(&turn);
                     if !self.blocked_alone.is_empty() {
                         self.blocked_alone.remove(&(turn.partition(), turn.offset()));
                     }
@@ -220,7 +221,10 @@ impl State {
                     self.commit_now = true;
                     after.control = true;
                 }
-                Next::Divert(turn) => self.divert(engine, turn, now, after),
+                Next::Divert(turn) => {
+                    self.touch_waiting(&turn);
+                    self.divert(engine, turn, now, after);
+                }
                 Next::Idle { until } => {
                     if let Some(at) = until {
                         self.arm(at, after);
@@ -273,6 +277,7 @@ impl State {
         if let Some(failed) = end.failed.take() {
             if failed.act == Act::Block {
                 self.stays(&failed);
+                self.add_waiting(failed.claim.partition, failed.group.clone(), failed.offset);
             }
             end.verdict = self.fail(engine, *failed, end.verdict, now, after);
         }
@@ -283,8 +288,8 @@ impl State {
     pub(super) fn follow(&mut self, completed: Completed, after: &mut After) {
         let Completed { runnable: _, progressed, drained } = completed;
         after.control |= self.take_awaited();
+        self.look_at_held();
         if progressed {
-            self.look_at_held();
             after.control |= !std::mem::replace(&mut self.dirty, true);
         }
         if let Some(claim) = drained {

@@ -122,6 +122,12 @@ impl Chains {
             held: Budget::ZERO,
         }
     }
+
+    fn find(&self, scope: &Scope) -> Option<u32> {
+        let slot = self.claims.find(scope.partition)?;
+        let Lane::Named(name) = self.lanes.of(scope.key.as_ref()) else { return None };
+        self.groups.find(self.groups.hash(scope.partition, name), slot, name)
+    }
 }
 
 impl Default for Chains {
@@ -224,10 +230,7 @@ impl GroupExecutor for Chains {
     }
 
     fn explain(&self, scope: &Scope) -> Option<Explain> {
-        let slot = self.claims.find(scope.partition)?;
-        let Lane::Named(name) = self.lanes.of(scope.key.as_ref()) else { return None };
-        let hash = self.groups.hash(scope.partition, name);
-        let chain = self.groups.get(self.groups.find(hash, slot, name)?);
+        let chain = self.groups.get(self.find(scope)?);
         let since = self.time.instant(chain.since)?;
         if chain.len == 0 {
             // What is left of it is an old turn, or only a memory.
@@ -236,7 +239,7 @@ impl GroupExecutor for Chains {
             let records = self.turns.records(chain.link.0) as usize;
             return Some(Explain::new(turn.claim, turn.head, state, since, attempt, records));
         }
-        let live = self.claims.live(slot)?;
+        let live = self.claims.live(chain.slot)?;
         let head = live.entries.first(chain.tail);
         let running = chain.state == State::Running;
         let attempts = live.entries.get(head).attempts() + u32::from(running);
@@ -261,6 +264,22 @@ impl GroupExecutor for Chains {
 
     fn load(&self) -> Load {
         Load { groups: self.groups.len() - self.bare, open: self.turns.len(), held: self.held }
+    }
+
+    fn held(&self, claim: Claim) -> Option<Budget> {
+        Some(self.claims.live(self.claims.find_live(claim)?)?.held)
+    }
+
+    fn cancel_back_off(&mut self, scope: &Scope) {
+        let Some(chain) = self.find(scope) else { return };
+        let it = self.groups.get(chain);
+        if it.state == State::BackingOff {
+            // A blocked chain has no alarm.
+            if !it.is_blocked() {
+                self.cancel_alarm(chain);
+            }
+            self.make_ready(chain, self.time.now());
+        }
     }
 }
 
