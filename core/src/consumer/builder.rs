@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::engine::Engine;
 use super::failure::{BoxError, Class};
+use super::memory::limit_records;
 use super::options::{Options, OutOfRange, Start};
 use super::{Consumer, Deliveries, Policy, Retry, Summary, Warning};
 use crate::executor::{Chains, ChainsOptions, GroupExecutor, Order, Turn};
@@ -202,6 +203,10 @@ impl ConsumerBuilder {
 
     /// What may be held in memory: queued, running and waiting for a retry. Every partition has an
     /// equal share, so that one that is stuck starves no other; at least one record is always read.
+    ///
+    /// The bytes are those of keys, payloads and headers. Bookkeeping takes at most as much again, because
+    /// no more than one record is held per 640 bytes of the budget (but 256 records are always allowed).
+    /// To hold more than the default 100,000 records, raise the bytes too.
     pub const fn budget(mut self, budget: Budget) -> Self {
         self.options.budget = budget;
         self
@@ -476,6 +481,9 @@ impl ConsumerBuilder {
                  them to the one you pass to `executor`",
             ));
         }
+        if self.executor.is_none() {
+            self.options.budget = limit_records(self.options.budget);
+        }
         let executor = self.executor.take().unwrap_or_else(|| self.chains());
         let Self { mut subscription, store, membership, options, .. } = self;
         subscription.out_of_range = options.out_of_range;
@@ -551,6 +559,8 @@ impl ConsumerBuilder {
             .batch(self.options.batch.0, self.options.batch.1)
             .group_interval(self.options.group_interval)
             .progress_bytes_max(self.options.progress_bytes_max.unwrap_or(usize::MAX))
+            // Other logs stream records ahead, so credit causes no read there.
+            .batch_credit(rereadable)
             .rereadable(rereadable);
         if let Some(seed) = self.options.seed {
             options = options.seed((seed, seed.rotate_left(32)));

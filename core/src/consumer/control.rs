@@ -3,7 +3,6 @@
 //! Each concern is one small loop; all of them run inside one future, beside the membership's
 //! drive, and wait on one signal.
 
-use std::collections::VecDeque;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,16 +14,16 @@ use futures::{FutureExt, StreamExt};
 
 use super::engine::{Accepted, ClaimFlight, Engine, EngineInlet, Stop, may_pass};
 use super::letters::{self, Lanes, open_lanes, pause};
-use super::options::OutOfRange;
+use super::reload::reload_bodies;
 use super::starts::starts;
 use super::summary::Summary;
 use super::warning::Warning;
-use crate::log::{Position, Want};
+use crate::log::Position;
 use crate::membership::{Membership, Seat, Subscription};
 use crate::runtime::{BoxFuture, later};
 use crate::signal::Seen;
 use crate::store::Key;
-use crate::types::{Budget, Claim, Epoch, Offset, PartitionId};
+use crate::types::{Claim, Epoch, PartitionId};
 use crate::{Error, ErrorKind};
 
 /// How long a cut-off turn may take to be dropped by its worker before the run ends without it: it
@@ -33,8 +32,6 @@ const CUT_WITHIN: Duration = Duration::from_secs(1);
 /// Who gives nothing time to end still needs some to say goodbye: as long as a Kafka group may take to answer one
 /// that joins, and then one that leaves.
 const LEAVE_WITHIN: Duration = Duration::from_secs(12);
-/// Bodies that are read again at one time.
-const LOADS_MAX: usize = 16;
 /// The least wait before a commit that failed is tried again.
 const COMMIT_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -77,7 +74,7 @@ impl Control {
             let background = pin!(async {
                 futures::join!(
                     self.claims(),
-                    self.loads(),
+                    reload_bodies(engine),
                     self.retries(),
                     self.letters(),
                     self.stuck(),
@@ -198,59 +195,6 @@ impl Control {
     }
 
     // ---- The rest --------------------------------------------------------------------------
-
-    /// Reads bodies again that were dropped to save memory.
-    async fn loads(&self) {
-        let mut seen = Seen::default();
-        let mut waiting = VecDeque::new();
-        let mut running = FuturesUnordered::new();
-        loop {
-            waiting.extend(self.engine.take_loads());
-            while running.len() < LOADS_MAX
-                && let Some((claim, offset)) = waiting.pop_front()
-            {
-                running.push(self.load(claim, offset));
-            }
-            let changed = pin!(self.engine.control.changed(&mut seen));
-            if running.is_empty() {
-                changed.await;
-            } else {
-                select(running.next(), changed).await;
-            }
-        }
-    }
-
-    async fn load(&self, claim: Claim, offset: Offset) {
-        let log = &self.engine.logs[claim.partition.log.get() as usize];
-        let max = Budget::new(1, u64::MAX);
-        let want = Want { partition: claim.partition.partition, from: offset, max };
-        let gone = match log.read(&[want], max).await {
-            Ok(chunks) => match chunks.into_iter().next() {
-                Some(chunk) if chunk.records.first().is_some_and(|r| r.offset == offset) => {
-                    return self.engine.reloaded(claim, chunk);
-                }
-                _ => self
-                    .engine
-                    .error(ErrorKind::Trimmed)
-                    .in_partition(claim.partition)
-                    .at_offset(offset)
-                    .with_hint("a record that was read once is not there any more"),
-            },
-            Err(error) => error,
-        };
-        if self.engine.is_cut(claim) {
-            // Whoever has the partition by now may have handled it.
-            return;
-        }
-        if gone.kind() == ErrorKind::Trimmed && self.engine.options.out_of_range != OutOfRange::Fail
-        {
-            let (partition, to) = (claim.partition, offset.after());
-            self.engine.warn(&Warning::Skipped { partition, from: offset, to });
-            self.engine.gone(claim, offset);
-        } else {
-            self.engine.fail(gone);
-        }
-    }
 
     /// Rings the workers when the first back-off ends.
     async fn retries(&self) {

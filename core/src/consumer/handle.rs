@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 
 use super::engine::{Ending, Engine, Stop};
+use super::memory::with_overhead;
 use super::summary::Summary;
 use crate::executor::{Explain, Load};
 use crate::types::{GroupKey, LogId, Partition, PartitionId};
@@ -107,10 +108,12 @@ impl Handle {
         }
     }
 
-    /// Groups, open turns, records and bytes held right now.
+    /// Groups, open turns, records and bytes held right now. The bytes are those of keys, payloads and
+    /// headers, plus an estimate of the bookkeeping: 200 per record and 160 per group. So they may exceed
+    /// the [`budget`](super::ConsumerBuilder::budget), but not twice the budget.
     #[must_use]
     pub fn load(&self) -> Load {
-        self.engine.upgrade().map(|engine| engine.load()).unwrap_or_default()
+        self.engine.upgrade().map(|engine| with_overhead(engine.load())).unwrap_or_default()
     }
 
     /// The partitions that this member owns now, ascending.

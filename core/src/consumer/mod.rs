@@ -13,10 +13,12 @@ mod handle;
 mod interleavings;
 mod judge;
 mod letters;
+mod memory;
 mod options;
 mod pace;
 mod places;
 mod policy;
+mod reload;
 mod retry;
 #[cfg(feature = "tower")]
 mod service;

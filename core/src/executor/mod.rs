@@ -138,6 +138,16 @@ pub trait GroupExecutor: Send {
         None
     }
 
+    /// How much to read for a [`Next::Load`] of this claim; one record by default.
+    ///
+    /// With more, [`admit`](Self::admit) gets the requested record and those that follow it in the log,
+    /// whatever their groups, but none that was not delivered before. That chunk answers every pending
+    /// `Load` of a record in it.
+    fn reload_max(&self, claim: Claim) -> Budget {
+        let _ = claim;
+        Budget::new(1, u64::MAX)
+    }
+
     /// Ends the group's back-off now, if it is in one. The consumer calls this when it parks a group to
     /// free its partition. The default does nothing, so the group is parked when its back-off ends.
     fn cancel_back_off(&mut self, scope: &Scope) {
@@ -185,6 +195,9 @@ impl<E: GroupExecutor + ?Sized> GroupExecutor for Box<E> {
     }
     fn load(&self) -> Load {
         (**self).load()
+    }
+    fn reload_max(&self, claim: Claim) -> Budget {
+        (**self).reload_max(claim)
     }
     fn held(&self, claim: Claim) -> Option<Budget> {
         (**self).held(claim)
@@ -319,6 +332,7 @@ pub struct Load {
     /// Open turns, zombies included.
     pub open: usize,
     /// Records admitted and not terminal, and the bytes of the bodies among them held in memory.
+    /// [`Handle::load`](crate::Handle::load) adds the bookkeeping of records and groups to the bytes.
     pub held: Budget,
 }
 

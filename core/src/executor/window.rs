@@ -233,10 +233,13 @@ impl OffsetWindow {
     /// The slots of unfinished records, by ascending offset.
     pub fn slots(&self) -> impl Iterator<Item = u32> + '_ {
         let first = (self.first != NIL).then_some(self.first);
-        std::iter::successors(first, |slot| {
-            let next = self.nodes[*slot as usize].next;
-            (next != NIL).then_some(next)
-        })
+        std::iter::successors(first, |slot| self.after(*slot))
+    }
+
+    /// The slot of the next unfinished record.
+    pub(super) fn after(&self, slot: u32) -> Option<u32> {
+        let next = self.nodes[slot as usize].next;
+        (next != NIL).then_some(next)
     }
 
     /// What is finished, in a walk over what is not.
@@ -244,16 +247,12 @@ impl OffsetWindow {
     pub fn snapshot(&self) -> Progress {
         let next = self.watermark();
         let mut done = Ranges::default();
-        let mut above = next;
-        for slot in self.slots() {
+        for slot in self.range_ends() {
             let node = self.nodes[slot as usize];
-            if node.done_below() {
-                done.push(above, node.offset);
-            }
-            above = node.offset.after();
+            done.push(self.offset(node.prev()).after(), node.offset);
         }
         if self.done_above {
-            done.push(above, self.next);
+            done.push(self.offset(self.last).after(), self.next);
         }
         for (from, to) in &self.ahead {
             let from = (*from).max(self.next).max(next);
@@ -262,6 +261,21 @@ impl OffsetWindow {
             }
         }
         Progress { next, done, marks: self.marks.clone() }
+    }
+
+    /// The slots at which finished ranges end, ascending. Searches from both ends until all are found:
+    /// they lie before a backlog, or behind records that wait, and neither is walked at every commit.
+    fn range_ends(&self) -> impl Iterator<Item = u32> {
+        let count = self.ranges - usize::from(self.done_above);
+        let (mut low, mut high) = (Vec::new(), Vec::new());
+        let (mut front, mut back) = (self.first, self.last);
+        while low.len() + high.len() < count {
+            let (first, last) = (self.nodes[front as usize], self.nodes[back as usize]);
+            low.extend(first.done_below().then_some(front));
+            high.extend((last.done_below() && back != front).then_some(back));
+            (front, back) = (first.next, last.prev());
+        }
+        low.into_iter().chain(high.into_iter().rev())
     }
 
     /// What finishing the record in `slot` does to a snapshot.

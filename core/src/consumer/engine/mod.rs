@@ -15,6 +15,7 @@
 //!  observing.rs  the observer is told
 //!  report.rs     log events for starts, stops and failing commits
 //!  held.rs       partitions that waiting groups fill (counted in waiting.rs)
+//!  loads.rs      requests for dropped bodies
 //!  stays.rs      turns that nobody can drop
 //! ```
 
@@ -24,6 +25,7 @@ mod end;
 mod guard;
 mod held;
 mod hooks;
+mod loads;
 mod observing;
 mod ownership;
 mod report;
@@ -38,7 +40,7 @@ pub(crate) use hooks::Hooks;
 pub(crate) use ownership::{Accepted, ClaimFlight, EngineInlet};
 pub(crate) use work::Ended;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
@@ -136,7 +138,7 @@ struct State {
     unfinished: Option<PartitionId>,
     drains: Vec<Arc<DrainState>>,
     committing: Option<Flight>,
-    loads: Vec<(Claim, Offset)>,
+    loads: BTreeMap<Claim, BTreeSet<Offset>>,
     book: Option<Box<Book>>,
     /// Groups that wait for a person, in memory.
     blocked: HashSet<Scope>,
@@ -203,7 +205,7 @@ impl Engine {
                 unfinished: None,
                 drains: Vec::new(),
                 committing: None,
-                loads: Vec::new(),
+                loads: BTreeMap::new(),
                 book,
                 blocked: HashSet::new(),
                 blocked_alone: HashSet::new(),
@@ -333,10 +335,6 @@ impl Engine {
         self.lock().seat = Some(seat);
         // What was accepted before there was a seat could not be told to it: nothing is, until now.
         self.ring();
-    }
-
-    pub(crate) fn take_loads(&self) -> Vec<(Claim, Offset)> {
-        std::mem::take(&mut self.lock().loads)
     }
 
     pub(crate) fn retry_at(&self) -> Option<Instant> {

@@ -234,15 +234,6 @@ impl Engine {
         });
     }
 
-    /// A body that was dropped is here again.
-    pub(crate) fn reloaded(&self, claim: Claim, chunk: Chunk) {
-        let now = self.runtime.now();
-        self.with(|state, after| {
-            state.executor.admit(claim, chunk, now);
-            after.ring = true;
-        });
-    }
-
     /// A consumer that refuses absent keys stops at the first: it and what follows stay unread.
     fn without_absent_keys(&self, claim: Claim, mut chunk: Chunk) -> Chunk {
         if self.options.absent_key != AbsentKey::Reject {

@@ -214,7 +214,7 @@ impl State {
                     }
                 }
                 Next::Load { claim, offset } => {
-                    self.loads.push((claim, offset));
+                    self.loads.entry(claim).or_default().insert(offset);
                     after.control = true;
                 }
                 Next::Commit(_) => {

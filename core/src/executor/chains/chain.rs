@@ -40,6 +40,8 @@ pub(super) struct Chain {
     pub(super) eager: bool,
     /// The scope of a single record ([`Lane::Own`](super::lane::Lane)), which no look-up finds.
     loose: bool,
+    /// A long name no longer shares the buffer of the first record.
+    detached: bool,
 }
 
 /// What the head of a chain is doing.
@@ -80,6 +82,7 @@ impl Chain {
         hold: None,
         eager: false,
         loose: false,
+        detached: false,
     };
 
     pub(super) const fn is_blocked(&self) -> bool {
@@ -102,6 +105,16 @@ impl Chain {
 
     pub(super) const fn is_loose(&self) -> bool {
         self.loose
+    }
+
+    /// Copies a long key once the chain outlives the record whose buffer the key may share.
+    #[inline]
+    pub(super) fn detach_name(&mut self) {
+        if let Name::Long(name) = &mut self.name
+            && !std::mem::replace(&mut self.detached, true)
+        {
+            *name = Bytes::copy_from_slice(name);
+        }
     }
 
     /// The moment that it waits for.
@@ -317,6 +330,7 @@ impl Groups {
         chain.slot = slot;
         (chain.tail, chain.len) = (NIL, 0);
         chain.hold = None;
+        chain.detached = false;
         index
     }
 }

@@ -4,10 +4,16 @@ use std::collections::{HashMap, VecDeque};
 
 use crate::types::{Budget, Claim, PartitionId, Progress};
 
+use super::clock::Nanos;
 use super::entries::Entries;
 use super::ready::Queue;
 use super::room::Room;
 use crate::executor::OffsetWindow;
+
+/// With batched credit, a window moves by this much or by an eighth of the share, whichever is less.
+const CREDIT_BATCH: Budget = Budget::new(2048, 1 << 20);
+/// Less than that is announced after this delay, so that slow groups cannot stop the reader.
+const CREDIT_DELAY: Nanos = 250_000_000;
 
 /// Every partition that was ever seen, by a number that stays its own; at most as many as the
 /// logs have partitions.
@@ -22,6 +28,10 @@ pub(super) struct Claims {
     share: Budget,
     /// Slots whose window has moved far enough to say so.
     news: VecDeque<u32>,
+    batch_credit: bool,
+    /// Slots whose window has moved by less than a batch, and when they are announced.
+    deferred: Vec<u32>,
+    deferred_until: Option<Nanos>,
 }
 
 #[derive(Debug)]
@@ -31,6 +41,7 @@ pub(super) struct Slot {
     /// Blocked chains of records that are scopes of their own: nothing names them one by one.
     pub(super) blocked_loose: Vec<u32>,
     in_news: bool,
+    deferred: bool,
 }
 
 /// A claim that was not fenced.
@@ -82,7 +93,7 @@ impl Extent {
 }
 
 impl Claims {
-    pub(super) fn new(budget: Budget, ranges_max: usize) -> Self {
+    pub(super) fn new(budget: Budget, ranges_max: usize, batch_credit: bool) -> Self {
         Self {
             slots: Vec::new(),
             index: HashMap::new(),
@@ -91,12 +102,16 @@ impl Claims {
             sharing: 0,
             share: budget,
             news: VecDeque::new(),
+            batch_credit,
+            deferred: Vec::new(),
+            deferred_until: None,
         }
     }
 
     pub(super) fn slot(&mut self, id: PartitionId) -> u32 {
         *self.index.entry(id).or_insert_with(|| {
-            let slot = Slot { id, live: None, blocked_loose: Vec::new(), in_news: false };
+            let slot =
+                Slot { id, live: None, blocked_loose: Vec::new(), in_news: false, deferred: false };
             self.slots.push(slot);
             self.slots.len() as u32 - 1
         })
@@ -132,6 +147,11 @@ impl Claims {
     pub(super) fn is_full(&self, claim: Claim) -> bool {
         let live = self.find_live(claim).and_then(|slot| self.live(slot));
         live.is_some_and(|live| live.lacks_room() || live.has_all_ranges(self.ranges_max))
+    }
+
+    /// What each claim may hold.
+    pub(super) const fn share(&self) -> Budget {
+        self.share
     }
 
     /// Whether the claim holds less than half of its share of the bytes.
@@ -172,10 +192,35 @@ impl Claims {
         let (share, ranges_max) = (self.share, self.ranges_max);
         let it = &mut self.slots[slot as usize];
         let Some(live) = &mut it.live else { return };
-        if live.window_now(share, ranges_max).minus(live.announced) != Budget::ZERO {
+        let window = live.window_now(share, ranges_max);
+        if window.minus(live.announced) == Budget::ZERO {
+            return;
+        }
+        if !self.batch_credit || live.is_worth_a_read(window, share) {
             it.in_news = true;
             self.news.push_back(slot);
+        } else if !std::mem::replace(&mut it.deferred, true) {
+            self.deferred.push(slot);
         }
+    }
+
+    /// Announces the deferred credit of all claims together if it is due. Otherwise returns when it is.
+    #[inline]
+    pub(super) fn release_deferred(&mut self, now: Nanos) -> Option<Nanos> {
+        if self.deferred.is_empty() {
+            return None;
+        }
+        if now >= *self.deferred_until.get_or_insert_with(|| now.saturating_add(CREDIT_DELAY)) {
+            self.deferred_until = None;
+            for slot in self.deferred.drain(..) {
+                let it = &mut self.slots[slot as usize];
+                it.deferred = false;
+                if !std::mem::replace(&mut it.in_news, true) {
+                    self.news.push_back(slot);
+                }
+            }
+        }
+        self.deferred_until
     }
 
     /// The next claim whose window has moved, and the window.
@@ -242,6 +287,15 @@ impl Live {
         let share = self.part_of(share);
         let eighth = Budget::new(share.records.div_ceil(8), share.bytes.div_ceil(8));
         self.announced.plus(eighth).minus(share)
+    }
+
+    /// Whether this window lets the reader fetch a whole batch, and the announced one is well behind it.
+    fn is_worth_a_read(&self, window: Budget, share: Budget) -> bool {
+        let share = self.part_of(share);
+        let records = share.records.div_ceil(8).min(CREDIT_BATCH.records);
+        let batch = Budget::new(records, share.bytes.div_ceil(8).min(CREDIT_BATCH.bytes));
+        let (room, moved) = (window.minus(self.delivered), window.minus(self.announced));
+        batch.minus(room) == Budget::ZERO && batch.minus(moved).is_spent()
     }
 
     /// Everything that may have been delivered by now. At the bound of the progress map it stands

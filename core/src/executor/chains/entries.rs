@@ -168,7 +168,7 @@ impl Entry {
 
     /// Drops the body; returns its bytes.
     #[inline]
-    fn empty(&mut self) -> u64 {
+    pub(super) fn empty(&mut self) -> u64 {
         let mut bytes = self.key.take().map_or(0, |key| key.as_bytes().len());
         bytes += self.payload.take().map_or(0, |payload| payload.len());
         // Most records have none.

@@ -34,7 +34,12 @@ impl Chains {
             self.beside.extend(live.window.last());
         }
         let mut new = chunk.records.is_empty();
-        for records in chunk.records.chunks_mut(AHEAD) {
+        let old =
+            chunk.records.iter().take_while(|it| it.offset < live.window.fetch_position()).count();
+        if old > 0 {
+            self.refill(slot, &mut chunk.records[..old], now);
+        }
+        for records in chunk.records[old..].chunks_mut(AHEAD) {
             let seen = self.look_ahead(slot, records);
             for (seen, stored) in seen.into_iter().zip(records) {
                 new |= self.take_one(slot, stored, seen, now);
@@ -74,7 +79,6 @@ impl Chains {
     fn take_one(&mut self, slot: u32, stored: &mut Stored, seen: Seen, now: Nanos) -> bool {
         let Some(live) = self.claims.live_mut(slot) else { return false };
         if stored.offset < live.window.fetch_position() {
-            self.fill(slot, stored, now);
             return false;
         }
         let bytes = stored.record.size_bytes() as u64;
@@ -98,12 +102,9 @@ impl Chains {
         now: Nanos,
     ) {
         let chain = self.chain_of(slot, stored, seen, now);
-        let room = !self.bodies_strict && self.claims.is_half_empty(slot);
+        let keep = self.keeps_body(chain);
         let Some(live) = self.claims.live_mut(slot) else { return };
         let it = self.groups.get_mut(chain);
-        // The first ones of a chain have bodies. One that is admitted behind others without may
-        // have one again: what counts is that they are never more than the bound.
-        let keep = it.len < self.bodies_max || room;
         live.entries.put(place, stored, chain, keep);
         live.entries.push(it.tail, place);
         it.tail = place;
@@ -137,17 +138,6 @@ impl Chains {
         let it = self.groups.get(found);
         self.bare -= usize::from(it.len == 0 && !it.has_open_turn());
         found
-    }
-
-    /// A body that was asked for; anything else below the fetch position is old.
-    fn fill(&mut self, slot: u32, stored: &mut Stored, now: Nanos) {
-        let Some(live) = self.claims.live_mut(slot) else { return };
-        let Some(chain) = self.loading.remove(&(slot, stored.offset)) else { return };
-        let head = live.entries.first(self.groups.get(chain).tail);
-        let bytes = stored.record.size_bytes() as u64;
-        live.entries.get_mut(head).fill(stored);
-        live.held.bytes += bytes;
-        self.make_ready(chain, now);
     }
 
     /// A body that was asked for does not exist any more: its record is terminal.
@@ -271,6 +261,7 @@ impl Chains {
             completed.runnable = self.begin(chain, free_at, now);
         } else {
             completed.runnable = self.again(chain, verdict.rest, free_at, now);
+            self.evict_if_stalled(chain);
         }
         if self.aside != 0 {
             completed.runnable |= self.recall(slot, now);
@@ -329,6 +320,9 @@ impl Live {
             let gone = Budget::new(1, self.entries.clear(head));
             self.held = self.held.minus(gone);
             *held = held.minus(gone);
+        }
+        if records > 0 && chain.len > 0 {
+            chain.detach_name();
         }
     }
 }

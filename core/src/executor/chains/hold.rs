@@ -24,6 +24,7 @@ impl Chains {
             (None, Some(_)) => {
                 let chain = self.groups.add(hash, slot, name, self.time.now());
                 self.groups.get_mut(chain).hold = how;
+                self.groups.get_mut(chain).detach_name();
                 self.bare += 1;
             }
         }

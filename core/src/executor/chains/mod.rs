@@ -1,5 +1,6 @@
 //! The default executor: one chain of waiting records per live group.
 
+mod bodies;
 mod chain;
 mod claims;
 mod clock;
@@ -108,7 +109,7 @@ impl Chains {
             bare: 0,
             loose_zombies: HashMap::new(),
             loading: HashMap::new(),
-            claims: Claims::new(options.budget, options.ranges_max),
+            claims: Claims::new(options.budget, options.ranges_max, options.batch_credit),
             progress_bytes_max: options.progress_bytes_max,
             ahead_min: room::ahead_min(options.progress_bytes_max, options.turn_records_max),
             aside: 0,
@@ -160,6 +161,8 @@ impl GroupExecutor for Chains {
 
     fn next(&mut self, now: Instant) -> Next {
         let now = self.time.tell(now);
+        // Also while other claims keep every worker busy.
+        self.claims.release_deferred(now);
         if self.fading.has_any() {
             self.fade(now);
         }
@@ -179,7 +182,9 @@ impl GroupExecutor for Chains {
         }
         let groups = &self.groups;
         let alarm = self.clock.peek(|alarm| groups.waits_for(alarm));
-        Next::Idle { until: alarm.and_then(|alarm| self.time.instant(alarm.at)) }
+        let until =
+            alarm.map(|alarm| alarm.at).into_iter().chain(self.claims.release_deferred(now)).min();
+        Next::Idle { until: until.and_then(|at| self.time.instant(at)) }
     }
 
     fn complete(&mut self, id: TurnId, verdict: Verdict, now: Instant) -> Completed {
@@ -268,6 +273,10 @@ impl GroupExecutor for Chains {
 
     fn held(&self, claim: Claim) -> Option<Budget> {
         Some(self.claims.live(self.claims.find_live(claim)?)?.held)
+    }
+
+    fn reload_max(&self, claim: Claim) -> Budget {
+        self.reload_budget(self.held(claim).unwrap_or_default())
     }
 
     fn cancel_back_off(&mut self, scope: &Scope) {

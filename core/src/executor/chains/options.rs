@@ -21,6 +21,7 @@ pub struct ChainsOptions {
     /// Whether `bodies_max` holds while there is room, too.
     pub(super) bodies_strict: bool,
     pub(super) rereadable: bool,
+    pub(super) batch_credit: bool,
     pub(super) ranges_max: usize,
     pub(super) progress_bytes_max: usize,
     pub(super) turn_records_max: u32,
@@ -38,6 +39,7 @@ impl Default for ChainsOptions {
             bodies_max: 64,
             bodies_strict: false,
             rereadable: false,
+            batch_credit: false,
             ranges_max: 16_384,
             progress_bytes_max: usize::MAX,
             turn_records_max: 1,
@@ -74,9 +76,10 @@ impl ChainsOptions {
     /// the offset is kept, and the body is read again when its turn comes. Only where records are
     /// [`rereadable`](Self::rereadable).
     ///
-    /// By default 64, and only while the partition holds more than half of its share of the bytes:
-    /// reading again costs far more than keeping what there is room for. A number given here holds
-    /// always.
+    /// By default 64, and only while the partition holds more than half of its share of the bytes,
+    /// and only for a group that has over two fifths of the partition's records or is stalled (blocked,
+    /// backing off for 10 s or more, or after 8 attempts). Each such group reads that part of the log
+    /// once more, in batches that may exceed the share by a quarter. A number given here always applies.
     #[must_use]
     pub const fn bodies_max(mut self, records: u32) -> Self {
         self.bodies_max = if records == 0 { 1 } else { records };
@@ -89,6 +92,12 @@ impl ChainsOptions {
     #[must_use]
     pub const fn rereadable(mut self, yes: bool) -> Self {
         self.rereadable = yes;
+        self
+    }
+
+    /// Whether small amounts of credit are collected for a short time, because each one causes a read.
+    pub(crate) const fn batch_credit(mut self, yes: bool) -> Self {
+        self.batch_credit = yes;
         self
     }
 

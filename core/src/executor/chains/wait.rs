@@ -176,6 +176,7 @@ impl Chains {
             return;
         }
         self.bare += 1;
+        self.groups.get_mut(chain).detach_name();
         if free_at > now {
             let stamp = self.ready.stamp();
             let it = self.groups.get_mut(chain);

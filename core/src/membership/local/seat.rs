@@ -1,6 +1,6 @@
 //! One member: takes over what is its own, reads what it owns.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -221,16 +221,18 @@ impl LocalSeat {
     /// is far behind for as long as it has anything, and the others must not wait for that.
     async fn read_log(&self, id: LogId, log: &dyn Log) -> Error {
         let (mut version, mut windows) = (Version::NEVER, Seen::default());
-        let mut unserved: Vec<Claim> = Vec::new();
+        let mut unserved = BTreeMap::new();
         loop {
             let mut wants = self.desk.wants(id);
             if wants.is_empty() {
                 self.desk.windows.changed(&mut windows).await;
                 continue;
             }
-            let some = wants.iter().any(|(claim, _)| unserved.contains(claim));
+            let is_unserved =
+                |(claim, want): &(Claim, Want)| unserved.get(&want.partition) == Some(claim);
+            let some = wants.iter().any(is_unserved);
             if some {
-                wants.retain(|(claim, _)| unserved.contains(claim));
+                wants.retain(is_unserved);
             }
             let mut max = READ_MAX;
             let fresh = wants.iter().any(|(claim, _)| self.desk.is_fresh(*claim));
@@ -251,16 +253,14 @@ impl LocalSeat {
                 Err(error) => return error,
             };
             let mut moved = false;
+            unserved = wants.iter().map(|(claim, want)| (want.partition, *claim)).collect();
             for chunk in chunks {
-                let of = |(_, want): &(Claim, Want)| want.partition == chunk.partition;
-                if let Some(at) = wants.iter().position(of) {
-                    let (claim, _) = wants.swap_remove(at);
+                if let Some(claim) = unserved.remove(&chunk.partition) {
                     moved |= self.desk.deliver(claim, chunk);
                 }
             }
-            unserved.clear();
-            if moved {
-                unserved.extend(wants.into_iter().map(|(claim, _)| claim));
+            if !moved {
+                unserved.clear();
             }
             // Others were left out of this read: they may have something, whatever it gave.
             if moved || some || fresh {

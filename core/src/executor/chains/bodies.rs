@@ -1,0 +1,104 @@
+//! Decides which records keep their bodies, and takes dropped bodies back in batches.
+//!
+//! Dropping bodies lets the reader pass a long group and find others. But a group whose bodies were
+//! dropped reads that part of the log again, so only a few running groups may lose them.
+
+use super::Chains;
+use super::chain::{Chain, State};
+use super::claims::Live;
+use super::clock::Nanos;
+use crate::types::{Budget, Stored};
+
+/// The most that one reload reads.
+const RELOAD_MAX: Budget = Budget::new(4096, 2 << 20);
+/// A group counts as stalled from this back-off on, or after so many attempts. The default retry
+/// policy stays below both.
+const STALLED_BACK_OFF: Nanos = 10_000_000_000;
+const STALLED_ATTEMPTS: u32 = 8;
+
+impl Chains {
+    /// Whether the next record of the chain is admitted with its body.
+    #[inline]
+    pub(super) fn keeps_body(&self, chain: u32) -> bool {
+        let it = self.groups.get(chain);
+        if it.len < self.bodies_max {
+            return true;
+        }
+        // At most two groups have more than two fifths of the records.
+        let is_dropped =
+            |live: &Live| u64::from(it.len) * 5 > live.held.records * 2 || is_stalled(live, it);
+        !self.bodies_strict
+            && (self.claims.is_half_empty(it.slot)
+                || !self.claims.live(it.slot).is_some_and(is_dropped))
+    }
+
+    /// The head of the chain has failed. If the group is stalled, its bytes are freed for others.
+    #[cold]
+    pub(super) fn evict_if_stalled(&mut self, chain: u32) {
+        let it = self.groups.get(chain);
+        if it.len <= self.bodies_max || self.claims.is_half_empty(it.slot) {
+            return;
+        }
+        let Some(live) = self.claims.live_mut(it.slot).filter(|live| is_stalled(live, it)) else {
+            return;
+        };
+        let mut place = it.tail;
+        for position in 0..it.len {
+            place = live.entries.next_of(place);
+            if position >= self.bodies_max {
+                let bytes = live.entries.get_mut(place).empty();
+                live.held.bytes -= bytes;
+                self.held.bytes -= bytes;
+            }
+        }
+    }
+
+    /// The reader may have used up the claim's share, so reloads may exceed it by a quarter.
+    pub(super) fn reload_budget(&self, held: Budget) -> Budget {
+        let share = self.claims.share().bytes;
+        let bytes = (share / 4).saturating_sub(held.bytes.saturating_sub(share));
+        let records = if self.bodies_strict { self.bodies_max.into() } else { RELOAD_MAX.records };
+        Budget::new(records, bytes.clamp(1, RELOAD_MAX.bytes))
+    }
+
+    /// Takes bodies from records that were delivered before, starting at the first one that was asked
+    /// for. Groups that have not asked yet get theirs too while there is room, which saves them a read.
+    #[cold]
+    pub(super) fn refill(&mut self, slot: u32, records: &mut [Stored], now: Nanos) {
+        let room_below = if self.bodies_strict { 0 } else { self.claims.share().bytes / 4 * 3 };
+        let Some(live) = self.claims.live_mut(slot) else { return };
+        let (mut cursor, mut loaded) = (None, Vec::new());
+        for stored in records {
+            if let Some(chain) = self.loading.remove(&(slot, stored.offset)) {
+                cursor = Some(live.entries.first(self.groups.get(chain).tail));
+                loaded.push(chain);
+            }
+            cursor = std::iter::successors(cursor, |place| live.window.after(*place))
+                .find(|place| live.window.offset(*place) >= stored.offset);
+            let Some(place) = cursor.filter(|place| live.window.offset(*place) == stored.offset)
+            else {
+                continue;
+            };
+            let it = self.groups.get(live.entries.chain_of(place));
+            let asked = it.state == State::Loading
+                && (!self.bodies_strict || loaded.contains(&live.entries.chain_of(place)));
+            let wanted = asked || (live.held.bytes < room_below && !is_stalled(live, it));
+            if wanted && !live.entries.get(place).has_body() {
+                live.held.bytes += stored.record.size_bytes() as u64;
+                live.entries.get_mut(place).fill(stored);
+            }
+        }
+        for chain in loaded {
+            self.make_ready(chain, now);
+        }
+    }
+}
+
+/// Whether a chain with records is unlikely to need its bodies soon.
+fn is_stalled(live: &Live, chain: &Chain) -> bool {
+    let is_long = || {
+        chain.until().saturating_sub(chain.since) >= STALLED_BACK_OFF
+            || live.entries.get(live.entries.first(chain.tail)).attempts() >= STALLED_ATTEMPTS
+    };
+    chain.is_blocked() || (chain.state == State::BackingOff && is_long())
+}
