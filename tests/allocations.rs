@@ -1,4 +1,4 @@
-//! Turns do not allocate: places, wakers and chains are used again.
+//! Turns do not allocate, and the budget bounds what a consumer allocates.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
@@ -8,16 +8,28 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use futures::executor::block_on;
-use procession::{ConsumerBuilder, Error};
+use procession::{Budget, ConsumerBuilder, Error, Failure, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
+use support::Virtual;
+use support::metered::Metered;
 
 struct Counting;
 
 thread_local! {
     /// Of this thread alone: the tests of a file run side by side.
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+    /// Bytes allocated now, and their peak.
+    static BYTES: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
+}
+
+fn count_bytes(change: isize) {
+    let _ = BYTES.try_with(|bytes| {
+        let (now, peak) = bytes.get();
+        bytes.set((now + change, peak.max(now + change)));
+    });
 }
 
 #[expect(unsafe_code, reason = "counts, and leaves everything to the system's allocator")]
@@ -26,11 +38,13 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // A thread that is ending has no counter any more, and nobody who asks.
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
+        count_bytes(layout.size() as isize);
         // SAFETY: the caller's promises are those of `System`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        count_bytes(-(layout.size() as isize));
         // SAFETY: as above.
         unsafe { System.dealloc(pointer, layout) }
     }
@@ -64,4 +78,46 @@ fn turns_do_not_allocate() {
     let counted = seen_to.load(Ordering::SeqCst) - seen_from.load(Ordering::SeqCst);
     println!("{counted} allocations in {} turns", TO - FROM);
     assert!(counted < (TO - FROM) / 100, "{counted} allocations in {} turns", TO - FROM);
+}
+
+/// Fills a budget of 4 MiB with groups that stall at their first short record. Compares the heap with
+/// the budget and with `load`.
+fn assert_within_budget(records: impl Iterator<Item = (String, String)>) {
+    const BUDGET: Budget = Budget::new(100_000, 4 << 20);
+    let (world, log) = (Virtual::new(), Metered::new(8));
+    world.block_on(support::fill(log.clone(), records));
+    let backs_off = || Failure::transient("busy").retry_after(Duration::from_secs(600));
+    for failure in [backs_off, || Failure::permanent("closed ".repeat(500))] {
+        let builder = ConsumerBuilder::new("test", log.clone(), MemoryStore::new());
+        let builder = builder.runtime(world.clone()).budget(BUDGET).on_exhausted(Policy::Block);
+        let consumer = builder.build().unwrap();
+        let handle = consumer.handle();
+        BYTES.set((0, 0));
+        let run = consumer.run_local(async |turn: Turn| {
+            (turn.payload().len() > 10_000).then_some(()).ok_or_else(failure)
+        });
+        let check = async {
+            world.sleep(Duration::from_secs(60)).await;
+            let ((now, peak), load) = (BYTES.get(), handle.load());
+            let figures = format!("{now} bytes, at most {peak}, {load:?}");
+            println!("{figures}");
+            assert!(peak as u64 <= 2 * BUDGET.bytes, "{figures}");
+            assert!(now as u64 <= load.held.bytes * 3 / 2 + (512 << 10), "{figures}");
+            handle.request_shutdown();
+        };
+        world.block_on(futures::future::join(run, check)).0.unwrap();
+    }
+}
+
+#[test]
+fn the_byte_budget_bounds_the_overhead_of_small_records() {
+    for (groups, bytes) in [(40_000, 8), (100, 8), (40_000, 600)] {
+        assert_within_budget(support::metered::padded(groups, 40_000, bytes));
+    }
+}
+
+#[test]
+fn a_key_does_not_keep_a_finished_record_in_memory() {
+    let group = |n| [100_000, 1].map(|bytes| (format!("{n:036}"), "x".repeat(bytes)));
+    assert_within_budget((0..300).flat_map(group));
 }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use procession::{ConsumerBuilder, Epoch, Key, Log, OffsetStore, Partition, Progress};
+use procession::{
+    ConsumerBuilder, Epoch, Failure, Handle, Key, Log, OffsetStore, Partition, Progress, Summary,
+    Turn,
+};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::support::Virtual;
@@ -22,4 +25,25 @@ pub(crate) async fn progress_of(log: &MemoryLog, store: &MemoryStore, partition:
         partition: Partition::new(partition),
     };
     store.claim(&key, Epoch::FIRST, None).await.unwrap().expect("there is progress").1
+}
+
+/// Runs the consumer until `script` is over, then shuts it down.
+pub(crate) fn run_during<F: Future<Output = Result<(), Failure>>>(
+    world: &Virtual,
+    builder: ConsumerBuilder,
+    handler: impl Fn(Turn) -> F,
+    script: impl AsyncFnOnce(&Handle),
+) -> Summary {
+    let consumer = builder.build().unwrap();
+    let handle = consumer.handle();
+    let script = async {
+        script(&handle).await;
+        handle.request_shutdown();
+    };
+    world.block_on(futures::future::join(consumer.run_local(handler), script)).0.unwrap()
+}
+
+/// A failure that is retried after ten minutes.
+pub(crate) fn long_back_off() -> Failure {
+    Failure::transient("rate limited").retry_after(Duration::from_secs(600))
 }

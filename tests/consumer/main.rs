@@ -6,8 +6,12 @@
 mod support;
 
 mod common;
+mod logs;
 
+mod cost;
 mod endings;
 mod failures;
 mod handling;
 mod progress;
+mod record_ids;
+mod reporting;

@@ -211,6 +211,9 @@ fn a_member_waits_until_it_is_known_whether_its_subscription_is_new() {
                 .store(moody)
                 .start(Start::Latest)
                 .on_warning(move |warning| {
+                    if let Warning::BacklogSkipped { from, to, .. } = warning {
+                        return assert_eq!((from.get(), to.get()), (0, 5));
+                    }
                     assert!(matches!(warning, Warning::StartWaits { .. }), "{warning}");
                     counts.fetch_add(1, Ordering::SeqCst);
                 })

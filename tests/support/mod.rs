@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 pub mod growing;
+pub mod metered;
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
