@@ -46,11 +46,23 @@ impl Spots {
         Self(vec![Vec::new(); partitions])
     }
 
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.0.iter().map(|spots| size_of_val(spots) + spots.capacity() * size_of::<Spot>()).sum()
+    }
+
     /// Remembers a frame if the partition's last spot is far enough behind.
     pub(crate) fn add(&mut self, partition: u32, spot: Spot) {
         let spots = &mut self.0[partition as usize];
         if spots.last().is_none_or(|last| spot.frame >= last.frame.saturating_add(SPACING)) {
             spots.push(spot);
+        }
+    }
+
+    /// Appends what `newer`, a later state of the same spots, has in addition.
+    pub(crate) fn catch_up(&mut self, newer: &Self) {
+        self.0.resize_with(newer.0.len(), Vec::new);
+        for (spots, newer) in self.0.iter_mut().zip(&newer.0) {
+            spots.extend_from_slice(newer.get(spots.len()..).unwrap_or_default());
         }
     }
 

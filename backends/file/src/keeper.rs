@@ -146,6 +146,7 @@ impl Keeper {
         };
         shared.front().groups.indexed(id, Arc::new(lookup));
         segment.cached().indexed = true;
+        shared.files.limit_spots();
         Ok(())
     }
 

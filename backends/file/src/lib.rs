@@ -6,7 +6,7 @@
 //! ```text
 //!  append ──> front (numbers, frames) ──> round ──> writer: one write, one fdatasync
 //!                                                     │ receipts, and readers wake
-//!  read ──> reader: one pass over the stream for all partitions ──> slices of shared blocks
+//!  read ──> reader: one pass over the stream for all partitions ──> copies of the records
 //!  claim, commit ──> desk: one fdatasync for all that came in meanwhile
 //!  retention ──> keeper: asks the desk what may go, then unlinks it or makes the spare of it
 //!  another process ──> follower: what headers say is synced ──> reader

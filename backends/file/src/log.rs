@@ -56,8 +56,8 @@ use crate::shared::Shared;
 /// [`retain_bytes`](OpenOptions::retain_bytes) or [`retain_for`](OpenOptions::retain_for) says
 /// otherwise. Memory holds up to
 /// [`groups_max`](OpenOptions::groups_max) groups and the progress of every subscription; a group
-/// that is not in memory costs its next append a look-up in the index files, at the call. A record
-/// that is kept keeps the block of 256 KiB alive that it was read in.
+/// that is not in memory costs its next append a look-up in the index files, at the call. Records
+/// are copied out of the read buffers, so keeping one costs about its own size.
 #[derive(Clone)]
 pub struct FileLog(Arc<Handle>);
 

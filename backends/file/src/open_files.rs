@@ -5,7 +5,11 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::disk::{Disk, DiskFile};
+use crate::index::Spots;
 use crate::segments::Segment;
+
+/// Bytes of reloadable spots that stay in memory, beside those of the two segments used last.
+const SPOT_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
@@ -48,6 +52,18 @@ impl OpenFiles {
         };
         if let Some(cold) = cold {
             cold.cool();
+        }
+    }
+
+    /// Unloads the coldest spots. With many partitions they take megabytes per segment.
+    pub(crate) fn limit_spots(&self) {
+        let mut bytes = 0;
+        for segment in self.open().iter().rev().skip(2) {
+            let mut cached = segment.cached();
+            if cached.indexed {
+                bytes += cached.spots.as_ref().map_or(0, Spots::size_bytes);
+                cached.spots.take_if(|_| bytes > SPOT_BYTES_MAX);
+            }
         }
     }
 

@@ -6,6 +6,10 @@ use crate::format::codec::Codec;
 use crate::format::producers;
 use crate::front::Sealed;
 use crate::producers::Change;
+use crate::round::Entry;
+
+/// Frames are compressed in batches of about this size: reading one record decompresses its batch.
+const PACKED_BYTES: usize = if cfg!(test) { 1 << 13 } else { 1 << 18 };
 
 /// One batch of a round: a header, and what lies behind it.
 #[derive(Debug)]
@@ -36,21 +40,26 @@ impl Section {
 pub(crate) struct Laid {
     /// What to write, if it is not the bytes of the round as they are.
     pub(crate) packed: Option<Vec<u8>>,
-    /// The batches, if they lie elsewhere than in the round: where, and whether its frames are
-    /// packed.
-    batches: Vec<(usize, bool)>,
+    batches: Vec<Placed>,
+}
+
+#[derive(Debug)]
+struct Placed {
+    /// Where its body begins in the round.
+    from: usize,
+    /// Where its header begins in what is written.
+    at: usize,
+    packed: bool,
 }
 
 impl Laid {
-    /// Where reading a record may begin, from the start of the round: at which header, and at which
-    /// frame. `number` is that of its batch, `frame` where it lies in the round.
-    pub(crate) fn spot(&self, number: usize, section: &Section, frame: usize) -> (usize, usize) {
-        match self.batches.get(number) {
-            None => (section.at, frame),
-            // Packed frames can only be read from the first one on.
-            Some((at, true)) => (*at, at + BATCH_HEADER),
-            Some((at, false)) => (*at, at + (frame - section.at)),
-        }
+    /// Where reading a record may begin, from the start of what is written: at which header, and at
+    /// which frame. `frame` is its position in the round.
+    pub(crate) fn spot(&self, frame: usize) -> (usize, usize) {
+        let after = self.batches.partition_point(|batch| batch.from <= frame);
+        let Placed { from, at, packed } = self.batches[after - 1];
+        // Packed frames can only be read from the first one on.
+        (at, at + BATCH_HEADER + if packed { 0 } else { frame - from })
     }
 }
 
@@ -78,7 +87,7 @@ pub(crate) fn seal(
         if is_table {
             producers::seal(&mut bytes[body_at..end], salt, here);
         }
-        let mut header = BatchHeader {
+        let header = BatchHeader {
             body: (end - body_at) as u32,
             records: (last - section.first) as u32,
             log_number: *first_log_number + section.first as u64,
@@ -89,22 +98,59 @@ pub(crate) fn seal(
         };
         if !packs {
             header.encode(&mut bytes[section.at..], salt, here);
+            laid.batches.push(Placed { from: body_at, at: section.at, packed: false });
             continue;
         }
         let start = out.len();
-        out.resize(start + BATCH_HEADER, 0);
-        let packed = !is_table && codec.pack(&bytes[body_at..end], salt, here, &mut out);
-        if packed {
-            header.body = (out.len() - start - BATCH_HEADER) as u32;
-            header.codec = codec.number();
-        } else {
-            out.extend_from_slice(&bytes[body_at..end]);
+        let batches =
+            pack(&bytes[..end], &entries[section.first..last], header, salt, at, codec, &mut out);
+        // The round has room for one header per section; more must be paid for by compression.
+        if !is_table && out.len() - start <= end - section.at {
+            laid.batches.extend(batches);
+            continue;
         }
+        out.truncate(start);
+        out.extend_from_slice(&bytes[section.at..end]);
         header.encode(&mut out[start..], salt, here);
-        laid.batches.push((start, packed));
+        laid.batches.push(Placed { from: body_at, at: start, packed: false });
     }
     laid.packed = (codec != Codec::Plain).then_some(out);
     laid
+}
+
+/// Appends the frames of `entries`, which end where `bytes` ends, as batches of [`PACKED_BYTES`].
+/// `out` will be written at `at`.
+fn pack(
+    bytes: &[u8],
+    mut entries: &[Entry],
+    mut header: BatchHeader,
+    salt: Salt,
+    at: u64,
+    codec: Codec,
+    out: &mut Vec<u8>,
+) -> Vec<Placed> {
+    let mut batches = Vec::new();
+    while let Some(first) = entries.first() {
+        let (from, start) = (first.at as usize, out.len());
+        let records = entries.partition_point(|entry| (entry.at as usize) < from + PACKED_BYTES);
+        entries = &entries[records..];
+        let frames = &bytes[from..entries.first().map_or(bytes.len(), |next| next.at as usize)];
+        out.resize(start + BATCH_HEADER, 0);
+        let packed = codec.pack(frames, salt, at + start as u64, out);
+        if !packed {
+            out.extend_from_slice(frames);
+        }
+        header.codec = if packed { codec.number() } else { 0 };
+        header.body = (out.len() - start - BATCH_HEADER) as u32;
+        header.records = records as u32;
+        header.encode(&mut out[start..], salt, at + start as u64);
+        batches.push(Placed { from, at: start, packed });
+        header.log_number += records as u64;
+        if let Some(stamp) = &mut header.stamp {
+            stamp.base += records as u64;
+        }
+    }
+    batches
 }
 
 /// A table of producers as a batch of its own, to lie at `at`.

@@ -175,14 +175,8 @@ impl Writer {
     fn remember(&self, sealed: &Sealed, laid: &Laid, at: u64) {
         let mut cached = self.segment.cached();
         if let Some(spots) = &mut cached.spots {
-            let mut batches = 0;
-            for (number, entry) in sealed.entries.iter().enumerate() {
-                // The last of the batches that begin at or before it.
-                while sealed.sections.get(batches + 1).is_some_and(|next| next.first <= number) {
-                    batches += 1;
-                }
-                let section = &sealed.sections[batches];
-                let (batch, frame) = laid.spot(batches, section, entry.at as usize);
+            for entry in &sealed.entries {
+                let (batch, frame) = laid.spot(entry.at as usize);
                 let (batch, frame) = (at as u32 + batch as u32, at as u32 + frame as u32);
                 spots.add(entry.partition, Spot { offset: entry.offset, batch, frame });
             }

@@ -189,17 +189,25 @@ impl Frame {
     /// The record, as slices of the block that holds the frame from `at` on. `None` if its headers
     /// are not headers.
     pub(crate) fn record(&self, block: &Bytes, at: usize) -> Option<Record> {
+        self.record_with(at, |part| block.slice(part))
+    }
+
+    /// The record of the frame at `at`; `part` supplies the bytes of its key, headers and payload.
+    pub(crate) fn record_with(
+        &self,
+        at: usize,
+        mut part: impl FnMut(Range<usize>) -> Bytes,
+    ) -> Option<Record> {
         let key_at = at + FRAME_HEADER;
         let headers_at = key_at + self.key_len;
         let payload_at = headers_at + self.headers_len;
-        let key = self.has_key().then(|| GroupKey::from(block.slice(key_at..headers_at)));
+        let key = self.has_key().then(|| GroupKey::from(part(key_at..headers_at)));
         let headers = if self.headers_len == 0 {
             Headers::default()
         } else {
-            Headers::decode(block.slice(headers_at..payload_at)).ok()?
+            Headers::decode(part(headers_at..payload_at)).ok()?
         };
-        let payload =
-            (self.flags & NO_PAYLOAD == 0).then(|| block.slice(payload_at..at + self.length));
+        let payload = (self.flags & NO_PAYLOAD == 0).then(|| part(payload_at..at + self.length));
         Some(Record::from_parts(
             key,
             payload,

@@ -10,12 +10,14 @@
 //! is enough that this process can read it. What is proven is read whole, once, and published. The
 //! next segment says where this one ends; when there is one, all of this one is proven.
 
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 
 use procession_core::{Error, ErrorKind};
 
-use super::scan::{Blocks, Scan, SegmentStart, Stop};
+use super::blocks::Blocks;
+use super::scan::{Scan, SegmentStart, Stop};
 use crate::disk::{DiskFile, read_full, read_whole};
 use crate::errors::system;
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
@@ -37,7 +39,9 @@ pub(crate) struct Follower {
     ends: Vec<u64>,
     /// Where reading may begin there. What readers have is a copy: theirs may be dropped.
     spots: Spots,
-    blocks: Blocks,
+    /// The segment files at the last check, and its result. Reading the progress files costs
+    /// megabytes, so the check is repeated only when the files change.
+    checked: RefCell<Option<(Vec<u64>, There)>>,
 }
 
 /// A folder that changes while it is looked at is looked at again, at most so often.
@@ -47,8 +51,8 @@ const OPERATION: &str = "follow the log";
 impl Follower {
     /// Reads the log of `shared`, which has no segments yet.
     pub(crate) fn open(shared: Arc<Shared>) -> Result<Self, Error> {
-        let (spots, blocks) = (Spots::default(), Blocks::default());
-        let mut this = Self { shared, at: 0, ends: Vec::new(), spots, blocks };
+        let spots = Spots::default();
+        let mut this = Self { shared, at: 0, ends: Vec::new(), spots, checked: RefCell::default() };
         let mut looks = 0;
         // What was listed may be removed before it is opened.
         while let Err(error) = this.begin() {
@@ -169,12 +173,20 @@ impl Follower {
             // What is missing in this list was removed before it was made, so the progress files say
             // so by now.
             let mut ids = self.ids()?;
+            if let Some((listed, there)) = &*self.checked.borrow()
+                && *listed == ids
+            {
+                return Ok(there.clone());
+            }
+            let listed = ids.clone();
             let trims = removed_segments(&self.shared.folder, self.shared.log);
             ids.retain(|id| !trims.contains(*id));
             let last = ids.last().copied().unwrap_or(0);
             let lost = (1..last).find(|id| ids.binary_search(id).is_err() && !trims.contains(*id));
             let Some(lost) = lost.filter(|_| !self.shared.skip_corruption) else {
-                return Ok(There { ids, trims });
+                let there = There { ids, trims };
+                self.checked.replace(Some((listed, there.clone())));
+                return Ok(there);
             };
             looks += 1;
             // A list may miss what gets its name while it is made, and the files of the progress
@@ -299,7 +311,7 @@ impl Follower {
         let file = self.shared.files.file(segment, &*self.shared.folder.disk).map_err(fail)?;
         let mut spots = std::mem::take(&mut self.spots);
         let mut at = self.at;
-        let mut blocks = std::mem::take(&mut self.blocks);
+        let mut blocks = Blocks::default();
         let result = loop {
             let mut scan = Scan::new(segment, &*file, &mut blocks, at);
             scan.end = proven;
@@ -323,8 +335,7 @@ impl Follower {
                 }
             }
         };
-        self.blocks = blocks;
-        segment.cached().spots = Some(spots.clone());
+        segment.cached().spots.get_or_insert_default().catch_up(&spots);
         self.spots = spots;
         result
     }
@@ -369,11 +380,13 @@ impl Follower {
             // Its spots can be had from its index, or without one by reading from its start: they
             // need not stay when its file is closed.
             sealed.cached().indexed = true;
+            self.shared.files.limit_spots();
         }
     }
 }
 
 /// What is in the folder.
+#[derive(Clone, Debug)]
 struct There {
     ids: Vec<u64>,
     trims: Trims,

@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use procession_core::{Budget, Error, ErrorKind, Offset, PartitionId, RoutingEpoch};
 use procession_core::{Stored, Timestamp};
 
-use super::scan::{Blocks, Scan, SegmentStart, Stop};
+use super::blocks::Blocks;
+use super::scan::{Scan, SegmentStart, Stop};
 use super::{Failed, Reader};
 use crate::errors::system;
 use crate::format::frame::{Frame, NO_PREVIOUS};
@@ -201,9 +201,11 @@ impl Reader {
             Err(Failed::Error(e)) => return Err(e),
         };
         let mut blocks = std::mem::take(&mut self.blocks);
-        let mut scan = Scan::new(segment, &*file, &mut blocks, start.batch).in_small_blocks();
+        let mut scan = Scan::new(segment, &*file, &mut blocks, start.batch);
         let found = find(&mut scan, wanted, offset, start.frame.max(start.batch));
-        self.blocks = blocks;
+        if found.is_ok() {
+            self.blocks = blocks;
+        }
         if found.is_err() && self.is_gone(segment) {
             return Ok(Found::Trimmed);
         }
@@ -276,9 +278,7 @@ fn find(
                 if place.offset > offset || !is_of(&frame, bytes, wanted) {
                     return Ok(None);
                 }
-                // A copy: a page must not keep a block alive for each of its records.
-                let copy = Bytes::copy_from_slice(&bytes[..frame.length]);
-                let record = frame.record(&copy, 0).ok_or(Stop::Damaged(at))?;
+                let record = scan.record(&frame, at)?;
                 let stored = Stored {
                     offset: frame.offset(),
                     sequence: frame.sequence(),

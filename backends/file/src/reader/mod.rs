@@ -1,5 +1,8 @@
 //! Reading: one pass over the stream serves every partition that is asked for.
 
+mod blocks;
+mod copier;
+mod cursors;
 mod follow;
 mod history;
 mod pass;
@@ -13,13 +16,15 @@ use procession_core::{
     Budget, Chunk, Error, ErrorKind, Offset, Partition, PartitionId, Timestamp, Want,
 };
 
+use self::blocks::Blocks;
+use self::cursors::Cursors;
 pub(crate) use self::follow::Follower;
-use self::pass::{Pass, Start, Track};
-use self::scan::{Blocks, Scan, SegmentStart, Stop};
+use self::pass::{Pass, Start, Track, segment_of};
+use self::scan::{Scan, SegmentStart, Stop};
 use crate::disk::{DiskFile, Kind};
 use crate::errors::system;
 use crate::history::{PageFound, PageWanted};
-use crate::index::{self, Spots};
+use crate::index::{self, Spot, Spots};
 use crate::segments::Segment;
 use crate::shared::{Shared, Tail};
 use crate::worker::{Bell, Pace, Worker};
@@ -86,11 +91,13 @@ impl Reading {
 pub(crate) struct Reader {
     shared: Arc<Shared>,
     blocks: Blocks,
+    cursors: Cursors,
 }
 
 impl Reader {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, blocks: Blocks::default() }
+        let cursors = Cursors::new(shared.info.partitions.get() as usize);
+        Self { shared, blocks: Blocks::default(), cursors }
     }
 }
 
@@ -167,19 +174,16 @@ impl Reader {
             // Under one lock: what is removed between the two would be skipped unseen.
             (self.tracks(&tail, wants)?, self.shared.segments.all())
         };
-        for track in &mut tracks {
-            if !track.done {
-                track.start = self.start(&segments, track.partition, track.from)?;
-            }
-        }
-        // The buffers leave the reader for the pass, so that it can open files meanwhile.
+        self.position(&mut tracks, &segments)?;
+        // An error drops the cache, so that a restored file is read again.
         let mut blocks = std::mem::take(&mut self.blocks);
         let mut pass = Pass::new(&mut tracks, self.shared.info.partitions.get() as usize, max);
         while let Some(start) = pass.next_start() {
             let segment = &segments[start.segment];
             let file = self.open(segment)?;
             let mut scan = Scan::new(segment, &*file, &mut blocks, start.batch);
-            match pass.run(&mut scan, start, &segments) {
+            // Without the index the pass reads every frame, and finds the same records.
+            match pass.run(&mut scan, start, &segments, || drop(self.load(segment))) {
                 Ok(()) => {}
                 Err(_) if self.is_gone(segment) => return Err(self.removed(segment)),
                 Err(Stop::Damaged(at)) if self.shared.skip_corruption => {
@@ -198,12 +202,35 @@ impl Reader {
             }
         }
         self.blocks = blocks;
+        for Track { partition, next, start, .. } in tracks.iter().filter(|t| t.from < t.end) {
+            if let (Ok(batch), Ok(frame)) = (start.batch.try_into(), start.frame.try_into()) {
+                let spot = Spot { offset: *next, batch, frame };
+                self.cursors.put(*partition, segments[start.segment].id(), spot);
+            }
+        }
         let chunk = |t: Track| Chunk {
             partition: t.partition,
             records: t.records,
             next: Offset::new(t.next),
         };
         Ok(tracks.into_iter().filter(|t| t.next != t.from).map(chunk).collect())
+    }
+
+    /// Sets where each track starts: at its cursor, or where the index says.
+    fn position(&mut self, tracks: &mut [Track], segments: &[Arc<Segment>]) -> Result<(), Failed> {
+        let open = tracks.iter_mut().filter(|t| !t.done);
+        let mut open: Vec<_> =
+            open.map(|t| (segment_of(segments, t.partition, t.from), t)).collect();
+        // Loading an index may evict another: load each only once.
+        open.sort_unstable_by_key(|(number, _)| *number);
+        for (number, track) in open {
+            match self.cursors.take(track.partition, segments[number].id(), track.from) {
+                Some(spot) => track.start = Start::of(number, spot),
+                None => self.load(&segments[number])?,
+            }
+            track.seek(segments);
+        }
+        Ok(())
     }
 
     fn tracks(&self, tail: &Tail, wants: &[Want]) -> Result<Vec<Track>, Error> {
@@ -284,17 +311,14 @@ impl Reader {
         from: u64,
     ) -> Result<Start, Failed> {
         let at = partition.get();
-        let after = segments.partition_point(|s| s.header.base[at as usize] <= from);
-        let number = after.saturating_sub(1);
+        let number = segment_of(segments, partition, from);
         let segment = &segments[number];
         self.load(segment)?;
         let header = SegmentStart::of(segment);
         let cached = segment.cached();
         let spot = cached.spots.as_ref().and_then(|spots| spots.before(at, from));
         Ok(match spot {
-            Some(spot) => {
-                Start { segment: number, frame: spot.frame.into(), batch: spot.batch.into() }
-            }
+            Some(spot) => Start::of(number, spot),
             None => Start { segment: number, frame: header, batch: header },
         })
     }
@@ -313,6 +337,8 @@ impl Reader {
         let spots = read.map_or_else(|| Spots::new(partitions), |(spots, _)| spots);
         let mut cached = segment.cached();
         (cached.spots, cached.indexed) = (Some(spots), true);
+        drop(cached);
+        shared.files.limit_spots();
         Ok(())
     }
 

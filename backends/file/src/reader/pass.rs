@@ -7,10 +7,15 @@ use procession_core::{Budget, Partition, RoutingEpoch, Stored, Timestamp};
 use super::scan::{Scan, Stop};
 use crate::format::batch::BatchHeader;
 use crate::format::frame::Frame;
+use crate::index::Spot;
 use crate::segments::Segment;
 
 /// A pass that has found something stops after so many bytes.
 const PASS_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1 << 23 };
+/// After this many unwanted bytes, a pass asks the index whether it can skip ahead. That costs a
+/// lookup per track, so each track adds 64 bytes.
+const GAP: usize = if cfg!(test) { 1 << 7 } else { 1 << 11 };
+
 /// One want on its way through the stream.
 pub(super) struct Track {
     pub(super) partition: Partition,
@@ -19,16 +24,41 @@ pub(super) struct Track {
     pub(super) left: Budget,
     pub(super) records: Vec<Stored>,
     pub(super) next: u64,
+    /// No record from `next` on precedes this.
     pub(super) start: Start,
     pub(super) done: bool,
 }
 
 /// Where a pass may begin: number of the segment in the list, batch header, frame.
+/// In a compressed batch, `frame` counts decompressed bytes from the position of the body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Start {
     pub(super) segment: usize,
-    pub(super) frame: u64,
     pub(super) batch: u64,
+    pub(super) frame: u64,
+}
+
+impl Start {
+    pub(super) fn of(segment: usize, spot: Spot) -> Self {
+        Self { segment, batch: spot.batch.into(), frame: spot.frame.into() }
+    }
+}
+
+impl Track {
+    /// Moves the start as close to the next record as segment headers and loaded indexes allow.
+    pub(super) fn seek(&mut self, segments: &[Arc<Segment>]) {
+        let segment = segment_of(segments, self.partition, self.next);
+        let cached = segments[segment].cached();
+        let spot = cached.spots.as_ref().and_then(|s| s.before(self.partition.get(), self.next));
+        let first = Start { segment, batch: 0, frame: 0 };
+        self.start = self.start.max(spot.map_or(first, |spot| Start::of(segment, spot)));
+    }
+}
+
+/// The number in the list of the last segment that begins at or before an offset.
+pub(super) fn segment_of(segments: &[Arc<Segment>], partition: Partition, offset: u64) -> usize {
+    let at = partition.get() as usize;
+    segments.partition_point(|s| s.header.base[at] <= offset).saturating_sub(1)
 }
 
 /// What is still wanted, while the stream goes by.
@@ -40,6 +70,8 @@ pub(super) struct Pass<'a> {
     pub(super) found: bool,
     pub(super) scanned: u64,
     pub(super) at: Start,
+    /// Tracks that are not done.
+    open: usize,
 }
 
 const NOBODY: u32 = u32::MAX;
@@ -57,12 +89,13 @@ impl<'a> Pass<'a> {
             }
         }
         let at = Start { segment: 0, frame: 0, batch: 0 };
-        Self { tracks, by_partition, left: max, found: false, scanned: 0, at }
+        let open = tracks.iter().filter(|t| !t.done).count();
+        Self { tracks, by_partition, left: max, found: false, scanned: 0, at, open }
     }
 
     /// Where to read on: at the stream position, or further if nobody wants what lies before.
     pub(super) fn next_start(&self) -> Option<Start> {
-        if self.found && self.scanned > PASS_MAX {
+        if self.is_over() {
             return None;
         }
         let first = self.tracks.iter().filter(|t| !t.done).map(|t| t.start).min()?;
@@ -91,51 +124,58 @@ impl<'a> Pass<'a> {
                 Some(_) => {}
             }
             track.done = track.next >= track.end;
+            self.open -= usize::from(track.done);
         }
         self.at = Start { segment: next, frame: 0, batch: 0 };
     }
 
-    pub(super) fn finish(&mut self) {
-        for track in &mut *self.tracks {
-            track.done = true;
-        }
+    const fn is_over(&self) -> bool {
+        self.open == 0 || (self.found && self.scanned > PASS_MAX)
     }
 
-    /// Reads to the end of the segment, or as long as somebody who wants something has begun.
+    /// Reads until the segment ends, the pass is over, or it can skip ahead. `load_index` loads the
+    /// index of this segment.
     pub(super) fn run(
         &mut self,
         scan: &mut Scan<'_>,
         start: Start,
         segments: &[Arc<Segment>],
+        load_index: impl Fn(),
     ) -> Result<(), Stop> {
         let mut frame_at = (start.frame > start.batch).then_some(start.frame);
-        let begin = start.batch;
+        let (gap_max, mut gap) = (GAP + 64 * self.tracks.len(), 0);
         while let Some(header) = scan.header()? {
-            let batch_at = scan.at;
             let (body_at, end) = scan.frames(&header)?;
             let mut at = frame_at.take().unwrap_or(body_at);
-            let mut changed = false;
             while at < end {
                 let frame = scan.frame(at, end)?;
-                changed |= self.take(scan, &frame, &header, at)?;
-                at += frame.length as u64;
+                let after = at + frame.length as u64;
+                self.at = Start { segment: start.segment, batch: scan.at, frame: after };
+                self.scanned += frame.length as u64;
+                let before = gap;
+                gap = if self.take(scan, &frame, &header, at)? { 0 } else { gap + frame.length };
+                if self.is_over() {
+                    return Ok(());
+                }
+                if before < gap_max && gap >= gap_max {
+                    load_index();
+                    self.tracks.iter_mut().filter(|t| !t.done).for_each(|t| t.seek(segments));
+                    if self.next_start().is_none_or(|next| next > self.at) {
+                        return Ok(());
+                    }
+                }
+                at = after;
             }
             scan.leave(&header);
-            self.at = Start { segment: start.segment, frame: scan.at, batch: scan.at };
-            self.scanned += scan.at - begin.max(batch_at);
-            let full = self.found && self.scanned > PASS_MAX;
-            if full || (changed && self.next_start().is_none_or(|next| next > self.at)) {
-                return Ok(());
-            }
         }
         self.end_segment(start.segment, segments);
         Ok(())
     }
 
-    /// Gives the frame to who wants it. True if somebody has had enough.
-    pub(super) fn take(
+    /// Gives the frame to the track that wants it. False if none does.
+    fn take(
         &mut self,
-        scan: &Scan<'_>,
+        scan: &mut Scan<'_>,
         frame: &Frame,
         header: &BatchHeader,
         at: u64,
@@ -152,11 +192,12 @@ impl<'a> Pass<'a> {
         let size = frame.body() as u64;
         let fits = |left: Budget| left.records > 0 && left.bytes >= size;
         if self.found && !fits(self.left) {
-            self.finish();
+            self.open = 0;
             return Ok(true);
         }
         if !track.records.is_empty() && !fits(track.left) {
             track.done = true;
+            self.open -= 1;
             return Ok(true);
         }
         let record = scan.record(frame, at)?;
@@ -172,7 +213,12 @@ impl<'a> Pass<'a> {
             routing: RoutingEpoch::new(header.routing),
             record,
         });
-        track.done = track.next >= track.end;
-        Ok(track.done)
+        track.start = self.at;
+        track.done = track.next >= track.end || track.left.records == 0;
+        self.open -= usize::from(track.done);
+        if self.left.records == 0 {
+            self.open = 0;
+        }
+        Ok(true)
     }
 }

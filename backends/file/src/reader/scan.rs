@@ -1,18 +1,20 @@
 //! A segment, read block by block.
 
-use std::collections::VecDeque;
 use std::io;
 
 use bytes::{Bytes, BytesMut};
 
+use super::blocks::{BLOCK, Blocks};
+use super::copier::Copier;
 use crate::disk::{DiskFile, read_full};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::codec;
 use crate::format::frame::{FRAME_HEADER, Frame};
 use crate::segments::Segment;
 
-/// Records are slices of blocks of this size; one kept record keeps its block alive.
-const BLOCK: usize = if cfg!(test) { 1 << 12 } else { 1 << 18 };
+/// The first read of a scan. Each further one is twice as large, up to a block.
+const FIRST_READ: usize = BLOCK / 64;
+
 /// A segment, block by block.
 pub(super) struct Scan<'a> {
     pub(super) segment: &'a Segment,
@@ -23,8 +25,9 @@ pub(super) struct Scan<'a> {
     pub(super) end: u64,
     pub(super) block: Bytes,
     pub(super) block_at: u64,
-    /// How much is read at once.
+    /// How much is read next.
     block_bytes: usize,
+    copier: Copier,
 }
 
 impl<'a> Scan<'a> {
@@ -35,14 +38,9 @@ impl<'a> Scan<'a> {
         at: u64,
     ) -> Self {
         let at = at.max(SegmentStart::of(segment));
-        let (block, block_at, block_bytes) = (Bytes::new(), 0, BLOCK);
-        Self { segment, file, blocks, at, end: segment.end(), block, block_at, block_bytes }
-    }
-
-    /// Reads less at once, for a look at single records.
-    pub(super) const fn in_small_blocks(mut self) -> Self {
-        self.block_bytes = BLOCK / 4;
-        self
+        let (block, block_at, block_bytes) = (Bytes::new(), 0, FIRST_READ);
+        let (end, copier) = (segment.end(), Copier::default());
+        Self { segment, file, blocks, at, end, block, block_at, block_bytes, copier }
     }
 
     /// The header of the batch at `at`; `None` at the end of the segment.
@@ -74,9 +72,14 @@ impl<'a> Scan<'a> {
         Frame::check(&bytes[..frame.length], salt).ok_or(Stop::Damaged(at))
     }
 
-    pub(super) fn record(&self, frame: &Frame, at: u64) -> Result<procession_core::Record, Stop> {
+    /// A copy of the record whose frame was just checked.
+    pub(super) fn record(
+        &mut self,
+        frame: &Frame,
+        at: u64,
+    ) -> Result<procession_core::Record, Stop> {
         let from = (at - self.block_at) as usize;
-        frame.record(&self.block, from).ok_or(Stop::Damaged(at))
+        frame.record_with(from, |part| self.copier.copy(&self.block[part])).ok_or(Stop::Damaged(at))
     }
 
     /// Where the next sound batch header behind damage is.
@@ -89,20 +92,35 @@ impl<'a> Scan<'a> {
 
     /// At least `len` bytes from `at` on, which lie before the end.
     pub(super) fn bytes(&mut self, at: u64, len: usize) -> Result<&[u8], Stop> {
-        let inside =
-            at >= self.block_at && at + len as u64 <= self.block_at + self.block.len() as u64;
-        if !inside {
-            let size = (self.block_bytes.max(len) as u64).min(self.end.saturating_sub(at)) as usize;
-            let mut block = self.blocks.take(size);
-            let n = read_full(self.file, &mut block, at).map_err(Stop::System)?;
-            if n < len {
-                return Err(Stop::Damaged(at));
-            }
-            block.truncate(n);
-            (self.block, self.block_at) = (block.freeze(), at);
-            self.blocks.keep(self.block.clone());
+        let covers = |from: u64, size: usize| at >= from && at + len as u64 <= from + size as u64;
+        if !covers(self.block_at, self.block.len()) {
+            (self.block, self.block_at) = match self.blocks.raw.find(self.segment.id(), covers) {
+                Some(cached) => cached,
+                None => (self.read(at, len)?, at),
+            };
         }
         Ok(&self.block[(at - self.block_at) as usize..])
+    }
+
+    fn read(&mut self, at: u64, len: usize) -> Result<Bytes, Stop> {
+        // After a large frame, read only the next headers: a partial frame would be read twice.
+        let mut size = len + BATCH_HEADER + FRAME_HEADER;
+        if len < BLOCK / 8 {
+            size = size.max(self.block_bytes);
+            self.block_bytes = (2 * size).min(BLOCK);
+        }
+        let size = (size as u64).min(self.end.saturating_sub(at)) as usize;
+        let mut block = self.blocks.raw.buffer(size);
+        let n = read_full(self.file, &mut block, at).map_err(Stop::System)?;
+        if n < len {
+            return Err(Stop::Damaged(at));
+        }
+        block.truncate(n);
+        let block = block.freeze();
+        if size <= BLOCK {
+            self.blocks.raw.insert(self.segment.id(), at, block.clone());
+        }
+        Ok(block)
     }
 
     /// Every frame in order with its bytes, as long as `visit` says so.
@@ -135,16 +153,19 @@ impl<'a> Scan<'a> {
         if header.codec == 0 {
             return Ok((from, from + body as u64));
         }
-        self.bytes(from, body)?;
-        let start = (from - self.block_at) as usize;
-        let packed = self.block.slice(start..start + body);
-        let (salt, at, blocks) = (self.segment.salt, self.at, &mut *self.blocks);
-        let plain = codec::unpack(header.codec, &packed, salt, at, |length| blocks.take(length))
-            .ok_or(Stop::Damaged(at))?;
-        drop(packed);
+        let (id, salt, at) = (self.segment.id(), self.segment.salt, self.at);
+        let plain = match self.blocks.unpacked.find(id, |cached, _| cached == from) {
+            Some((plain, _)) => plain,
+            None => {
+                let packed = &self.bytes(from, body)?[..body];
+                let plain = codec::unpack(header.codec, packed, salt, at, BytesMut::zeroed)
+                    .ok_or(Stop::Damaged(at))?;
+                self.blocks.unpacked.insert(id, from, plain.clone());
+                plain
+            }
+        };
         // As if they lay there in the file; `leave` forgets them.
         let end = from + plain.len() as u64;
-        self.blocks.keep(plain.clone());
         (self.block, self.block_at) = (plain, from);
         Ok((from, end))
     }
@@ -155,37 +176,6 @@ impl<'a> Scan<'a> {
             self.block = Bytes::new();
         }
         self.at += BATCH_HEADER as u64 + u64::from(header.body);
-    }
-}
-
-/// The last few blocks: read into again once nobody holds a record of them, which saves zeroing
-/// fresh memory.
-#[derive(Debug, Default)]
-pub(super) struct Blocks(VecDeque<Bytes>);
-
-/// Four MiB of blocks are kept for this.
-const BLOCKS_KEPT: usize = 16;
-
-impl Blocks {
-    /// A buffer of `size` bytes with any content.
-    pub(super) fn take(&mut self, size: usize) -> BytesMut {
-        let free = self.0.iter().position(|block| block.is_unique() && block.len() >= size);
-        let kept = free.and_then(|at| self.0.remove(at));
-        let Some(Ok(mut buffer)) = kept.map(Bytes::try_into_mut) else {
-            return BytesMut::zeroed(size);
-        };
-        buffer.truncate(size);
-        buffer
-    }
-
-    pub(super) fn keep(&mut self, block: Bytes) {
-        if block.len() < BLOCK {
-            return;
-        }
-        if self.0.len() >= BLOCKS_KEPT {
-            self.0.pop_front();
-        }
-        self.0.push_back(block);
     }
 }
 
