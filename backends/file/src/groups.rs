@@ -1,10 +1,11 @@
 //! The last sequence and offset of each group: exact for ever, bounded in memory.
 //!
 //! Groups of the segment being written are in memory. When a segment is sealed its groups go into
-//! that segment's index file, and from then on they may be evicted (second chance, at
+//! that segment's index file, and from then on they may be evicted (in turn, at
 //! `groups_max`); a group that is not in memory is looked up in the index files, newest first,
 //! behind one small filter each. So memory holds at most `groups_max` groups, or those of the
 //! segments whose index is not written yet, if these are more.
+//! A [`Summary`] in front of the index files answers for keys that are in none of them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,11 +17,18 @@ use hashbrown::HashTable;
 use siphasher::sip::SipHasher13;
 
 use crate::format::frame::{NO_PREVIOUS, Place};
+use crate::summary::{Summary, Update};
 
 /// Where groups of sealed segments are found.
 pub(crate) trait Lookup: Send + Sync + fmt::Debug {
     /// The last sequence and offset of a group in one segment.
     fn find(&self, hash: u64, partition: u32, key: &[u8]) -> io::Result<Option<(u64, u64)>>;
+
+    /// How many groups the segment has.
+    fn count(&self) -> u64;
+
+    /// Visits the hash of every group.
+    fn for_each_hash(&self, visit: &mut dyn FnMut(u64)) -> io::Result<()>;
 }
 
 /// What a sealed segment keeps of a group.
@@ -67,6 +75,11 @@ pub(crate) struct Groups {
     /// The index files, oldest first: of segments that are there, and of removed ones behind an
     /// older one that is there, because a group may have records in both.
     older: Vec<(u64, Arc<dyn Lookup>)>,
+    summary: Summary,
+    /// Probes of indexes that the summary does not cover, since its last update.
+    probes: u64,
+    /// No update is worth its cost below this many probes.
+    probes_min: u64,
     /// Whether the log lost groups: an unknown one may have had a past.
     trimmed: bool,
 }
@@ -80,7 +93,6 @@ struct Slot {
     offset: u64,
     segment: u64,
     partition: u32,
-    used: bool,
 }
 
 const NOTHING: u64 = u64::MAX;
@@ -102,6 +114,9 @@ impl Groups {
             indexed: current.saturating_sub(1),
             ahead: BTreeSet::new(),
             older,
+            summary: Summary::default(),
+            probes: 0,
+            probes_min: 1,
             trimmed,
         }
     }
@@ -121,6 +136,7 @@ impl Groups {
         let at = match self.at(hash, partition, key) {
             Some(at) => at,
             None => {
+                self.probes += self.summary.uncovered(&self.older).len() as u64;
                 let (sequence, last) =
                     self.look_up(hash, partition, key)?.unwrap_or((NOTHING, NO_PREVIOUS));
                 self.insert(hash, partition, key, sequence, last)
@@ -136,7 +152,6 @@ impl Groups {
         };
         slot.sequence = sequence;
         slot.offset = offset;
-        slot.used = true;
         if slot.segment != current {
             slot.segment = current;
             self.touched.push(at as u32);
@@ -191,12 +206,9 @@ impl Groups {
 
     /// The roll did not happen.
     pub(crate) fn unroll(&mut self, rolled: Rolled) {
-        let newer = std::mem::replace(&mut self.touched, rolled.touched);
-        for at in newer {
-            if !self.touched.contains(&at) {
-                self.touched.push(at);
-            }
-        }
+        self.touched.extend(rolled.touched);
+        self.touched.sort_unstable();
+        self.touched.dedup();
         self.current = rolled.from;
         for at in &self.touched {
             self.slots[*at as usize].segment = rolled.from;
@@ -206,8 +218,31 @@ impl Groups {
     /// The index file of `segment` is written.
     pub(crate) fn indexed(&mut self, segment: u64, lookup: Arc<dyn Lookup>) {
         self.settle([segment]);
-        let at = self.older.partition_point(|(id, _)| *id < segment);
-        self.older.insert(at, (segment, lookup));
+        // The summary covers a prefix, so indexes must arrive in order.
+        debug_assert!(self.older.last().is_none_or(|(id, _)| *id < segment));
+        self.older.push((segment, lookup));
+    }
+
+    /// The update of the summary, if it is worth its cost by now. No other is due until
+    /// [`summarised`](Self::summarised) is called.
+    pub(crate) fn due_update(&mut self) -> Option<Update> {
+        if self.probes < self.probes_min {
+            return None;
+        }
+        let update = self.summary.update(&self.older);
+        // With its false positives, a probe costs about as much as adding two groups.
+        let cost = update.groups() / 2;
+        let due = self.probes >= cost;
+        self.probes_min = if due { u64::MAX } else { cost };
+        due.then_some(update)
+    }
+
+    /// The update has ended; `None` if it failed.
+    pub(crate) fn summarised(&mut self, summary: Option<Summary>) {
+        (self.probes, self.probes_min) = (0, 1);
+        if let Some(summary) = summary {
+            self.summary = summary;
+        }
     }
 
     /// These segments were removed, and `oldest` is now the oldest one. Groups whose last record
@@ -252,7 +287,7 @@ impl Groups {
     }
 
     fn look_up(&self, hash: u64, partition: u32, key: &[u8]) -> io::Result<Option<(u64, u64)>> {
-        for (_, older) in self.older.iter().rev() {
+        for (_, older) in self.summary.candidates(&self.older, hash).iter().rev() {
             if let Some(found) = older.find(hash, partition, key)? {
                 return Ok(Some(found));
             }
@@ -269,8 +304,7 @@ impl Groups {
         offset: u64,
     ) -> usize {
         // Segment 0 does not exist: the slot counts as untouched.
-        let slot =
-            Slot { hash, key: key.into(), sequence, offset, segment: 0, partition, used: true };
+        let slot = Slot { hash, key: key.into(), sequence, offset, segment: 0, partition };
         let at = match self.evict() {
             Some(at) => {
                 self.slots[at] = slot;
@@ -287,6 +321,7 @@ impl Groups {
     }
 
     /// Frees one slot if there are too many, looking at a few of them only.
+    /// Groups in use are safe: their last record is in a segment without an index.
     fn evict(&mut self) -> Option<usize> {
         if self.slots.len() < self.groups_max {
             return None;
@@ -295,8 +330,8 @@ impl Groups {
             let at = self.hand;
             self.hand = (self.hand + 1) % self.slots.len();
             let indexed = self.indexed;
-            let slot = &mut self.slots[at];
-            if slot.segment <= indexed && !std::mem::take(&mut slot.used) {
+            let slot = &self.slots[at];
+            if slot.segment <= indexed {
                 let hash = slot.hash;
                 if let Ok(entry) = self.table.find_entry(hash, |i| *i as usize == at) {
                     entry.remove();
@@ -319,6 +354,7 @@ pub(crate) struct Rolled {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::index::GroupsList;
 
     fn next(groups: &mut Groups, key: &str, offset: u64) -> Place {
         groups
@@ -326,14 +362,28 @@ mod tests {
             .unwrap()
     }
 
-    #[derive(Debug)]
-    struct One(GroupLast);
-
-    impl Lookup for One {
-        fn find(&self, hash: u64, partition: u32, key: &[u8]) -> io::Result<Option<(u64, u64)>> {
-            let same = self.0.hash == hash && self.0.partition == partition && *self.0.key == *key;
-            Ok(same.then_some((self.0.sequence, self.0.offset)))
+    #[test]
+    fn unique_keys_grow_neither_the_table_nor_the_probes_per_key() {
+        let mut groups = Groups::new(300, 1, Vec::new(), false);
+        let mut probes = 0;
+        for segment in 1..=200 {
+            for offset in segment * 100..(segment + 1) * 100 {
+                let key = offset.to_string();
+                let hash = GroupHash::of(1).hash(0, key.as_bytes());
+                probes += groups.summary.candidates(&groups.older, hash).len();
+                next(&mut groups, &key, offset);
+                if let Some(mut update) = groups.due_update() {
+                    groups.summarised(
+                        std::iter::repeat_with(|| update.step().unwrap()).flatten().next(),
+                    );
+                }
+            }
+            let mut sealed = groups.roll(segment + 1).groups;
+            sealed.sort_by_key(|group| group.hash);
+            groups.indexed(segment, Arc::new(GroupsList::new(sealed)));
         }
+        assert!(probes < 3 * 20_000, "{probes} probes for 20,000 keys");
+        assert_eq!(groups.slots.len(), 300);
     }
 
     #[test]
@@ -342,7 +392,7 @@ mod tests {
         next(&mut groups, "a", 0);
         next(&mut groups, "a", 1);
         let rolled = groups.roll(2);
-        groups.indexed(1, Arc::new(One(rolled.groups[0].clone())));
+        groups.indexed(1, Arc::new(GroupsList::new(rolled.groups)));
         for (i, key) in ["b", "c", "d", "e", "f", "g"].iter().enumerate() {
             next(&mut groups, key, 2 + i as u64);
         }

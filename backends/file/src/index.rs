@@ -190,6 +190,15 @@ impl GroupsList {
 }
 
 impl Lookup for GroupsList {
+    fn count(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    fn for_each_hash(&self, visit: &mut dyn FnMut(u64)) -> io::Result<()> {
+        self.0.iter().for_each(|group| visit(group.hash));
+        Ok(())
+    }
+
     fn find(&self, hash: u64, partition: u32, key: &[u8]) -> io::Result<Option<(u64, u64)>> {
         let from = self.0.partition_point(|group| group.hash < hash);
         let same = self.0[from..].iter().take_while(|group| group.hash == hash);
@@ -290,13 +299,17 @@ fn read_section(file: &dyn DiskFile, at: usize, len: usize) -> io::Result<Option
     Ok((crc32c::crc32c(&bytes) == crc).then_some(bytes))
 }
 
+fn is_intact(slot: &[u8]) -> bool {
+    crc32c::crc32c(&slot[..SLOT - 4]) == u32_at(slot, SLOT - 4)
+}
+
 impl GroupsFile {
     fn slot(&self, file: &dyn DiskFile, at: u64) -> io::Result<[u8; SLOT]> {
         let mut slot = [0; SLOT];
         if read_full(file, &mut slot, self.slots_at + at * SLOT as u64)? < SLOT {
             return Err(self.damaged());
         }
-        if crc32c::crc32c(&slot[..SLOT - 4]) != u32_at(&slot, SLOT - 4) {
+        if !is_intact(&slot) {
             return Err(self.damaged());
         }
         Ok(slot)
@@ -317,6 +330,28 @@ impl GroupsFile {
 }
 
 impl Lookup for GroupsFile {
+    fn count(&self) -> u64 {
+        self.count
+    }
+
+    fn for_each_hash(&self, visit: &mut dyn FnMut(u64)) -> io::Result<()> {
+        const SLOTS: u64 = 4096;
+        let (file, mut slots) = (self.disk.open(&self.path, false)?, Vec::new());
+        for first in (0..self.count).step_by(SLOTS as usize) {
+            slots.resize(SLOTS.min(self.count - first) as usize * SLOT, 0);
+            let n = read_full(&*file, &mut slots, self.slots_at + first * SLOT as u64)?;
+            if n < slots.len() || !slots.chunks_exact(SLOT).all(is_intact) {
+                let text = format!(
+                    "{} is damaged; close the log and delete the file",
+                    self.path.display()
+                );
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
+            slots.chunks_exact(SLOT).for_each(|slot| visit(u64_at(slot, 0)));
+        }
+        Ok(())
+    }
+
     fn find(&self, hash: u64, partition: u32, key: &[u8]) -> io::Result<Option<(u64, u64)>> {
         if !self.filter.may_have(hash) {
             return Ok(None);
@@ -328,12 +363,16 @@ impl Lookup for GroupsFile {
             Err(e) => return Err(e),
         };
         let (mut low, mut high) = (0, self.count);
+        let (mut low_hash, mut high_hash) = (0, u64::MAX);
+        // Interpolation search: the keyed hashes are uniform, so it takes about five reads.
         while low < high {
-            let middle = u64::midpoint(low, high);
-            if u64_at(&self.slot(&*file, middle)?, 0) < hash {
-                low = middle + 1;
+            let share = u128::from(hash - low_hash) * u128::from(high - low);
+            let guess = low + (share / (u128::from(high_hash - low_hash) + 1)) as u64;
+            let found = u64_at(&self.slot(&*file, guess)?, 0);
+            if found < hash {
+                (low, low_hash) = (guess + 1, found);
             } else {
-                high = middle;
+                (high, high_hash) = (guess, found);
             }
         }
         let keys_at = self.slots_at + self.count * SLOT as u64;

@@ -16,18 +16,21 @@ use futures::channel::oneshot;
 use procession_core::{Error, Offset};
 
 use crate::errors::system;
-use crate::groups::GroupLast;
-use crate::index::{self, Spots};
+use crate::groups::{GroupLast, Lookup};
+use crate::index::{self, GroupsFile, GroupsList, Spots};
 use crate::progress::{Filing, Request};
 use crate::retention::Decision;
 use crate::segments::Segment;
 use crate::shared::Shared;
 use crate::subscriptions::Trimmed;
+use crate::summary::Update;
 use crate::worker::{Bell, Pace, Worker};
 
 pub(crate) enum Chore {
     /// Write the index of a sealed segment with these groups.
     Index(Arc<Segment>, Vec<GroupLast>),
+    /// Start adding indexes to the summary of the groups.
+    Summarise(Update),
     /// Make a spare segment if there is none.
     Spare,
     /// Remove what was decided upon, which is noted durably, and tell these.
@@ -123,31 +126,65 @@ pub(crate) struct Keeper {
     /// When time alone may change what may go, wall time in ms.
     due: Option<i64>,
     expired: VecDeque<Arc<str>>,
+    /// Advanced while there is no other chore.
+    update: Option<Update>,
 }
 
 impl Keeper {
     pub(crate) fn new(shared: Arc<Shared>, filing: Arc<Filing>) -> Self {
-        Self { shared, filing, deciding: false, due: None, expired: VecDeque::new() }
+        Self { shared, filing, deciding: false, due: None, expired: VecDeque::new(), update: None }
     }
 
-    fn index(&self, segment: &Arc<Segment>, mut groups: Vec<GroupLast>) -> std::io::Result<()> {
+    fn index(&self, segment: &Arc<Segment>, mut groups: Vec<GroupLast>) {
+        let lookup: Arc<dyn Lookup> = match self.write_index(segment, &mut groups) {
+            Ok(file) => Arc::new(file),
+            Err(e) => {
+                let error = system("write the index", &self.shared.folder.index(segment.id()), e);
+                let log = &self.shared.info.name;
+                tracing::warn!(log, "{error}; its keys stay in memory until the log is reopened");
+                Arc::new(GroupsList::new(groups))
+            }
+        };
+        self.shared.front().groups.indexed(segment.id(), lookup);
+    }
+
+    fn summarise(&mut self) {
+        let Some(mut update) = self.update.take() else { return };
+        match update.step() {
+            Ok(None) => self.update = Some(update),
+            Ok(summary) => self.shared.front().groups.summarised(summary),
+            Err(e) => {
+                // Retention may have removed the index since the update was planned.
+                if e.kind() != std::io::ErrorKind::NotFound {
+                    let log = &self.shared.info.name;
+                    tracing::warn!(log, "cannot read an index, which slows down appends: {e}");
+                }
+                self.shared.front().groups.summarised(None);
+            }
+        }
+    }
+
+    fn write_index(
+        &self,
+        segment: &Arc<Segment>,
+        groups: &mut Vec<GroupLast>,
+    ) -> std::io::Result<GroupsFile> {
         let shared = &*self.shared;
         // Read or not, it is one of those whose file is open.
         shared.files.note(segment);
         let (path, id, end) = (shared.folder.index(segment.id()), segment.id(), segment.end());
         let partitions = segment.header.base.len();
         let spots = segment.cached().spots.clone().unwrap_or_else(|| Spots::new(partitions));
-        index::write(&*shared.folder.disk, &path, shared.log, id, end, &spots, &mut groups)?;
+        index::write(&*shared.folder.disk, &path, shared.log, id, end, &spots, groups)?;
         // Once its segment is removed it cannot be rebuilt.
         shared.folder.disk.sync_dir(&shared.folder.path)?;
         let read = index::read(&shared.folder.disk, &path, shared.log, id, end, partitions)?;
         let Some((_, lookup)) = read else {
             return Err(std::io::Error::other("the index does not read back"));
         };
-        shared.front().groups.indexed(id, Arc::new(lookup));
         segment.cached().indexed = true;
         shared.files.limit_spots();
-        Ok(())
+        Ok(lookup)
     }
 
     /// Asks the progress store what may go.
@@ -238,7 +275,11 @@ impl Worker for Keeper {
             // An index is a cache: without it the groups stay in memory, and the next open
             // rebuilds it.
             Some(Chore::Index(segment, groups)) => {
-                let _ = self.index(&segment, groups);
+                self.index(&segment, groups);
+                Pace::More
+            }
+            Some(Chore::Summarise(update)) => {
+                self.update = Some(update);
                 Pace::More
             }
             // Behind a decision: a removed segment may become the spare.
@@ -262,6 +303,10 @@ impl Worker for Keeper {
                 }
                 Pace::Stop
             }
+            None if self.update.is_some() => {
+                self.summarise();
+                Pace::More
+            }
             None if self.deciding => Pace::Idle(None),
             None => Pace::Idle(due),
         }
@@ -272,6 +317,7 @@ impl std::fmt::Debug for Chore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Index(segment, _) => write!(f, "Index({})", segment.id()),
+            Self::Summarise(_) => f.write_str("Summarise"),
             Self::Spare => f.write_str("Spare"),
             Self::Free(..) => f.write_str("Free"),
         }

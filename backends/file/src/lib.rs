@@ -49,6 +49,7 @@ mod shared;
 mod steps;
 mod subscribe;
 mod subscriptions;
+mod summary;
 mod sync;
 #[cfg(test)]
 mod tests;

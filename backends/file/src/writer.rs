@@ -161,10 +161,14 @@ impl Writer {
             Durability::Flushed
         };
         let Sealed { round, bytes, entries, permits, .. } = sealed;
-        {
+        let update = {
             let mut front = self.shared.front();
             front.written(bytes);
             front.shrunk(self.segment.id(), saved);
+            front.groups.due_update()
+        };
+        if let Some(update) = update {
+            self.shared.keeping.add(Chore::Summarise(update));
         }
         round.resolve(Fate::Stored(entries, level));
         // Gives bytes back to the producer, which may append at once.
