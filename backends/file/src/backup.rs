@@ -17,8 +17,10 @@ use std::sync::Arc;
 
 use procession_core::{Error, ErrorKind, Offset};
 
+use crate::checkpoint::{Checkpoint, Extent};
 use crate::disk::{Disk, Kind, parent, read_full, read_whole, write_all, zero_fill};
 use crate::errors::system;
+use crate::format::meta::Meta;
 use crate::format::segment::SegmentHeader;
 use crate::log::FileLog;
 use crate::options::on_a_thread;
@@ -131,9 +133,17 @@ impl<'a> Backup<'a> {
             }
         };
         self.write(&self.folder.at(crate::progress::NAMES[0]), &progress)?;
+        let extent =
+            Extent { file: crate::progress::IMAGE_GENERATION, bytes: progress.len() as u64 };
+        Checkpoint::of_progress(&self.folder, self.shared.log).write_synced(extent);
         let meta = self.shared.folder.at(META);
         let read = || read_whole(&*self.disk.open_read(&meta)?);
         let bytes = read().map_err(|e| system(OPERATION, &meta, e))?;
+        if Meta::decode(&bytes).is_err() {
+            return Err(self.error(ErrorKind::Corrupt).at_path(meta).with_hint(
+                "the metadata is damaged; restore the file from a copy (it never changes)",
+            ));
+        }
         self.write(&self.folder.at(META), &bytes)?;
         self.sync()?;
         let unfinished = self.folder.at(UNFINISHED_BACKUP);
@@ -246,7 +256,10 @@ impl<'a> Backup<'a> {
             copy.sync()
         };
         write().map_err(|e| system(OPERATION, &path, e))?;
-        if !active {
+        if active {
+            let extent = Extent { file: segment.id(), bytes: sound.end as u64 };
+            Checkpoint::of_segments(&self.folder, self.shared.log).write_synced(extent);
+        } else {
             self.index(segment.id())?;
         }
         let start = SegmentHeader::size(segment.header.base.len()) as u64;

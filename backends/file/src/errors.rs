@@ -15,6 +15,9 @@ pub(crate) fn system(operation: impl Into<String>, path: &Path, cause: io::Error
         Io::PermissionDenied | Io::ReadOnlyFilesystem => {
             (ErrorKind::Denied, "no permission, or the file system is read-only")
         }
+        Io::NotFound if path.extension().is_some_and(|extension| extension == "seg") => {
+            (ErrorKind::NotFound, "the segment does not exist; restore it from a copy")
+        }
         Io::NotFound => (ErrorKind::NotFound, "it does not exist"),
         Io::InvalidData => (ErrorKind::Corrupt, "damaged bytes"),
         _ => (ErrorKind::Unavailable, "the system refused"),

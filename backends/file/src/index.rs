@@ -282,6 +282,14 @@ fn read_index(
         });
     }
     let count = u64::from(u32_at(&head, 48));
+    if count > 0 {
+        // The file ends with the key of the last group.
+        let (keys_at, mut last) = (slots_at + count * SLOT as u64, [0; SLOT]);
+        read_full(&*file, &mut last, keys_at - SLOT as u64)?;
+        if file.size()? < keys_at + u64::from(u32_at(&last, 28)) + u64::from(u32_at(&last, 32)) {
+            return Ok(None);
+        }
+    }
     let filter = Filter(filter);
     Ok(Some((
         spots,

@@ -12,7 +12,7 @@
 //!  another process ──> follower: what headers say is synced ──> reader
 //!
 //!  folder:  meta   lock   00000000000000000001.seg (.idx)   …   spare.seg
-//!           progress.a   progress.b   quarantine/
+//!           progress.a   progress.b   checkpoint   quarantine/
 //! ```
 //!
 //! The disk is behind a seam ([`disk::Disk`]), and each worker is a `step()`: a simulation runs
@@ -20,6 +20,7 @@
 
 mod ask;
 mod backup;
+mod checkpoint;
 pub mod disk;
 mod enlist;
 mod errors;

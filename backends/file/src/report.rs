@@ -27,7 +27,8 @@ pub struct RecoveryReport {
     pub progress_ahead: Vec<ProgressAhead>,
     /// Numbers of segments that were missing without having been removed by retention, and were
     /// given up with `skip_corruption(true)`. Their records are lost. From now on they count as
-    /// removed.
+    /// removed. If they were the newest, their numbers, and those of their offsets that no progress
+    /// names, are used again.
     pub segments_missing: Vec<u64>,
     /// Index files that were missing or damaged, and rebuilt.
     pub indexes_rebuilt: u64,

@@ -150,12 +150,17 @@ impl Folder {
         (digits.len() == 20).then(|| digits.parse().ok())?
     }
 
-    /// Removes the indexes of segments below the oldest one, which a crash may have left. Without
-    /// permission they stay, which harms nobody.
-    pub(crate) fn drop_stale_indexes(&self, names: &[String], oldest: u64) {
+    /// The number of an index file of this name.
+    pub(crate) fn parse_index(name: &str) -> Option<u64> {
+        let digits = name.strip_suffix(".idx")?;
+        (digits.len() == 20).then(|| digits.parse().ok())?
+    }
+
+    /// Removes the indexes outside the range of sealed segments, which a crash or a lost segment may
+    /// have left. One that cannot be removed does no harm.
+    pub(crate) fn drop_stale_indexes(&self, names: &[String], sealed: std::ops::Range<u64>) {
         for name in names {
-            let id = name.strip_suffix(".idx").and_then(|digits| digits.parse::<u64>().ok());
-            if id.is_some_and(|id| id < oldest) {
+            if Self::parse_index(name).is_some_and(|id| !sealed.contains(&id)) {
                 let _ = self.unlink(&self.at(name));
             }
         }

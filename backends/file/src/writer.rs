@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use procession_core::{Durability, Error, ErrorKind};
 
+use crate::checkpoint::{Checkpoint, Extent};
 use crate::disk::{DiskFile, write_all};
 use crate::errors::{is_full, poisoned, system};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, QUIET, StreamPosition};
@@ -34,6 +35,9 @@ pub(crate) struct Writer {
     unproven_since: Option<Duration>,
     /// Where the last mark is, if nothing was written behind it.
     marked: Option<u64>,
+    checkpoint: Checkpoint,
+    /// The position in the segment when the checkpoint was last written.
+    checkpointed: u64,
     log_number: u64,
     time: i64,
     ended: bool,
@@ -41,6 +45,8 @@ pub(crate) struct Writer {
 
 /// Written but unsynced bytes stay below this, so that every unproven tail fits into a spare.
 const UNSYNCED_MAX: u64 = 16 << 20;
+/// The checkpoint follows the synced position after this many bytes, and when the log goes quiet.
+const CHECKPOINT_BYTES: u64 = 1 << 20;
 
 impl Writer {
     /// `byte` is the end of what was recovered, all of it synced; `proven` whether the disk says so.
@@ -59,6 +65,8 @@ impl Writer {
         let unproven_since = (!proven).then(|| shared.clock.now());
         let (unsynced, marked, ended) = (None, None, false);
         Self {
+            checkpoint: Checkpoint::of_segments(&shared.folder, shared.log),
+            checkpointed: byte,
             shared,
             segment,
             file,
@@ -217,7 +225,16 @@ impl Writer {
             std::mem::take(&mut tail.wakers)
         };
         wakers.into_iter().for_each(std::task::Waker::wake);
+        if self.byte >= self.checkpointed + CHECKPOINT_BYTES {
+            self.checkpointed = self.byte;
+            self.checkpoint.write(self.extent());
+        }
         Ok(())
+    }
+
+    /// What is durable, without a final mark: closing may overwrite that.
+    fn extent(&self) -> Extent {
+        Extent { file: self.segment.id(), bytes: self.marked.unwrap_or(self.synced.byte) }
     }
 
     /// Goes on in a new segment. The roll comes back if nothing has changed.
@@ -252,6 +269,8 @@ impl Writer {
         self.marked = None;
         self.byte = segment.end();
         self.synced = StreamPosition { segment: segment.id(), byte: self.byte };
+        self.checkpointed = self.byte;
+        self.checkpoint.write_synced(self.extent());
         // Before it counts as sealed: what retention removes has its index.
         self.shared.keeping.add(Chore::Index(old, roll.rolled.groups));
         self.shared.segments.push(segment);
@@ -359,6 +378,7 @@ impl Writer {
             self.unproven_since = None;
             if self.reserve_mark() {
                 self.mark(QUIET)?;
+                self.checkpoint.write(self.extent());
                 return Ok(Pace::More);
             }
         }
@@ -408,6 +428,7 @@ impl Worker for Writer {
                 }
                 match self.close() {
                     Ok(()) => {
+                        self.checkpoint.write_synced(self.extent());
                         let operation = format!("wait for log \"{}\"", self.shared.info.name);
                         self.shared.end_of_changes(Error::new(ErrorKind::Closed, operation));
                     }

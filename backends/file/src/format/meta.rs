@@ -49,6 +49,9 @@ impl Meta {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadMeta> {
+        if bytes.len() < 10 && MAGIC.starts_with(&bytes[..bytes.len().min(8)]) {
+            return Err(BadMeta::Damaged);
+        }
         if bytes.len() < 10 || bytes[..8] != MAGIC {
             return Err(BadMeta::Foreign);
         }

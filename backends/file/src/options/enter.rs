@@ -9,6 +9,7 @@ use procession_core::{
     SipRouter,
 };
 
+use crate::checkpoint::Extent;
 use crate::disk::{DiskFile, Kind, parent, read_whole, write_all};
 use crate::errors::{is_full, system};
 use crate::format::batch::BATCH_HEADER;
@@ -44,12 +45,6 @@ impl OpenOptions {
         let mut ids: Vec<u64> = names.iter().filter_map(|name| Folder::parse(name)).collect();
         ids.sort_unstable();
         let has_progress = NAMES.iter().any(|name| names.iter().any(|n| n == name));
-        if ids.is_empty() && has_progress {
-            return Err(self.error(ErrorKind::Corrupt).with_hint(
-                "the segments are missing but the progress store is there; restore the folder from \
-                 a copy",
-            ));
-        }
         let partitions = meta.partitions as usize;
         folder.wipe_spare().map_err(|e| system("open the log", &folder.path, e))?;
         let mut recovery = Recovery {
@@ -64,8 +59,14 @@ impl OpenOptions {
             now: self.clock.wall().as_millis(),
             trims: removed_segments(&folder, meta.log),
         };
+        if ids.is_empty() && has_progress {
+            return Err(recovery.end_missing(recovery.reached()?.max(1)));
+        }
         let recovered = recovery.run(&ids, &mut report)?;
-        folder.drop_stale_indexes(&names, recovered.segments[0].id());
+        let Some(active) = recovered.segments.last().map(Arc::clone) else {
+            return Err(self.error(ErrorKind::Corrupt).with_hint("the log has no segments"));
+        };
+        folder.drop_stale_indexes(&names, recovered.segments[0].id()..active.id());
         // After the first segment: a progress store without segments is how loss is noticed.
         let filing = Arc::new(Filing::default());
         let (begun, skip) = (recovered.log_number > 0, self.skip_corruption);
@@ -88,6 +89,12 @@ impl OpenOptions {
             care,
         )?;
         desk.adopt(recovered.trims)?;
+        // Opening the progress store has synced the folder, so the segment's name is durable.
+        let checkpoint = recovery.checkpoint();
+        let current = checkpoint.read().is_some_and(|extent| extent.file == active.id());
+        if !current || !report.segments_missing.is_empty() {
+            checkpoint.write_synced(Extent { file: active.id(), bytes: recovered.byte });
+        }
         recovery.release_removed(&ids)?;
         // An offset that any progress names was delivered, and is never given again.
         let mut next = recovered.next;
@@ -103,9 +110,6 @@ impl OpenOptions {
             }
         }
         let segments = Segments::default();
-        let Some(active) = recovered.segments.last().map(Arc::clone) else {
-            return Err(self.error(ErrorKind::Corrupt).with_hint("the log has no segments"));
-        };
         let earliest = recovered.segments[0].header.base.clone();
         for segment in recovered.segments {
             segments.push(segment);
@@ -283,16 +287,25 @@ impl OpenOptions {
             return Ok(());
         }
         let unfinished = [LOCK, "meta.new"];
-        let segments = names.iter().any(|name| Folder::parse(name).is_some());
+        self.refuse_lost_meta(&names)?;
         match names.iter().find(|name| !unfinished.contains(&name.as_str())) {
             None => Ok(()),
-            Some(_) if segments => Err(self.error(ErrorKind::Corrupt).with_hint(
-                "there are segments but the file \"meta\" is missing; restore it from a copy",
-            )),
             Some(name) => Err(self.error(ErrorKind::Mismatch).with_hint(format!(
                 "the folder is not a log, it holds \"{name}\"; choose an empty folder or a new path"
             ))),
         }
+    }
+
+    /// Refuses a folder without metadata that holds other files of a log.
+    pub(super) fn refuse_lost_meta(&self, names: &[String]) -> Result<(), Error> {
+        let of_log =
+            |name: &String| Folder::parse(name).is_some() || NAMES.contains(&name.as_str());
+        if names.iter().any(of_log) {
+            return Err(self.error(ErrorKind::Corrupt).at_path(self.path.join(META)).with_hint(
+                "the file \"meta\" is missing; restore it from a copy (it never changes)",
+            ));
+        }
+        Ok(())
     }
 
     /// A backup that was interrupted lacks records, progress, or both.

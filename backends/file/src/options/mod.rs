@@ -189,7 +189,8 @@ impl OpenOptions {
     /// - [`Version`](ErrorKind::Version): a newer version wrote it
     /// - [`Unsupported`](ErrorKind::Unsupported): it has compressed batches, and this build lacks the
     ///   feature for them
-    /// - [`Corrupt`](ErrorKind::Corrupt): bytes that were proven durable do not read back
+    /// - [`Corrupt`](ErrorKind::Corrupt): bytes that were proven durable do not read back, or a
+    ///   file is missing or truncated
     /// - [`Full`](ErrorKind::Full): there is no room for the first files, or, without a spare
     ///   segment, to set damaged bytes aside
     pub fn open_blocking(self) -> Result<FileLog, Error> {

@@ -87,6 +87,7 @@ impl ReadOnlyOptions {
         };
         options.refuse_unfinished(&names)?;
         if !names.iter().any(|name| name == META) {
+            options.refuse_lost_meta(&names)?;
             return Err(options.error(ErrorKind::NotFound).with_hint(
                 "the folder holds no log (there is no file \"meta\"); correct the path",
             ));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use procession_core::{Error, ErrorKind, Key};
 
 use super::format::{self, FILE_HEADER, FileHeader, Frame, Said};
+use crate::checkpoint::{Checkpoint, Extent};
 use crate::disk::{DiskFile, read_whole, write_all, zero_fill};
 use crate::errors::system;
 use crate::format::Salt;
@@ -16,6 +17,8 @@ use crate::segments::Folder;
 use crate::trims::Trims;
 
 pub(crate) const NAMES: [&str; 2] = ["progress.a", "progress.b"];
+/// The generation of the progress file in a backup.
+pub(crate) const IMAGE_GENERATION: u64 = 1;
 /// Both files are preallocated to at least this, unless told otherwise.
 pub(crate) const FILE_BYTES: usize = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 
@@ -43,6 +46,22 @@ pub(super) struct Contents {
 /// The segments that retention removed, before anything is repaired. What is wrong with the files
 /// is for [`Files::open`] to say.
 pub(crate) fn removed_segments(folder: &Folder, log: u128) -> Trims {
+    let Some((generation, version, bytes)) = newest(folder, log) else { return Trims::default() };
+    let mut contents = Contents::default();
+    // Damage is stepped over here.
+    let _ = load(&bytes, Salt::of(log, generation, 0), version, &mut contents, true);
+    contents.trims
+}
+
+/// Whether one of the files has a valid header and is not known to be truncated.
+pub(crate) fn exists(folder: &Folder, log: u128) -> bool {
+    let checkpoint = Checkpoint::of_progress(folder, log);
+    newest(folder, log)
+        .is_some_and(|(generation, _, bytes)| bytes.len() as u64 >= checkpoint.bytes_of(generation))
+}
+
+/// The generation, version and bytes of the file in use.
+fn newest(folder: &Folder, log: u128) -> Option<(u64, u16, Vec<u8>)> {
     let read = |name: &str| {
         let file = folder.disk.open(&folder.at(name), false).ok()?;
         let bytes = read_whole(&*file).ok()?;
@@ -51,12 +70,7 @@ pub(crate) fn removed_segments(folder: &Folder, log: u128) -> Trims {
             _ => None,
         }
     };
-    let newest = NAMES.into_iter().filter_map(read).max_by_key(|(generation, ..)| *generation);
-    let Some((generation, version, bytes)) = newest else { return Trims::default() };
-    let mut contents = Contents::default();
-    // Damage is stepped over here.
-    let _ = load(&bytes, Salt::of(log, generation, 0), version, &mut contents, true);
-    contents.trims
+    NAMES.into_iter().filter_map(read).max_by_key(|(generation, ..)| *generation)
 }
 
 #[derive(Debug)]
@@ -70,6 +84,7 @@ pub(crate) struct Files {
     size: usize,
     /// What each file has at least.
     bytes_min: usize,
+    checkpoint: Checkpoint,
 }
 
 const OPERATION: &str = "open the progress store";
@@ -121,8 +136,27 @@ impl Files {
             }
         }
         let mut contents = Contents::default();
+        let checkpoint = Checkpoint::of_progress(folder, log);
         match (found, damaged) {
             (Some((generation, version, at)), _) => {
+                let (size, durable) = (bytes[at].len(), checkpoint.bytes_of(generation) as usize);
+                let truncated = size < durable.max(FILE_HEADER);
+                if truncated && !skip_corruption {
+                    return Err(Error::new(ErrorKind::Corrupt, OPERATION)
+                        .at_path(&paths[at])
+                        .with_hint(
+                            "the file is truncated; restore it from a copy, or open with \
+                             `skip_corruption(true)` to continue with the progress that is left: \
+                             records may be delivered again",
+                        ));
+                }
+                if truncated || (size < bytes_min && size != durable) {
+                    tracing::warn!(
+                        file = %paths[at].display(),
+                        "the progress file is shorter than expected; if it was truncated, records \
+                         may be delivered again"
+                    );
+                }
                 let salt = Salt::of(log, generation, 0);
                 let loaded = load(&bytes[at], salt, version, &mut contents, skip_corruption);
                 loaded.map_err(|byte| {
@@ -147,18 +181,24 @@ impl Files {
                 return Err(Error::new(ErrorKind::Corrupt, OPERATION)
                     .at_path(&folder.path)
                     .with_hint(
-                        "the log has records, but both files of the progress store are missing or \
-                         wiped; restore them from a copy, or open with `skip_corruption(true)` to \
-                         begin without any progress",
+                        "the log has records, but the progress file in use (\"progress.a\" or \
+                         \"progress.b\") is missing or empty; restore both from a copy, or open \
+                         with `skip_corruption(true)` to begin without any progress",
                     ));
             }
+            _ if begun => tracing::warn!(
+                folder = %folder.path.display(),
+                "the progress files are missing or damaged; every subscription starts again"
+            ),
             _ => {}
         }
         let (generation, active) = found.map_or((0, 1), |(generation, _, at)| (generation, at));
         let size = bytes[active].len();
-        let mut this = Self { log, files, paths, active, generation, byte: size, size, bytes_min };
+        let mut this =
+            Self { log, files, paths, active, generation, byte: size, size, bytes_min, checkpoint };
         this.compact(&contents, 0)
             .map_err(|e| system(OPERATION, &this.paths[1 - this.active], e))?;
+        this.write_checkpoint();
         // The one that is now the other needs its room too, for the next compaction.
         this.preallocate(1 - this.active, bytes_min)
             .and_then(|()| folder.disk.sync_dir(&folder.path))
@@ -199,12 +239,18 @@ impl Files {
         self.room(contents, 64)?;
         let mut out = Vec::new();
         format::encode(&mut out, self.salt(), self.byte, self.byte, &Said::Mark);
-        self.write(&out)
+        self.write(&out)?;
+        self.write_checkpoint();
+        Ok(())
+    }
+
+    fn write_checkpoint(&self) {
+        self.checkpoint.write_synced(Extent { file: self.generation, bytes: self.byte as u64 });
     }
 
     /// A file that holds this and was closed in order, for a copy of the log.
     pub(super) fn image(&self, contents: &Contents) -> Vec<u8> {
-        let (generation, mut out) = (1, Vec::new());
+        let (generation, mut out) = (IMAGE_GENERATION, Vec::new());
         let salt = Salt::of(self.log, generation, 0);
         for (key, known) in &contents.entries {
             encode(&mut out, salt, FILE_HEADER, FILE_HEADER, key, known);
@@ -213,7 +259,7 @@ impl Files {
             encode_trims(&mut out, salt, FILE_HEADER, FILE_HEADER, &contents.trims);
         }
         let end = FILE_HEADER + out.len();
-        format::encode(&mut out, salt, FILE_HEADER, end, &Said::Mark);
+        format::encode(&mut out, salt, end, end, &Said::Mark);
         let mut file = format::encode_header(self.log, generation);
         file.resize(FILE_HEADER, 0);
         file.extend_from_slice(&out);

@@ -53,6 +53,12 @@ impl Follower {
     pub(crate) fn open(shared: Arc<Shared>) -> Result<Self, Error> {
         let spots = Spots::default();
         let mut this = Self { shared, at: 0, ends: Vec::new(), spots, checked: RefCell::default() };
+        // Before the segments are listed: a writer only adds to what these say.
+        let reached = this.recovery().reached()?;
+        let durable = this.recovery().checkpoint().read().unwrap_or_default();
+        if reached > 0 && this.ids()?.is_empty() {
+            return Err(this.recovery().end_missing(reached));
+        }
         let mut looks = 0;
         // What was listed may be removed before it is opened.
         while let Err(error) = this.begin() {
@@ -62,6 +68,19 @@ impl Follower {
             }
         }
         this.look()?;
+        if let Some(last) = this.shared.segments.all().last()
+            && !this.shared.skip_corruption
+        {
+            // If retention overtook the first look, the list is behind but the folder is not.
+            if last.id() < reached && this.ids()?.last() < Some(&reached) {
+                return Err(this.recovery().missing(last.id() + 1));
+            }
+            if last.id() == durable.file
+                && let Err(error) = this.publish(last, durable.bytes)
+            {
+                this.failed(last, error)?;
+            }
+        }
         Ok(this)
     }
 
@@ -109,6 +128,13 @@ impl Follower {
         let ends = ends.map(|(id, next)| trims.end_of(*id).unwrap_or(next.previous_end));
         let start = SegmentHeader::size(headers[0].base.len()) as u64;
         let ends: Vec<u64> = ends.chain([start]).collect();
+        for (id, end) in ids.iter().zip(&ends) {
+            let folder = &self.shared.folder;
+            // Retention may have removed it by now.
+            if let Ok(size) = folder.file_size(&folder.segment(*id)) {
+                self.recovery().check_size(*id, size, *end)?;
+            }
+        }
         self.ends.clone_from(&headers[headers.len() - 1].base);
         self.at = start;
         let earliest = headers[0].base.clone();
@@ -146,6 +172,15 @@ impl Follower {
         }
         // The last one too, or all: what is there is looked at from the beginning.
         if segments.last().is_some_and(|last| !kept(last)) {
+            let known = segments.last().map_or(0, |last| last.id());
+            // Retention removes a segment only once a newer one exists. List again: a listing may
+            // miss a file that is renamed meanwhile.
+            if !self.shared.skip_corruption
+                && ids.last() < Some(&known)
+                && self.ids()?.last() < Some(&known)
+            {
+                return Err(self.recovery().missing(known));
+            }
             return self.begin();
         }
         self.shared.remove_these(&gone);
@@ -192,13 +227,7 @@ impl Follower {
             // A list may miss what gets its name while it is made, and the files of the progress
             // may be in between two generations.
             if looks == LOOKS_MAX {
-                return Err(Error::new(ErrorKind::Corrupt, OPERATION)
-                    .at_path(self.shared.folder.segment(lost))
-                    .with_hint(
-                        "the segment is missing, and not removed by retention as far as the \
-                         progress files tell; restore what is missing from a copy, or open with \
-                         `skip_corruption(true)` to go on without its records",
-                    ));
+                return Err(self.recovery().missing(lost));
             }
         }
     }
@@ -220,10 +249,9 @@ impl Follower {
         Ok(ids)
     }
 
-    /// The header of a segment; `None` if it is not there.
-    fn header(&self, id: u64) -> Result<Option<SegmentHeader>, Error> {
+    fn recovery(&self) -> Recovery<'_> {
         let shared = &*self.shared;
-        let recovery = Recovery {
+        Recovery {
             folder: &shared.folder,
             log: shared.log,
             partitions: shared.info.partitions.get() as usize,
@@ -234,8 +262,12 @@ impl Follower {
             codec: Codec::Plain,
             now: 0,
             trims: Trims::default(),
-        };
-        match recovery.header(id) {
+        }
+    }
+
+    /// The header of a segment; `None` if it is not there.
+    fn header(&self, id: u64) -> Result<Option<SegmentHeader>, Error> {
+        match self.recovery().header(id) {
             Ok((header, _)) => Ok(Some(header)),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
             // Removed and used again while it was read.

@@ -9,6 +9,7 @@
 
 mod check;
 mod in_place;
+mod lost;
 mod scan;
 mod stream;
 
@@ -104,6 +105,10 @@ impl Recovery<'_> {
         let start = SegmentHeader::size(self.partitions);
         let mut scanned = scan(&bytes, &header, start, header.log_number);
         let used = used(&bytes);
+        let durable = self.checkpoint().bytes_of(last);
+        self.check_size(last, bytes.len() as u64, durable)?;
+        // The file may have been cut back to the closing mark of an earlier run.
+        scanned.closed &= scanned.end as u64 >= durable;
         // A header may end in zeros: a little more than what is used.
         let readable = &bytes[..(used + BATCH_HEADER).min(bytes.len())];
         scanned.proven = prove(readable, &header, &scanned, start);
@@ -125,6 +130,14 @@ impl Recovery<'_> {
                 );
             }
             return self.go_on(segments, older, header, file, &bytes, scanned, trimmed);
+        }
+        scanned.proven = scanned.proven.max(durable as usize);
+        if (bytes.len() as u64) < self.segment_bytes {
+            tracing::warn!(
+                file = %path.display(),
+                "the newest segment has no closing mark and is shorter than `segment_bytes`; \
+                 unless that setting was raised, it was truncated and records may be lost"
+            );
         }
         let mut keep = scanned.proven;
         if scanned.end < scanned.proven {
@@ -206,7 +219,9 @@ impl Recovery<'_> {
             }
             Err(BadSegment::Damaged) => {
                 return Err(self.error(ErrorKind::Corrupt).at_path(path).with_hint(
-                    "the header of the segment is damaged; restore the file from a copy",
+                    "the header of the segment is damaged or truncated; restore the file from a \
+                     copy, or delete it and open with `skip_corruption(true)` to continue without \
+                     its records",
                 ));
             }
         };
@@ -262,7 +277,7 @@ impl Recovery<'_> {
                  from a copy"
             ))
         };
-        let Some(bytes) = bytes.get(..end as usize) else { return Err(damaged(bytes.len())) };
+        let bytes = &bytes[..bytes.len().min(end as usize)];
         let start = SegmentHeader::size(self.partitions);
         let scanned = scan(bytes, &header, start, header.log_number);
         if scanned.end < bytes.len() && !self.skip_corruption {

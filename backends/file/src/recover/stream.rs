@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use procession_core::{Error, ErrorKind};
+use procession_core::Error;
 
 use super::{Found, OPERATION, Recovery};
 use crate::errors::system;
@@ -28,16 +28,19 @@ impl Recovery<'_> {
         report: &mut RecoveryReport,
     ) -> Result<Option<Found>, Error> {
         let there: Vec<u64> = ids.iter().copied().filter(|id| !self.trims.contains(*id)).collect();
+        // Retention never removes the newest segment.
+        let reached = self.reached()?.max(self.trims.last().map_or(0, |removed| removed + 1));
         let Some(last) = there.last().copied() else {
-            return match self.trims.last() {
-                Some(last) => Err(self.missing(last + 1)),
-                None => Ok(None),
-            };
+            return if reached > 0 { Err(self.end_missing(reached)) } else { Ok(None) };
         };
         let described = there.iter().map(|id| self.header(*id)).collect::<Result<Vec<_>, _>>()?;
         let (headers, sizes): (Vec<_>, Vec<_>) = described.into_iter().unzip();
         let found = Found { ids: there, headers, sizes };
         self.account_for_missing(&found, last, report)?;
+        if reached > last && !self.skip_corruption {
+            return Err(self.missing(last + 1));
+        }
+        report.segments_missing.extend(last + 1..=reached);
         Ok(Some(found))
     }
 
@@ -62,7 +65,7 @@ impl Recovery<'_> {
         let above = self.trims.last().filter(|removed| *removed > last);
         if let Some(removed) = above {
             // Whatever was behind the last removed one.
-            return Err(self.missing(removed + 1));
+            return Err(self.end_missing(removed + 1));
         }
         let mut before = 0;
         for (number, id) in found.ids.iter().enumerate() {
@@ -85,14 +88,6 @@ impl Recovery<'_> {
             before = *id;
         }
         Ok(())
-    }
-
-    fn missing(&self, id: u64) -> Error {
-        self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(
-            "the segment is missing, and not removed by retention as far as the progress files \
-             tell; restore what is missing from a copy, or open with `skip_corruption(true)` to go \
-             on without its records",
-        )
     }
 
     /// How far a segment reads well, where nothing says how far it must.
@@ -120,6 +115,7 @@ impl Recovery<'_> {
         for (number, pair) in ids.windows(2).enumerate() {
             let (id, next) = (pair[0], pair[1]);
             let end = self.trims.end_of(id).unwrap_or(headers[number + 1].previous_end);
+            self.check_size(id, sizes[number], end)?;
             let header = headers[number].clone();
             let (segment, lookup) = self.sealed(id, header, sizes[number], end, report)?;
             segments.push(segment);
