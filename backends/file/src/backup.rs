@@ -25,7 +25,7 @@ use crate::format::segment::SegmentHeader;
 use crate::log::FileLog;
 use crate::options::on_a_thread;
 use crate::recover::check_segment;
-use crate::segments::{Folder, META, Segment, UNFINISHED_BACKUP};
+use crate::segments::{Folder, META, Segment, UNFINISHED_BACKUP, is_system_entry};
 use crate::shared::Shared;
 use crate::trims::Trims;
 
@@ -168,7 +168,8 @@ impl<'a> Backup<'a> {
                 self.disk.create_dir(dest).map_err(fail)?;
                 self.disk.sync_dir(&above).map_err(fail)?;
             }
-            Kind::Folder if self.disk.list(dest).map_err(fail)?.is_empty() => {}
+            Kind::Folder
+                if self.disk.list(dest).map_err(fail)?.iter().all(|n| is_system_entry(n)) => {}
             Kind::Folder | Kind::File => {
                 return Err(self.error(ErrorKind::Mismatch).with_hint(
                     "there is something at this path; choose an empty folder or a new path",

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, Enlisted, Error, ErrorKind, GroupKey, Log, LogInfo, Offset,
-    Partition, Position, Version, Want,
+    Appending, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, GroupKey, Log,
+    LogInfo, Offset, Partition, Position, Version, Want,
 };
 
 use crate::disk::Watch;
@@ -111,11 +111,20 @@ impl FileReader {
 }
 
 fn follow(shared: &Shared, watch: &dyn Watch, stop: &AtomicBool, mut follower: Follower) {
+    let (log, mut again) = (&shared.info.name, None);
     while !stop.load(Ordering::SeqCst) {
-        let again = match follower.look() {
+        again = match follower.look() {
             Ok(()) => None,
-            Err(error) if error.is_retryable() => Some(AGAIN),
-            Err(error) => return shared.end_of_changes(error),
+            Err(error) if error.is_retryable() => {
+                if again.is_none() {
+                    tracing::warn!(log, "{error}; retrying every {AGAIN:?}");
+                }
+                Some(AGAIN)
+            }
+            Err(error) => {
+                tracing::error!(log, "{error}; no further records will be read");
+                return shared.end_of_changes(error);
+            }
         };
         watch.wait(again);
     }
@@ -155,6 +164,11 @@ impl fmt::Debug for FileReader {
 impl Log for FileReader {
     fn info(&self) -> Arc<LogInfo> {
         Arc::clone(&self.0.shared.info)
+    }
+
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        // Retention is a setting of the writer and is not stored.
+        CleanupPolicy::default()
     }
 
     fn append(&self, batch: Batch) -> Appending {

@@ -322,6 +322,11 @@ impl Front {
         self.ready.is_empty() && self.open.bytes.is_empty()
     }
 
+    /// Whether the last write found the disk full.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.full
+    }
+
     /// Everything that is not written yet, oldest first.
     pub(crate) fn take_all(&mut self) -> Vec<Sealed> {
         std::iter::from_fn(|| self.take()).collect()

@@ -128,11 +128,21 @@ pub(crate) struct Keeper {
     expired: VecDeque<Arc<str>>,
     /// Advanced while there is no other chore.
     update: Option<Update>,
+    /// Whether the last attempt to create the spare failed; only the first failure is logged.
+    spare_failed: bool,
 }
 
 impl Keeper {
     pub(crate) fn new(shared: Arc<Shared>, filing: Arc<Filing>) -> Self {
-        Self { shared, filing, deciding: false, due: None, expired: VecDeque::new(), update: None }
+        Self {
+            shared,
+            filing,
+            deciding: false,
+            due: None,
+            expired: VecDeque::new(),
+            update: None,
+            spare_failed: false,
+        }
     }
 
     fn index(&self, segment: &Arc<Segment>, mut groups: Vec<GroupLast>) {
@@ -187,6 +197,15 @@ impl Keeper {
         Ok(lookup)
     }
 
+    fn ensure_spare(&mut self) {
+        let made = self.shared.folder.ensure_spare();
+        let reported = std::mem::replace(&mut self.spare_failed, made.is_err());
+        if let (Err(e), false) = (made, reported) {
+            let error = system("preallocate the next segment", &self.shared.folder.path, e);
+            tracing::warn!(log = self.shared.info.name, "{error}");
+        }
+    }
+
     /// Asks the progress store what may go.
     fn ask(&mut self, askers: Vec<Asker>) {
         let shared = Arc::clone(&self.shared);
@@ -199,6 +218,13 @@ impl Keeper {
     fn free(&mut self, decided: Decided) -> Result<Trimmed, Error> {
         let (decision, expired) = decided?;
         self.due = decision.due;
+        let log = &self.shared.info.name;
+        for subscription in &expired {
+            tracing::warn!(log, %subscription, "the subscription expired; its progress is deleted");
+        }
+        for (subscription, partition, offset) in &decision.overtaken {
+            tracing::warn!(log, %subscription, %partition, %offset, "retention removed unfinished records");
+        }
         self.expired.extend(expired);
         let surplus = self.expired.len().saturating_sub(EXPIRED_MAX);
         self.expired.drain(..surplus);
@@ -214,14 +240,18 @@ impl Keeper {
             let oldest = self.shared.segments.all().first().map_or(0, |segment| segment.id());
             let lost = self.shared.front().groups.removed(&decision.segments, oldest);
             let folder = &self.shared.folder;
+            // One file that cannot be removed must not keep the others on disk.
+            let mut freed = Ok(());
             for segment in &removed {
                 let released = folder.release(&segment.path, segment.size);
-                released.map_err(|e| system("trim the log", &segment.path, e))?;
+                freed = freed.and(released.map_err(|e| system("trim the log", &segment.path, e)));
             }
             for id in lost {
                 let path = folder.index(id);
-                folder.unlink(&path).map_err(|e| system("trim the log", &path, e))?;
+                let unlinked = folder.unlink(&path).map_err(|e| system("trim the log", &path, e));
+                freed = freed.and(unlinked);
             }
+            freed?;
             let synced = folder.disk.sync_dir(&folder.path);
             synced.map_err(|e| system("trim the log", &folder.path, e))?;
         }
@@ -286,20 +316,23 @@ impl Worker for Keeper {
             Some(Chore::Spare) if self.deciding && !closed => Pace::More,
             // Without a spare the next roll makes one itself, and says what is wrong.
             Some(Chore::Spare) => {
-                let _ = self.shared.folder.ensure_spare();
+                self.ensure_spare();
                 Pace::More
             }
             Some(Chore::Free(decided, askers)) => {
                 self.deciding = false;
                 let trimmed = self.free(decided);
+                if let Err(error) = &trimmed {
+                    tracing::warn!(log = self.shared.info.name, "retention failed: {error}");
+                }
                 self.tell(trimmed, askers);
-                let _ = self.shared.folder.ensure_spare();
+                self.ensure_spare();
                 Pace::More
             }
             None if asked => Pace::More,
             None if closed => {
                 if self.deciding {
-                    let _ = self.shared.folder.ensure_spare();
+                    self.ensure_spare();
                 }
                 Pace::Stop
             }

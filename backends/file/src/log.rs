@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
-    Appending, Batch, Budget, Chunk, Enlisted, Error, LocalMembership, Log, LogInfo, Offset,
-    Partition, Position, Version, Want,
+    Appending, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, LocalMembership, Log, LogInfo,
+    Offset, Partition, Position, Version, Want,
 };
 
 use crate::disk::DiskFile;
@@ -207,6 +207,12 @@ impl fmt::Debug for FileLog {
 impl Log for FileLog {
     fn info(&self) -> Arc<LogInfo> {
         Arc::clone(&self.0.shared.info)
+    }
+
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        let (rules, mut policy) = (self.0.shared.rules, CleanupPolicy::default());
+        (policy.retain_bytes, policy.retain_for) = (rules.bytes, rules.age);
+        policy
     }
 
     fn append(&self, batch: Batch) -> Appending {

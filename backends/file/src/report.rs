@@ -34,6 +34,31 @@ pub struct RecoveryReport {
     pub indexes_rebuilt: u64,
 }
 
+impl RecoveryReport {
+    /// Logs what was lost or repaired.
+    pub(crate) fn log(&self, log: &str) {
+        if !self.segments_missing.is_empty() {
+            let segments = &self.segments_missing;
+            tracing::warn!(log, ?segments, "skipped missing segments; their records are lost");
+        }
+        for Quarantined { file, at, bytes, copy } in &self.quarantined {
+            tracing::warn!(log, ?file, at, bytes, ?copy, "skipped damaged records");
+        }
+        for ProgressAhead { partition, end, named } in &self.progress_ahead {
+            tracing::warn!(log, partition, %end, %named, "progress is ahead of the log; records may be lost");
+        }
+        if !self.created && !self.clean {
+            let Self { rewritten_records, cut_bytes, .. } = self;
+            tracing::info!(
+                log,
+                rewritten_records,
+                cut_bytes,
+                "recovered after an unclean shutdown"
+            );
+        }
+    }
+}
+
 /// Progress that names more than the log holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

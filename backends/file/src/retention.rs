@@ -36,6 +36,17 @@ impl Rules {
         self.bytes.is_some() || self.age.is_some() || self.expire.is_some()
     }
 
+    /// Bytes of segment files, the spare included, that must fit before one can be removed; `None`
+    /// if none ever is.
+    pub(crate) fn space_needed(&self, segment_bytes: u64) -> Option<u64> {
+        let retained = match (self.bytes, self.age) {
+            (None, None) => return None,
+            (Some(bytes), None) if bytes > segment_bytes => bytes,
+            _ => 0,
+        };
+        Some(retained.saturating_add(2 * segment_bytes))
+    }
+
     /// After this long without a sign of life a subscription is forgotten. A live one is noted
     /// every eighth of the time, so the last sign may be an eighth older than its end.
     fn forget_after(&self) -> Option<i64> {
@@ -132,6 +143,8 @@ pub(crate) struct Decision {
     /// The lowest offsets that are left.
     pub(crate) earliest: Vec<u64>,
     pub(crate) pins: Vec<Pin>,
+    /// Subscriptions that lose unfinished records, with one of them.
+    pub(crate) overtaken: Vec<(Arc<str>, Partition, Offset)>,
     /// When time alone may change the answer, wall time in ms.
     pub(crate) due: Option<i64>,
 }
@@ -169,6 +182,16 @@ pub(crate) fn decide(
     let first = first_left.or_else(|| segments.last());
     decision.earliest = first.map(|segment| segment.header.base.clone()).unwrap_or_default();
     for standing in standings {
+        let removed =
+            |pair: &&[Arc<Segment>]| decision.segments.binary_search(&pair[0].id()).is_ok();
+        if rules.unfinished
+            && let Some((partition, offset)) = segments
+                .windows(2)
+                .filter(removed)
+                .find_map(|pair| standing.pin(&pair[0], &pair[1]))
+        {
+            decision.overtaken.push((Arc::clone(&standing.name), partition, offset));
+        }
         let after = if standing.live { rules.note_after() } else { rules.forget_after() };
         decision.wake_at(after.map(|after| standing.moved.saturating_add(after.max(1))));
     }

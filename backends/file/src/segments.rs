@@ -291,6 +291,26 @@ impl Folder {
     }
 }
 
+/// Whether a file system, an operating system or a tool puts this entry into otherwise empty folders.
+pub(crate) fn is_system_entry(name: &str) -> bool {
+    const NAMES: [&str; 13] = [
+        "lost+found",
+        "aquota.user",
+        "aquota.group",
+        "System Volume Information",
+        "$RECYCLE.BIN",
+        "Thumbs.db",
+        "desktop.ini",
+        "Icon\r",
+        "@eaDir",
+        "#recycle",
+        "#snapshot",
+        "~snapshot",
+        "CACHEDIR.TAG",
+    ];
+    name.starts_with('.') || NAMES.iter().any(|known| known.eq_ignore_ascii_case(name))
+}
+
 /// Bytes at the front of a spare that say whether it is clean: a header begins there.
 const HEAD: u64 = 4096;
 
@@ -317,7 +337,7 @@ pub(crate) const SPARE: &str = "spare.seg";
 /// In a backup that is not finished.
 pub(crate) const UNFINISHED_BACKUP: &str = "backup.unfinished";
 /// A spare that is being made, or a removed segment that becomes one.
-const UNFINISHED: &str = "spare.new";
+pub(crate) const UNFINISHED: &str = "spare.new";
 pub(crate) const META: &str = "meta";
 pub(crate) const LOCK: &str = "lock";
 pub(crate) const QUARANTINE: &str = "quarantine";

@@ -6,14 +6,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use procession_core::{
-    Appending, Batch, Durability, Error, ErrorKind, LogInfo, OneOrMany, Outcome, Partition,
-    PartitionId, Record, Stamp, Version,
+    Appending, Batch, Durability, Error, ErrorKind, LETTER_HEADER, LogInfo, OneOrMany, Outcome,
+    Partition, PartitionId, Record, Stamp, Version,
 };
 
 use crate::disk::Clock;
 use crate::errors::system;
 use crate::format::codec::Codec;
 use crate::format::frame;
+use crate::format::segment::SegmentHeader;
 use crate::front::{Front, Ready, State};
 use crate::groups::GroupHash;
 use crate::keeper::Keeping;
@@ -21,9 +22,13 @@ use crate::open_files::OpenFiles;
 use crate::parcel::Parcel;
 use crate::producers::Judged;
 use crate::reader::Reading;
-use crate::retention::Decision;
+use crate::retention::{Decision, Rules};
 use crate::segments::{Folder, Segment, Segments};
 use crate::worker::Bell;
+
+/// How far a dead letter may exceed `record_bytes_max`. A consumer adds headers with the origin,
+/// the subscription's name and up to 4 KiB of error text.
+const LETTER_HEADROOM: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -50,8 +55,8 @@ pub(crate) struct Shared {
     pub(crate) segments: Segments,
     pub(crate) files: OpenFiles,
     pub(crate) keeping: Arc<Keeping>,
-    /// Whether anything is ever removed by itself.
-    pub(crate) retains: bool,
+    /// What retention removes.
+    pub(crate) rules: Rules,
     pub(crate) reading: Reading,
 }
 
@@ -175,7 +180,7 @@ impl Shared {
         let error = if partition.get() >= self.info.partitions.get() {
             let hint = format!("the log has {} partitions, from 0", self.info.partitions);
             Error::new(ErrorKind::NotFound, operation()).with_hint(hint)
-        } else if size > max {
+        } else if size > max && !self.fits_as_letter(record) {
             let hint = format!(
                 "the record has {size} bytes, the limit is {max}; raise `record_bytes_max` or \
                  keep the body elsewhere"
@@ -193,6 +198,15 @@ impl Shared {
             Some(key) => error.in_group(key.clone()),
             None => error,
         })
+    }
+
+    fn fits_as_letter(&self, record: &Record) -> bool {
+        // It may get a round of its own, but must fit into a segment after the table of producers.
+        let header = SegmentHeader::size(self.info.partitions.get() as usize) as u64;
+        let room = self.folder.segment_bytes.saturating_sub(header) / 4 * 3;
+        record.size_bytes() <= self.info.record_bytes_max.saturating_add(LETTER_HEADROOM)
+            && frame::length(record) as u64 <= room
+            && record.headers().get(LETTER_HEADER).is_some()
     }
 
     fn lost_groups(&self, cause: std::io::Error) -> Error {

@@ -274,7 +274,7 @@ impl Writer {
         // Before it counts as sealed: what retention removes has its index.
         self.shared.keeping.add(Chore::Index(old, roll.rolled.groups));
         self.shared.segments.push(segment);
-        if self.shared.retains {
+        if self.shared.rules.are_on() {
             self.shared.keeping.look_again();
         }
         self.shared.keeping.add(Chore::Spare);
@@ -292,16 +292,34 @@ impl Writer {
     /// The disk is full: everything that is not written goes back, and the log stays usable.
     fn refuse(&self, sealed: Sealed, cause: io::Error) {
         let operation = format!("append to log \"{}\"", self.shared.info.name);
-        let error = system(operation, &self.segment.path, cause);
+        let mut error = system(operation, &self.segment.path, cause);
+        let segment_bytes = self.shared.folder.segment_bytes;
+        if let Some(needed) = self.shared.rules.space_needed(segment_bytes) {
+            error = error.with_hint(format!(
+                "the disk is full; with `segment_bytes({segment_bytes})` retention needs {} MiB \
+                 for segments, plus those with unfinished records (see `subscriptions()`); free \
+                 some space, or lower `segment_bytes` or the retention",
+                needed.div_ceil(1 << 20)
+            ));
+            // No roll will trigger retention now, and its last run may have failed.
+            self.shared.keeping.look_again();
+        }
         let plan = Plan { segment: self.segment.id(), salt: self.segment.salt, byte: self.byte };
         let mut rounds = vec![sealed];
+        let was_full;
         let held = {
             let mut front = self.shared.front();
             rounds.extend(front.take_all());
+            was_full = front.is_full();
             front.undo(&mut rounds, plan, self.shared.hash);
             // What waits for room came later: it must not be stored without these.
             std::mem::take(&mut front.held)
         };
+        if !was_full {
+            // Senders with buffered receipts get no error for these records.
+            let records: usize = rounds.iter().map(|round| round.entries.len()).sum();
+            tracing::warn!(log = self.shared.info.name, records, "{error}");
+        }
         for round in rounds {
             round.refuse(error.clone());
         }
@@ -320,6 +338,7 @@ impl Writer {
             (front.take_all(), std::mem::take(&mut front.held))
         };
         self.ended = true;
+        tracing::error!(log = self.shared.info.name, "{error}");
         if let Some(sealed) = attempted {
             tell(sealed, error.clone());
         }

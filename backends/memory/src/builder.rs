@@ -66,7 +66,7 @@ impl MemoryLogBuilder {
     }
 
     /// The largest record, in bytes of key, payload and headers; 1 MiB by default. A larger one is
-    /// refused with [`ErrorKind::TooLarge`].
+    /// refused with [`ErrorKind::TooLarge`]. A dead letter may be up to 16 KiB larger.
     pub const fn record_bytes_max(mut self, bytes: usize) -> Self {
         self.record_bytes_max = bytes;
         self

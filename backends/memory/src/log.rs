@@ -9,14 +9,18 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, Error, ErrorKind, GroupKey, Log, LogId, LogInfo, Offset,
-    OneOrMany, Outcome, Partition, PartitionId, Position, Receipt, Record, Sequence, Stored,
-    Timestamp, Version, Want,
+    Appending, Batch, Budget, Chunk, Error, ErrorKind, GroupKey, LETTER_HEADER, Log, LogId,
+    LogInfo, Offset, OneOrMany, Outcome, Partition, PartitionId, Position, Receipt, Record,
+    Sequence, Stored, Timestamp, Version, Want,
 };
 
 use crate::MemoryLogBuilder;
 use crate::builder::Clock;
 use crate::waiters::Waiters;
+
+/// How far a dead letter may exceed `record_bytes_max`. A consumer adds headers with the origin,
+/// the subscription's name and up to 4 KiB of error text.
+const LETTER_HEADROOM: usize = 16 << 10;
 
 /// A log in memory. Clones are handles to the same log.
 ///
@@ -139,9 +143,11 @@ impl MemoryLog {
     /// Why the record cannot be stored, if so.
     fn objection(&self, state: &State, partition: Partition, record: &Record) -> Option<ErrorKind> {
         let Shared { info, capacity_bytes, .. } = &*self.0;
+        let excess = record.size_bytes().saturating_sub(info.record_bytes_max);
+        let is_letter = || record.headers().get(LETTER_HEADER).is_some();
         if partition.get() >= info.partitions.get() {
             Some(ErrorKind::NotFound)
-        } else if record.size_bytes() > info.record_bytes_max {
+        } else if excess > 0 && (excess > LETTER_HEADROOM || !is_letter()) {
             Some(ErrorKind::TooLarge)
         } else if state.held_bytes.saturating_add(cost(record)) > *capacity_bytes {
             Some(ErrorKind::Full)

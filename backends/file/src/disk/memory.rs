@@ -379,6 +379,10 @@ fn apply(names: &mut BTreeMap<PathBuf, Entry>, change: Change) {
 }
 
 impl Disk for MemoryDisk {
+    fn free_bytes(&self, _: &Path) -> Option<u64> {
+        Some(self.world().space.unwrap_or(u64::MAX))
+    }
+
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let mut world = self.world();
         let node = match world.names.get(path) {

@@ -49,6 +49,13 @@ pub trait Disk: Send + Sync + fmt::Debug {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    /// How many more bytes fit on the volume of `folder`; `None`, the default, if that is unknown.
+    /// A new log with retention then finds out by writing a temporary file.
+    fn free_bytes(&self, folder: &Path) -> Option<u64> {
+        let _ = folder;
+        None
+    }
+
     /// What lies at `path`.
     ///
     /// # Errors

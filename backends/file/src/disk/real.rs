@@ -37,6 +37,13 @@ impl Disk for RealDisk {
         Ok(Arc::new(super::watch::FolderWatch::new(folder)?))
     }
 
+    #[cfg(target_os = "linux")]
+    fn free_bytes(&self, folder: &Path) -> Option<u64> {
+        // Some FUSE file systems report no size at all.
+        let volume = rustix::fs::statvfs(folder).ok().filter(|volume| volume.f_blocks > 0)?;
+        Some(volume.f_bavail.saturating_mul(volume.f_frsize))
+    }
+
     fn kind(&self, path: &Path) -> io::Result<Kind> {
         match fs::metadata(path) {
             Ok(found) if found.is_dir() => Ok(Kind::Folder),

@@ -24,7 +24,7 @@ use crate::progress::{Care, Desk, Filing, NAMES, removed_segments};
 use crate::reader::Reading;
 use crate::recover::Recovery;
 use crate::report::{ProgressAhead, RecoveryReport};
-use crate::segments::{Folder, LOCK, META, Segments, UNFINISHED_BACKUP};
+use crate::segments::{Folder, LOCK, META, Segments, UNFINISHED_BACKUP, is_system_entry};
 use crate::shared::{Shared, Tail};
 use crate::worker::Bell;
 use crate::writer::Writer;
@@ -62,6 +62,7 @@ impl OpenOptions {
         if ids.is_empty() && has_progress {
             return Err(recovery.end_missing(recovery.reached()?.max(1)));
         }
+        self.check_space(&folder, &names)?;
         let recovered = recovery.run(&ids, &mut report)?;
         let Some(active) = recovered.segments.last().map(Arc::clone) else {
             return Err(self.error(ErrorKind::Corrupt).with_hint("the log has no segments"));
@@ -162,10 +163,11 @@ impl OpenOptions {
             segments,
             files: OpenFiles::new(self.open_files_max),
             keeping,
-            retains: self.rules.are_on(),
+            rules: self.rules,
             reading: Reading::default(),
         });
-        if shared.retains {
+        report.log(&shared.info.name);
+        if shared.rules.are_on() {
             shared.keeping.look_again();
         }
         shared.keeping.add(Chore::Spare);
@@ -288,7 +290,10 @@ impl OpenOptions {
         }
         let unfinished = [LOCK, "meta.new"];
         self.refuse_lost_meta(&names)?;
-        match names.iter().find(|name| !unfinished.contains(&name.as_str())) {
+        match names
+            .iter()
+            .find(|name| !unfinished.contains(&name.as_str()) && !is_system_entry(name))
+        {
             None => Ok(()),
             Some(name) => Err(self.error(ErrorKind::Mismatch).with_hint(format!(
                 "the folder is not a log, it holds \"{name}\"; choose an empty folder or a new path"

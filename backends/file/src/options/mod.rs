@@ -4,6 +4,7 @@ mod compression;
 mod enter;
 mod read_only;
 mod retain;
+mod space;
 mod start;
 mod stepped;
 
@@ -114,13 +115,15 @@ impl OpenOptions {
     }
 
     /// The largest record, in bytes of key, payload and headers; 1 MiB unless told otherwise.
-    /// Larger ones are refused.
+    /// Larger ones are refused. A dead letter may be up to 16 KiB larger, for the headers that a
+    /// consumer adds.
     pub const fn record_bytes_max(mut self, bytes: usize) -> Self {
         self.record_bytes_max = bytes;
         self
     }
 
     /// The size of a segment file, preallocated; 64 MiB unless told otherwise.
+    /// With retention, the volume must hold at least two: the active segment and the next one.
     pub const fn segment_bytes(mut self, bytes: u64) -> Self {
         self.segment_bytes = bytes;
         self
@@ -191,8 +194,8 @@ impl OpenOptions {
     ///   feature for them
     /// - [`Corrupt`](ErrorKind::Corrupt): bytes that were proven durable do not read back, or a
     ///   file is missing or truncated
-    /// - [`Full`](ErrorKind::Full): there is no room for the first files, or, without a spare
-    ///   segment, to set damaged bytes aside
+    /// - [`Full`](ErrorKind::Full): there is no room for the first files, for the segments that the
+    ///   retention of a new log needs, or, without a spare segment, to set damaged bytes aside
     pub fn open_blocking(self) -> Result<FileLog, Error> {
         let opened = self.open_parts()?;
         opened.start()

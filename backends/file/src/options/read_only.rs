@@ -18,6 +18,7 @@ use crate::groups::{GroupHash, Groups};
 use crate::open_files::OpenFiles;
 use crate::producers::Producers;
 use crate::reader::{Follower, Reader, Reading};
+use crate::retention::Rules;
 use crate::segments::{Folder, META, Segments};
 use crate::shared::{Shared, Tail};
 use crate::worker::Bell;
@@ -147,7 +148,7 @@ impl ReadOnlyOptions {
             segments: Segments::default(),
             files: OpenFiles::new(options.open_files_max),
             keeping: Arc::default(),
-            retains: false,
+            rules: Rules::default(),
             reading: Reading::default(),
         });
         let follower = Follower::open(Arc::clone(&shared))?;

@@ -308,6 +308,7 @@ impl Desk {
                 let unclear = error.kind() == ErrorKind::Poisoned;
                 decided.into_iter().for_each(|decided| decided.fail(&error, unclear));
                 if unclear {
+                    tracing::error!("{error}");
                     self.dead = Some(error);
                 }
             }

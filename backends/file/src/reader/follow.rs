@@ -351,6 +351,8 @@ impl Follower {
                 Ok(()) => break Ok(()),
                 Err(Stop::System(e)) => break Err(fail(e)),
                 Err(Stop::Damaged(damaged)) if self.shared.skip_corruption => {
+                    let (log, file) = (&self.shared.info.name, &segment.path);
+                    tracing::warn!(log, ?file, at = damaged, "skipped damaged records");
                     match scan.after(damaged).map_err(fail)? {
                         Some(next) => at = next,
                         None => break Ok(()),

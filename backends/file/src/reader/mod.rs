@@ -188,6 +188,8 @@ impl Reader {
                 Err(_) if self.is_gone(segment) => return Err(self.removed(segment)),
                 Err(Stop::Damaged(at)) if self.shared.skip_corruption => {
                     let next = scan.after(at).map_err(|e| self.system(e, &segment.path))?;
+                    let (log, file) = (&self.shared.info.name, &segment.path);
+                    tracing::warn!(log, ?file, at, "skipped damaged records");
                     pass.skip_to(start.segment, next, &segments);
                 }
                 Err(Stop::Damaged(at)) => {

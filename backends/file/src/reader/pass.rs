@@ -119,6 +119,10 @@ impl<'a> Pass<'a> {
                 // Between the two there may be segments that retention removed.
                 Some(next) if track.start.segment <= segment => {
                     let base = next.header.base[track.partition.get() as usize];
+                    if track.next < base {
+                        let (partition, from) = (track.partition.get(), track.next);
+                        tracing::info!(file = ?next.path, partition, from, to = base, "skipped removed offsets");
+                    }
                     track.next = track.next.max(base.min(track.end));
                 }
                 Some(_) => {}
