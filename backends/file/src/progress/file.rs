@@ -60,6 +60,16 @@ pub(crate) fn exists(folder: &Folder, log: u128) -> bool {
         .is_some_and(|(generation, _, bytes)| bytes.len() as u64 >= checkpoint.bytes_of(generation))
 }
 
+/// Whether the file in use ends with the mark of a clean shutdown.
+pub(crate) fn was_closed(folder: &Folder, log: u128) -> bool {
+    let Some((generation, version, bytes)) = newest(folder, log) else { return false };
+    let (salt, mut at, mut closed) = (Salt::of(log, generation, 0), FILE_HEADER, false);
+    while let Some(found) = format::decode(&bytes, salt, at, version) {
+        (at, closed) = (at + found.length, found.said == Said::Mark);
+    }
+    closed
+}
+
 /// The generation, version and bytes of the file in use.
 fn newest(folder: &Folder, log: u128) -> Option<(u64, u16, Vec<u8>)> {
     let read = |name: &str| {

@@ -15,6 +15,6 @@ mod store;
 mod tests;
 
 pub(crate) use care::Care;
-pub(crate) use file::{FILE_BYTES, IMAGE_GENERATION, NAMES, exists, removed_segments};
+pub(crate) use file::{FILE_BYTES, IMAGE_GENERATION, NAMES, exists, removed_segments, was_closed};
 pub use store::FileStore;
 pub(crate) use store::{Desk, Filing, Request};

@@ -75,6 +75,7 @@ impl Follower {
             if last.id() < reached && this.ids()?.last() < Some(&reached) {
                 return Err(this.recovery().missing(last.id() + 1));
             }
+            this.recovery().check_closed(last.id())?;
             if last.id() == durable.file
                 && let Err(error) = this.publish(last, durable.bytes)
             {

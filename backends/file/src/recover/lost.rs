@@ -7,6 +7,7 @@ use super::{OPERATION, Recovery};
 use crate::checkpoint::Checkpoint;
 use crate::disk::read_whole;
 use crate::errors::system;
+use crate::format::batch::BATCH_HEADER;
 use crate::format::segment::SegmentHeader;
 use crate::segments::Folder;
 use crate::{index, progress};
@@ -44,6 +45,27 @@ impl Recovery<'_> {
         // A recovery shortens the old segment only once the new one exists.
         let untouched = super::used(&bytes) <= scanned.end;
         Some(size == end || (scanned.end > start && untouched && !scanned.closed))
+    }
+
+    /// For a log without a checkpoint: refuses a newest segment that ends before its closing mark,
+    /// although the progress store was closed cleanly.
+    pub(crate) fn check_closed(&self, id: u64) -> Result<(), Error> {
+        if self.checkpoint().read().is_some() || !progress::was_closed(self.folder, self.log) {
+            return Ok(());
+        }
+        let (header, size) = self.header(id)?;
+        if size >= self.segment_bytes {
+            return Ok(());
+        }
+        let bytes = read_whole(&*self.open(id)?)
+            .map_err(|e| system(OPERATION, &self.folder.segment(id), e))?;
+        let start = SegmentHeader::size(self.partitions);
+        let scanned = scan(&bytes, &header, start, header.log_number);
+        if scanned.closed {
+            return Ok(());
+        }
+        let end = scanned.pieces.last().map_or(start, |p| p.frames_from + p.header.body as usize);
+        self.check_size(id, size, (end + BATCH_HEADER) as u64)
     }
 
     /// Refuses a file of `size` bytes whose batches reach up to `end`.

@@ -40,6 +40,7 @@ impl Recovery<'_> {
         if reached > last && !self.skip_corruption {
             return Err(self.missing(last + 1));
         }
+        self.check_closed(last)?;
         report.segments_missing.extend(last + 1..=reached);
         Ok(Some(found))
     }
