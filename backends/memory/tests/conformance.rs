@@ -62,3 +62,15 @@ impl StoreFactory for Stores {
 
 log_suite!(Logs::default());
 store_suite!(Stores::default());
+
+#[test]
+fn a_dead_letter_may_exceed_the_size_limit_by_a_bounded_amount() {
+    use procession_core::{LETTER_HEADER, Producer, Record};
+    let producer = Producer::new(MemoryLog::new(1));
+    let stored = |excess: usize, header| {
+        let record = Record::new("k", vec![1; (1 << 20) + excess]).with_header(header, "dead");
+        futures::executor::block_on(producer.send(record)).is_ok()
+    };
+    assert!(stored(5_000, LETTER_HEADER));
+    assert!(!stored(5_000, "other") && !stored(17_000, LETTER_HEADER));
+}

@@ -161,8 +161,9 @@ impl OpenOptions {
     /// Whether batches are compressed; not unless told so. May be changed whenever the log is opened.
     ///
     /// A batch is what one write holds of all who append without a stamp, or the records of one
-    /// stamped batch: the more that come in together, the better they pack. The I/O thread does it,
-    /// so it costs no caller any time; budgets count what records are without it.
+    /// stamped batch, up to about 256 KiB: the more that come in together, the better they pack.
+    /// The I/O thread does it, so it costs no caller any time; budgets count what records are
+    /// without it.
     pub const fn compression(mut self, compression: Compression) -> Self {
         self.compression = compression;
         self

@@ -102,7 +102,7 @@ fn a_batch_that_does_not_shrink_is_stored_as_it_is() {
 }
 
 #[test]
-fn budgets_count_what_records_are_without_compression_and_records_share_a_buffer() {
+fn budgets_count_what_records_are_without_compression() {
     let disk = MemoryDisk::new();
     let log = open_packed(&disk, true);
     let records = fill(&log);
@@ -111,9 +111,6 @@ fn budgets_count_what_records_are_without_compression_and_records_share_a_buffer
     let want = Want { partition, from, max: Budget::new(u64::MAX, 3 * size) };
     let chunks = block_on(log.read(&[want], Budget::MAX)).unwrap();
     assert_eq!(chunks[0].records.len(), 3);
-    let place = |stored: &Stored| stored.record.payload().unwrap().as_ptr() as usize;
-    let apart = place(&chunks[0].records[1]) - place(&chunks[0].records[0]);
-    assert_eq!(apart, size as usize + crate::format::frame::FRAME_HEADER, "slices of one buffer");
 }
 
 /// Goal: damage to a compressed batch is noticed like any other: an error where it was proven

@@ -194,6 +194,41 @@ fn opens_what_version_2_wrote_with_stamps() {
     check(&open(copy("v2").path()), true);
 }
 
+#[test]
+fn opens_version_2_with_a_checkpoint_and_reads_the_checkpoint() {
+    check(&open(copy("v2-checkpoint").path()), true);
+    let folder = copy("v2-checkpoint");
+    for name in ["00000000000000000001.idx", NEWEST] {
+        fs::remove_file(folder.path().join(name)).unwrap();
+    }
+    assert_newest_is_reported(folder.path());
+}
+
+#[test]
+fn a_deleted_or_truncated_newest_segment_is_noticed_without_a_checkpoint() {
+    for version in ["v1", "v2"] {
+        let folder = copy(version);
+        let path = folder.path().join(NEWEST);
+        for size in [4400, 4200, 4096] {
+            fs::File::options().write(true).open(&path).unwrap().set_len(size).unwrap();
+            assert_newest_is_reported(folder.path());
+        }
+        fs::remove_file(path).unwrap();
+        assert_newest_is_reported(folder.path());
+    }
+}
+
+const NEWEST: &str = "00000000000000000002.seg";
+
+#[track_caller]
+fn assert_newest_is_reported(path: &Path) {
+    let read_only = options(path).read_only().open_blocking().unwrap_err();
+    for error in [read_only, options(path).open_blocking().unwrap_err()] {
+        assert_eq!(error.kind(), ErrorKind::Corrupt);
+        assert!(error.to_string().contains(NEWEST), "{error}");
+    }
+}
+
 #[cfg(feature = "lz4")]
 #[test]
 fn opens_what_version_2_wrote_with_compression() {
