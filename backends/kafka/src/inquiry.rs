@@ -40,7 +40,7 @@ impl Inquiry {
                 Ok(found) if found.brokers.is_empty() && may_ask_again(deadline) => {}
                 Err(cause) => match cause.rdkafka_error_code() {
                     Some(code) if is_unanswered(code) && Instant::now() < deadline => {
-                        self.renew()?
+                        self.renew()?;
                     }
                     // The next call starts without a reconnect back-off, and with a new token.
                     Some(Code::Authentication) => return self.renew().and(Err(cause)),

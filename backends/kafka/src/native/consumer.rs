@@ -26,6 +26,8 @@ pub(crate) struct Consumer(Client<Monitor>);
 /// Records why connections fail.
 pub(crate) struct Monitor {
     failures: Mutex<Failures>,
+    /// Whether TLS or SASL is in use.
+    authenticates: bool,
     lifeline: Lifeline,
     tokens: Option<Arc<Tokens>>,
 }
@@ -52,6 +54,9 @@ impl Consumer {
         }
         let monitor = Monitor {
             failures: Mutex::default(),
+            authenticates: config
+                .get("security.protocol")
+                .is_some_and(|name| !name.eq_ignore_ascii_case("plaintext")),
             lifeline: Lifeline::new(config),
             tokens: config.tokens(),
         };
@@ -98,11 +103,12 @@ impl Consumer {
             }
             answer => answer.inspect(|_| *self.0.context().lock() = Failures::default()),
         };
+        if within <= AUTH_CHECK_AFTER || !self.0.context().authenticates {
+            return attempt(within);
+        }
         let started = Instant::now();
-        match attempt(within.min(AUTH_CHECK_AFTER)) {
-            Err(code) if is_unanswered(code) && within > AUTH_CHECK_AFTER => {
-                attempt(within.saturating_sub(started.elapsed()))
-            }
+        match attempt(AUTH_CHECK_AFTER) {
+            Err(code) if is_unanswered(code) => attempt(within.saturating_sub(started.elapsed())),
             answer => answer,
         }
     }

@@ -243,7 +243,7 @@ impl Drop for Producer {
         let deadline = Instant::now() + PURGE_WITHIN;
         while !self.is_idle() && Instant::now() < deadline {
             self.poll(Duration::from_millis(100), |letter, report| {
-                drop(letter.settle(report, None))
+                drop(letter.settle(report, None));
             });
         }
     }
