@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use procession::{ConsumerBuilder, Error, Order, Producer, Record, Turn};
+use procession::{
+    Chains, ChainsOptions, ConsumerBuilder, Error, ErrorKind, Order, Policy, Producer, Record, Turn,
+};
 use procession_memory::{MemoryLog, MemoryStore};
 use support::Virtual;
 
@@ -71,4 +73,24 @@ fn thirty_two_queues_keep_up_with_500_orders_a_second_and_twenty_do_not() {
 #[test]
 fn places_beyond_the_number_of_serial_queues_sit_idle_and_the_gauge_says_so() {
     assert_eq!(handle_peak(8).1, 8, "of {PLACES} places");
+}
+
+/// An unordered executor can park offset 1 before offset 0, which would then be dropped as a duplicate.
+#[test]
+fn an_unordered_executor_is_refused_for_policies_that_hold_a_group() {
+    let log = || MemoryLog::new(1);
+    let unordered = || {
+        let executor = Chains::new(ChainsOptions::new().order(Order::Unordered));
+        ConsumerBuilder::new("test", log(), MemoryStore::default()).executor(executor)
+    };
+    for builder in [
+        unordered().on_exhausted(Policy::park(log())),
+        unordered().on_exhausted(Policy::cascade(log())),
+        unordered().park_when_full(log()),
+    ] {
+        let error = builder.build().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Config);
+        assert!(error.to_string().contains("unordered executor"), "{error}");
+    }
+    assert!(unordered().on_exhausted(Policy::dead_letter(log())).build().is_ok());
 }

@@ -485,6 +485,15 @@ impl ConsumerBuilder {
             self.options.budget = limit_records(self.options.budget);
         }
         let executor = self.executor.take().unwrap_or_else(|| self.chains());
+        let holds_groups = |policy: &Policy| policy.log().is_some_and(|(kind, _)| kind.holds());
+        if executor.ordering() == Order::Unordered && self.options.policies.each().any(holds_groups)
+        {
+            return Err(self.options.refusal(
+                &self.subscription.name,
+                "`Cascade`, `Park` and `park_when_full` would lose records with an unordered \
+                 executor; use `Order::PerGroup` or `Policy::DeadLetter`",
+            ));
+        }
         let Self { mut subscription, store, membership, options, .. } = self;
         subscription.out_of_range = options.out_of_range;
         let runtime = options.runtime.clone().unwrap_or_else(|| Arc::new(Bare));

@@ -153,6 +153,12 @@ pub trait GroupExecutor: Send {
     fn cancel_back_off(&mut self, scope: &Scope) {
         let _ = scope;
     }
+
+    /// The order that this executor keeps; [`Order::PerGroup`] by default. Parking and cascading rely on
+    /// a group's records failing in offset order, so a consumer refuses them under [`Order::Unordered`].
+    fn ordering(&self) -> Order {
+        Order::PerGroup
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -204,6 +210,9 @@ impl<E: GroupExecutor + ?Sized> GroupExecutor for Box<E> {
     }
     fn cancel_back_off(&mut self, scope: &Scope) {
         (**self).cancel_back_off(scope);
+    }
+    fn ordering(&self) -> Order {
+        (**self).ordering()
     }
 }
 

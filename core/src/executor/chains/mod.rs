@@ -267,6 +267,10 @@ impl GroupExecutor for Chains {
         Some(Explain::new(live.claim, offset, state, since, attempts, chain.len as usize))
     }
 
+    fn ordering(&self) -> super::Order {
+        self.lanes.order
+    }
+
     fn load(&self) -> Load {
         Load { groups: self.groups.len() - self.bare, open: self.turns.len(), held: self.held }
     }

@@ -113,15 +113,16 @@ fn consume(
     if role.kind == Kind::Batches {
         builder = builder.batch(16, ms(2));
     }
-    builder = match life.plant.filter(|_| role.kind == Kind::Handlers) {
-        Some(Plant::Unfenced) => builder,
-        Some(Plant::Overlap) => without_order(builder).fence(sink),
-        Some(Plant::Lost) | None => builder.fence(sink),
-    };
-    if role.kind == Kind::Handlers {
-        builder = builder.park_when_full(letters.clone());
+    let plant = life.plant.filter(|_| role.kind == Kind::Handlers);
+    if !matches!(plant, Some(Plant::Unfenced)) {
+        builder = builder.fence(sink);
     }
-    let (handle, run) = run(role.kind, policy.set(builder, letters), Arc::new(hands))?;
+    builder = match (plant, role.kind) {
+        (Some(Plant::Overlap), _) => without_order(builder, letters),
+        (_, Kind::Handlers) => policy.set(builder.park_when_full(letters.clone()), letters),
+        _ => policy.set(builder, letters),
+    };
+    let (handle, run) = run(role.kind, builder, Arc::new(hands))?;
     say("open");
     let asked = Arc::clone(ending);
     thread::spawn(move || {

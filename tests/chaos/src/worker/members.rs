@@ -123,7 +123,13 @@ fn start(world: &Arc<World>, kind: Kind, random: &mut Rng) -> Running {
         leaves_effects,
     };
     let builder = world.log.subscribe(kind.name()).observer(member);
-    let builder = policy.set(settings(world, kind, builder, random), world.letters.clone());
+    let builder = settings(world, kind, builder, random);
+    let builder = match (world.life.plant, kind) {
+        (Some(Plant::Overlap), Kind::Handlers) => {
+            plant::without_order(builder, world.letters.clone())
+        }
+        _ => policy.set(builder, world.letters.clone()),
+    };
     let (handle, run) = match run(kind, builder, Arc::new(hands)) {
         Ok(made) => made,
         Err(error) => fail(format_args!("a consumer: {error}")),
@@ -165,10 +171,7 @@ fn settings(
     if world.life.calm {
         builder = builder.until_end();
     }
-    match (world.life.plant, kind) {
-        (Some(Plant::Overlap), Kind::Handlers) => plant::without_order(builder),
-        _ => builder,
-    }
+    builder
 }
 
 pub(crate) type Run = BoxFuture<'static, Result<(), Error>>;

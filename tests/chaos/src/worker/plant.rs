@@ -3,8 +3,8 @@
 use clap::ValueEnum;
 use futures::executor::block_on;
 use procession_core::{
-    Chains, ChainsOptions, Commit, ConsumerBuilder, Epoch, Error, Key, Log as _, Offset,
-    OffsetStore as _, Order, Partition, Position, Progress,
+    Chains, ChainsOptions, Commit, ConsumerBuilder, Epoch, Error, Key, Log, Offset,
+    OffsetStore as _, Order, Partition, Policy, Position, Progress,
 };
 use procession_file::FileLog;
 
@@ -38,7 +38,12 @@ pub(crate) fn skip_to_the_end(log: &FileLog) -> Result<(), Error> {
     Ok(())
 }
 
-/// Every record is an order of its own.
-pub(crate) fn without_order(builder: ConsumerBuilder) -> ConsumerBuilder {
-    builder.executor(Chains::new(ChainsOptions::default().order(Order::Unordered)))
+/// Runs records in any order. Failures are dead-lettered, since parking and cascading need an order.
+pub(crate) fn without_order(
+    builder: ConsumerBuilder,
+    letters: impl Log + 'static,
+) -> ConsumerBuilder {
+    builder
+        .executor(Chains::new(ChainsOptions::default().order(Order::Unordered)))
+        .on_exhausted(Policy::dead_letter(letters))
 }
