@@ -33,7 +33,10 @@ fn members_on_real_threads_that_come_and_go_neither_overlap_nor_lose_nor_repeat(
         let producing = scope.spawn(|| {
             let producer = log.producer();
             let (end, mut sent) = (Instant::now() + Duration::from_secs(seconds), 0_usize);
-            while Instant::now() < end {
+            // Members come and go more slowly on a busy machine, so wait for enough of them.
+            let limit = end + Duration::from_secs(60);
+            let too_few = || members.load(Ordering::SeqCst) as u64 <= seconds * 10;
+            while Instant::now() < if too_few() { limit } else { end } {
                 let sends: Vec<_> = (sent..sent + 64)
                     .map(|n| {
                         let (group, number) = (n % 100, n / 100);

@@ -24,7 +24,7 @@ use crate::worker::Plant;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct File {
     /// How long, in seconds, until the calm at the end; longer until a kill, a stop, a full disk and
-    /// a kill in recovery were met
+    /// a kill in recovery were met, and up to a minute longer until every kind of failure occurred
     #[arg(long, default_value_t = 60)]
     seconds: u64,
     /// Of the fates of lives, their moments and their load; random unless given
@@ -124,7 +124,10 @@ impl Driver<'_> {
     fn drive(&mut self, mut deck: Deck) -> Result<(), BoxError> {
         let began = Instant::now();
         let time = Duration::from_secs(self.args.seconds);
-        while began.elapsed() < time || !deck.has_shown_the_least() {
+        while began.elapsed() < time
+            || !deck.has_shown_the_least()
+            || began.elapsed() < time + PATIENCE && !self.has_coverage()
+        {
             if self.interrupt.is_hit() || !self.done.failures.is_empty() {
                 break;
             }
@@ -139,6 +142,15 @@ impl Driver<'_> {
         self.end(end)?;
         self.bar.finish_and_clear();
         Ok(())
+    }
+
+    /// Whether every event that the verdict requires has occurred. This takes longer on a busy machine.
+    fn has_coverage(&self) -> bool {
+        let tally = &self.story.tally;
+        let counts = [tally.handoffs, tally.retries, tally.panics, tally.released, tally.removed];
+        // Retention removes nothing until the log has outgrown its limit by a segment or two.
+        let records_min = self.args.retain_bytes.map_or(0, |bytes| bytes / 150);
+        !counts.contains(&0) && tally.records() >= records_min
     }
 
     fn live(&mut self, fate: Fate) -> Result<(), BoxError> {

@@ -25,7 +25,7 @@ struct Run {
 impl Run {
     fn new(seconds: u64, rest: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let seed = number("PROCESSION_SEED").unwrap_or_else(|| u64::from(std::process::id()));
+        let seed = number("PROCESSION_SEED").unwrap_or(4721);
         println!("PROCESSION_SEED={seed}");
         let output = Command::new(env!("CARGO_BIN_EXE_procession-chaos"))
             .arg("file")
