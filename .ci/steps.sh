@@ -1,0 +1,73 @@
+# shellcheck shell=bash
+# Runs the steps of .ci/run and scripts/soak. A step is a function named step_NAME.
+# Source this file from the repository root.
+
+export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
+# Most builds start cold, and a panic reports its line without debug information.
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none CARGO_PROFILE_RELEASE_DEBUG=none
+# Steps start their own brokers, because some of them pause and restart the broker.
+unset PROCESSION_KAFKA PROCESSION_KAFKA_SECURE PROCESSION_KAFKA_CA PROCESSION_KAFKA_STATE
+
+work=$(mktemp -d)
+background=
+selected=()
+touch "$work/results"
+trap '[ -z "$background" ] || kill -- "-$background" 2>/dev/null || true; rm -rf "$work"' EXIT
+
+# Limits the run to the named steps. Without names, all steps run.
+select_steps() {
+    local name
+    for name; do
+        if ! declare -F "step_$name" >/dev/null; then
+            echo "usage: $0 [STEP...]" >&2
+            echo "steps: $(compgen -A function step_ | sed 's/^step_//' | xargs)" >&2
+            exit 2
+        fi
+    done
+    selected=("$@")
+}
+
+# Runs steps in order. A step ends at its first failing command; later steps still run.
+run() {
+    local name started status
+    for name; do
+        [[ ${#selected[@]} = 0 || " ${selected[*]} " = *" $name "* ]] || continue
+        started=$SECONDS
+        printf '\n== %s (at %s s)\n' "$name" "$started"
+        # Not `step || status=$?`, which would turn off `set -e` inside the step.
+        set +e
+        (
+            set -e
+            "step_$name"
+        )
+        status=$?
+        set -e
+        if [ "$status" = 0 ]; then status=ok; else status=FAILED; fi
+        printf '%-6s %-14s %4s s\n' "$status" "$name" "$((SECONDS - started))" | tee -a "$work/results"
+    done
+}
+
+# Runs steps beside the following ones, at the niceness given as first argument.
+run_in_background() {
+    # Job control gives them a process group, which the exit trap can stop.
+    set -m
+    (
+        renice -n "$1" -p "$BASHPID" >/dev/null || true
+        run "${@:2}"
+    ) </dev/null &>"$work/background" &
+    background=$!
+    set +m
+}
+
+wait_for_background() {
+    wait "$background" || echo "FAILED background steps" >>"$work/results"
+    background=
+    cat "$work/background"
+}
+
+# Prints the result of each step so far, and exits if one failed.
+report() {
+    printf '\n== results (at %s s)\n' "$SECONDS"
+    cat "$work/results"
+    if grep -q '^FAILED' "$work/results"; then exit 1; fi
+}
