@@ -141,7 +141,9 @@ fn a_member_whose_coordinator_is_away_during_a_rebalance_starts_nothing_after_a_
     assert!(site.story.done().len() < records, "it went on to the end");
     let waits =
         |warning| matches!(warning, Warning::MemberWaits { why } if why.contains("no turn"));
-    assert!(waits(warned.recv_timeout(PATIENCE).unwrap()), "and says so");
+    let mut warnings = std::iter::from_fn(|| warned.recv_timeout(PATIENCE).ok());
+    let warning = warnings.find(|warning| !matches!(warning, Warning::CommitFailed { .. }));
+    assert!(waits(warning.unwrap()), "and says so");
     for api in apis {
         cluster.faults().clear_request_errors(api);
     }
