@@ -268,10 +268,10 @@ fn letters_come_back_whole_though_their_own_log_was_trimmed() {
 }
 
 #[test]
-fn letters_that_retention_removed_are_gone_and_nobody_waits_for_them() {
+fn a_redrive_continues_after_a_loss_that_was_accepted() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     let letters = Letters::new(parked.clone());
-    let builder = shop.builder(Policy::park(parked.clone()));
+    let builder = shop.builder(Policy::park(parked.clone())).abandon_letters();
     beside(&shop, builder, |shop, handle| async move {
         shop.world.sleep(ms(500)).await;
         shop.mend();
@@ -281,6 +281,7 @@ fn letters_that_retention_removed_are_gone_and_nobody_waits_for_them() {
         fill(shop.log.clone(), [("a".to_owned(), "3".to_owned())]).await;
         shop.world.sleep(ms(500)).await;
         assert_eq!(shop.done_of("a"), ["1", "2", "3"]);
+        assert_eq!(shop.warnings_with("were deleted"), 1);
         handle.shutdown().await;
     });
 }

@@ -8,8 +8,11 @@ mod support;
 mod shop;
 mod troubled;
 
+mod claim_cost;
 mod coming_back;
 mod crashes;
 mod orders;
 mod policies;
+mod resets;
+mod retention;
 mod trouble;

@@ -107,6 +107,12 @@ impl Shop {
         mine.map(str::to_owned).collect()
     }
 
+    /// The number of warnings whose text contains `text`.
+    pub(crate) fn warnings_with(&self, text: &str) -> usize {
+        let warnings = self.warnings.lock().unwrap();
+        warnings.iter().filter(|warning| warning.to_string().contains(text)).count()
+    }
+
     pub(crate) fn letters(&self, log: &MemoryLog) -> Vec<String> {
         let list = self.world.block_on(Letters::new(log.clone()).list()).unwrap();
         list.iter().map(|waiting| format!("{} {}", waiting.letters, waiting.kind)).collect()

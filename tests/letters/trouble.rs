@@ -293,3 +293,13 @@ fn nothing_of_a_partition_runs_before_its_log_of_letters_has_answered() {
         handle.shutdown().await;
     });
 }
+
+#[test]
+fn a_group_whose_record_is_too_large_to_dead_letter_counts_as_blocked() {
+    let big = "9".repeat(900);
+    let shop = Shop::new(&[&format!("a:{big}")]);
+    shop.world.block_on(fill(shop.log.clone(), [("a".to_owned(), big)]));
+    let dead = Narrow(MemoryLog::new(1), Arc::new(1_000.into()));
+    let summary = shop.run(Policy::dead_letter(dead)).unwrap();
+    assert_eq!((summary.records_dead, summary.groups_blocked), (0, 1));
+}

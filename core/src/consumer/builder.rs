@@ -149,12 +149,13 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Runs though groups wait in a log of letters that no policy of this run has: for one that is gone for
-    /// good. What is in it stays behind, and newer records of those groups run. It is forgotten with the first
-    /// commit, so one run is to say this.
+    /// Accepts the loss of parked or cascaded records, so that newer records of their groups run without them.
+    /// The first commit of each partition records this. Use it for one run, because it accepts later losses too.
     ///
-    /// By default such a run ends with [`Config`](crate::ErrorKind::Config) when it claims the partition: it would
-    /// not know whom to keep waiting.
+    /// By default the consumer stops:
+    /// - with [`Config`](crate::ErrorKind::Config) if groups are held in a log that none of its policies uses;
+    /// - with [`Trimmed`](crate::ErrorKind::Trimmed) if records of held groups were deleted from their log, for
+    ///   example by retention. Groups that still have records there stay held.
     pub const fn abandon_letters(mut self) -> Self {
         self.options.abandons_letters = true;
         self

@@ -15,7 +15,7 @@
 //! go out with the [snapshots](Careful::snapshot) that are committed anyway. While every partition is at
 //! ease, nobody asks it anything.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use bytes::Bytes;
 use crate::Error;
 use crate::executor::TurnId;
 use crate::runtime::later;
-use crate::types::{Claim, LogName, Marks, Offset, PartitionId, Progress};
+use crate::types::{Checkpoint, Claim, Marks, Offset, PartitionId, Progress};
 
 /// How many records are marked and run side by side at the most. Those of which one ended the
 /// process run one after the other the next time.
@@ -36,12 +36,12 @@ pub(crate) struct Careful<T> {
     /// A record that ended the process so many times is not run again.
     deaths_max: u32,
     marked_max: usize,
-    /// How many logs of letters there are: their names take room beside the marks.
-    logs: usize,
+    /// The bytes reserved for marks in a store that limits the size of progress.
+    reserve: usize,
     /// Every claim, at ease or not.
     claims: HashMap<PartitionId, Guarded>,
-    /// How many of them are not.
-    wary: usize,
+    /// Those that are not.
+    wary: HashSet<PartitionId>,
     /// Turns that may not start before their marks are durable.
     waiting: VecDeque<Waiting<T>>,
     /// Marked records that run.
@@ -149,12 +149,15 @@ impl<T> Careful<T> {
     pub(crate) fn new(attempts: u32, progress_bytes_max: Option<usize>, logs: usize) -> Self {
         // A quarter of what there is. Twice as many can be marked as run: suspects from before count.
         let fits = progress_bytes_max.map_or(MARKED_MAX, |max| max / 4 / Marks::bytes_max(2, 0));
+        let marked_max = fits.clamp(1, MARKED_MAX);
+        // Checkpoints are usually far below their bound, which a very small store cannot afford.
+        let checkpoints = (Checkpoint::BYTES_MAX * logs).min(progress_bytes_max.unwrap_or(0) / 8);
         Self {
             deaths_max: attempts.max(2),
-            marked_max: fits.clamp(1, MARKED_MAX),
-            logs,
+            marked_max,
+            reserve: Marks::bytes_max(2 * marked_max, logs) + checkpoints,
             claims: HashMap::new(),
-            wary: 0,
+            wary: HashSet::new(),
             waiting: VecDeque::new(),
             running: HashMap::new(),
             alone: None,
@@ -164,7 +167,7 @@ impl<T> Careful<T> {
 
     /// Whether turns may start unasked.
     pub(crate) fn is_at_ease(&self) -> bool {
-        self.wary == 0 && self.waiting.is_empty() && self.alone.is_none()
+        self.wary.is_empty() && self.waiting.is_empty() && self.alone.is_none()
     }
 
     /// Whether a suspect has the process for itself.
@@ -199,7 +202,7 @@ impl<T> Careful<T> {
         let open = marks.open;
         let below = end.filter(|end| open && progress.next < *end);
         marks.open = true;
-        let reserve = if limited { Marks::bytes_max(2 * self.marked_max, self.logs) } else { 0 };
+        let reserve = if limited { self.reserve } else { 0 };
         let carried = Bytes::from(vec![0; reserve]);
         let guarded = Guarded {
             claim,
@@ -216,7 +219,7 @@ impl<T> Careful<T> {
             made_open: open,
         };
         self.claims.insert(claim.partition, guarded);
-        self.review();
+        self.review(claim.partition);
         Ok(Progress { marks: carried, ..progress.clone() })
     }
 
@@ -319,7 +322,7 @@ impl<T> Careful<T> {
         if let Some(guarded) = find(&mut self.claims, claim) {
             guarded.survived(offset, done);
         }
-        self.review();
+        self.review(claim.partition);
         match &mut self.alone {
             Some(alone) if alone.id == id => {
                 alone.phase = Phase::Passing;
@@ -329,10 +332,12 @@ impl<T> Careful<T> {
         }
     }
 
-    /// Groups of the claim wait in these logs of letters. The next snapshot says so.
-    pub(crate) fn waits_in(&mut self, claim: Claim, letters: BTreeSet<LogName>) {
+    /// Sets the state of the claim's dead-letter logs for the next snapshot.
+    pub(crate) fn set_checkpoints(&mut self, claim: Claim, checkpoints: Vec<Checkpoint>) {
         if let Some(guarded) = find(&mut self.claims, claim) {
-            guarded.marks.letters = letters;
+            let holding = checkpoints.iter().filter(|checkpoint| checkpoint.oldest.held.is_some());
+            guarded.marks.letters = holding.map(|checkpoint| checkpoint.log).collect();
+            guarded.marks.checkpoints = (!guarded.is_let_go()).then_some(checkpoints);
         }
     }
 
@@ -403,7 +408,7 @@ impl<T> Careful<T> {
             waiting.ticket = Some(0);
         }
         self.let_go = true;
-        self.review();
+        self.review(claim.partition);
         new.filter(fits)
     }
 
@@ -419,7 +424,7 @@ impl<T> Careful<T> {
         guarded.open = guarded.made_open || guarded.is_let_go();
         guarded.acked = guarded.acked.max(guarded.made);
         let carried = Progress { marks: guarded.carried.clone(), ..progress.clone() };
-        self.review();
+        self.review(claim.partition);
         Some(carried)
     }
 
@@ -444,6 +449,7 @@ impl<T> Careful<T> {
             }
             back.push(alone.id);
         }
+        self.review(partition);
         back
     }
 
@@ -452,11 +458,15 @@ impl<T> Careful<T> {
         self.claims.remove(&partition);
         self.running.retain(|_, marked| marked.claim.partition != partition);
         self.alone.take_if(|alone| alone.claim.partition == partition);
-        self.review();
+        self.review(partition);
     }
 
-    fn review(&mut self) {
-        self.wary = self.claims.values().filter(|guarded| !guarded.is_at_ease()).count();
+    fn review(&mut self, partition: PartitionId) {
+        if self.claims.get(&partition).is_some_and(|guarded| !guarded.is_at_ease()) {
+            self.wary.insert(partition);
+        } else {
+            self.wary.remove(&partition);
+        }
     }
 }
 
@@ -494,6 +504,7 @@ impl Guarded {
     fn let_go(&mut self) {
         self.marks.open = false;
         self.marks.suspects.clear();
+        self.marks.checkpoints = None;
         self.unsure = None;
         (self.open, self.acked) = (true, u64::MAX);
     }

@@ -13,7 +13,8 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::engine::{Accepted, ClaimFlight, Engine, EngineInlet, Stop, may_pass};
-use super::letters::{self, Lanes, open_lanes, pause};
+use super::letter_claim::{Lanes, check_cleanup, open_lanes};
+use super::letters::{self, pause};
 use super::reload::reload_bodies;
 use super::starts::starts;
 use super::summary::Summary;
@@ -51,6 +52,9 @@ impl Control {
     /// From join to leave.
     pub(crate) async fn run(self) -> Result<Summary, Error> {
         let engine = &self.engine;
+        if let Err(error) = check_cleanup(engine) {
+            return engine.close(Err(error));
+        }
         match select(pin!(starts(engine)), pin!(self.stopping())).await {
             Either::Left((Ok(starts), _)) => engine.set_starts(starts),
             Either::Left((Err(error), _)) => return engine.close(Err(error)),

@@ -2,23 +2,21 @@
 //! there for what people order, and reads what is to come back.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
 use futures::future::{Either, join_all, select};
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
 use std::pin::pin;
 
-use super::control::{Control, answer};
+use super::control::Control;
 use super::engine::{Arrival, Engine, Job, Move, Notes, may_pass};
-use super::warning::Warning;
-use crate::letters::{Found, Letter, Opened, each, end_of, open_lane};
+use super::letter_claim::report_loss;
+use crate::letters::{Letter, Spans, each, end_of, read_next};
 use crate::log::{Batch, Log, Outcome, Position, Version, Want};
 use crate::runtime::later;
 use crate::signal::Seen;
-use crate::store::Key;
-use crate::types::{Budget, Claim, Epoch, Offset, Partition, Progress, Timestamp};
+use crate::types::{Budget, Offset, Partition, Timestamp};
 use crate::{Error, ErrorKind};
 
 /// Before a log that could not be read or written is tried again.
@@ -27,13 +25,6 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 const SWEEPS_MAX: usize = 8;
 /// What is read at one time of what comes back, of one lane.
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
-
-/// What a claim found in the logs of letters.
-pub(super) enum Lanes {
-    Opened(Vec<Found>),
-    /// One of them knows a higher epoch: claim above it.
-    Above(Epoch),
-}
 
 impl Control {
     /// Everything about letters, until the run ends.
@@ -147,11 +138,12 @@ impl Control {
     async fn orders(&self, number: usize) {
         let engine = &self.engine;
         let log = &*engine.letters[number];
-        let mut heard = Heard { version: Version::NEVER, seen: Seen::default(), ends: Vec::new() };
+        let mut heard =
+            Heard { version: Version::NEVER, seen: Seen::default(), spans: Spans::new() };
         loop {
             match heard.listen(engine, number, log).await {
                 Ok(()) => {}
-                Err(error) if may_pass(&error) => pause(engine, AGAIN_AFTER).await,
+                Err(error) if may_pass(&error) => back_off(engine, number, &error).await,
                 Err(error) => {
                     engine.fail(error);
                     return std::future::pending().await;
@@ -194,7 +186,17 @@ impl Control {
                     continue;
                 }
             }
-            match log.read(&[Want { partition, from, max: READ_MAX }], READ_MAX).await {
+            let mut read = log.read(&[Want { partition, from, max: READ_MAX }], READ_MAX).await;
+            if read.as_ref().is_err_and(|error| error.kind() == ErrorKind::Trimmed) {
+                match self.skip_trimmed(&job).await {
+                    Ok(earliest) => {
+                        from = earliest;
+                        continue;
+                    }
+                    Err(error) => read = Err(error),
+                }
+            }
+            match read {
                 Ok(chunks) => {
                     let Some(mut chunk) = chunks.into_iter().next().filter(|c| c.next > from)
                     else {
@@ -206,15 +208,19 @@ impl Control {
                         return;
                     }
                 }
-                // Retention was faster than the person: what is left comes back.
-                Err(error) if error.kind() == ErrorKind::Trimmed => {
-                    from = end_of(log, partition, Position::Earliest).await.unwrap_or(from);
-                }
-                Err(error) if may_pass(&error) => pause(engine, AGAIN_AFTER).await,
+                Err(error) if may_pass(&error) => back_off(engine, job.log, &error).await,
                 Err(error) => return engine.fail(error),
             }
         }
         engine.end_job(&job);
+    }
+
+    /// Where a job continues after retention has deleted the dead letters it was about to read.
+    async fn skip_trimmed(&self, job: &Job) -> Result<Offset, Error> {
+        let (engine, log) = (&self.engine, &*self.engine.letters[job.log]);
+        let earliest = end_of(log, job.home, Position::Earliest).await?;
+        report_loss(engine, log, job.claim.partition, engine.lost_by(job, earliest))?;
+        Ok(earliest)
     }
 
     /// Writes down what is done with; groups that are done with go on then.
@@ -295,7 +301,7 @@ impl Drop for Writing<'_> {
 }
 
 async fn write(engine: &Engine, written: Notes) -> bool {
-    let log = &*engine.letters[written.log];
+    let (number, log) = (written.log, &*engine.letters[written.log]);
     if written.notes.is_empty() {
         // What they are done with was written before.
         engine.noted(written, true);
@@ -313,31 +319,12 @@ async fn write(engine: &Engine, written: Notes) -> bool {
     });
     let good = failed.is_none();
     writing.end(good);
-    if let Some(error) = failed.filter(|error| !may_pass(error)) {
-        engine.fail(error);
+    match failed {
+        Some(error) if may_pass(&error) => engine.log_letter_retry(number, &error),
+        Some(error) => engine.fail(error),
+        None => {}
     }
     good
-}
-
-/// Reads the lanes of a claim, before its first turn. A log that does not answer is asked again: nobody
-/// else knows which groups are held.
-pub(super) async fn open_lanes(
-    engine: &Engine,
-    claim: Claim,
-    key: &Arc<Key>,
-    progress: &Progress,
-) -> Result<Lanes, Error> {
-    let mut lanes = Vec::new();
-    for log in &engine.letters {
-        let refused = |error| Warning::LettersRefused { log: log.info().name.clone(), error };
-        let open = || open_lane(&**log, key, claim.epoch, progress).boxed();
-        match answer(engine, || engine.wants(claim.partition), refused, open).await {
-            Ok(Opened::Lane(found)) => lanes.push(*found),
-            Ok(Opened::Above(epoch)) => return Ok(Lanes::Above(epoch)),
-            Err(error) => return Err(engine.in_partition(error, claim.partition)),
-        }
-    }
-    Ok(Lanes::Opened(lanes))
 }
 
 pub(super) async fn pause(engine: &Engine, time: Duration) {
@@ -346,77 +333,67 @@ pub(super) async fn pause(engine: &Engine, time: Duration) {
     std::future::poll_fn(|cx| timer.poll_at(until, cx)).await;
 }
 
-/// Reads what is new in one partition of a log of letters, and says how far it came.
-async fn hear(
-    engine: &Engine,
-    number: usize,
-    log: &dyn Log,
-    partition: Partition,
-    (from, end): (&mut Offset, Offset),
-) -> Result<(), Error> {
-    while *from < end {
-        let want = Want { partition, from: *from, max: READ_MAX };
-        let chunk = match log.read(&[want], READ_MAX).await {
-            Ok(chunks) => chunks.into_iter().next(),
-            Err(error) if error.kind() == ErrorKind::Trimmed => {
-                *from = end_of(log, partition, Position::Earliest).await?;
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
-        let Some(chunk) = chunk.filter(|chunk| chunk.next > *from) else { break };
-        engine.heard(number, &chunk);
-        *from = chunk.next;
+async fn back_off(engine: &Engine, log: usize, error: &Error) {
+    engine.log_letter_retry(log, error);
+    pause(engine, AGAIN_AFTER).await;
+}
+
+/// Passes the records in `spans` to the engine.
+async fn hear(engine: &Engine, number: usize, spans: &mut Spans) -> Result<(), Error> {
+    while let Some(chunks) = read_next(&*engine.letters[number], spans).await? {
+        chunks.iter().for_each(|chunk| engine.heard(number, chunk));
     }
     Ok(())
 }
 
-/// How far a log of letters was listened to.
+/// How far a dead-letter log has been read.
 struct Heard {
     version: Version,
     seen: Seen,
-    ends: Vec<Offset>,
+    spans: Spans,
 }
 
 impl Heard {
+    async fn read_all(&mut self, engine: &Engine, number: usize) -> Result<(), Error> {
+        if self.spans.is_empty() {
+            return Ok(());
+        }
+        let ends = engine.letters[number].ends(Position::End).await?;
+        // Includes the lanes that were claimed meanwhile.
+        self.spans = engine.listen_from(number, &self.spans);
+        for (partition, span) in &mut self.spans {
+            span.end = ends.get(partition.get() as usize).copied().unwrap_or_default();
+        }
+        hear(engine, number, &mut self.spans).await
+    }
+
+    async fn read_one(
+        &mut self,
+        engine: &Engine,
+        number: usize,
+        partition: Partition,
+    ) -> Result<(), Error> {
+        let log = &*engine.letters[number];
+        let earliest = end_of(log, partition, Position::Earliest).await?;
+        let end = end_of(log, partition, Position::End).await?;
+        let mut span = [(partition, self.spans[&partition].start.max(earliest)..end)].into();
+        let result = hear(engine, number, &mut span).await;
+        self.spans.extend(span);
+        result
+    }
+
     /// Reads what is new, then waits for more.
     async fn listen(&mut self, engine: &Engine, number: usize, log: &dyn Log) -> Result<(), Error> {
-        // Where a partition does not answer, the others are asked one by one.
-        let (ends, mut failed) = match log.ends(Position::End).await {
-            Ok(ends) => (ends.into_iter().map(Some).collect(), None),
-            Err(error) if may_pass(&error) => {
-                (vec![None; log.info().partitions.get() as usize], Some(error))
+        self.spans = engine.listen_from(number, &self.spans);
+        if let Err(mut error) = self.read_all(engine, number).await {
+            // An unavailable or trimmed partition must not delay the others.
+            for partition in self.spans.keys().copied().collect::<Vec<_>>() {
+                if !may_pass(&error) && error.kind() != ErrorKind::Trimmed {
+                    break;
+                }
+                error = self.read_one(engine, number, partition).await.err().unwrap_or(error);
             }
-            Err(error) => return Err(error),
-        };
-        self.ends.resize(ends.len(), Offset::new(u64::MAX));
-        for (index, end) in ends.into_iter().enumerate() {
-            let partition = Partition::new(index as u32);
-            let Some(mut from) = engine.listen_from(number, partition, self.ends[index]) else {
-                continue;
-            };
-            let end = match end {
-                Some(end) => end,
-                None => match end_of(log, partition, Position::End).await {
-                    Ok(end) => end,
-                    Err(error) => {
-                        self.ends[index] = from;
-                        failed = Some(error);
-                        continue;
-                    }
-                },
-            };
-            let heard = hear(engine, number, log, partition, (&mut from, end)).await;
-            // Listened to from there another time.
-            self.ends[index] = from;
-            match heard {
-                Err(error) if !may_pass(&error) => return Err(error),
-                Err(error) => failed = Some(error),
-                Ok(()) => {}
-            }
-        }
-        if let Some(error) = failed {
-            return Err(error);
+            return if error.kind() == ErrorKind::Trimmed { Ok(()) } else { Err(error) };
         }
         let changed = pin!(log.changed(self.version));
         let lanes = pin!(engine.lanes.changed(&mut self.seen));

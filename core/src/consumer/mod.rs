@@ -12,6 +12,7 @@ mod handle;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
 mod judge;
+mod letter_claim;
 mod letters;
 mod memory;
 mod options;

@@ -169,6 +169,39 @@ pub enum Warning {
         /// For how long it has been inside one poll, or in the hands of the user.
         for_how_long: Duration,
     },
+    /// A dead-letter or park log has limited retention, so it can delete records before they are redriven.
+    /// Reported at start.
+    #[non_exhaustive]
+    DeadLetterRetention {
+        /// The name of the log.
+        log: String,
+        /// Its time limit.
+        retain_for: Option<Duration>,
+        /// Its size limit.
+        retain_bytes: Option<u64>,
+    },
+    /// Dead letters were deleted from their log before they were redriven or discarded. For parked and cascaded
+    /// records this is an error, unless [`abandon_letters`](super::ConsumerBuilder::abandon_letters) is set.
+    #[non_exhaustive]
+    DeadLettersLost {
+        /// The source partition.
+        partition: PartitionId,
+        /// The name of the dead-letter log.
+        log: String,
+    },
+    /// The progress of a partition was reset. Dead letters at or above the new position were retired, and their
+    /// records are delivered again from the source log.
+    #[non_exhaustive]
+    DeadLettersRetired {
+        /// The source partition.
+        partition: PartitionId,
+        /// The name of the dead-letter log.
+        log: String,
+        /// The new position.
+        next: Offset,
+        /// The number of retired dead letters.
+        records: u64,
+    },
 }
 
 impl Warning {
@@ -181,6 +214,8 @@ impl Warning {
             | Self::BacklogSkipped { partition, .. }
             | Self::GroupParked { partition, .. }
             | Self::ProgressFull { partition, .. }
+            | Self::DeadLettersLost { partition, .. }
+            | Self::DeadLettersRetired { partition, .. }
             | Self::Skipped { partition, .. }
             | Self::ProgressGrows { partition, .. }
             | Self::HeldBack { partition, .. }
@@ -188,6 +223,7 @@ impl Warning {
             | Self::Failed { partition, .. }
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
+            | Self::DeadLetterRetention { .. }
             | Self::GroupDominates { .. }
             | Self::CommitFailed { .. }
             | Self::StartWaits { .. }
@@ -271,6 +307,26 @@ impl fmt::Display for Warning {
             Self::LettersRefused { log, error } => write!(
                 f,
                 "log \"{log}\" takes no records that failed for good, so their groups wait: {error}"
+            ),
+            Self::DeadLetterRetention { log, retain_for, retain_bytes } => {
+                let time = retain_for.map(|time| format!("{time:?}"));
+                let size = retain_bytes.map(|bytes| format!("{bytes} bytes"));
+                let limits = time.into_iter().chain(size).collect::<Vec<_>>().join(", ");
+                write!(
+                    f,
+                    "dead-letter log \"{log}\" has limited retention ({limits}) and can delete records before \
+                     they are redriven; remove the limit (on Kafka: retention.ms=-1, retention.bytes=-1)"
+                )
+            }
+            Self::DeadLettersLost { partition, log } => write!(
+                f,
+                "partition {partition}: dead letters were deleted from log \"{log}\" before they were \
+                 redriven; check its retention"
+            ),
+            Self::DeadLettersRetired { partition, log, next, records } => write!(
+                f,
+                "partition {partition}: progress was reset to offset {next}; {records} dead letters in log \
+                 \"{log}\" were retired, and their records are delivered again"
             ),
             Self::ProgressGrows { partition, next, bytes, bytes_max } => write!(
                 f,

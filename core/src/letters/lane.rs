@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::letter::{Letter, LetterKind};
 use super::note::{Note, Whom};
 use crate::store::Key;
-use crate::types::{Epoch, GroupKey, Offset, Ranges};
+use crate::types::{Epoch, GroupKey, Offset, Oldest, Ranges};
 
 /// One note names so many ranges at the most, so that any log takes it.
 const RANGES_MAX: usize = 10_000;
@@ -46,8 +46,8 @@ pub(crate) struct Lane {
     /// Orders that were heard while letters were on their way; of each group the last.
     early: HashMap<Whom, (Offset, Order)>,
     groups: HashMap<Group, Held>,
-    /// So many of them are held: their later records go elsewhere than to the handler.
-    holding: usize,
+    /// Caches [`Self::oldest`]; `None` when it may have risen.
+    oldest: Option<Oldest>,
     /// Where the letter of a record lies that is not finished, by the place of that: any other one is a copy.
     places: BTreeMap<Offset, Offset>,
     /// Finished or a repeat, and that is not written yet.
@@ -132,7 +132,7 @@ impl Lane {
             orders: Vec::new(),
             early: HashMap::new(),
             groups: HashMap::new(),
-            holding: 0,
+            oldest: None,
             places: BTreeMap::new(),
             unwritten: Set::default(),
             unwritten_repeats: Set::default(),
@@ -267,7 +267,6 @@ impl Lane {
             None => {
                 // Its bytes lie in a block with many letters, and a group may wait for weeks.
                 let own = group.map(|key| GroupKey::from(key.as_ref()));
-                self.holding += usize::from(kind.holds());
                 self.groups.entry(own).or_insert(new)
             }
         };
@@ -282,9 +281,9 @@ impl Lane {
         held.last = at;
         held.letters += 1;
         if failed && kind.holds() {
-            self.holding += usize::from(!held.kind.holds());
             (held.kind, held.keeper) = (held.kind.max(kind), at);
         }
+        self.oldest = self.oldest.map(|oldest| oldest.with(held.first, held.kind.holds()));
     }
 
     /// This order was heard while letters are on their way: one may lie before it, and be
@@ -312,12 +311,12 @@ impl Lane {
     pub(crate) fn settle(&mut self) -> Vec<Group> {
         let mut changed = Vec::new();
         for (at, whom, order) in std::mem::take(&mut self.orders) {
-            let Self { groups, holding, failed, asked, .. } = self;
+            self.oldest.take_if(|_| order == Order::Release);
+            let Self { groups, failed, asked, .. } = self;
             let mut obey = |group: &Group, held: &mut Held| {
                 if order == Order::Release {
                     // What has failed since keeps it.
                     if held.keeper < at {
-                        *holding -= usize::from(held.kind.holds());
                         held.kind = LetterKind::Dead;
                         changed.push(group.clone());
                     }
@@ -365,16 +364,22 @@ impl Lane {
         self.groups.get(group).map(|held| held.kind).filter(|kind| kind.holds())
     }
 
-    /// Whether later records of any group go elsewhere than to its handler.
-    pub(crate) fn holds_any(&self) -> bool {
-        let holding = || self.groups.values().filter(|held| held.kind.holds()).count();
-        debug_assert_eq!(self.holding, holding());
-        self.holding > 0
+    /// Where the unfinished dead letters start.
+    pub(crate) fn oldest(&mut self) -> Oldest {
+        debug_assert!(self.oldest.is_none_or(|cached| cached == oldest_of(self.groups.values())));
+        *self.oldest.get_or_insert_with(|| oldest_of(self.groups.values()))
+    }
+
+    /// Where the dead letters start that a redrive has yet to read completely.
+    pub(crate) fn oldest_unread(&self) -> Oldest {
+        oldest_of(self.groups.values().filter(|held| {
+            matches!(held.phase, Phase::Returning { order: Order::Redrive, read: false, .. })
+        }))
     }
 
     fn remove(&mut self, group: &Group) {
-        let held = self.groups.remove(group);
-        self.holding -= usize::from(held.is_some_and(|held| held.kind.holds()));
+        self.oldest = None;
+        self.groups.remove(group);
     }
 
     /// Every record of a held group below this place is dealt with: its letter is here, or it was done
@@ -402,7 +407,6 @@ impl Lane {
     /// For who only looks: what is to be thrown away counts as gone.
     pub(crate) fn drop_discarded(&mut self) {
         self.groups.retain(|_, held| held.phase != Phase::Asked(Order::Discard));
-        self.holding = self.groups.values().filter(|held| held.kind.holds()).count();
     }
 
     pub(crate) fn is_finished(&self, at: Offset) -> bool {
@@ -574,6 +578,7 @@ impl Lane {
             held.first = at;
             held.kind
         });
+        self.oldest = None;
         let (group, epoch) = (group.clone(), self.epoch().unwrap_or(Epoch::FIRST));
         (kind, Note::Failed { letter: at, group, attempts, heard, epoch })
     }
@@ -618,11 +623,23 @@ impl Lane {
                     (held.first, held.phase) =
                         (upto.after(), next.map_or(Phase::Waits, Phase::Asked));
                     self.asked += usize::from(next.is_some());
+                    self.oldest = None;
                 }
                 _ => self.remove(group),
             }
         }
     }
+}
+
+fn oldest_of<'a>(groups: impl Iterator<Item = &'a Held>) -> Oldest {
+    groups.fold(Oldest::default(), |oldest, held| oldest.with(held.first, held.kind.holds()))
+}
+
+/// The notes that mark the dead letters at these offsets as finished.
+pub(crate) fn finished_notes(letters: &[Offset], epoch: Epoch) -> Vec<Note> {
+    let mut set = Set::default();
+    letters.iter().for_each(|at| set.add(*at, at.after()));
+    set.notes(|letters| Note::Finished { letters, epoch })
 }
 
 /// Offsets, kept as ranges that neither touch nor overlap.

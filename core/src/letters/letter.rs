@@ -140,6 +140,8 @@ impl Letter {
         let (mut epoch, mut at, mut attempts, mut class) = (None, None, 0, None);
         let (mut offset, mut sequence, mut time, mut routing) = (None, None, 0, 1);
         let mut behind = None;
+        // Without the field, the dead letter itself carries the original timestamp.
+        let mut timestamp = stored.record.timestamp();
         for (name, value) in words.pairs() {
             match name {
                 "log" => log = log_of(value),
@@ -151,18 +153,15 @@ impl Letter {
                 "offset" => offset = value.parse().ok(),
                 "sequence" => sequence = value.parse().ok(),
                 "time" => time = value.parse().ok()?,
+                "timestamp" => timestamp = value.parse().ok().map(Timestamp::from_millis),
                 "routing" => routing = value.parse().ok()?,
                 "behind" => behind = Some(Offset::new(value.parse().ok()?)),
                 _ => {}
             }
         }
         let record = &stored.record;
-        let original = Record::from_parts(
-            record.key().cloned(),
-            record.payload().cloned(),
-            before,
-            record.timestamp(),
-        );
+        let original =
+            Record::from_parts(record.key().cloned(), record.payload().cloned(), before, timestamp);
         let letter = Self {
             kind,
             origin: origin(subscription?, log?, partition?)?,
@@ -203,6 +202,10 @@ impl Letter {
             at.as_millis(),
             log_time.as_millis()
         );
+        let _ = match record.timestamp() {
+            Some(timestamp) => write!(text, " timestamp={}", timestamp.as_millis()),
+            None => write!(text, " timestamp=none"),
+        };
         if let Some(sequence) = sequence {
             let _ = write!(text, " sequence={sequence}");
         }
@@ -220,7 +223,8 @@ impl Letter {
             headers = headers.with(ERROR_HEADER, Some(cut(error).as_bytes()));
         }
         let (key, payload) = (record.key().cloned(), record.payload().cloned());
-        Record::from_parts(key, payload, headers, record.timestamp())
+        // The log assigns the current time: Kafka's retention counts from the record's timestamp.
+        Record::from_parts(key, payload, headers, None)
     }
 }
 

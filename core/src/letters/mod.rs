@@ -4,7 +4,9 @@
 //!  letter.rs   what is written: a record with where it came from and why
 //!  note.rs     what is written about letters: claims, what came back, what a person has ordered
 //!  lane.rs     what all that comes to for one partition of one subscription: a pure state machine
-//!  scan.rs     reading a lane
+//!  scan.rs     reads ranges of a log
+//!  load.rs     loads lanes for their claims, in batches (batcher.rs)
+//!  reconcile.rs  detects resets and deleted dead letters
 //!  desk.rs     for people: list, show, supersede, redrive, discard
 //!  whose.rs    whom they mean by that
 //! ```
@@ -14,10 +16,13 @@
 //! it, in one order: so a letter that an owner wrote after the next one had claimed is known for what it
 //! is, and a crash between any two steps leaves a state that the next owner can read.
 
+mod batcher;
 mod desk;
 mod lane;
 mod letter;
+mod load;
 mod note;
+mod reconcile;
 mod scan;
 mod whose;
 
@@ -25,7 +30,9 @@ pub use desk::{GroupLetters, Letters, Placed};
 pub use letter::{LETTER_HEADER, Letter, LetterKind};
 pub use whose::Whose;
 
-pub(crate) use lane::{Group, Lane, Offer, Sweep};
+pub(crate) use lane::{Group, Lane, Offer, Sweep, finished_notes};
 pub(crate) use letter::Cause;
+pub(crate) use load::{Found, LoadRequest, Loader};
 pub(crate) use note::Note;
-pub(crate) use scan::{Absorbed, Found, Opened, each, end_of, open_lane};
+pub(crate) use reconcile::{Absorbed, Loss, Reconciler};
+pub(crate) use scan::{Spans, each, end_of, existing, put, read_next};

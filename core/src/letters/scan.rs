@@ -1,224 +1,40 @@
-//! Reading a lane, and writing into it.
+//! Reads ranges of a log and writes single records.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use super::lane::Lane;
-use super::letter::{Letter, LetterKind};
-use super::note::Note;
 use crate::log::{Batch, Chunk, Log, Outcome, Position, Want};
-use crate::store::Key;
-use crate::types::{Budget, Epoch, Offset, Partition, Progress, Record, Stored};
+use crate::types::{Budget, Offset, Partition, Record, Stored};
 use crate::{Error, ErrorKind};
 
-/// What one read may bring.
-const READ_MAX: Budget = Budget::new(4096, 4 << 20);
-/// So much of a lane is kept while it is opened; what goes over is read again.
-const KEPT_MAX: u64 = 8 << 20;
-/// The end of the log is looked through for where a lane begins: so much of it at first, then twice as
-/// much.
-const TAIL: u64 = 1024;
+/// The budget of one read.
+const READ_MAX: Budget = Budget::new(8192, 4 << 20);
+/// Up to this many partitions are queried one by one, so that an unavailable partition delays no other.
+const SINGLE_QUERIES_MAX: usize = 8;
 
-/// A letter whose record may come once more: its owner wrote it, and had no time to say that the record
-/// is terminal.
-#[derive(Clone, Debug)]
-pub(crate) struct Absorbed {
-    pub(crate) kind: LetterKind,
-    /// It is still here; otherwise it has come back already.
-    pub(crate) waits: bool,
-    pub(crate) stored: Stored,
-}
+/// The offsets to read in each partition.
+pub(crate) type Spans = BTreeMap<Partition, Range<Offset>>;
 
-/// A lane, as its new owner finds it.
-pub(crate) struct Found {
-    pub(crate) lane: Lane,
-    /// In which partition of its log it lies.
-    pub(crate) home: Partition,
-    pub(crate) absorbed: Vec<Absorbed>,
-}
-
-/// What a new owner finds.
-pub(crate) enum Opened {
-    Lane(Box<Found>),
-    /// The lane knows a higher epoch: claim above it.
-    Above(Epoch),
-}
-
-/// Claims the lane for `epoch`, whose subscription has come as far as `progress`, and reads it.
-pub(crate) async fn open_lane(
+/// The offset at `position` in each of `partitions`.
+pub(super) async fn offsets_of(
     log: &dyn Log,
-    key: &Arc<Key>,
-    epoch: Epoch,
-    progress: &Progress,
-) -> Result<Opened, Error> {
-    let mut pages = Pages { log, kept: VecDeque::new(), bytes: 0 };
-    let Home { partition, end, from, stands } = home_of(&mut pages, key).await?;
-    let mut lane = Lane::new(Arc::clone(key));
-    if let Some(epoch) = stands {
-        lane.hear(from, Note::Stands { from, epoch });
+    partitions: BTreeSet<Partition>,
+    position: Position,
+) -> Result<BTreeMap<Partition, Offset>, Error> {
+    // An error may concern another partition. If not, the single query below returns it.
+    let all = match partitions.len() > SINGLE_QUERIES_MAX {
+        true => log.ends(position).await.unwrap_or_default(),
+        false => Vec::new(),
+    };
+    let mut offsets = BTreeMap::new();
+    for partition in partitions {
+        let offset = match all.get(partition.get() as usize) {
+            Some(offset) => *offset,
+            None => end_of(log, partition, position).await?,
+        };
+        offsets.insert(partition, offset);
     }
-    hear_notes(&mut pages, partition, (from, end), &mut lane).await?;
-    if let Some(highest) = lane.epoch().filter(|highest| *highest > epoch) {
-        return Ok(Opened::Above(highest));
-    }
-    // From here on letters of older epochs are void; what came before does count.
-    let claimed = put(log, partition, Note::Claimed { epoch }.write(key)).await?;
-    hear_notes(&mut pages, partition, (end, claimed), &mut lane).await?;
-    lane.claimed(claimed, epoch);
-    let mut absorbed = Vec::new();
-    pages
-        .each(partition, from, claimed, |stored| {
-            let Some(letter) = Letter::read_of(stored, key) else { return };
-            if lane.see(stored.offset, &letter) && !progress.covers(letter.stored.offset) {
-                absorbed.push((stored.offset, letter));
-            }
-        })
-        .await?;
-    let absorbed = absorbed.into_iter().map(|(at, Letter { kind, stored, .. })| {
-        let waits = !lane.is_finished(at);
-        Absorbed { kind, waits, stored }
-    });
-    let absorbed = absorbed.collect();
-    lane.settle();
-    // Spares the next owner some reading; nobody waits for it.
-    drop(log.append(Batch::one(partition, lane.stands(claimed).write(key))));
-    Ok(Opened::Lane(Box::new(Found { lane, home: partition, absorbed })))
-}
-
-/// Where a lane lies: all of it in one partition, so that its letters and its claims are in one order.
-struct Home {
-    partition: Partition,
-    end: Offset,
-    /// From where it needs to be read.
-    from: Offset,
-    /// The highest epoch below that, if a note says so.
-    stands: Option<Epoch>,
-}
-
-/// A log may have got more partitions since the lane began. It stays where it is, so whoever does not find it
-/// looks everywhere: once, since then it has begun.
-async fn home_of(pages: &mut Pages<'_>, key: &Key) -> Result<Home, Error> {
-    let log = pages.log;
-    let usual = Partition::new(key.partition.get() % log.info().partitions);
-    let end = end_of(log, usual, Position::End).await?;
-    let from = end_of(log, usual, Position::Earliest).await?;
-    // First, and mostly alone: others may lie where nobody answers.
-    if let Some(home) = look_in(pages, usual, (from, end), key).await? {
-        return Ok(home);
-    }
-    let ends = log.ends(Position::End).await?;
-    let starts = log.ends(Position::Earliest).await?;
-    for (number, bounds) in starts.into_iter().zip(ends).enumerate() {
-        let partition = Partition::new(number as u32);
-        if partition != usual
-            && let Some(home) = look_in(pages, partition, bounds, key).await?
-        {
-            return Ok(home);
-        }
-    }
-    Ok(Home { partition: usual, end, from, stands: None })
-}
-
-/// Looks through a partition from its end, as far as it must. `None` if the lane has nothing there.
-async fn look_in(
-    pages: &mut Pages<'_>,
-    partition: Partition,
-    (earliest, end): (Offset, Offset),
-    key: &Key,
-) -> Result<Option<Home>, Error> {
-    let (mut to, mut tail) = (end, TAIL);
-    let mut home = None;
-    while to > earliest {
-        let start = Offset::new(to.get().saturating_sub(tail)).max(earliest);
-        let mut found = None;
-        pages
-            .each(partition, start, to, |stored| {
-                let Some((_, note)) = Note::read(stored).filter(|(of, _)| of == key) else {
-                    return;
-                };
-                home.get_or_insert(Home { partition, end, from: earliest, stands: None });
-                if let Note::Stands { from, epoch } = note {
-                    found = Some((from, epoch));
-                }
-            })
-            .await?;
-        if let Some((from, epoch)) = found {
-            // Retention may have been faster.
-            let from = from.max(earliest);
-            return Ok(Some(Home { partition, end, from, stands: Some(epoch) }));
-        }
-        (to, tail) = (start, tail * 2);
-    }
-    Ok(home)
-}
-
-async fn hear_notes(
-    pages: &mut Pages<'_>,
-    partition: Partition,
-    (from, to): (Offset, Offset),
-    lane: &mut Lane,
-) -> Result<(), Error> {
-    pages
-        .each(partition, from, to, |stored| {
-            if let Some((key, note)) = Note::read(stored)
-                && key == *lane.key
-            {
-                lane.hear(stored.offset, note);
-            }
-        })
-        .await
-}
-
-/// A log that is read several times over. What came last is kept: mostly that is all there is, and on some
-/// logs a read is a journey.
-struct Pages<'a> {
-    log: &'a dyn Log,
-    /// Each with the offset from which it was read.
-    kept: VecDeque<(Offset, Chunk)>,
-    bytes: u64,
-}
-
-impl Pages<'_> {
-    /// Every record from `from` up to `to`, in order.
-    async fn each(
-        &mut self,
-        partition: Partition,
-        mut from: Offset,
-        to: Offset,
-        mut seen: impl FnMut(&Stored),
-    ) -> Result<(), Error> {
-        while from < to {
-            let has = |(start, chunk): &(Offset, Chunk)| {
-                chunk.partition == partition && *start <= from && from < chunk.next
-            };
-            if !self.kept.iter().any(has) {
-                let max = Budget::new(READ_MAX.records.min(to.get() - from.get()), READ_MAX.bytes);
-                let chunk = self.log.read(&[Want { partition, from, max }], max).await?.pop();
-                self.keep(from, chunk);
-            }
-            let Some((_, chunk)) = self.kept.iter().find(|page| has(page)) else { return Ok(()) };
-            let wanted = |stored: &&Stored| (from..to).contains(&stored.offset);
-            chunk.records.iter().filter(wanted).for_each(&mut seen);
-            from = chunk.next;
-        }
-        Ok(())
-    }
-
-    fn keep(&mut self, from: Offset, chunk: Option<Chunk>) {
-        let Some(chunk) = chunk else { return };
-        self.bytes += size(&chunk);
-        self.kept.push_back((from, chunk));
-        while self.bytes > KEPT_MAX
-            && self.kept.len() > 1
-            && let Some((_, first)) = self.kept.pop_front()
-        {
-            self.bytes -= size(&first);
-        }
-    }
-}
-
-fn size(chunk: &Chunk) -> u64 {
-    chunk.records.iter().map(|stored| stored.record.size_bytes() as u64).sum()
+    Ok(offsets)
 }
 
 pub(crate) async fn end_of(
@@ -233,18 +49,71 @@ pub(crate) async fn end_of(
 pub(crate) async fn each(
     log: &dyn Log,
     partition: Partition,
-    mut from: Offset,
+    from: Offset,
     to: Offset,
     mut seen: impl FnMut(Stored),
 ) -> Result<(), Error> {
-    while from < to {
-        let want = Want { partition, from, max: READ_MAX };
-        let chunk = log.read(&[want], READ_MAX).await?.into_iter().next();
-        let Some(chunk) = chunk.filter(|chunk| chunk.next > from) else { return Ok(()) };
-        from = chunk.next;
-        chunk.records.into_iter().filter(|stored| stored.offset < to).for_each(&mut seen);
+    each_in(log, [(partition, from..to)].into(), |_, stored| seen(stored)).await
+}
+
+/// Every record in `spans`, in order within each partition.
+pub(super) async fn each_in(
+    log: &dyn Log,
+    mut spans: Spans,
+    mut seen: impl FnMut(Partition, Stored),
+) -> Result<(), Error> {
+    while let Some(chunks) = read_next(log, &mut spans).await? {
+        for Chunk { partition, records, .. } in chunks {
+            records.into_iter().for_each(|stored| seen(partition, stored));
+        }
     }
     Ok(())
+}
+
+/// Reads from all `spans` in one request and advances their starts. `None` when nothing is left.
+pub(crate) async fn read_next(
+    log: &dyn Log,
+    spans: &mut Spans,
+) -> Result<Option<Vec<Chunk>>, Error> {
+    let wants = spans.iter().filter(|(_, span)| !span.is_empty()).map(|(partition, span)| {
+        let records = READ_MAX.records.min(span.end.get() - span.start.get());
+        Want { partition: *partition, from: span.start, max: Budget::new(records, READ_MAX.bytes) }
+    });
+    let wants: Vec<_> = wants.collect();
+    if wants.is_empty() {
+        return Ok(None);
+    }
+    let mut chunks = log.read(&wants, READ_MAX).await?;
+    chunks.retain_mut(|chunk| {
+        let span = spans.get_mut(&chunk.partition).filter(|span| span.start < chunk.next);
+        let Some(span) = span else { return false };
+        chunk.records.retain(|stored| stored.offset < span.end);
+        chunk.next = chunk.next.min(span.end);
+        span.start = chunk.next;
+        true
+    });
+    Ok((!chunks.is_empty()).then_some(chunks))
+}
+
+/// The values of `wanted` whose offsets still have a record in `partition`.
+pub(crate) async fn existing<T: Copy + Send + Sync>(
+    log: &dyn Log,
+    partition: Partition,
+    wanted: &BTreeMap<Offset, T>,
+) -> Result<Vec<T>, Error> {
+    let mut found = Vec::new();
+    let Some((last, _)) = wanted.last_key_value() else { return Ok(found) };
+    let mut from = end_of(log, partition, Position::Earliest).await?;
+    let end = end_of(log, partition, Position::End).await?.min(last.after());
+    while let Some((next, _)) = wanted.range(from..).next() {
+        let mut span = [(partition, *next..end)].into();
+        let Some(chunks) = read_next(log, &mut span).await? else { break };
+        for chunk in chunks {
+            found.extend(chunk.records.iter().filter_map(|stored| wanted.get(&stored.offset)));
+            from = chunk.next;
+        }
+    }
+    Ok(found)
 }
 
 /// Writes one record, and waits until it is durable.

@@ -5,45 +5,24 @@
 //!   1 open      (empty)                             a claim has begun turns, and has not ended in order
 //!   2 suspects  n x (gap: varint, deaths: varint)   unfinished records, ascending; each gap from the one before
 //!   3 letters   n x u32, big endian                 logs in which groups of the partition wait, ascending
+//!   4 checkpoints  n x checkpoint                  one per dead-letter log; see `checkpoint.rs`
 //! ```
 //!
 //! A tag that this build does not know is kept as it is. One that is not there says nothing: progress
 //! without marks is that of a subscription which ended in order.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use bytes::Bytes;
 
 use super::progress::{put_varint, take_varint};
-use super::{LogUuid, Offset};
+use super::{Checkpoint, LogName, Offset};
 use crate::{Error, ErrorKind};
 
 const OPEN: u8 = 1;
 const SUSPECTS: u8 = 2;
 const LETTERS: u8 = 3;
-
-/// How a log of letters is named where room is dear: as its [`LogUuid`] begins.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct LogName(u32);
-
-impl From<LogUuid> for LogName {
-    fn from(uuid: LogUuid) -> Self {
-        Self((uuid.as_u128() >> 96) as u32)
-    }
-}
-
-impl fmt::Display for LogName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}…", self.0)
-    }
-}
-
-impl fmt::Debug for LogName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+const CHECKPOINTS: u8 = 4;
 
 /// The marks of a partition, read.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -54,13 +33,15 @@ pub(crate) struct Marks {
     pub(crate) suspects: BTreeMap<Offset, u32>,
     /// Where groups wait: who does not know would let newer records of theirs pass.
     pub(crate) letters: BTreeSet<LogName>,
+    /// One for each dead-letter log of the writer. `None` if the writer keeps no checkpoints.
+    pub(crate) checkpoints: Option<Vec<Checkpoint>>,
     /// What others have marked.
     pub(crate) others: BTreeMap<u8, Bytes>,
 }
 
 impl Marks {
     /// The most bytes that so many suspects and logs of letters take, and everything else here but what
-    /// others marked.
+    /// others marked and the checkpoints.
     pub(crate) const fn bytes_max(suspects: usize, logs: usize) -> usize {
         let letters = if logs > 0 { 1 + 10 + 4 * logs } else { 0 };
         2 + 1 + 10 + 15 * suspects + letters
@@ -83,6 +64,12 @@ impl Marks {
         if !self.letters.is_empty() {
             let names = self.letters.iter().flat_map(|name| name.0.to_be_bytes());
             entries.insert(LETTERS, names.collect());
+        }
+        // An empty list matters only beside `open`, where it distinguishes this writer from an older one.
+        if let Some(all) = self.checkpoints.as_ref().filter(|all| self.open || !all.is_empty()) {
+            let mut value = Vec::new();
+            all.iter().for_each(|checkpoint| checkpoint.write(&mut value));
+            entries.insert(CHECKPOINTS, value.into());
         }
         let mut out = Vec::new();
         for (tag, value) in entries {
@@ -110,6 +97,7 @@ impl Marks {
                 OPEN => marks.open = true,
                 SUSPECTS => marks.suspects = read_suspects(value)?,
                 LETTERS => marks.letters = read_letters(value)?,
+                CHECKPOINTS => marks.checkpoints = Some(Checkpoint::read_all(value)?),
                 other => _ = marks.others.insert(other, bytes.slice_ref(value)),
             }
         }
@@ -140,7 +128,7 @@ mod tests {
         let suspects = [(0, 1), (7, 300), (u64::MAX, u32::MAX)];
         let suspects = suspects.map(|(offset, deaths)| (Offset::new(offset), deaths)).into();
         let letters = [LogName(7), LogName(u32::MAX)].into();
-        Marks { open: true, suspects, letters, others: BTreeMap::new() }
+        Marks { open: true, suspects, letters, ..Marks::default() }
     }
 
     #[test]
@@ -153,7 +141,7 @@ mod tests {
 
     #[test]
     fn what_others_have_marked_is_kept() {
-        let theirs = [4, 2, 0xff, 0, 200, 0];
+        let theirs = [100, 2, 0xff, 0, 200, 0];
         let bytes = [&theirs[..], &sample().to_bytes()].concat().into();
         let marks = Marks::from_bytes(&bytes).unwrap();
         assert_eq!((marks.open, marks.suspects.len()), (true, 3));

@@ -1,6 +1,7 @@
 //! Plain values: what a record is, where it lies, who owns its partition.
 
 mod budget;
+mod checkpoint;
 mod ids;
 mod key;
 mod marks;
@@ -11,12 +12,13 @@ mod record;
 mod record_id;
 
 pub use budget::{Budget, Credit, Permit};
+pub(crate) use checkpoint::{Checkpoint, LogName, Oldest};
 pub use ids::{
     Claim, Epoch, LogId, LogUuid, Offset, Partition, PartitionId, ProducerId, RoutingEpoch,
     Sequence, Timestamp,
 };
 pub use key::GroupKey;
-pub(crate) use marks::{LogName, Marks};
+pub(crate) use marks::Marks;
 pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};
 pub use progress::Progress;
 pub use ranges::Ranges;

@@ -1,11 +1,15 @@
 //! What one read has gathered so far: budgets, gaps, ends. Pure.
 
+use std::collections::HashMap;
+
 use procession_core::{Budget, Chunk, Offset, Partition, Stored, Want};
 
 /// The answer to a read, as it grows.
 #[derive(Debug)]
 pub(super) struct Harvest {
     rows: Vec<Row>,
+    /// The rows that take more records, by partition.
+    open: HashMap<Partition, usize>,
     /// What is left of the budget of the whole read.
     left: Budget,
     records: usize,
@@ -13,13 +17,12 @@ pub(super) struct Harvest {
 
 #[derive(Debug)]
 struct Row {
-    want: Want,
+    from: Offset,
     /// What is left of its own budget.
     left: Budget,
     /// The end of the partition when the read began.
     end: Offset,
     chunk: Chunk,
-    closed: bool,
 }
 
 impl Harvest {
@@ -28,14 +31,16 @@ impl Harvest {
         let rows = wants.into_iter().map(|(want, end)| {
             let Want { partition, from, max } = want;
             let chunk = Chunk { partition, records: Vec::new(), next: from };
-            Row { want, left: max, end, chunk, closed: false }
+            Row { from, left: max, end, chunk }
         });
-        Self { rows: rows.collect(), left: max, records: 0 }
+        let rows: Vec<_> = rows.collect();
+        let open = rows.iter().map(|row| row.chunk.partition).zip(0..).collect();
+        Self { rows, open, left: max, records: 0 }
     }
 
     /// Whether nothing more is to be had, or taken.
     pub(super) fn is_done(&self) -> bool {
-        self.rows.iter().all(|row| row.closed)
+        self.open.is_empty()
     }
 
     /// Whether there is a record, so that nobody need wait for more.
@@ -45,45 +50,45 @@ impl Harvest {
 
     /// Whether a record of `partition` would still be looked at.
     pub(super) fn is_open(&self, partition: Partition) -> bool {
-        self.rows.iter().any(|row| row.want.partition == partition && !row.closed)
+        self.open.contains_key(&partition)
     }
 
     /// The next record of its partition: taken, unless it goes over a budget. Then its partition is
     /// done. A first record may go over its own, and over the whole one if it is the first of all.
     pub(super) fn offer(&mut self, partition: Partition, stored: Stored) {
-        let Some(row) = self.rows.iter_mut().find(|row| row.want.partition == partition) else {
+        let Some(row) = self.open.get(&partition).map(|index| &mut self.rows[*index]) else {
             return;
         };
-        if row.closed || stored.offset < row.chunk.next {
+        if stored.offset < row.chunk.next {
             return;
         }
         let size = Budget::new(1, stored.record.size_bytes() as u64);
         let fits = |b: Budget| size.records <= b.records && size.bytes <= b.bytes;
         let first = row.chunk.records.is_empty();
         if !(fits(row.left) || first) || !(fits(self.left) || first && self.records == 0) {
-            row.closed = true;
+            self.open.remove(&partition);
             return;
         }
         (row.left, self.left) = (row.left.minus(size), self.left.minus(size));
         self.records += 1;
         row.chunk.next = stored.offset.after();
         row.chunk.records.push(stored);
-        row.closed = row.chunk.next >= row.end || row.left.is_spent() || self.left.is_spent();
+        if row.chunk.next >= row.end || row.left.is_spent() || self.left.is_spent() {
+            self.open.remove(&partition);
+        }
     }
 
     /// Nothing lies in `partition` between its last record and `next`, and nothing more is there.
     pub(super) fn ended(&mut self, partition: Partition, next: Offset) {
-        if let Some(row) = self.rows.iter_mut().find(|row| row.want.partition == partition)
-            && !row.closed
-        {
-            row.chunk.next = row.chunk.next.max(next);
-            row.closed = true;
+        if let Some(index) = self.open.remove(&partition) {
+            let chunk = &mut self.rows[index].chunk;
+            chunk.next = chunk.next.max(next);
         }
     }
 
     /// What was found: records, or at least a gap.
     pub(super) fn into_chunks(self) -> Vec<Chunk> {
-        let found = |row: &Row| row.chunk.next > row.want.from;
+        let found = |row: &Row| row.chunk.next > row.from;
         self.rows.into_iter().filter(found).map(|row| row.chunk).collect()
     }
 }

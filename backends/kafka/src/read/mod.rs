@@ -51,6 +51,10 @@ type Job = Box<dyn FnOnce(Result<&Client, Error>) -> bool + Send>;
 /// brokers that are away.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
+/// How long a read of several partitions waits for the next record. Their fetches start one after another, and
+/// a second read would have to assign them all again.
+const LINGER: Duration = Duration::from_millis(50);
+
 /// Small fetches: what is read ahead of one read is lost to the next.
 const DEFAULTS: [(&str, &str); 4] = [
     ("fetch.wait.max.ms", "10"),
@@ -106,10 +110,12 @@ impl Reader {
         partition: Partition,
         at: Position,
     ) -> Result<Option<Offset>, Error> {
+        let known = self.horizon.partitions() as u32;
         let horizon = Arc::clone(&self.horizon);
         self.ask(move |client| {
             let deadline = client.deadline();
-            while partition.get() >= look()?.partitions.get() {
+            // Metadata grows with the topic, so it is requested only for a partition that is not known yet.
+            while partition.get() >= known && partition.get() >= look()?.partitions.get() {
                 if !may_ask_again(deadline) {
                     return Ok(None);
                 }
@@ -272,8 +278,9 @@ fn gather(
     let deadline = client.deadline();
     let mut trouble = None;
     while !harvest.is_done() {
-        // Whoever has something takes along what is there already.
+        // Once there are records, only what arrives promptly is taken along.
         let patience = match harvest.has_records() {
+            true if wants.len() > 1 => LINGER,
             true => Duration::ZERO,
             false => deadline.saturating_duration_since(Instant::now()),
         };

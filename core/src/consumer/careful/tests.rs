@@ -343,7 +343,7 @@ fn where_marks_do_not_fit_suspects_run_beside_others_and_everything_is_at_ease_f
 fn marks_fit_into_the_room_that_the_executor_keeps_for_them() {
     for bytes_max in [200, 1_000, 3_000, 1 << 20] {
         let careful = Careful::<u32>::new(ATTEMPTS, Some(bytes_max), 2);
-        let reserve = Marks::bytes_max(2 * careful.marked_max, 2);
+        let reserve = careful.reserve;
         assert!(reserve <= bytes_max / 2, "{reserve} of {bytes_max}");
     }
 }

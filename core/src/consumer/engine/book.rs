@@ -15,7 +15,7 @@ use back::BACK_MAX;
 pub(crate) use back::{Job, Notes};
 pub(crate) use going::{Arrival, Move};
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -28,8 +28,8 @@ use crate::executor::{
 use crate::letters::{Cause, Found, Group, Lane, LetterKind, Note};
 use crate::log::Log;
 use crate::types::{
-    Budget, Claim, Epoch, LogId, LogName, Offset, OneOrMany, Partition, PartitionId, Sequence,
-    Stored,
+    Budget, Checkpoint, Claim, Epoch, LogId, LogName, Offset, OneOrMany, Partition, PartitionId,
+    Sequence, Stored,
 };
 
 /// A subscription has fewer logs than this.
@@ -62,6 +62,8 @@ pub(super) struct Book {
     homes: HashMap<TurnId, Home>,
     /// Logs of letters that fail, and were told of.
     failing: HashSet<usize>,
+    /// When a retried read or note was last logged, by dead-letter log.
+    retry_logged: HashMap<usize, Instant>,
     /// Somebody who brings letters back waits for turns to end.
     awaits_turns: bool,
     /// Or for room.
@@ -180,6 +182,7 @@ impl Book {
             back: Chains::new(options),
             homes: HashMap::new(),
             failing: HashSet::new(),
+            retry_logged: HashMap::new(),
             awaits_turns: false,
             awaits_room: false,
             listened: HashMap::new(),
@@ -243,14 +246,18 @@ impl Book {
         })
     }
 
-    /// The logs in which groups of the partition wait.
-    pub(super) fn waits_in(&self, partition: PartitionId) -> BTreeSet<LogName> {
-        let waits = |log| {
-            let owned = self.lanes.get(&place(log, partition));
-            owned.is_some_and(|owned| owned.lane.holds_any())
+    /// What the next commit of the partition records about each dead-letter log.
+    pub(super) fn checkpoints(&mut self, partition: PartitionId) -> Vec<Checkpoint> {
+        let checkpoint = |(number, log): (usize, &LogName)| {
+            let Owned { claim, lane, home, .. } = self.lanes.get_mut(&place(number, partition))?;
+            Some(Checkpoint {
+                log: *log,
+                epoch: claim.epoch,
+                partition: *home,
+                oldest: lane.oldest(),
+            })
         };
-        let names = self.names.iter().enumerate();
-        names.filter(|(log, _)| waits(*log)).map(|(_, name)| *name).collect()
+        self.names.iter().enumerate().filter_map(checkpoint).collect()
     }
 
     /// Whether a group that was parked to make room is still on its way, with a head below this one.
@@ -302,8 +309,8 @@ impl State {
     /// Nothing more starts of the claim. How many turns of it are open.
     pub(super) fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
         let back = self.book.as_mut().map_or(0, |book| {
-            let places: Vec<_> = book.lanes.keys().copied().collect();
-            let own = places.into_iter().filter(|place| origin_of(*place) == claim.partition);
+            let places = (0..book.names.len()).map(|log| place(log, claim.partition));
+            let own = places.filter(|place| book.lanes.contains_key(place));
             own.map(|partition| book.back.revoke(Claim { partition, ..claim }, how)).sum()
         });
         self.executor.revoke(claim, how) + back
@@ -317,8 +324,8 @@ impl State {
     /// Keeps a group as all that is known of it demands, or lets it go.
     pub(super) fn settle_hold(&mut self, engine: &Engine, scope: &Scope) {
         let logs = engine.letters.len();
-        if let Some(book) = &mut self.book {
-            book.too_large.remove(scope);
+        if self.book.as_mut().is_some_and(|book| book.too_large.remove(scope)) {
+            self.count_blocked();
         }
         let hold = self.book.as_ref().and_then(|book| {
             // First it must be known where its record is.
@@ -360,6 +367,12 @@ impl State {
     /// Groups that wait for a person, since no log of letters takes their next record.
     pub(super) fn too_large(&self) -> impl Iterator<Item = &Scope> {
         self.book.iter().flat_map(|book| &book.too_large)
+    }
+
+    /// Updates the number of groups that a policy or an oversized dead letter blocks.
+    pub(super) fn count_blocked(&mut self) {
+        let too_large = self.too_large().filter(|scope| !self.blocked.contains(scope)).count();
+        self.summary.groups_blocked = self.blocked.len() + too_large;
     }
 
     /// Nothing comes back, and nothing is being moved; of what is moved behind the end nobody waits for the last.

@@ -201,8 +201,8 @@ impl State {
         let Self { executor, claims, guard, book, .. } = self;
         let owned = claims.get(&of)?;
         if let Some(guard) = guard {
-            let waits = book.as_ref().map(|book| book.waits_in(of));
-            guard.waits_in(owned.claim, waits.unwrap_or_default());
+            let checkpoints = book.as_mut().map(|book| book.checkpoints(of));
+            guard.set_checkpoints(owned.claim, checkpoints.unwrap_or_default());
         }
         let progress = snapshot(guard, &mut **executor, (owned.claim, owned.draining), bytes_max)?;
         Some((owned.claim, Arc::clone(&owned.key), progress))

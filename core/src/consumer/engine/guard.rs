@@ -1,6 +1,5 @@
 //! The engine's side of [`Careful`]: records that may have ended the process.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,7 +12,7 @@ use crate::consumer::options::Options;
 use crate::executor::{GroupExecutor, Revoke, Turn, TurnId, Verdict};
 use crate::runtime::later;
 use crate::signal::Signal;
-use crate::types::{Claim, LogName, Marks, Offset, PartitionId, Progress};
+use crate::types::{Checkpoint, Claim, LogName, Marks, Offset, PartitionId, Progress};
 use crate::{Error, ErrorKind};
 
 /// There is none under a policy that ends the run: what ends the process ends it, too.
@@ -45,9 +44,8 @@ impl Guard {
         })
     }
 
-    /// Groups of the claim wait in these logs.
-    pub(super) fn waits_in(&mut self, claim: Claim, letters: BTreeSet<LogName>) {
-        self.careful.waits_in(claim, letters);
+    pub(super) fn set_checkpoints(&mut self, claim: Claim, checkpoints: Vec<Checkpoint>) {
+        self.careful.set_checkpoints(claim, checkpoints);
     }
 
     /// Turns that waited for their marks may start without, and no commit will say so.

@@ -181,6 +181,6 @@ impl State {
         self.park_later(scope.clone(), log);
         self.settle_hold(engine, scope);
         self.executor.cancel_back_off(scope);
-        self.summary.groups_blocked = self.blocked.len();
+        self.count_blocked();
     }
 }

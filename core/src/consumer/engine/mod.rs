@@ -66,6 +66,7 @@ use super::summary::Summary;
 use super::warning::Warning;
 use super::watch::Watch;
 use crate::executor::{Explain, GroupExecutor, Load, Order, Scope};
+use crate::letters::Loader;
 use crate::log::{Chunk, Log};
 use crate::membership::{Drained, Seat};
 use crate::runtime::Runtime;
@@ -85,6 +86,8 @@ pub(crate) struct Engine {
     log_uuids: Vec<LogUuid>,
     /// Where records go that failed for good.
     pub(crate) letters: Vec<Arc<dyn Log>>,
+    /// One for each of `letters`.
+    pub(crate) loaders: Vec<Loader>,
     /// Lanes of letters have become ours.
     pub(crate) lanes: Signal,
     /// Where groups go that hold too much.
@@ -227,6 +230,7 @@ impl Engine {
             log_uuids: logs.iter().map(|log| log.info().uuid).collect(),
             logs,
             log_names,
+            loaders: letters.iter().cloned().map(Loader::new).collect(),
             letters,
             lanes: Signal::default(),
             full,

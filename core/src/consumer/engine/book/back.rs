@@ -8,11 +8,11 @@ use super::super::{After, Engine, State};
 use super::{BACK, Book, Home, Origin, log_of, origin_of};
 use crate::consumer::Warning;
 use crate::executor::{GroupExecutor, GroupState, Hold, Scope, TurnId, Verdict};
-use crate::letters::{Group, Letter, Note, Offer, Sweep};
+use crate::letters::{Group, Letter, Loss, Note, Offer, Sweep};
 use crate::log::Chunk;
 use crate::observe::TurnEnd;
 use crate::store::Key;
-use crate::types::{Budget, Claim, Partition, PartitionId, Stored};
+use crate::types::{Budget, Claim, Offset, Partition, PartitionId, Stored};
 
 /// What comes back is read ahead so far, beside the consumer's budget, and at the most by one read of each
 /// lane more.
@@ -22,7 +22,7 @@ pub(super) const BACK_MAX: Budget = Budget::new(4096, 4 << 20);
 #[derive(Clone, Debug)]
 pub(crate) struct Job {
     place: PartitionId,
-    claim: Claim,
+    pub(crate) claim: Claim,
     pub(crate) log: usize,
     pub(crate) key: Arc<Key>,
     pub(crate) home: Partition,
@@ -208,6 +208,13 @@ impl Engine {
             (after.ring, after.control) = (true, true);
             true
         })
+    }
+
+    /// What the job's redrives lose now that their log starts at `earliest`.
+    pub(crate) fn lost_by(&self, job: &Job, earliest: Offset) -> Option<Loss> {
+        let state = self.lock();
+        let owned = state.book.as_ref()?.lanes.get(&job.place).filter(|o| o.claim == job.claim)?;
+        Loss::of(owned.lane.oldest_unread(), |at| at < earliest)
     }
 
     /// Every letter of the job was read.

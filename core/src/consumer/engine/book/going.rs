@@ -84,7 +84,7 @@ impl State {
         match act {
             Act::Stop | Act::Block => {
                 self.blocked.insert(scope);
-                self.summary.groups_blocked = self.blocked.len();
+                self.count_blocked();
                 self.look_at_held();
                 verdict
             }
@@ -273,6 +273,13 @@ impl Engine {
                     after.control = true;
                 }
                 if book.failing.insert(*log) || rest == Rest::Hold {
+                    let mut error = self.in_partition(error, claim.partition);
+                    if let Some(stored) = turn.records().get(terminal as usize) {
+                        error = error.at_offset(stored.offset);
+                    }
+                    if let Some(group) = turn.group() {
+                        error = error.in_group(group.clone());
+                    }
                     let (log, error) = (self.letters[*log].info().name.clone(), error.to_string());
                     after.warnings.push(Warning::LettersRefused { log, error });
                 }
@@ -309,9 +316,11 @@ impl Engine {
                 let is_alone = state.executor.explain(&scope).is_none();
                 if let (true, Some(next)) = (is_alone, next) {
                     state.blocked_alone.insert((claim.partition, next));
-                } else if let Some(book) = &mut state.book {
+                }
+                if let Some(book) = &mut state.book {
                     book.too_large.insert(scope);
                 }
+                state.count_blocked();
             }
             let verdict = Verdict { terminal, rest };
             let completed = state.executor.complete(turn.id(), verdict, now);
@@ -340,7 +349,7 @@ impl Engine {
                     owned.end_reached = false;
                 }
             }
-            state.summary.groups_blocked = state.blocked.len();
+            state.count_blocked();
             after.ring |= !waiting.is_empty();
             !waiting.is_empty()
         })

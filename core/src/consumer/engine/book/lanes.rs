@@ -1,14 +1,18 @@
 //! Which letters are ours to look after: lanes come and go with claims, and others write into them.
 
 use std::collections::HashMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::super::{Engine, State};
 use super::{Book, Owned, log_of, origin_of, place};
+use crate::Error;
 use crate::executor::{GroupExecutor, Scope};
-use crate::letters::{Absorbed, Found, Note};
+use crate::letters::{Absorbed, Found, Note, Spans};
 use crate::log::Chunk;
-use crate::types::{Claim, Offset, Partition, PartitionId};
+use crate::types::{Claim, LogId, Offset, Partition, PartitionId};
+
+/// The minimum time between two log events about retries on one dead-letter log.
+const LOG_RETRY_EVERY: Duration = Duration::from_secs(60);
 
 impl State {
     /// The claim is ours: its groups are held as the logs of letters say.
@@ -21,7 +25,7 @@ impl State {
         let Some(book) = &mut self.book else { return };
         let lanes = book.opened.remove(&claim).unwrap_or_default();
         let mut scopes = Vec::new();
-        for (log, Found { lane, home, absorbed }) in lanes.into_iter().enumerate() {
+        for (log, Found { lane, home, absorbed, .. }) in lanes.into_iter().enumerate() {
             let groups = lane.groups().map(|(group, _)| group.clone());
             scopes.extend(groups.map(|key| Scope { partition: claim.partition, key }));
             for Absorbed { kind, waits, stored } in absorbed {
@@ -65,8 +69,7 @@ impl State {
         for (scope, _) in book.doubts.extract_if(|scope, _| scope.partition == partition) {
             self.executor.hold(&scope, None);
         }
-        let places: Vec<_> = book.lanes.keys().copied().collect();
-        for place in places.into_iter().filter(|place| origin_of(*place) == partition) {
+        for place in (0..book.names.len()).map(|log| place(log, partition)) {
             let Some(owned) = book.lanes.remove(&place) else { continue };
             for (group, _) in owned.lane.groups() {
                 self.executor.hold(&Scope { partition, key: group.clone() }, None);
@@ -86,24 +89,20 @@ impl Engine {
         }
     }
 
-    /// From where a partition of a log of letters is to be listened to, if it has lanes of ours; so far
-    /// it was up to `heard`.
-    pub(crate) fn listen_from(
-        &self,
-        log: usize,
-        partition: Partition,
-        heard: Offset,
-    ) -> Option<Offset> {
-        let mut state = self.lock();
-        let book = state.book.as_mut()?;
-        let lanes = book.lanes.iter_mut().filter(|(place, _)| log_of(**place) == log);
-        let from = lanes.filter(|(_, owned)| owned.home == partition).map(|(_, owned)| {
-            match std::mem::replace(&mut owned.listened, true) {
-                true => heard,
-                false => heard.min(owned.heard),
+    /// Where to continue reading in each partition of a dead-letter log that has lanes of this member.
+    /// `read` is what the caller was reading before.
+    pub(crate) fn listen_from(&self, log: usize, read: &Spans) -> Spans {
+        let (mut state, mut spans) = (self.lock(), Spans::new());
+        let lanes = state.book.iter_mut().flat_map(|book| &mut book.lanes);
+        for (_, owned) in lanes.filter(|(place, _)| log_of(**place) == log) {
+            let mut from = read.get(&owned.home).map_or(owned.heard, |span| span.start);
+            if !std::mem::replace(&mut owned.listened, true) {
+                from = from.min(owned.heard);
             }
-        });
-        from.min()
+            let span = spans.entry(owned.home).or_insert(from..Offset::ZERO);
+            span.start = span.start.min(from);
+        }
+        spans
     }
 
     /// This lies in a log of letters: claims of others, and what people have ordered, is news.
@@ -113,8 +112,9 @@ impl Engine {
             let mut free = Vec::new();
             let notes = chunk.records.iter().filter_map(|s| Some((s.offset, Note::read(s)?)));
             for (at, (key, note)) in notes {
-                let lanes = book.lanes.iter_mut().filter(|(place, _)| log_of(**place) == log);
-                for (place, owned) in lanes {
+                for source in (0..self.logs.len() as u32).map(LogId::new) {
+                    let place = place(log, PartitionId::new(source, key.partition));
+                    let Some(owned) = book.lanes.get_mut(&place) else { continue };
                     if *owned.lane.key != key || at <= owned.heard {
                         continue;
                     }
@@ -136,7 +136,7 @@ impl Engine {
                         _ => {}
                     }
                     let groups = owned.lane.settle().into_iter();
-                    free.extend(groups.map(|key| Scope { partition: origin_of(*place), key }));
+                    free.extend(groups.map(|key| Scope { partition: origin_of(place), key }));
                 }
             }
             book.listened.insert((log, chunk.partition), chunk.next);
@@ -144,6 +144,22 @@ impl Engine {
             state.dirty |= !free.is_empty();
             (after.ring, after.control) = (true, true);
         });
+    }
+
+    /// Logs that a read or a note failed and will be retried.
+    pub(crate) fn log_letter_retry(&self, log: usize, error: &Error) {
+        let now = self.runtime.now();
+        if let Some(book) = &mut self.lock().book {
+            if book.retry_logged.get(&log).is_some_and(|at| now - *at < LOG_RETRY_EVERY) {
+                return;
+            }
+            book.retry_logged.insert(log, now);
+        }
+        tracing::warn!(
+            subscription = &*self.subscription,
+            "cannot access dead-letter log \"{}\", so redrives and failed groups wait; retrying: {error}",
+            self.letters[log].info().name
+        );
     }
 
     /// Whether all was read up to this letter: only then it is known whether it counts.

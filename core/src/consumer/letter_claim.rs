@@ -1,0 +1,129 @@
+//! The dead-letter side of a claim: fences earlier owners, loads held groups, and handles resets and losses.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+
+use super::control::answer;
+use super::engine::Engine;
+use super::warning::Warning;
+use crate::letters::{
+    Found, LoadRequest, Loader, Loss, Note, Reconciler, existing, finished_notes, put,
+};
+use crate::log::{Batch, CleanupPolicy, Log};
+use crate::store::Key;
+use crate::types::{Claim, Epoch, PartitionId, Progress};
+use crate::{Error, ErrorKind};
+
+/// What a claim found in the dead-letter logs.
+pub(super) enum Lanes {
+    Opened(Vec<Found>),
+    /// One of them knows a higher epoch: claim above it.
+    Above(Epoch),
+}
+
+/// Refuses a compacted dead-letter log and warns about one with limited retention.
+pub(super) fn check_cleanup(engine: &Engine) -> Result<(), Error> {
+    for log in &engine.letters {
+        let CleanupPolicy { retain_for, retain_bytes, compacts } = log.cleanup_policy();
+        let log = log.info().name.clone();
+        if compacts {
+            return Err(engine.error(ErrorKind::Config).with_hint(format!(
+                "dead-letter log \"{log}\" uses compaction, which keeps only the last record of each key; \
+                 use a topic with cleanup.policy=delete"
+            )));
+        }
+        if retain_for.is_some() || retain_bytes.is_some() {
+            engine.warn(&Warning::DeadLetterRetention { log, retain_for, retain_bytes });
+        }
+    }
+    Ok(())
+}
+
+/// Reads the lanes of a claim before its first turn. Transient errors are retried while the claim is wanted.
+pub(super) async fn open_lanes(
+    engine: &Engine,
+    claim: Claim,
+    key: &Arc<Key>,
+    progress: &Progress,
+) -> Result<Lanes, Error> {
+    let mut lanes = Vec::new();
+    for loader in &engine.loaders {
+        let found = open_lane(engine, loader, claim, key, progress).await;
+        let found = found.map_err(|error| engine.in_partition(error, claim.partition))?;
+        if let Some(epoch) = found.lane.epoch().filter(|epoch| *epoch > claim.epoch) {
+            return Ok(Lanes::Above(epoch));
+        }
+        lanes.push(found);
+    }
+    Ok(Lanes::Opened(lanes))
+}
+
+async fn open_lane(
+    engine: &Engine,
+    loader: &Loader,
+    Claim { partition, epoch }: Claim,
+    key: &Arc<Key>,
+    progress: &Progress,
+) -> Result<Found, Error> {
+    let (log, source) = (loader.log(), &*engine.logs[partition.log.get() as usize]);
+    let info = log.info();
+    let wanted = || engine.wants(partition);
+    let refused = |error| Warning::LettersRefused { log: info.name.clone(), error };
+    let waits = |error| Warning::ClaimWaits { partition, error };
+
+    let reconciler = Reconciler::new(progress, info.uuid.into())?;
+    // `locate` also refreshes a partition count that is out of date.
+    let home = match reconciler.partition().filter(|home| home.get() < info.partitions.get()) {
+        Some(home) => home,
+        None => answer(engine, wanted, refused, || loader.locate(key).boxed()).await?,
+    };
+    let write = |note: &Note| {
+        let record = note.write(key);
+        answer(engine, wanted, refused, move || put(log, home, record.clone()).boxed())
+    };
+    // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
+    let claimed = write(&Note::Claimed { epoch }).await?;
+    let mut request =
+        LoadRequest { key: Arc::clone(key), epoch, home, claimed, reconciler, notes: Vec::new() };
+    loop {
+        let found = answer(engine, wanted, refused, || loader.load(&request).boxed()).await?;
+        if found.lane.epoch() > Some(epoch) {
+            return Ok(found);
+        }
+        // A dead letter whose source record is gone is the only copy, and stays.
+        let check = || existing(source, key.partition, &found.stale).boxed();
+        let retired = answer(engine, wanted, waits, check).await?;
+        if retired.is_empty() {
+            report_loss(engine, log, partition, found.loss)?;
+            // Only shortens the next claim's scan, so its outcome does not matter.
+            drop(log.append(Batch::one(home, found.lane.stands(claimed).write(key))));
+            return Ok(found);
+        }
+        for note in finished_notes(&retired, epoch) {
+            write(&note).await?;
+            request.notes.push(note);
+        }
+        let (log, next, records) = (info.name.clone(), progress.next, retired.len() as u64);
+        engine.warn(&Warning::DeadLettersRetired { partition, log, next, records });
+    }
+}
+
+/// Warns about deleted dead letters, or fails if newer records would overtake them.
+pub(super) fn report_loss(
+    engine: &Engine,
+    log: &dyn Log,
+    partition: PartitionId,
+    loss: Option<Loss>,
+) -> Result<(), Error> {
+    let Some(loss) = loss else { return Ok(()) };
+    let log = log.info().name.clone();
+    if loss == Loss::HeldRecords && !engine.options.abandons_letters {
+        return Err(engine.error(ErrorKind::Trimmed).in_partition(partition).with_hint(format!(
+            "parked records are missing from log \"{log}\", and newer records of their groups would overtake \
+             them; reset the subscription to replay them, or run once with `abandon_letters()` to accept the loss"
+        )));
+    }
+    engine.warn(&Warning::DeadLettersLost { partition, log });
+    Ok(())
+}

@@ -1,0 +1,273 @@
+//! Loads the dead-letter state of many source partitions in shared passes over the log.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures::FutureExt;
+
+use super::batcher::Batcher;
+use super::lane::Lane;
+use super::letter::Letter;
+use super::note::Note;
+use super::reconcile::{Absorbed, Loss, Reconciler};
+use super::scan::{Spans, each_in, offsets_of};
+use crate::log::{Log, Position};
+use crate::store::Key;
+use crate::types::{Epoch, Offset, Partition, Stored};
+use crate::{Error, ErrorKind};
+
+/// The minimum number of offsets in the first step of a backward search. Each step doubles it.
+const TAIL_MIN: u64 = 256;
+
+/// Reads one dead-letter log for the claims of a consumer. Concurrent calls share their reads.
+pub(crate) struct Loader {
+    log: Arc<dyn Log>,
+    locating: Batcher<Arc<Key>, Partition>,
+    loading: Batcher<LoadRequest, Found>,
+}
+
+impl Loader {
+    pub(crate) const fn new(log: Arc<dyn Log>) -> Self {
+        Self { log, locating: Batcher::new(), loading: Batcher::new() }
+    }
+
+    pub(crate) fn log(&self) -> &dyn Log {
+        &*self.log
+    }
+
+    /// The partition that stores the lane, or that will store it.
+    pub(crate) async fn locate(&self, key: &Arc<Key>) -> Result<Partition, Error> {
+        let log = Arc::clone(&self.log);
+        let home = self.locating.submit(Arc::clone(key), |keys| locate(log, keys).boxed());
+        home.await.map_err(retry_if_trimmed)
+    }
+
+    /// Reads the lane up to its claim.
+    pub(crate) async fn load(&self, request: &LoadRequest) -> Result<Found, Error> {
+        let log = Arc::clone(&self.log);
+        let found = self.loading.submit(request.clone(), |requests| load(log, requests).boxed());
+        found.await.map_err(retry_if_trimmed)
+    }
+}
+
+/// Retention can move the start of the log during a scan. The next scan starts there.
+fn retry_if_trimmed(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::Trimmed => Error::new(ErrorKind::Unavailable, "scan a dead-letter log")
+            .with_hint(error.to_string()),
+        _ => error,
+    }
+}
+
+/// A lane whose claim has been written.
+#[derive(Clone)]
+pub(crate) struct LoadRequest {
+    pub(crate) key: Arc<Key>,
+    pub(crate) epoch: Epoch,
+    /// The partition and offset of the claim.
+    pub(crate) home: Partition,
+    pub(crate) claimed: Offset,
+    pub(crate) reconciler: Reconciler,
+    /// What the new owner has written after its claim.
+    pub(crate) notes: Vec<Note>,
+}
+
+/// A lane as its new owner finds it.
+pub(crate) struct Found {
+    pub(crate) lane: Lane,
+    /// Its partition in the dead-letter log.
+    pub(crate) home: Partition,
+    pub(crate) absorbed: Vec<Absorbed>,
+    /// Unfinished dead letters whose records a reset delivers again: their offsets by source offset.
+    pub(crate) stale: BTreeMap<Offset, Offset>,
+    pub(crate) loss: Option<Loss>,
+}
+
+/// The partition that stores each lane. A lane stays where it started when the log gains partitions, so a new
+/// lane costs a pass over the whole log.
+async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>, Error> {
+    let (ends, starts) = (log.ends(Position::End).await?, log.ends(Position::Earliest).await?);
+    let mut homes = HashMap::new();
+    if ends.len() > 1 {
+        let bounds = starts.into_iter().zip(ends).map(|(start, end)| start..end);
+        let mut search =
+            BackwardSearch::new((0..).map(Partition::new).zip(bounds).collect(), keys.len());
+        let mut missing: HashSet<_> = keys.iter().cloned().collect();
+        while let Some(spans) = search.step(|_| !missing.is_empty()) {
+            each_in(&*log, spans, |partition, stored| {
+                if let Some(key) = key_of(&stored).and_then(|key| missing.take(&key)) {
+                    homes.insert(key, partition);
+                }
+            })
+            .await?;
+        }
+    }
+    let count = log.info().partitions;
+    let home = |key: &Arc<Key>| {
+        homes.get(key).copied().unwrap_or_else(|| Partition::new(key.partition.get() % count))
+    };
+    Ok(keys.iter().map(home).collect())
+}
+
+fn key_of(stored: &Stored) -> Option<Key> {
+    let note = Note::read(stored).map(|(key, _)| key);
+    note.or_else(|| Some(Arc::unwrap_or_clone(Letter::read(stored)?.origin)))
+}
+
+/// Reads each lane up to its claim. The keys must be distinct.
+async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<Found>, Error> {
+    let homes = requests.iter().map(|request| request.home).collect();
+    let earliest = offsets_of(&*log, homes, Position::Earliest).await?;
+    let mut lanes = Lanes::new(requests, &earliest);
+    lanes.find_starts(&*log).await?;
+    lanes.read_notes(&*log).await?;
+    lanes.read_letters(&*log).await?;
+    Ok(lanes.all.into_iter().map(Loading::finish).collect())
+}
+
+struct Lanes {
+    all: Vec<Loading>,
+    by_key: HashMap<Arc<Key>, usize>,
+    /// The partitions that hold more than notes.
+    with_letters: HashSet<Partition>,
+}
+
+struct Loading {
+    request: LoadRequest,
+    lane: Lane,
+    earliest: Offset,
+    /// The last `stands` note: its offset, where reading starts and the epoch there.
+    start: Option<(Offset, Offset, Epoch)>,
+}
+
+impl Lanes {
+    fn new(requests: Vec<LoadRequest>, earliest: &BTreeMap<Partition, Offset>) -> Self {
+        let by_key = requests.iter().map(|request| Arc::clone(&request.key)).zip(0..).collect();
+        let all = requests.into_iter().map(|request| Loading {
+            lane: Lane::new(Arc::clone(&request.key)),
+            earliest: earliest[&request.home],
+            start: None,
+            request,
+        });
+        Self { all: all.collect(), by_key, with_letters: HashSet::new() }
+    }
+
+    async fn find_starts(&mut self, log: &dyn Log) -> Result<(), Error> {
+        let mut search = BackwardSearch::new(self.spans(|_| true), self.all.len());
+        loop {
+            let missing = self.spans(|loading| loading.start.is_none());
+            let Some(spans) = search.step(|partition| missing.contains_key(partition)) else {
+                break;
+            };
+            each_in(log, spans, |partition, stored| {
+                if let Some((key, Note::Stands { from, epoch })) = Note::read(&stored)
+                    && let Some(loading) = self.get(&key, partition, stored.offset)
+                {
+                    loading.start = loading.start.max(Some((stored.offset, from, epoch)));
+                }
+            })
+            .await?;
+        }
+        for loading in &mut self.all {
+            if let Some((.., epoch)) = loading.start {
+                let from = loading.span().start;
+                loading.lane.hear(from, Note::Stands { from, epoch });
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_notes(&mut self, log: &dyn Log) -> Result<(), Error> {
+        each_in(log, self.spans(|_| true), |partition, stored| match Note::read(&stored) {
+            Some((key, note)) => {
+                if let Some(loading) = self.get(&key, partition, stored.offset) {
+                    loading.lane.hear(stored.offset, note);
+                }
+            }
+            None => _ = self.with_letters.insert(partition),
+        })
+        .await?;
+        for Loading { request, lane, .. } in &mut self.all {
+            lane.claimed(request.claimed, request.epoch);
+            request.notes.drain(..).for_each(|note| lane.hear(request.claimed, note));
+        }
+        Ok(())
+    }
+
+    async fn read_letters(&mut self, log: &dyn Log) -> Result<(), Error> {
+        let spans = self.spans(|loading| self.with_letters.contains(&loading.request.home));
+        each_in(log, spans, |partition, stored| {
+            let at = stored.offset;
+            if let Some(letter) = Letter::read(&stored)
+                && let Some(Loading { request, lane, .. }) = self.get(&letter.origin, partition, at)
+                && lane.see(at, &letter)
+            {
+                request.reconciler.see(at, letter, !lane.is_finished(at));
+            }
+        })
+        .await
+    }
+
+    /// The lane that needs this record, if any.
+    fn get(&mut self, key: &Key, partition: Partition, at: Offset) -> Option<&mut Loading> {
+        let loading = &mut self.all[*self.by_key.get(key)?];
+        (loading.request.home == partition && loading.span().contains(&at)).then_some(loading)
+    }
+
+    /// The offsets that cover the selected lanes.
+    fn spans(&self, select: impl Fn(&Loading) -> bool) -> Spans {
+        let mut spans = Spans::new();
+        for loading in self.all.iter().filter(|loading| select(loading)) {
+            let Range { start, end } = loading.span();
+            let span = spans.entry(loading.request.home).or_insert(start..end);
+            *span = span.start.min(start)..span.end.max(end);
+        }
+        spans
+    }
+}
+
+impl Loading {
+    fn span(&self) -> Range<Offset> {
+        let from = self.start.map_or(self.earliest, |(_, from, _)| from.max(self.earliest));
+        from..self.request.claimed
+    }
+
+    fn finish(self) -> Found {
+        let span = self.span();
+        let Self { request, mut lane, earliest, .. } = self;
+        let loss = request.reconciler.loss(earliest, span.start, span.end);
+        let (absorbed, mut stale) = request.reconciler.finish();
+        // A finished copy later in the log also finishes the earlier one.
+        stale.retain(|_, at| !lane.is_finished(*at));
+        let current = |(at, letter)| Absorbed { waits: !lane.is_finished(at), ..letter };
+        let absorbed = absorbed.into_iter().map(current).collect();
+        lane.settle();
+        Found { lane, home: request.home, absorbed, stale, loss }
+    }
+}
+
+/// Divides partitions into growing steps, from their ends towards their starts.
+struct BackwardSearch {
+    unread: Spans,
+    length: u64,
+}
+
+impl BackwardSearch {
+    /// The first step covers the notes of about two claims per lane.
+    fn new(unread: Spans, lanes: usize) -> Self {
+        let length = TAIL_MIN.max((4 * lanes / unread.len().max(1)) as u64);
+        Self { unread, length }
+    }
+
+    fn step(&mut self, is_wanted: impl Fn(&Partition) -> bool) -> Option<Spans> {
+        self.unread.retain(|partition, span| !span.is_empty() && is_wanted(partition));
+        let tails = self.unread.iter_mut().map(|(partition, span)| {
+            let start = Offset::new(span.end.get().saturating_sub(self.length)).max(span.start);
+            (*partition, start..std::mem::replace(&mut span.end, start))
+        });
+        let tails: Spans = tails.collect();
+        self.length = self.length.saturating_mul(2);
+        (!tails.is_empty()).then_some(tails)
+    }
+}

@@ -1,0 +1,110 @@
+//! What committed progress records about a dead-letter log.
+//!
+//! ```text
+//! log: u32, big endian | epoch | partition | oldest + 1 | oldest_held + 1      varints; 0 stands for none
+//! ```
+
+use std::fmt;
+
+use super::progress::{put_varint, take_varint};
+use super::{Epoch, LogUuid, Offset, Partition};
+
+/// Links the progress of a source partition to its dead letters in one log. The next claim compares the two
+/// to detect a reset of the progress and a loss of dead letters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Checkpoint {
+    pub(crate) log: LogName,
+    /// The claim that committed it. The progress already accounts for dead letters of older epochs.
+    pub(crate) epoch: Epoch,
+    /// The partition of the dead-letter log that stores the dead letters.
+    pub(crate) partition: Partition,
+    pub(crate) oldest: Oldest,
+}
+
+/// Where the unfinished dead letters of a source partition start in their log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Oldest {
+    pub(crate) any: Option<Offset>,
+    /// Among parked and cascaded groups.
+    pub(crate) held: Option<Offset>,
+}
+
+impl Oldest {
+    /// Includes a group whose dead letters start at `first`.
+    pub(crate) fn with(self, first: Offset, is_held: bool) -> Self {
+        let lower = |oldest: Option<Offset>| Some(oldest.map_or(first, |oldest| oldest.min(first)));
+        Self { any: lower(self.any), held: if is_held { lower(self.held) } else { self.held } }
+    }
+}
+
+impl Checkpoint {
+    /// The longest encoding.
+    pub(crate) const BYTES_MAX: usize = 4 + 10 + 5 + 10 + 10;
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.log.0.to_be_bytes());
+        put_varint(out, self.epoch.get());
+        put_varint(out, self.partition.get().into());
+        for offset in [self.oldest.any, self.oldest.held] {
+            put_varint(out, offset.map_or(0, |offset| offset.after().get()));
+        }
+    }
+
+    pub(super) fn read_all(mut bytes: &[u8]) -> Option<Vec<Self>> {
+        let mut all = Vec::new();
+        while let Some((log, rest)) = bytes.split_first_chunk() {
+            bytes = rest;
+            let log = LogName(u32::from_be_bytes(*log));
+            let epoch = Epoch::new(take_varint(&mut bytes)?)?;
+            let partition = Partition::new(take_varint(&mut bytes)?.try_into().ok()?);
+            let mut offset = || Some(take_varint(&mut bytes)?.checked_sub(1).map(Offset::new));
+            let oldest = Oldest { any: offset()?, held: offset()? };
+            all.push(Self { log, epoch, partition, oldest });
+        }
+        bytes.is_empty().then_some(all)
+    }
+}
+
+/// The short name of a dead-letter log: the first 32 bits of its [`LogUuid`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct LogName(pub(super) u32);
+
+impl From<LogUuid> for LogName {
+    fn from(uuid: LogUuid) -> Self {
+        Self((uuid.as_u128() >> 96) as u32)
+    }
+}
+
+impl fmt::Display for LogName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}…", self.0)
+    }
+}
+
+impl fmt::Debug for LogName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_stable_and_truncation_is_detected() {
+        let checkpoint = Checkpoint {
+            log: LogName(0x0102_0304),
+            epoch: Epoch::new(300).unwrap(),
+            partition: Partition::new(7),
+            oldest: Oldest::default().with(Offset::ZERO, false),
+        };
+        let mut bytes = Vec::new();
+        checkpoint.write(&mut bytes);
+        assert_eq!(bytes, [1, 2, 3, 4, 0xac, 2, 7, 1, 0]);
+        assert_eq!(Checkpoint::read_all(&bytes.repeat(2)), Some(vec![checkpoint; 2]));
+        for length in 1..bytes.len() {
+            assert_eq!(Checkpoint::read_all(&bytes[..length]), None, "{length}");
+        }
+    }
+}

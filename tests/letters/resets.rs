@@ -1,0 +1,166 @@
+//! Progress that is reset or restored from outside: records with old dead letters are delivered again.
+
+use std::pin::pin;
+
+use futures::executor::block_on;
+use futures::future::select;
+use procession::{
+    Commit, Epoch, Failure, FileLog, Key, Letters, Offset, OffsetStore, Partition, Policy, Progress,
+};
+use procession_memory::MemoryLog;
+
+use crate::shop::{Shop, ms};
+use crate::support::{Virtual, fill};
+
+const POLICIES: [fn(MemoryLog) -> Policy; 3] = [Policy::park, Policy::cascade, Policy::dead_letter];
+
+/// One partition in which group "a" has its records 0, 1 and 2 at offsets 0, 3 and 6.
+fn shop(bad: &[&str]) -> (Shop, MemoryLog) {
+    let shop = Shop { log: MemoryLog::new(1), ..Shop::new(bad) };
+    shop.send(0..3);
+    (shop, MemoryLog::new(2))
+}
+
+fn claim(shop: &Shop) -> (Key, Epoch, Progress) {
+    let key = block_on(shop.store.list()).unwrap().remove(0);
+    let (epoch, progress) = block_on(shop.store.claim(&key, Epoch::FIRST, None)).unwrap().unwrap();
+    (key, epoch, progress)
+}
+
+fn overwrite(shop: &Shop, progress: &Progress) {
+    let (key, epoch, _) = claim(shop);
+    block_on(shop.store.commit(&[Commit { key: &key, epoch, progress }])).unwrap();
+    shop.done.lock().unwrap().clear();
+}
+
+fn reset(shop: &Shop, to: u64) {
+    overwrite(shop, &Progress::at(Offset::new(to)));
+}
+
+fn redrive(shop: &Shop, log: &MemoryLog, group: &str) {
+    shop.mend();
+    block_on(Letters::new(log.clone()).redrive(group)).unwrap();
+    shop.run(Policy::park(log.clone())).unwrap();
+}
+
+#[test]
+fn a_removed_subscription_replays_records_that_were_parked_and_redriven() {
+    let folder = tempfile::tempdir().unwrap();
+    block_on(async {
+        let log = FileLog::open(folder.path().join("log")).await.unwrap();
+        let parked = FileLog::open(folder.path().join("parked")).await.unwrap();
+        let send = |payloads: &'static str| {
+            fill(log.clone(), payloads.chars().map(|c| ("key".to_owned(), c.to_string())))
+        };
+        let run = async |bad: &'static [u8]| {
+            let (sender, handled) = std::sync::mpsc::channel();
+            let builder = log.subscribe("test").on_exhausted(Policy::park(parked.clone()));
+            let run = builder.until_end().run(move |turn| {
+                if turn.payload() == bad {
+                    return std::future::ready(Err(Failure::permanent("rejected")));
+                }
+                sender.send(char::from(turn.payload()[0])).unwrap();
+                std::future::ready(Ok(()))
+            });
+            run.await.unwrap();
+            handled.try_iter().collect::<String>()
+        };
+        send("abc").await;
+        assert_eq!(run(b"b").await, "a");
+        Letters::new(parked.clone()).redrive("key").await.unwrap();
+        assert_eq!(run(b"").await, "bc");
+        send("d").await;
+        log.remove_subscription("test").await.unwrap();
+        assert_eq!(run(b"").await, "abcd");
+    });
+}
+
+#[test]
+fn a_reset_retires_waiting_dead_letters_and_reports_them() {
+    for policy in POLICIES {
+        let (shop, log) = shop(&["a:1"]);
+        shop.run(policy(log.clone())).unwrap();
+        shop.mend();
+        reset(&shop, 0);
+        shop.run(policy(log.clone())).unwrap();
+        assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
+        assert_eq!(shop.letters(&log), [""; 0]);
+        assert_eq!(shop.warnings_with("delivered again"), 1);
+    }
+}
+
+#[test]
+fn a_record_that_fails_again_after_a_reset_is_parked_once() {
+    let (shop, log) = shop(&["a:1"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    for _ in 0..2 {
+        reset(&shop, 0);
+        assert_eq!(shop.run(Policy::park(log.clone())).unwrap().records_parked, 2);
+        assert_eq!(shop.letters(&log), ["2 parked"]);
+    }
+    redrive(&shop, &log, "a");
+    assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
+}
+
+#[test]
+fn a_group_with_a_dead_letter_below_the_new_position_stays_parked() {
+    for position in [1, 4, 9] {
+        let (shop, log) = shop(&["a:0"]);
+        shop.run(Policy::park(log.clone())).unwrap();
+        shop.mend();
+        reset(&shop, position);
+        shop.run(Policy::park(log.clone())).unwrap();
+        assert_eq!(shop.done_of("a"), [""; 0]);
+        assert_eq!(shop.letters(&log), ["3 parked"]);
+        redrive(&shop, &log, "a");
+        assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
+    }
+}
+
+#[test]
+fn a_dead_letter_whose_source_record_is_gone_survives_a_reset() {
+    let (shop, log) = shop(&["a:0"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    shop.mend();
+    shop.log.trim(Partition::new(0), Offset::new(2)).unwrap();
+    reset(&shop, 0);
+    let builder = shop.builder(Policy::park(log.clone()));
+    shop.run_with(builder.out_of_range(procession::OutOfRange::Earliest)).unwrap();
+    assert_eq!(shop.letters(&log), ["3 parked"]);
+    redrive(&shop, &log, "a");
+    assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
+}
+
+#[test]
+fn a_crash_during_a_replay_skips_nothing() {
+    for with_park_log in [true, false] {
+        // The dead letters of "b" stay, so every claim reads those of "a" as well.
+        let (mut shop, log) = shop(&["b:0", "a:2"]);
+        shop.run(Policy::park(log.clone())).unwrap();
+        redrive(&shop, &log, "a");
+        reset(&shop, 3);
+        let own = shop.clone();
+        let policy = if with_park_log { Policy::park(log.clone()) } else { Policy::Skip };
+        let run = shop.builder(policy).run(move |turn| own.clone().handle(turn));
+        let crash = shop.world.sleep(ms(2));
+        shop.world.block_on(async { drop(select(pin!(run), pin!(crash)).await) });
+        shop.world = Virtual::new();
+        shop.running.lock().unwrap().clear();
+        shop.run(Policy::park(log.clone())).unwrap();
+        assert_eq!(shop.done_of("a"), ["1", "2"]);
+        assert_eq!(shop.letters(&log), ["3 parked"]);
+    }
+}
+
+#[test]
+fn restoring_the_progress_of_a_stopped_consumer_replays_later_dead_letters() {
+    let (shop, log) = shop(&["a:3"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    let (.., saved) = claim(&shop);
+    shop.send(3..5);
+    shop.run(Policy::park(log.clone())).unwrap();
+    redrive(&shop, &log, "a");
+    overwrite(&shop, &saved);
+    shop.run(Policy::park(log)).unwrap();
+    assert_eq!(shop.done_of("a"), ["3", "4"]);
+}
