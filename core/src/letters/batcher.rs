@@ -15,13 +15,14 @@ type Reply<A> = oneshot::Sender<Result<A, Error>>;
 /// The requests of a batch; `None` once it has started.
 type Queue<Q, A> = Arc<Mutex<Option<Vec<(Q, Reply<A>)>>>>;
 type Task = BoxFuture<'static, ()>;
+type Batch<Q, A> = (Queue<Q, A>, WeakShared<Task>);
 
 /// Runs one batch at a time. Requests that arrive meanwhile form the next batch.
 ///
 /// Any caller drives its own batch and the one before it, so a caller that is dropped or no longer polled
 /// delays no other.
 pub(super) struct Batcher<Q, A> {
-    last: Mutex<Option<(Queue<Q, A>, WeakShared<Task>)>>,
+    last: Mutex<Option<Batch<Q, A>>>,
 }
 
 impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
@@ -67,7 +68,7 @@ impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
             let replies = replies.into_iter();
             match run(requests).await {
                 Ok(answers) => {
-                    replies.zip(answers).for_each(|(to, answer)| _ = to.send(Ok(answer)))
+                    replies.zip(answers).for_each(|(to, answer)| _ = to.send(Ok(answer)));
                 }
                 Err(error) => replies.for_each(|to| _ = to.send(Err(error.clone()))),
             }
