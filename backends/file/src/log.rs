@@ -57,7 +57,8 @@ use crate::shared::Shared;
 /// otherwise. Memory holds up to
 /// [`groups_max`](OpenOptions::groups_max) groups and the progress of every subscription; a group
 /// that is not in memory costs its next append a look-up in the index files, at the call. Records
-/// are copied out of the read buffers, so keeping one costs about its own size.
+/// are copied out of the read buffers, into shared slabs of at most half a consumer's byte budget
+/// in total (512 KiB to 32 MiB), and beyond that into allocations of their own size.
 #[derive(Clone)]
 pub struct FileLog(Arc<Handle>);
 

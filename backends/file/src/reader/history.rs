@@ -7,6 +7,7 @@ use procession_core::{Budget, Error, ErrorKind, Offset, PartitionId, RoutingEpoc
 use procession_core::{Stored, Timestamp};
 
 use super::blocks::Blocks;
+use super::copier::Copier;
 use super::scan::{Scan, SegmentStart, Stop};
 use super::{Failed, Reader};
 use crate::errors::system;
@@ -278,7 +279,7 @@ fn find(
                 if place.offset > offset || !is_of(&frame, bytes, wanted) {
                     return Ok(None);
                 }
-                let record = scan.record(&frame, at)?;
+                let record = scan.record(&frame, at, &mut Copier::default())?;
                 let stored = Stored {
                     offset: frame.offset(),
                     sequence: frame.sequence(),

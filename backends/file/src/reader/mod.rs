@@ -17,6 +17,7 @@ use procession_core::{
 };
 
 use self::blocks::Blocks;
+use self::copier::Copier;
 use self::cursors::Cursors;
 pub(crate) use self::follow::Follower;
 use self::pass::{Pass, Start, Track, segment_of};
@@ -92,12 +93,13 @@ pub(crate) struct Reader {
     shared: Arc<Shared>,
     blocks: Blocks,
     cursors: Cursors,
+    copier: Copier,
 }
 
 impl Reader {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let cursors = Cursors::new(shared.info.partitions.get() as usize);
-        Self { shared, blocks: Blocks::default(), cursors }
+        Self { shared, blocks: Blocks::default(), cursors, copier: Copier::default() }
     }
 }
 
@@ -159,16 +161,25 @@ impl Reader {
     /// Reads, and looks again if a segment was removed meanwhile: what its file holds by then says
     /// nothing. Every time there is one less of what was there at the call.
     fn read(&mut self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        loop {
-            match self.read_once(wants, max) {
+        let mut copier = std::mem::take(&mut self.copier);
+        copier.prepare(wants);
+        let result = loop {
+            match self.read_once(wants, max, &mut copier) {
                 Err(Failed::Removed) => {}
-                Err(Failed::Error(error)) => return Err(error),
-                Ok(chunks) => return Ok(chunks),
+                Err(Failed::Error(error)) => break Err(error),
+                Ok(chunks) => break Ok(chunks),
             }
-        }
+        };
+        self.copier = copier;
+        result
     }
 
-    fn read_once(&mut self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Failed> {
+    fn read_once(
+        &mut self,
+        wants: &[Want],
+        max: Budget,
+        copier: &mut Copier,
+    ) -> Result<Vec<Chunk>, Failed> {
         let (mut tracks, segments) = {
             let tail = self.shared.tail();
             // Under one lock: what is removed between the two would be skipped unseen.
@@ -177,7 +188,8 @@ impl Reader {
         self.position(&mut tracks, &segments)?;
         // An error drops the cache, so that a restored file is read again.
         let mut blocks = std::mem::take(&mut self.blocks);
-        let mut pass = Pass::new(&mut tracks, self.shared.info.partitions.get() as usize, max);
+        let mut pass =
+            Pass::new(&mut tracks, self.shared.info.partitions.get() as usize, max, copier);
         while let Some(start) = pass.next_start() {
             let segment = &segments[start.segment];
             let file = self.open(segment)?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use procession_core::{Budget, Partition, RoutingEpoch, Stored, Timestamp};
 
+use super::copier::Copier;
 use super::scan::{Scan, Stop};
 use crate::format::batch::BatchHeader;
 use crate::format::frame::Frame;
@@ -72,12 +73,18 @@ pub(super) struct Pass<'a> {
     pub(super) at: Start,
     /// Tracks that are not done.
     open: usize,
+    copier: &'a mut Copier,
 }
 
 const NOBODY: u32 = u32::MAX;
 
 impl<'a> Pass<'a> {
-    pub(super) fn new(tracks: &'a mut [Track], partitions: usize, max: Budget) -> Self {
+    pub(super) fn new(
+        tracks: &'a mut [Track],
+        partitions: usize,
+        max: Budget,
+        copier: &'a mut Copier,
+    ) -> Self {
         let mut by_partition = vec![NOBODY; partitions];
         for (number, track) in tracks.iter_mut().enumerate() {
             let place = &mut by_partition[track.partition.get() as usize];
@@ -90,7 +97,7 @@ impl<'a> Pass<'a> {
         }
         let at = Start { segment: 0, frame: 0, batch: 0 };
         let open = tracks.iter().filter(|t| !t.done).count();
-        Self { tracks, by_partition, left: max, found: false, scanned: 0, at, open }
+        Self { tracks, by_partition, left: max, found: false, scanned: 0, at, open, copier }
     }
 
     /// Where to read on: at the stream position, or further if nobody wants what lies before.
@@ -179,7 +186,7 @@ impl<'a> Pass<'a> {
     /// Gives the frame to the track that wants it. False if none does.
     fn take(
         &mut self,
-        scan: &mut Scan<'_>,
+        scan: &Scan<'_>,
         frame: &Frame,
         header: &BatchHeader,
         at: u64,
@@ -204,7 +211,7 @@ impl<'a> Pass<'a> {
             self.open -= 1;
             return Ok(true);
         }
-        let record = scan.record(frame, at)?;
+        let record = scan.record(frame, at, self.copier)?;
         let used = Budget::new(1, size);
         self.left = self.left.minus(used);
         track.left = track.left.minus(used);

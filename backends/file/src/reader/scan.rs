@@ -27,7 +27,6 @@ pub(super) struct Scan<'a> {
     pub(super) block_at: u64,
     /// How much is read next.
     block_bytes: usize,
-    copier: Copier,
 }
 
 impl<'a> Scan<'a> {
@@ -39,8 +38,7 @@ impl<'a> Scan<'a> {
     ) -> Self {
         let at = at.max(SegmentStart::of(segment));
         let (block, block_at, block_bytes) = (Bytes::new(), 0, FIRST_READ);
-        let (end, copier) = (segment.end(), Copier::default());
-        Self { segment, file, blocks, at, end, block, block_at, block_bytes, copier }
+        Self { segment, file, blocks, at, end: segment.end(), block, block_at, block_bytes }
     }
 
     /// The header of the batch at `at`; `None` at the end of the segment.
@@ -74,12 +72,13 @@ impl<'a> Scan<'a> {
 
     /// A copy of the record whose frame was just checked.
     pub(super) fn record(
-        &mut self,
+        &self,
         frame: &Frame,
         at: u64,
+        copier: &mut Copier,
     ) -> Result<procession_core::Record, Stop> {
         let from = (at - self.block_at) as usize;
-        frame.record_with(from, |part| self.copier.copy(&self.block[part])).ok_or(Stop::Damaged(at))
+        frame.record_with(from, |part| copier.copy(&self.block[part])).ok_or(Stop::Damaged(at))
     }
 
     /// Where the next sound batch header behind damage is.
