@@ -63,6 +63,8 @@ pub(crate) struct Groups {
     table: HashTable<u32>,
     slots: Vec<Slot>,
     hand: usize,
+    /// Slots that were evicted and are not reused yet.
+    free: Vec<usize>,
     groups_max: usize,
     /// The segment that new records go to.
     current: u64,
@@ -108,6 +110,7 @@ impl Groups {
             table: HashTable::new(),
             slots: Vec::new(),
             hand: 0,
+            free: Vec::new(),
             groups_max,
             current,
             touched: Vec::new(),
@@ -230,8 +233,8 @@ impl Groups {
             return None;
         }
         let update = self.summary.update(&self.older);
-        // With its false positives, a probe costs about as much as adding two groups.
-        let cost = update.groups() / 2;
+        // With its false positives, a probe costs about as much as adding eight groups.
+        let cost = update.groups() / 8;
         let due = self.probes >= cost;
         self.probes_min = if due { u64::MAX } else { cost };
         due.then_some(update)
@@ -303,9 +306,21 @@ impl Groups {
         sequence: u64,
         offset: u64,
     ) -> usize {
+        if self.free.is_empty() && self.slots.len() >= self.groups_max {
+            self.evict();
+        }
+        let free = self.free.pop();
+        // Keys often have one length, so the evicted key's allocation fits.
+        let key = match free.map(|at| std::mem::take(&mut self.slots[at].key)) {
+            Some(mut old) if old.len() == key.len() => {
+                old.copy_from_slice(key);
+                old
+            }
+            _ => key.into(),
+        };
         // Segment 0 does not exist: the slot counts as untouched.
-        let slot = Slot { hash, key: key.into(), sequence, offset, segment: 0, partition };
-        let at = match self.evict() {
+        let slot = Slot { hash, key, sequence, offset, segment: 0, partition };
+        let at = match free {
             Some(at) => {
                 self.slots[at] = slot;
                 at
@@ -320,26 +335,20 @@ impl Groups {
         at
     }
 
-    /// Frees one slot if there are too many, looking at a few of them only.
+    /// Evicts the indexed groups among the next 64 slots; in a batch, their cache misses overlap.
     /// Groups in use are safe: their last record is in a segment without an index.
-    fn evict(&mut self) -> Option<usize> {
-        if self.slots.len() < self.groups_max {
-            return None;
-        }
-        for _ in 0..64 {
+    fn evict(&mut self) {
+        for _ in 0..self.slots.len().min(64) {
             let at = self.hand;
             self.hand = (self.hand + 1) % self.slots.len();
-            let indexed = self.indexed;
             let slot = &self.slots[at];
-            if slot.segment <= indexed {
-                let hash = slot.hash;
-                if let Ok(entry) = self.table.find_entry(hash, |i| *i as usize == at) {
-                    entry.remove();
-                }
-                return Some(at);
+            if slot.segment <= self.indexed
+                && let Ok(entry) = self.table.find_entry(slot.hash, |i| *i as usize == at)
+            {
+                entry.remove();
+                self.free.push(at);
             }
         }
-        None
     }
 }
 
