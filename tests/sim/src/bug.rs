@@ -96,7 +96,10 @@ impl GroupExecutor for Planted {
         self.inner.gone(claim, offset, now)
     }
     fn hold(&mut self, scope: &Scope, how: Option<Hold>) {
-        self.inner.hold(scope, how);
+        // The failed record already counts as done, so it would never be moved and its hold never end.
+        if self.bug != Bug::Overtakes {
+            self.inner.hold(scope, how);
+        }
     }
     fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
         self.inner.revoke(claim, how)
