@@ -244,7 +244,8 @@ impl Keeper {
             let mut freed = Ok(());
             for segment in &removed {
                 let released = folder.release(&segment.path, segment.size);
-                freed = freed.and(released.map_err(|e| system("trim the log", &segment.path, e)));
+                let released = released.map_err(|e| system("trim the log", &segment.path, e));
+                freed = freed.and(released);
             }
             for id in lost {
                 let path = folder.index(id);

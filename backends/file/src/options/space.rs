@@ -55,5 +55,6 @@ impl OpenOptions {
 fn probe(folder: &Folder, bytes: u64) -> io::Result<()> {
     let path = folder.at(UNFINISHED);
     let filled = zero_fill(&*folder.disk.open(&path, true)?, bytes);
-    filled.and(folder.unlink(&path))
+    folder.unlink(&path)?;
+    filled
 }
