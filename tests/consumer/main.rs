@@ -12,6 +12,7 @@ mod cost;
 mod endings;
 mod failures;
 mod handling;
+mod large_records;
 mod progress;
 mod record_ids;
 mod reporting;

@@ -208,6 +208,10 @@ impl ConsumerBuilder {
     /// The bytes are those of keys, payloads and headers. Bookkeeping takes at most as much again, because
     /// no more than one record is held per 640 bytes of the budget (but 256 records are always allowed).
     /// To hold more than the default 100,000 records, raise the bytes too.
+    ///
+    /// Where records are larger than a share, partitions take turns: reading stops while such records
+    /// fill the budget. Records that are blocked, back off for 10 s or more, or have failed 8 times
+    /// do not stop it, so each partition may hold one of those above its share.
     pub const fn budget(mut self, budget: Budget) -> Self {
         self.options.budget = budget;
         self

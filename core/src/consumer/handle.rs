@@ -111,6 +111,7 @@ impl Handle {
     /// Groups, open turns, records and bytes held right now. The bytes are those of keys, payloads and
     /// headers, plus an estimate of the bookkeeping: 200 per record and 160 per group. So they may exceed
     /// the [`budget`](super::ConsumerBuilder::budget), but not twice the budget.
+    /// On Kafka, what the member has [read ahead](crate::Seat::buffered_bytes) is added to that.
     #[must_use]
     pub fn load(&self) -> Load {
         self.engine.upgrade().map(|engine| with_overhead(engine.load())).unwrap_or_default()

@@ -125,6 +125,15 @@ pub trait GroupExecutor: Send {
     /// where progress has no limit, or for a stale claim.
     fn is_full(&self, claim: Claim) -> bool;
 
+    /// Whether reading must wait in all partitions, even those whose windows are open.
+    ///
+    /// An open window admits one record of any size, so large records in many partitions can add up
+    /// to a multiple of the budget. The answer must not stay `true` because of blocked records.
+    /// By default it is always `false`.
+    fn is_over_budget(&mut self) -> bool {
+        false
+    }
+
     /// Why the group is where it is; `None` if nothing of it is here.
     fn explain(&self, scope: &Scope) -> Option<Explain>;
 
@@ -195,6 +204,9 @@ impl<E: GroupExecutor + ?Sized> GroupExecutor for Box<E> {
     }
     fn is_full(&self, claim: Claim) -> bool {
         (**self).is_full(claim)
+    }
+    fn is_over_budget(&mut self) -> bool {
+        (**self).is_over_budget()
     }
     fn explain(&self, scope: &Scope) -> Option<Explain> {
         (**self).explain(scope)

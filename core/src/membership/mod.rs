@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -94,6 +95,12 @@ pub trait Seat: Send + Sync {
     /// becomes yes again, say so with [`Event::Live`]: nobody asks by themselves.
     fn live(&self) -> bool;
 
+    /// Bytes of records that were read ahead and not yet given to the inlet; zero by default.
+    /// [`Handle::load`](crate::Handle::load) includes them. Must not block.
+    fn buffered_bytes(&self) -> u64 {
+        0
+    }
+
     /// Polled beside the turns; ends only with an error. In-process members read here; pending for
     /// ever if the backend has a thread of its own.
     async fn drive(&self) -> Error;
@@ -125,6 +132,16 @@ pub trait Seat: Send + Sync {
 pub trait Inlet: Send + Sync {
     /// Something has happened. What is [`Lost`](Event::Lost) is let go before this returns.
     fn event(&self, event: Event);
+
+    /// Ready when the byte budget allows another chunk of [`Event::Records`]; by default always. Only
+    /// the waker of the latest call is woken.
+    ///
+    /// A membership that never asks still works, but each partition may then exceed its share of the
+    /// budget by one record.
+    fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let _ = cx;
+        Poll::Ready(())
+    }
 
     /// These partitions will be taken away: starts nothing more of them at once, and resolves when
     /// their turns have ended. After `within`, or the consumer's own

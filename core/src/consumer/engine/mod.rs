@@ -96,6 +96,8 @@ pub(crate) struct Engine {
     pub(crate) subscription: Arc<str>,
     pub(crate) options: Options,
     bells: OnceLock<Box<[WorkerBell]>>,
+    /// Wakes the membership when the byte budget allows more records.
+    reader: AtomicWaker,
     /// Something the control loop must look at has changed.
     pub(crate) control: Signal,
     pub(crate) ending: Arc<Ending>,
@@ -128,6 +130,8 @@ struct State {
     /// Workers that are not gone, and deliveries that are not completed.
     holders: usize,
     executor: Box<dyn GroupExecutor>,
+    /// The membership found the executor over its budget.
+    reader_waits: bool,
     claims: HashMap<PartitionId, Owned>,
     /// Partitions that are assigned and not yet claimed.
     pending: HashMap<PartitionId, Pending>,
@@ -171,6 +175,7 @@ struct After {
     seat: Option<Arc<dyn Seat>>,
     starts: Vec<(Claim, Offset)>,
     credits: Vec<(Claim, Budget)>,
+    reader: bool,
     reports: Vec<(Arc<DrainState>, Drained)>,
     warnings: Vec<Warning>,
     lonely: Vec<Arc<Signal>>,
@@ -200,6 +205,7 @@ impl Engine {
                 seat: None,
                 holders: 0,
                 executor,
+                reader_waits: false,
                 claims: HashMap::new(),
                 pending: HashMap::new(),
                 starts: Vec::new(),
@@ -238,6 +244,7 @@ impl Engine {
             subscription,
             options,
             bells: OnceLock::new(),
+            reader: AtomicWaker::new(),
             control: Signal::default(),
             ending: Arc::default(),
             closed: AtomicBool::new(false),
@@ -283,6 +290,9 @@ impl Engine {
         if let Some(seat) = after.seat {
             after.starts.into_iter().for_each(|(claim, from)| seat.start(claim, from));
             after.credits.into_iter().for_each(|(claim, window)| seat.credit(claim, window));
+        }
+        if after.reader {
+            self.reader.wake();
         }
         after.warnings.iter().for_each(|warning| self.warn(warning));
         after.reports.into_iter().for_each(|(drain, drained)| drain.report(drained));
@@ -371,7 +381,12 @@ impl Engine {
     }
 
     pub(crate) fn load(&self) -> Load {
-        self.lock().executor.load()
+        let (mut load, seat) = {
+            let state = self.lock();
+            (state.executor.load(), state.seat.clone())
+        };
+        load.held.bytes += seat.map_or(0, |seat| seat.buffered_bytes());
+        load
     }
 
     /// What the run has come to so far.
@@ -405,6 +420,9 @@ impl State {
     fn collect_credits(&mut self, after: &mut After) {
         while let Some(credit) = self.executor.credit() {
             after.credits.push(credit);
+        }
+        if self.reader_waits && !self.executor.is_over_budget() {
+            (self.reader_waits, after.reader) = (false, true);
         }
         if !after.credits.is_empty() || !after.starts.is_empty() {
             after.seat.clone_from(&self.seat);

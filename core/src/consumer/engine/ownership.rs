@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures::future::Shared;
@@ -472,6 +473,16 @@ impl Inlet for EngineInlet {
             Event::Live => engine.with(|_, after| after.ring = true),
             Event::Failed(error) => engine.fail(error),
         }
+    }
+
+    fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.0.reader.register(cx.waker());
+        let mut state = self.0.lock();
+        if !state.executor.is_over_budget() {
+            return Poll::Ready(());
+        }
+        state.reader_waits = true;
+        Poll::Pending
     }
 
     fn revoking(&self, partitions: &[PartitionId], within: Duration) -> Drain {

@@ -4,7 +4,7 @@
 //! dropped reads that part of the log again, so only a few running groups may lose them.
 
 use super::Chains;
-use super::chain::{Chain, State};
+use super::chain::{Chain, Groups, State};
 use super::claims::Live;
 use super::clock::Nanos;
 use crate::types::{Budget, Stored};
@@ -92,6 +92,17 @@ impl Chains {
             self.make_ready(chain, now);
         }
     }
+}
+
+/// Whether a claim is likely to free bytes soon: a turn is open or ready, or its oldest record lingers
+/// or is in a short back-off.
+pub(super) fn is_active(live: &Live, groups: &Groups) -> bool {
+    let runs_soon = |place| {
+        let chain = groups.get(live.entries.chain_of(place));
+        matches!(chain.state, State::BackingOff | State::Lingering) && !is_stalled(live, chain)
+    };
+    live.open + live.ready > 0
+        || (!live.draining && live.window.slots().next().is_some_and(runs_soon))
 }
 
 /// Whether a chain with records is unlikely to need its bodies soon.

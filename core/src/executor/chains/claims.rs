@@ -1,6 +1,6 @@
 //! The claims, what each holds, and how much more it may have.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use crate::types::{Budget, Claim, PartitionId, Progress};
 
@@ -14,6 +14,8 @@ use crate::executor::OffsetWindow;
 const CREDIT_BATCH: Budget = Budget::new(2048, 1 << 20);
 /// Less than that is announced after this delay, so that slow groups cannot stop the reader.
 const CREDIT_DELAY: Nanos = 250_000_000;
+/// So many bytes above the shares never stop reading, however small the budget.
+const EXCESS_BYTES_MIN: u64 = 1 << 20;
 
 /// Every partition that was ever seen, by a number that stays its own; at most as many as the
 /// logs have partitions.
@@ -32,6 +34,8 @@ pub(super) struct Claims {
     /// Slots whose window has moved by less than a batch, and when they are announced.
     deferred: Vec<u32>,
     deferred_until: Option<Nanos>,
+    /// Slots that were given well more than their shares. May include some that no longer hold it.
+    in_excess: BTreeSet<u32>,
 }
 
 #[derive(Debug)]
@@ -105,6 +109,7 @@ impl Claims {
             batch_credit,
             deferred: Vec::new(),
             deferred_until: None,
+            in_excess: BTreeSet::new(),
         }
     }
 
@@ -157,6 +162,42 @@ impl Claims {
     /// Whether the claim holds less than half of its share of the bytes.
     pub(super) fn is_half_empty(&self, slot: u32) -> bool {
         self.live(slot).is_some_and(|live| live.held.bytes < self.share.bytes / 2)
+    }
+
+    /// Tracks the claim if new records have left it an eighth above its share: the last one was
+    /// large, or its window dates from when there were fewer claims.
+    pub(super) fn note_excess(&mut self, slot: u32) {
+        if self
+            .live(slot)
+            .is_some_and(|live| live.held.minus(self.share).bytes > self.share.bytes / 8)
+        {
+            self.in_excess.insert(slot);
+        }
+    }
+
+    /// Whether the byte budget is used up, and a quarter of it is held above the shares.
+    ///
+    /// A stuck partition must not stop the others. So only active claims are counted, and not the
+    /// one with the largest excess.
+    pub(super) fn is_over_budget(
+        &mut self,
+        held: Budget,
+        is_active: impl Fn(&Live) -> bool,
+    ) -> bool {
+        if held.bytes < self.budget.bytes {
+            return false;
+        }
+        let (mut total, mut largest) = (0, 0);
+        self.in_excess.retain(|slot| {
+            let Some(live) = &self.slots[*slot as usize].live else { return false };
+            let excess = live.held.minus(self.share).bytes;
+            if is_active(live) {
+                total += excess;
+                largest = largest.max(excess);
+            }
+            excess > 0
+        });
+        total - largest >= (self.budget.bytes / 4).max(EXCESS_BYTES_MIN)
     }
 
     /// One claim more, or one less, among which the budget is shared.

@@ -49,6 +49,7 @@ impl Chains {
         self.held = self.held.plus(live.held.minus(before));
         if new {
             live.window.advance(chunk.next);
+            self.claims.note_excess(slot);
         }
         if self.aside != 0 {
             self.recall(slot, now);

@@ -234,6 +234,10 @@ impl GroupExecutor for Chains {
         self.claims.is_full(claim)
     }
 
+    fn is_over_budget(&mut self) -> bool {
+        self.claims.is_over_budget(self.held, |live| bodies::is_active(live, &self.groups))
+    }
+
     fn explain(&self, scope: &Scope) -> Option<Explain> {
         let chain = self.groups.get(self.find(scope)?);
         let since = self.time.instant(chain.since)?;

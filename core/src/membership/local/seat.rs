@@ -1,6 +1,7 @@
 //! One member: takes over what is its own, reads what it owns.
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -223,6 +224,7 @@ impl LocalSeat {
         let (mut version, mut windows) = (Version::NEVER, Seen::default());
         let mut unserved = BTreeMap::new();
         loop {
+            poll_fn(|cx| self.desk.inlet.poll_ready(cx)).await;
             let mut wants = self.desk.wants(id);
             if wants.is_empty() {
                 self.desk.windows.changed(&mut windows).await;
