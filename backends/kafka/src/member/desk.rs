@@ -22,6 +22,8 @@ pub(super) struct Desk {
     queue: Mutex<Option<Queue>>,
     /// Turns may start until then, by [`clock::now`].
     live_until_ms: AtomicU64,
+    /// In the reserves of all partitions.
+    buffered_bytes: AtomicU64,
 }
 
 /// What is to be done, in the order in which it came. As much as the consumer has partitions, and one commit
@@ -67,6 +69,7 @@ impl Desk {
     /// The owner is about to end its consumer. What is asked now gets no answer, which is one.
     pub(super) fn close(&self) -> Orders {
         self.queue().take();
+        self.set_buffered_bytes(0);
         self.set_live_until(Duration::ZERO);
         self.take()
     }
@@ -108,6 +111,14 @@ impl Desk {
     pub(super) fn set_live_until(&self, until: Duration) {
         let until = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
         self.live_until_ms.store(until, Ordering::Relaxed);
+    }
+
+    pub(super) fn buffered_bytes(&self) -> u64 {
+        self.buffered_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_buffered_bytes(&self, bytes: u64) {
+        self.buffered_bytes.store(bytes, Ordering::Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, Orders> {

@@ -74,6 +74,10 @@ struct Inner {
 /// How long turns may take to end when a partition is taken away, at the most.
 const DRAIN_WITHIN: Duration = Duration::from_secs(30);
 
+/// The default of `fetch.max.bytes`. It counts compressed bytes, and librdkafka decompresses a whole response at
+/// once, so one response can take this much times the compression ratio. A larger batch is still returned, alone.
+const FETCH_BYTES_MAX: u32 = 2 << 20;
+
 impl Member {
     pub(crate) fn new(log: KafkaLog) -> Self {
         let (desk, logs) = (Arc::default(), OnceLock::new());
@@ -97,6 +101,8 @@ pub(super) struct Joining {
     options: KafkaOptions,
     group: String,
     topics: Vec<String>,
+    /// Of each topic, when its log was connected.
+    partitions: Vec<u32>,
     /// What the topics were when their logs were connected.
     uuids: Vec<LogUuid>,
     cluster: String,
@@ -150,7 +156,11 @@ impl Joining {
             Protocol::Eager => ("partition.assignment.strategy", "range"),
             Protocol::Consumer => ("group.protocol", "consumer"),
         });
-        let defaults = [
+        let fetch_bytes = FETCH_BYTES_MAX.to_string();
+        // Several partitions fit into one response, and a pause discards little.
+        let sharing = self.partitions.iter().sum::<u32>().clamp(2, 8);
+        let partition_bytes = (FETCH_BYTES_MAX / sharing).to_string();
+        let mut defaults = vec![
             // A commit that its connection loses is sent again. Before the coordinator is found anew,
             // about half a second later, the library would take that for another loss, and go round
             // until the session is over.
@@ -163,6 +173,17 @@ impl Joining {
             // is not asked for. Half a second of that would be most of a handoff.
             ("fetch.wait.max.ms", "100"),
         ];
+        let chosen = |name| options.settings.get(name);
+        // Both name the limit for one partition. With any chosen limit, the others keep librdkafka's defaults.
+        let limits = ["fetch.message.max.bytes", "max.partition.fetch.bytes"];
+        if limits.into_iter().chain(["fetch.max.bytes"]).all(|name| chosen(name).is_none()) {
+            defaults.extend([("fetch.max.bytes", &*fetch_bytes), (limits[0], &*partition_bytes)]);
+        }
+        // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`, which limits nothing in a consumer.
+        let is_small = |bytes: &str| bytes.parse().is_ok_and(|bytes: u32| bytes < 1_000_000);
+        if chosen("fetch.max.bytes").is_some_and(is_small) {
+            fixed.push(("message.max.bytes", "1000"));
+        }
         let config = options.settings.client(&defaults, &fixed);
         GroupClient::join(&config, topics)
             .map_err(|cause| error(format!("join subscription \"{group}\""), cause))
@@ -197,6 +218,7 @@ impl Membership for Member {
             options: log.0.known.options.clone(),
             group,
             topics,
+            partitions: infos.iter().map(|info| info.partitions.get()).collect(),
             uuids: infos.iter().map(|info| info.uuid).collect(),
             cluster: log.0.cluster.clone(),
             inquiry: Arc::clone(&log.0.known.inquiry),

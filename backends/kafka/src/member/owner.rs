@@ -18,12 +18,15 @@ mod group;
 mod looks;
 mod trouble;
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::task::Context;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
+use futures::task::waker_ref;
 use procession_core::{Claim, Error, Event, Inlet, Offset, OutOfRange, PartitionId};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as Start, TopicPartitionList};
@@ -43,9 +46,6 @@ use super::standing::Standing;
 use crate::clock;
 use crate::errors::kind_of;
 use crate::native::{Feed, GroupClient, Kind, Place};
-
-/// Events served before what has come is handed on, and up to as many more that were taken with them.
-const EVENTS_MAX: usize = 512;
 
 /// Two of Kafka's own heartbeats: with the first one the others hear that somebody joins.
 const ANSWER_WITHIN: Duration = Duration::from_secs(6);
@@ -68,6 +68,10 @@ pub(super) struct Owner {
     readers: Readers,
     intake: Intake,
     steps: Vec<Step>,
+    /// Partitions that were resumed, and whose fetchers may be asleep.
+    resumed: BTreeSet<PartitionId>,
+    /// A request that wakes fetchers is in flight.
+    is_waking: bool,
     ledger: Ledger,
     /// Partitions whose position librdkafka takes for out of range, and when to look after them.
     stalled: Vec<(Instant, PartitionId)>,
@@ -138,6 +142,8 @@ impl Owner {
             readers: Readers::default(),
             intake: Intake::new(),
             steps: Vec::new(),
+            resumed: BTreeSet::new(),
+            is_waking: false,
             ledger: Ledger::default(),
             stalled: Vec::new(),
             missing: Missing::default(),
@@ -210,7 +216,7 @@ impl Owner {
             if left.is_zero() {
                 return;
             }
-            match self.feed.next(left) {
+            match self.feed.next(left, 1) {
                 Some(Kind::Assign(places)) => self.given(&places),
                 Some(Kind::Revoke(places)) => self.taken(&places),
                 Some(_) | None => {}
@@ -224,7 +230,8 @@ impl Owner {
         let handoff = self.handoff.as_ref().map(Handoff::deadline);
         let looks = self.stalled_at().into_iter().chain(self.missing.ask_at());
         let looks = looks.filter(|_| handoff.is_none());
-        let next = handoff.into_iter().chain(self.ledger.claims_at()).chain(looks).min();
+        let next = handoff.into_iter().chain(self.ledger.claims_at()).chain(looks);
+        let next = next.chain(self.readers.resumes_at()).min();
         let left = next.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
         left.min(self.pulse.wait_max())
     }
@@ -253,6 +260,7 @@ impl Owner {
                 Sight::Committed(id, found) => self.found(id, found),
                 Sight::Bounds(position, bounds) => self.out_of_range(position, bounds),
                 Sight::Topics(known) => self.topics_seen(known),
+                Sight::Woken => self.is_waking = false,
             }
         }
         for commit in commits {
@@ -315,8 +323,12 @@ impl Owner {
         let (mut wait, mut served) = (self.wait(), 0);
         // A partition may begin anew, further below, before the next events are served. Records that were taken
         // before that would pass for new ones then, so none is left.
-        while served < EVENTS_MAX || self.feed.holds_records() {
-            let Some(kind) = self.feed.next(wait) else { return };
+        loop {
+            let left = self.readers.batch_max().saturating_sub(served);
+            if left == 0 && !self.feed.holds_records() {
+                return;
+            }
+            let Some(kind) = self.feed.next(wait, left) else { return };
             (wait, served) = (Duration::ZERO, served + 1);
             match kind {
                 Kind::Message(message) => {
@@ -339,22 +351,35 @@ impl Owner {
     }
 
     fn hand_on(&mut self) {
-        let mut steps = std::mem::take(&mut self.steps);
-        self.readers.steps(Instant::now(), &mut steps);
-        for step in steps.drain(..) {
-            match step {
-                Step::Give(claim, chunk) => self.inlet.event(Event::Records(claim, chunk)),
-                Step::Pause(partition) => {
-                    let result = self.client.pause(&self.one(partition));
-                    self.check("pause", result);
-                }
-                Step::Resume(partition) => {
-                    let result = self.client.resume(&self.one(partition));
-                    self.check("resume", result);
-                }
-            }
+        let waker = waker_ref(&self.desk);
+        let accepts = || self.inlet.poll_ready(&mut Context::from_waker(&waker)).is_ready();
+        while let Some((claim, chunk)) = self.readers.give(accepts) {
+            self.inlet.event(Event::Records(claim, chunk));
         }
-        self.steps = steps;
+        self.desk.set_buffered_bytes(self.readers.held_bytes());
+        self.readers.steps(Instant::now(), &mut self.steps);
+        if !self.steps.is_empty() {
+            self.pause_and_resume();
+        }
+        if !self.is_waking && !self.resumed.is_empty() {
+            self.is_waking = self.wake_fetchers();
+        }
+    }
+
+    fn pause_and_resume(&mut self) {
+        let (mut pause, mut resume) = (TopicPartitionList::new(), TopicPartitionList::new());
+        for step in std::mem::take(&mut self.steps) {
+            let (list, partition) = match step {
+                Step::Pause(partition) => (&mut pause, partition),
+                Step::Resume(partition) => {
+                    self.resumed.insert(partition);
+                    (&mut resume, partition)
+                }
+            };
+            list.add_partition(self.topic(partition), number(partition));
+        }
+        self.check("pause", self.client.pause(&pause));
+        self.check("resume", self.client.resume(&resume));
     }
 
     /// What librdkafka refuses would leave a partition unread, and nobody would know.

@@ -4,6 +4,10 @@
 //! it has fetched when a partition is paused. So a claim that may have no more for now keeps a little
 //! in reserve here. When that is full, nobody is given anything for a moment, which is all it takes
 //! where records are handled fast. Where they are not, the reserve grows; then the partition is paused.
+//!
+//! Reserves must not grow with the number of partitions or the size of records. Once they hold [`RESERVES`] together,
+//! memory is *low*: few records are taken at a time, and a partition is paused before a record arrives that it has
+//! no room for. A record that was taken is never dropped, so there is no seek.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -19,6 +23,12 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// is not asked for before the last question was answered, for which brokers take half a second if there
 /// is nothing new in any other: so much has to last that long.
 const RESERVES: Budget = Budget::new(64 << 10, 16 << 20);
+/// The most that is taken from librdkafka between two decisions to pause.
+const BATCH: Budget = Budget::new(512, 4 << 20);
+/// After a wait for room has timed out, so much is taken before the next wait.
+const BETWEEN_WAITS: Budget = Budget::new(512, 16 << 20);
+/// How long [`Fetching::Others`] lasts: several times `fetch.wait.max.ms`.
+const OTHERS_FIRST_FOR: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
@@ -26,10 +36,44 @@ pub(super) struct Readers {
     logs: Vec<Vec<Option<Reader>>>,
     /// How many are read.
     count: u64,
-    /// Those that have something to hand on, or to be paused or resumed.
+    /// Those that may have to be paused or resumed.
     touched: Vec<PartitionId>,
     /// Until when a full reserve waits for room.
     full_until: Option<Instant>,
+    /// What is left of [`BETWEEN_WAITS`].
+    before_next_wait: Budget,
+    /// Partitions that can hand on a chunk, the longest waiting first.
+    ready: VecDeque<PartitionId>,
+    /// In all reserves.
+    held: Budget,
+    /// The expected size of the next record: a maximum that decays with each record.
+    record_bytes: u64,
+    /// From [`RESERVES`] until half of that is held.
+    is_low: bool,
+    fetching: Fetching,
+}
+
+/// Which partitions may be fetched, if their reserves have room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Fetching {
+    #[default]
+    All,
+    /// Memory is low and the consumer accepts no records.
+    None,
+    /// Until then, only those that have not exceeded their windows. librdkafka always resumes with the same
+    /// partitions, which would otherwise use up the budget every time.
+    Others(Instant),
+}
+
+/// What decides whether a partition is paused.
+#[derive(Clone, Copy)]
+struct Limits {
+    share: Budget,
+    /// The smaller share that applies while memory is low.
+    low_share: Option<Budget>,
+    record_bytes: u64,
+    may_wait: bool,
+    fetching: Fetching,
 }
 
 /// Where a started claim stands.
@@ -52,13 +96,15 @@ pub(super) struct Reader {
     full_since: Option<Instant>,
     /// It found no room in time since it was last empty: it may hold its whole share.
     is_slow: bool,
+    /// It was given more bytes than its window since [`Fetching::Others`] last ended.
+    has_exceeded: bool,
+    is_ready: bool,
     touched: bool,
 }
 
 /// What is to be done for a partition.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    Give(Claim, Chunk),
     Pause(PartitionId),
     Resume(PartitionId),
 }
@@ -70,8 +116,9 @@ impl Readers {
         if slot.as_ref().is_some_and(|reader| reader.claim.epoch >= claim.epoch) {
             return false;
         }
-        let (is_new, paused) = (slot.is_none(), slot.as_ref().is_some_and(|reader| reader.paused));
-        *slot = Some(Reader {
+        let paused = slot.as_ref().is_some_and(|reader| reader.paused);
+        self.stop(claim.partition);
+        *self.slot(claim.partition) = Some(Reader {
             claim,
             next: from,
             last: None,
@@ -84,9 +131,11 @@ impl Readers {
             paused,
             full_since: None,
             is_slow: false,
+            has_exceeded: false,
+            is_ready: false,
             touched: false,
         });
-        self.count += u64::from(is_new);
+        self.count += 1;
         true
     }
 
@@ -103,9 +152,29 @@ impl Readers {
 
     /// Nothing of the partition is read any more. Says whether anything was.
     pub(super) fn stop(&mut self, partition: PartitionId) -> bool {
-        let was_read = self.slot(partition).take().is_some();
-        self.count -= u64::from(was_read);
-        was_read
+        let Some(reader) = self.slot(partition).take() else { return false };
+        self.count -= 1;
+        self.held = self.held.minus(reader.held());
+        if reader.is_ready {
+            self.ready.retain(|ready| *ready != partition);
+        }
+        true
+    }
+
+    /// Bytes in all reserves.
+    pub(super) const fn held_bytes(&self) -> u64 {
+        self.held.bytes
+    }
+
+    /// How many records may be taken before [`steps`](Self::steps) is called again; at least one.
+    pub(super) fn batch_max(&self) -> usize {
+        let max = self.low_share().map_or(BATCH, |share| divide(share, 2));
+        let fit = max.bytes.min(BATCH.bytes).checked_div(self.record_bytes).unwrap_or(1);
+        fit.min(max.records).clamp(1, BATCH.records) as usize
+    }
+
+    fn low_share(&self) -> Option<Budget> {
+        self.is_low.then(|| divide(RESERVES.plus(RESERVES), self.count.max(1)))
     }
 
     /// What a slow partition may hold.
@@ -127,8 +196,13 @@ impl Readers {
         let Some(reader) = self.get_mut(partition) else { return };
         reader.last = Some((record.offset, writer));
         reader.next = record.offset.after();
-        reader.reserve_bytes += record.record.size_bytes() as u64;
+        let size = Budget::new(1, record.record.size_bytes() as u64);
+        reader.reserve_bytes += size.bytes;
         reader.reserve.push_back(record);
+        self.held = self.held.plus(size);
+        self.before_next_wait = self.before_next_wait.minus(size);
+        let decayed = self.record_bytes - self.record_bytes.div_ceil(1024);
+        self.record_bytes = decayed.max(size.bytes).max(1);
         self.touch(partition);
     }
 
@@ -142,20 +216,76 @@ impl Readers {
         }
     }
 
-    /// What can be handed on now, and what is to be paused or resumed.
+    /// The next chunk that its window allows, if there is one and the consumer `accepts` it.
+    pub(super) fn give(&mut self, accepts: impl FnOnce() -> bool) -> Option<(Claim, Chunk)> {
+        if self.ready.is_empty() || !accepts() {
+            return None;
+        }
+        let partition = self.ready.pop_front()?;
+        let capacity_max = (RESERVES.records / self.count) as usize;
+        let reader = self.get_mut(partition)?;
+        let (claim, before) = (reader.claim, reader.held());
+        let chunk = reader.give(capacity_max);
+        let given = before.minus(reader.held());
+        self.held = self.held.minus(given);
+        self.touch(partition);
+        Some((claim, chunk))
+    }
+
+    /// What is to be paused or resumed, once [`give`](Self::give) has returned `None`.
     pub(super) fn steps(&mut self, now: Instant, steps: &mut Vec<Step>) {
-        self.full_until = None;
-        let share = self.share();
+        if self.full_until.take().is_some_and(|until| until <= now) {
+            self.before_next_wait = BETWEEN_WAITS;
+        }
+        self.follow_memory(now);
+        let limits = Limits {
+            share: self.share(),
+            low_share: self.low_share(),
+            record_bytes: self.record_bytes,
+            may_wait: self.before_next_wait.is_spent(),
+            fetching: self.fetching,
+        };
         for partition in std::mem::take(&mut self.touched) {
             let Some(reader) = self.get_mut(partition) else { continue };
             reader.touched = false;
-            steps.extend(reader.give().map(|chunk| Step::Give(reader.claim, chunk)));
-            steps.extend(reader.pause_or_resume(share, now));
+            steps.extend(reader.pause_or_resume(limits, now));
             if let Some(since) = reader.full_since {
                 let until = since + PATIENCE;
                 self.full_until = Some(self.full_until.map_or(until, |other| other.min(until)));
                 self.touch(partition);
             }
+        }
+    }
+
+    /// Updates the state that all partitions share. They are visited only when it changes.
+    fn follow_memory(&mut self, now: Instant) {
+        let before = (self.is_low, self.fetching);
+        self.is_low = reaches(self.held, if self.is_low { divide(RESERVES, 2) } else { RESERVES });
+        self.fetching = match self.fetching {
+            _ if self.is_low && !self.ready.is_empty() => Fetching::None,
+            Fetching::None if self.all().any(|reader| !reader.has_exceeded) => {
+                Fetching::Others(now + OTHERS_FIRST_FOR)
+            }
+            Fetching::Others(until) if now < until => self.fetching,
+            _ => Fetching::All,
+        };
+        if before == (self.is_low, self.fetching) {
+            return;
+        }
+        let is_new_round = self.fetching == Fetching::All && before.1 != Fetching::All;
+        for reader in self.logs.iter_mut().flatten().flatten() {
+            reader.has_exceeded &= !is_new_round;
+            if !std::mem::replace(&mut reader.touched, true) {
+                self.touched.push(reader.claim.partition);
+            }
+        }
+    }
+
+    /// When [`steps`](Self::steps) is due even if nothing else happens.
+    pub(super) const fn resumes_at(&self) -> Option<Instant> {
+        match self.fetching {
+            Fetching::Others(until) => Some(until),
+            Fetching::All | Fetching::None => None,
         }
     }
 
@@ -205,41 +335,51 @@ impl Readers {
     }
 
     fn touch(&mut self, partition: PartitionId) {
-        if let Some(reader) = self.get_mut(partition)
-            && !std::mem::replace(&mut reader.touched, true)
-        {
+        let Some(reader) = self.get_mut(partition) else { return };
+        let becomes_ready = !reader.is_ready && reader.can_give();
+        reader.is_ready |= becomes_ready;
+        if !std::mem::replace(&mut reader.touched, true) {
             self.touched.push(partition);
+        }
+        if becomes_ready {
+            self.ready.push_back(partition);
         }
     }
 }
 
 impl Reader {
-    fn give(&mut self) -> Option<Chunk> {
-        let records = self.open_reserve();
+    const fn is_spent(&self) -> bool {
+        self.window.minus(self.given).is_spent()
+    }
+
+    fn can_give(&self) -> bool {
+        if self.reserve.is_empty() { self.next > self.told } else { !self.is_spent() }
+    }
+
+    fn give(&mut self, capacity_max: usize) -> Chunk {
+        self.is_ready = false;
+        let records = self.open_reserve(capacity_max);
+        self.has_exceeded |= self.given.bytes > self.window.bytes;
         // Behind the last record there may be a gap.
-        let next = match self.reserve.front() {
+        self.told = match self.reserve.front() {
             None => self.next,
-            Some(_) => records.last()?.offset.after(),
+            Some(_) => records.last().map_or(self.told, |last| last.offset.after()),
         };
-        if next <= self.told {
-            return None;
-        }
-        self.told = next;
-        Some(Chunk { partition: self.claim.partition.partition, records, next })
+        Chunk { partition: self.claim.partition.partition, records, next: self.told }
     }
 
     /// As much as the window allows; at least one record if it is not spent.
-    fn open_reserve(&mut self) -> Vec<Stored> {
+    fn open_reserve(&mut self, capacity_max: usize) -> Vec<Stored> {
         let (all, room) = (self.held(), self.window.minus(self.given));
         if all.records <= room.records && all.bytes <= room.bytes {
             self.given = self.given.plus(all);
             self.reserve_bytes = 0;
             // The next one will hardly be larger.
-            let next = VecDeque::with_capacity(self.reserve.len());
+            let next = VecDeque::with_capacity(self.reserve.len().min(capacity_max));
             return std::mem::replace(&mut self.reserve, next).into();
         }
         let mut records = Vec::new();
-        while !self.window.minus(self.given).is_spent()
+        while !self.is_spent()
             && let Some(record) = self.reserve.pop_front()
         {
             let bytes = record.record.size_bytes() as u64;
@@ -254,32 +394,42 @@ impl Reader {
         Budget::new(self.reserve.len() as u64, self.reserve_bytes)
     }
 
-    fn pause_or_resume(&mut self, share: Budget, now: Instant) -> Option<Step> {
+    fn pause_or_resume(&mut self, limits: Limits, now: Instant) -> Option<Step> {
         let held = self.held();
-        let fills = |max: Budget| held.records >= max.records || held.bytes >= max.bytes;
-        self.is_slow &= held.records > 0;
-        if self.is_slow || !fills(RESERVE) {
-            self.full_since = None;
-        } else {
-            let since = *self.full_since.get_or_insert(now);
-            if now < since + PATIENCE {
+        // A paused partition resumes at half of what paused it.
+        let parts = if self.paused { 2 } else { 1 };
+        let with_next = held.plus(Budget::new(1, limits.record_bytes));
+        let lacks_room = self.is_spent()
+            && limits.low_share.is_some_and(|share| reaches(with_next, divide(share, parts)));
+        self.is_slow &= held.records > 0 || lacks_room;
+        let since = self.full_since.take().unwrap_or(now);
+        if !self.is_slow && (lacks_room || reaches(held, RESERVE)) {
+            if limits.may_wait && !self.paused && now < since + PATIENCE {
+                self.full_since = Some(since);
                 return None;
             }
-            (self.is_slow, self.full_since) = (true, None);
+            self.is_slow = true;
         }
-        let half = Budget::new(share.records / 2, share.bytes / 2);
-        match self.paused {
-            false if self.is_slow && fills(share) => {
-                self.paused = true;
-                Some(Step::Pause(self.claim.partition))
-            }
-            true if !fills(half) => {
-                self.paused = false;
-                Some(Step::Resume(self.claim.partition))
-            }
+        let is_fetched = match limits.fetching {
+            Fetching::All => true,
+            Fetching::None => false,
+            Fetching::Others(_) => !self.has_exceeded,
+        };
+        let pauses = !is_fetched || lacks_room || reaches(held, divide(limits.share, parts));
+        match (std::mem::replace(&mut self.paused, pauses), pauses) {
+            (false, true) => Some(Step::Pause(self.claim.partition)),
+            (true, false) => Some(Step::Resume(self.claim.partition)),
             _ => None,
         }
     }
+}
+
+const fn reaches(held: Budget, max: Budget) -> bool {
+    max.minus(held).is_spent()
+}
+
+const fn divide(whole: Budget, parts: u64) -> Budget {
+    Budget::new(whole.records / parts, whole.bytes / parts)
 }
 
 /// The partition `number` of the log `log`, if Kafka's number is one.

@@ -38,6 +38,10 @@ impl Seat for KafkaSeat {
         self.desk.is_live()
     }
 
+    fn buffered_bytes(&self) -> u64 {
+        self.desk.buffered_bytes()
+    }
+
     /// The owner of the consumer has a thread, which ends by itself only if something in it panics.
     async fn drive(&self) -> Error {
         select(self.ended.clone(), pin!(self.errands.run())).await;

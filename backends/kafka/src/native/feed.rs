@@ -44,13 +44,14 @@ impl Feed {
         self.next < self.records.len()
     }
 
-    /// What happened next, or `None` after `timeout`, or once the queue was woken.
-    pub(crate) fn next(&mut self, timeout: Duration) -> Option<Kind<'_>> {
+    /// What happened next, or `None` after `timeout`, or once the queue was woken. If no records are left, up to
+    /// `batch_max` are taken from librdkafka.
+    pub(crate) fn next(&mut self, timeout: Duration, batch_max: usize) -> Option<Kind<'_>> {
         if !self.holds_records() {
             if let Some(heard) = self.ear.next() {
                 return Some(heard);
             }
-            self.fetch(timeout);
+            self.fetch(timeout, batch_max);
             if self.records.is_empty() {
                 return self.ear.next();
             }
@@ -63,11 +64,11 @@ impl Feed {
     }
 
     /// Waits for one, or takes all that are there: the library waits until it has as many as were asked for.
-    fn fetch(&mut self, timeout: Duration) {
+    fn fetch(&mut self, timeout: Duration, batch_max: usize) {
         self.free_lent();
         self.records.clear();
         self.next = 0;
-        let max = if timeout.is_zero() { RECORDS_MAX } else { 1 };
+        let max = if timeout.is_zero() { batch_max.min(RECORDS_MAX) } else { 1 };
         let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
         // SAFETY: the queue is alive. There is room for so many, and as many as the call says are there then.
         unsafe {

@@ -201,6 +201,25 @@ impl GroupClient {
         result(code).map(|()| (low, high)).map_err(KafkaError::MetadataFetch)
     }
 
+    /// The next offsets of these partitions, with one request for each leader. Those without an answer are left out.
+    pub(crate) fn ends(
+        &self,
+        mut partitions: TopicPartitionList,
+        within: Duration,
+    ) -> HashMap<(String, i32), u64> {
+        let millis = i32::try_from(within.as_millis()).unwrap_or(i32::MAX);
+        // `End` is always valid. It is negative, and stays in the list where there is no answer.
+        let _ = partitions.set_all_offsets(rdkafka::Offset::End);
+        // SAFETY: both are alive.
+        let found = unsafe {
+            bindings::rd_kafka_offsets_for_times(self.native(), partitions.ptr(), millis);
+            places(partitions.ptr())
+        };
+        let answered =
+            found.into_iter().filter(|(place, result)| result.is_ok() && place.offset >= 0);
+        answered.map(|(at, _)| ((at.topic, at.partition), at.offset.unsigned_abs())).collect()
+    }
+
     /// All topics that a broker knows. Only the answer to the question for all of them lets librdkafka look anew at
     /// those that it has subscribed to.
     pub(crate) fn topics(&self, within: Duration) -> KafkaResult<BTreeSet<String>> {

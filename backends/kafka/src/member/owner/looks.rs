@@ -29,6 +29,8 @@ pub(in crate::member) enum Sight {
     Bounds((Claim, Offset), Result<(Offset, Offset), Code>),
     /// The topics that a broker knows, if it has answered.
     Topics(Option<BTreeSet<String>>),
+    /// The request that wakes fetchers has ended.
+    Woken,
 }
 
 /// What is committed of a partition.
@@ -60,6 +62,20 @@ impl Owner {
     /// Asks which topics there are. Says whether the question is under way.
     pub(super) fn look_for_topics(&mut self) -> bool {
         self.look(|client| Sight::Topics(client.topics(ASK_WITHIN).ok()))
+    }
+
+    /// Sends a request to the leaders of the resumed partitions. Returns whether it is in flight.
+    ///
+    /// A broker thread of librdkafka that has nothing to fetch sleeps for a second, and a resume does not wake it.
+    pub(super) fn wake_fetchers(&mut self) -> bool {
+        let mut list = TopicPartitionList::new();
+        for partition in std::mem::take(&mut self.resumed) {
+            list.add_partition(self.topic(partition), super::number(partition));
+        }
+        self.look(move |client| {
+            client.ends(list, ASK_WITHIN);
+            Sight::Woken
+        })
     }
 
     fn look(&mut self, ask: impl FnOnce(&GroupClient) -> Sight + Send + 'static) -> bool {

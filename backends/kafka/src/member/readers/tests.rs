@@ -29,17 +29,18 @@ fn steps(readers: &mut Readers) -> Vec<String> {
 }
 
 fn steps_at(readers: &mut Readers, now: Instant) -> Vec<String> {
+    let mut gives = Vec::new();
+    while let Some((_, chunk)) = readers.give(|| true) {
+        let offsets: Vec<_> = chunk.records.iter().map(|r| r.offset.get()).collect();
+        gives.push(format!("give {offsets:?} next {}", chunk.next));
+    }
     let mut steps = Vec::new();
     readers.steps(now, &mut steps);
     let describe = |step| match step {
-        Step::Give(_, chunk) => {
-            let offsets: Vec<_> = chunk.records.iter().map(|r| r.offset.get()).collect();
-            format!("give {offsets:?} next {}", chunk.next)
-        }
         Step::Pause(_) => "pause".to_owned(),
         Step::Resume(_) => "resume".to_owned(),
     };
-    steps.into_iter().map(describe).collect()
+    gives.into_iter().chain(steps.into_iter().map(describe)).collect()
 }
 
 fn started(window: u64) -> Readers {
@@ -166,4 +167,68 @@ fn a_full_reserve_that_finds_room_soon_is_never_paused() {
     readers.credit(claim(1), Budget::new(RESERVE.records, 1 << 30));
     assert_eq!(steps_at(&mut readers, now + PATIENCE / 2).len(), 1, "it is given, and that is all");
     assert_eq!(readers.full_until(), None);
+}
+
+/// Endless backlogs, served like librdkafka after a resume: always from the first partition that is not paused.
+struct Backlogs {
+    readers: Readers,
+    now: Instant,
+    record: Stored,
+}
+
+impl Backlogs {
+    fn new(partitions: u64, record_bytes: usize) -> Self {
+        let mut readers = Readers::default();
+        for number in 0..partitions as i32 {
+            let claim = Claim { partition: partition_id(0, number), epoch: Epoch::FIRST };
+            readers.start(claim, Offset::ZERO);
+            readers.credit(claim, divide(Budget::new(100_000, 64 << 20), partitions));
+        }
+        Self { readers, now: Instant::now(), record: record(0, record_bytes) }
+    }
+
+    /// Reads until all partitions are paused, and returns whose chunks the consumer accepted.
+    fn read(&mut self, chunks_max: usize) -> Vec<Claim> {
+        let (readers, mut given) = (&mut self.readers, Vec::new());
+        loop {
+            while let Some((claim, _)) = readers.give(|| given.len() < chunks_max) {
+                given.push(claim);
+            }
+            readers.steps(self.now, &mut Vec::new());
+            assert!(!reaches(divide(readers.held, 4), RESERVES), "{:?}", readers.held);
+            let first = readers.all().find(|reader| !reader.paused);
+            let first = first.map(|reader| (reader.claim.partition, reader.next.get()));
+            match (readers.full_until(), first, readers.resumes_at()) {
+                (Some(at), ..) | (None, None, Some(at)) => self.now = at,
+                (None, None, None) => return given,
+                (None, Some((partition, next)), _) => {
+                    for offset in (next..).take(readers.batch_max()).map(Offset::new) {
+                        readers.take(partition, Stored { offset, ..self.record.clone() }, 0);
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn stuck_partitions_have_bounded_reserves_and_keep_no_other_from_being_read() {
+    for partitions in [1, 64, 1000] {
+        for bytes in [0, 1000, 200_000, 5_000_000] {
+            let mut backlogs = Backlogs::new(partitions, bytes);
+            backlogs.read(usize::MAX);
+            assert!(backlogs.readers.all().all(Reader::is_spent), "{partitions} x {bytes}");
+        }
+    }
+}
+
+#[test]
+fn all_partitions_get_their_turn_while_the_consumer_accepts_one_record_at_a_time() {
+    let mut backlogs = Backlogs::new(64, 5_000_000);
+    for _ in 0..3 * 64 {
+        let [claim] = backlogs.read(1)[..] else { panic!("reading has stalled") };
+        let window = backlogs.readers.get(claim.partition).unwrap().window;
+        backlogs.readers.credit(claim, window.plus(Budget::new(1, 5_000_000)));
+    }
+    assert!(backlogs.readers.all().all(|reader| reader.given.records >= 2));
 }
