@@ -33,6 +33,7 @@ mod log;
 mod matching;
 mod member;
 mod metadata;
+mod mirror;
 mod names;
 mod native;
 mod oauth;

@@ -2,19 +2,26 @@
 //! keeps beside the offset.
 //!
 //! ```text
-//! "pr1" | base64( checksum: u32 | epoch: u64 | state: u8 | topic: u32, if the state says so | progress )
+//! "pr1" | base64( checksum: u32 | epoch: u64 | state: u8 | topic: u32, if the state says so | progress | trailer )
+//! trailer: 255: u8 | length: u8 | origin: u32 | checksum of origin: u32 | 0 to 2 zeros
 //! ```
 //! Numbers are little-endian; the checksum covers what follows it. `topic` is the topic's identity: what is
 //! committed of one that was deleted says nothing of its successor, and members that did not hear of it in time
 //! commit there once more. `progress` is
 //! [`Progress::to_bytes`], whose `next` is the committed offset: where the two differ, somebody else
 //! has moved the offset, and the rest is ignored.
+//!
+//! `origin` is a hash of the cluster id and the topic name. It tells a commit that was copied to a mirror from one
+//! for a deleted topic. The zeros make the length of the text 1 modulo 4, which is not valid Base64: Parallel
+//! Consumer ignores such metadata, but fails on Base64 that it does not know.
+//!
+//! The trailer is optional. The first release wrote none; it reads one as an unknown mark, and keeps it.
 
 use std::hash::Hasher;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
-use procession_core::{Claim, Epoch, Offset, Progress};
+use procession_core::{Claim, Epoch, LogUuid, Offset, Progress};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use siphasher::sip::SipHasher13;
 
@@ -29,6 +36,93 @@ const LIVE: u8 = 0;
 const FORGOTTEN: u8 = 1;
 /// A bit of the state: the identity of the topic follows.
 const NAMED: u8 = 2;
+/// The highest tag of marks, so that the trailer stays last when they are sorted.
+const TRAILER_TAG: u8 = u8::MAX;
+/// Without padding.
+const TRAILER_BYTES: usize = 2 + 4 + 4;
+const PADDING_MAX: usize = 2;
+/// No room is set aside for the trailer if that would leave progress less than this.
+const PROGRESS_BYTES_MIN: usize = 128;
+
+/// A topic name in a cluster. It stays the same when the topic is recreated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin(u32);
+
+impl From<LogUuid> for Origin {
+    fn from(log: LogUuid) -> Self {
+        // See `uuid_of`.
+        Self(log.as_u128() as u32)
+    }
+}
+
+impl Origin {
+    fn trailer(self, padding: usize) -> Vec<u8> {
+        let (origin, length) = (self.0.to_le_bytes(), (TRAILER_BYTES - 2 + padding) as u8);
+        let sum = checksum(&origin).to_le_bytes();
+        [&[TRAILER_TAG, length][..], &origin, &sum, &[0; PADDING_MAX][..padding]].concat()
+    }
+
+    /// Removes the trailer from the end of `bytes`, if there is one.
+    fn split_off(bytes: &mut &[u8]) -> Option<Self> {
+        (0..=PADDING_MAX).find_map(|padding| {
+            let start = bytes.len().checked_sub(TRAILER_BYTES + padding)?;
+            let origin = Self(u32::from_le_bytes(*bytes[start + 2..].first_chunk()?));
+            *bytes = bytes.strip_suffix(&origin.trailer(padding)[..])?;
+            Some(origin)
+        })
+    }
+}
+
+/// A commit as it was read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Decoded {
+    pub(crate) note: Note,
+    origin: Option<Origin>,
+    /// Why `note` has less than what was committed.
+    pub(crate) ignored: Option<Ignored>,
+}
+
+/// Why committed progress is not used in full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ignored {
+    Unreadable,
+    Moved,
+    Copied,
+    Recreated,
+    /// Either of the last two; treated as recreated, which loses nothing.
+    CopiedOrRecreated,
+    Truncated,
+}
+
+impl Ignored {
+    /// Logs it, for a partition that resumes at `next`.
+    pub(crate) fn log(self, subscription: &str, topic: &str, partition: i32, next: Offset) {
+        let why = match self {
+            Self::Unreadable => {
+                "the commit metadata cannot be decoded: another client wrote it, or it is damaged"
+            }
+            Self::Moved => "the committed offset was moved by another client",
+            Self::Copied => {
+                "the commit was copied from another topic or cluster; groups parked there are not parked here"
+            }
+            Self::Recreated => {
+                "the topic was deleted and recreated, so its old commit is discarded"
+            }
+            Self::CopiedOrRecreated => {
+                "the commit names another topic id and is discarded, because the topic may have been recreated; \
+                 if it is a mirror, set the offset with `kafka-consumer-groups --reset-offsets`"
+            }
+            Self::Truncated => "the log was truncated below records that were already finished",
+        };
+        tracing::warn!(
+            target: "procession::kafka",
+            subscription,
+            topic,
+            partition,
+            "delivering every record from offset {next}: {why}"
+        );
+    }
+}
 
 /// What a commit says of a subscription in a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,8 +146,9 @@ impl Note {
         i64::try_from(next.get()).unwrap_or(i64::MAX)
     }
 
-    /// What is to be written beside this offset.
-    pub(crate) fn encode(&self, offset: Offset) -> String {
+    /// What is to be written beside this offset. The trailer is left out if the text would exceed `characters_max`
+    /// with it, as progress that the first release wrote can.
+    pub(crate) fn encode(&self, offset: Offset, origin: Origin, characters_max: usize) -> String {
         let state = if self.progress.is_some() { LIVE } else { FORGOTTEN };
         let mut bytes = vec![0; 4];
         bytes.extend_from_slice(&self.epoch.map_or(0, Epoch::get).to_le_bytes());
@@ -68,15 +163,24 @@ impl Note {
             Some(progress) => bytes.extend_from_slice(&progress.to_bytes()),
             None => bytes.extend_from_slice(&Progress::at(offset).to_bytes()),
         }
+        // 3n + 1 bytes take 4n + 2 characters, and the version three more.
+        let trailer = origin.trailer((4 - (bytes.len() + TRAILER_BYTES) % 3) % 3);
+        if bytes.len() + trailer.len() <= bytes_max(characters_max) {
+            bytes.extend_from_slice(&trailer);
+        }
         let sum = checksum(&bytes[4..]);
         bytes[..4].copy_from_slice(&sum.to_le_bytes());
         format!("{VERSION}{}", BASE64.encode(bytes))
     }
+}
 
+impl Decoded {
     /// Reads what is committed at `offset`. Metadata of others, of a newer version, or damaged, is no
     /// metadata: what finished behind an unfinished record runs again, and nothing is lost.
-    pub(crate) fn decode(offset: Offset, text: &str) -> Self {
-        let foreign = Self { progress: Some(Progress::at(offset)), ..Self::default() };
+    pub(crate) fn new(offset: Offset, text: &str) -> Self {
+        let note = Note { progress: Some(Progress::at(offset)), ..Note::default() };
+        let ignored = (!text.is_empty()).then_some(Ignored::Unreadable);
+        let foreign = Self { note, origin: None, ignored };
         let Some(bytes) = text.strip_prefix(VERSION).and_then(|text| BASE64.decode(text).ok())
         else {
             return foreign;
@@ -89,22 +193,59 @@ impl Note {
             return foreign;
         };
         let epoch = Epoch::new(u64::from_le_bytes(*epoch));
-        let (topic, progress) = match rest.split_first_chunk::<4>() {
+        let (topic, mut progress) = match rest.split_first_chunk::<4>() {
             Some((topic, rest)) if state & NAMED != 0 => {
                 (Some(TopicId(u32::from_le_bytes(*topic))), rest)
             }
             _ => (None, rest),
         };
-        let is_here = |progress: &Progress| Self::place(progress.next) == Self::place(offset);
-        match (Progress::from_bytes(progress), state & !NAMED) {
-            (Ok(progress), LIVE) if is_here(&progress) => {
-                Self { epoch, progress: Some(progress), topic }
+        let origin = Origin::split_off(&mut progress);
+        let (progress, ignored) = match (Progress::from_bytes(progress), state & !NAMED) {
+            (Ok(progress), _) if Note::place(progress.next) != Note::place(offset) => {
+                (foreign.note.progress, Some(Ignored::Moved))
             }
-            (Ok(progress), FORGOTTEN) if is_here(&progress) => {
-                Self { epoch, progress: None, topic }
-            }
-            _ => Self { epoch, topic, ..foreign },
+            (Ok(progress), LIVE) => (Some(progress), None),
+            (Ok(_), FORGOTTEN) => (None, None),
+            _ => (foreign.note.progress, foreign.ignored),
+        };
+        Self { note: Note { epoch, progress, topic }, origin, ignored }
+    }
+
+    /// What it says of the topic `here`, whose id is `now`.
+    ///
+    /// Of a commit that was copied from another topic only the offset counts: a mirror may number the records above
+    /// it differently. A commit for a deleted topic of this name does not count at all. Where it has no origin to
+    /// tell the two apart, `is_source` says whether the topic that it names is known to be a mirror's source.
+    ///
+    /// # Errors
+    /// If `now` is unknown and the commit names a topic that we are not connected to. Ask again.
+    pub(crate) fn in_topic(
+        mut self,
+        (here, now): (Origin, Option<TopicId>),
+        is_connected: impl Fn(TopicId) -> bool,
+        is_source: impl Fn(TopicId) -> bool,
+    ) -> Result<Self, Code> {
+        let Note { topic, progress, .. } = &mut self.note;
+        let ignored = match (*topic, now) {
+            (Some(then), Some(now)) if then == now => None,
+            (Some(then), None) if !is_connected(then) => return Err(Code::OperationTimedOut),
+            _ if progress.is_none() => None,
+            _ if self.origin.is_some_and(|origin| origin != here) => Some(Ignored::Copied),
+            (None, _) | (_, None) => None,
+            // A member never commits an offset that differs from its progress: it was translated.
+            _ if self.ignored == Some(Ignored::Moved) => Some(Ignored::Copied),
+            _ if self.origin.is_some() => Some(Ignored::Recreated),
+            (Some(then), _) if is_source(then) => Some(Ignored::Copied),
+            _ => Some(Ignored::CopiedOrRecreated),
+        };
+        match ignored {
+            Some(Ignored::Copied) => *progress = progress.take().map(|it| Progress::at(it.next)),
+            Some(_) => *progress = None,
+            None => {}
         }
+        *topic = now.or(*topic);
+        self.ignored = ignored.or(self.ignored);
+        Ok(self)
     }
 }
 
@@ -136,25 +277,6 @@ impl Finished {
 }
 
 impl Note {
-    /// What it says of the topic that has the name now: in one that was made anew nothing is finished. Where nobody
-    /// says which one that is, it is believed, unless it is of another than the one that we are connected to.
-    ///
-    /// # Errors
-    /// Then it is to be asked again.
-    pub(crate) fn in_topic(
-        mut self,
-        now: Option<TopicId>,
-        is_connected: impl Fn(TopicId) -> bool,
-    ) -> Result<Self, Code> {
-        match (self.topic, now) {
-            (Some(then), Some(now)) if then != now => self.progress = None,
-            (Some(then), None) if !is_connected(then) => return Err(Code::OperationTimedOut),
-            _ => {}
-        }
-        self.topic = now.or(self.topic);
-        Ok(self)
-    }
-
     /// With what was [`Finished`] and could not be committed any more: it still is, unless somebody has claimed the
     /// partition since, or its log was cut.
     pub(crate) fn and_finished(mut self, finished: &Finished, writer: i32) -> Self {
@@ -190,7 +312,13 @@ impl Note {
 
 /// How many bytes of progress find room in so many characters of metadata.
 pub(crate) const fn progress_bytes_max(characters: usize) -> usize {
-    (characters.saturating_sub(VERSION.len()) / 4 * 3).saturating_sub(HEAD_BYTES)
+    let all = bytes_max(characters).saturating_sub(HEAD_BYTES);
+    let left = all.saturating_sub(TRAILER_BYTES + PADDING_MAX);
+    if left < PROGRESS_BYTES_MIN { all } else { left }
+}
+
+const fn bytes_max(characters: usize) -> usize {
+    characters.saturating_sub(VERSION.len()) / 4 * 3
 }
 
 fn checksum(bytes: &[u8]) -> u32 {
@@ -201,139 +329,4 @@ fn checksum(bytes: &[u8]) -> u32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use procession_core::{LogId, Partition, PartitionId, Ranges};
-
-    fn progress() -> Progress {
-        let mut done = Ranges::default();
-        done.push(Offset::new(1002), Offset::new(1500));
-        done.push(Offset::new(1501), Offset::new(1502));
-        Progress::with_done(Offset::new(1000), done)
-    }
-
-    fn epoch() -> Epoch {
-        Epoch::new(1_800_000_000_000).unwrap()
-    }
-
-    #[test]
-    fn comes_back_as_it_was_committed() {
-        let text = Note::new(epoch(), progress()).encode(Offset::new(1000));
-        let note = Note::decode(Offset::new(1000), &text);
-        assert_eq!(note, Note::new(epoch(), progress()));
-        let topic = Some(TopicId(0x0a0b_0c0d));
-        for progress in [None, Some(progress())] {
-            for topic in [None, topic] {
-                let note = Note { epoch: Some(epoch()), progress: progress.clone(), topic };
-                let text = note.encode(Offset::new(1000));
-                assert_eq!(Note::decode(Offset::new(1000), &text), note);
-            }
-        }
-    }
-
-    /// Golden: what one version wrote, every later one reads.
-    #[test]
-    fn the_text_of_version_one_never_changes() {
-        let text = Note::new(epoch(), progress()).encode(Offset::new(1000));
-        assert_eq!(text, "pr16bfxrgBQXBijAQAAAAHoBwIC8gMBAQ");
-        let note = Note { topic: Some(TopicId(7)), ..Note::new(epoch(), progress()) };
-        assert_eq!(note.encode(Offset::new(1000)), "pr1qjb3qwBQXBijAQAAAgcAAAAB6AcCAvIDAQE");
-    }
-
-    #[test]
-    fn metadata_of_others_is_ignored_and_not_misread() {
-        let at = Offset::new(7);
-        let foreign = Note { progress: Some(Progress::at(at)), ..Note::default() };
-        let own = Note::new(epoch(), Progress::at(at)).encode(at);
-        let cut = &own[..own.len() - 1];
-        let other = own.replace("pr1", "pr2");
-        // The third is one of Parallel Consumer's: base64 of a byte that names its encoding, and a body.
-        for text in ["", "consumer-1-host", "bAAAAAAAAAAB", "pr1", "pr1!", "pr1AAAA", cut, &other] {
-            assert_eq!(Note::decode(at, text), foreign, "{text}");
-        }
-    }
-
-    #[test]
-    fn an_offset_that_somebody_else_has_moved_counts_without_the_finished_ranges() {
-        let text = Note::new(epoch(), progress()).encode(Offset::new(1000));
-        let note = Note::decode(Offset::new(3), &text);
-        assert_eq!(note, Note::new(epoch(), Progress::at(Offset::new(3))));
-    }
-
-    #[test]
-    fn a_flipped_bit_is_never_taken_for_progress() {
-        let text = Note::new(epoch(), progress()).encode(Offset::new(1000));
-        for at in 0..text.len() {
-            let mut bytes = text.clone().into_bytes();
-            bytes[at] ^= 1;
-            let Ok(damaged) = String::from_utf8(bytes) else { continue };
-            let note = Note::decode(Offset::new(1000), &damaged);
-            assert_eq!(note.progress, Some(Progress::at(Offset::new(1000))), "{at}");
-        }
-    }
-
-    #[test]
-    fn what_is_finished_is_forgotten_only_where_the_log_ends_below_it() {
-        let note = Note::new(epoch(), progress());
-        assert!(note.is_above_its_offset());
-        assert_eq!(note.clone().within(Ok::<_, ()>(Offset::new(1502))), Ok(note.clone()));
-        let below = Note::new(epoch(), Progress::at(Offset::new(1000)));
-        assert_eq!(note.clone().within(Ok::<_, ()>(Offset::new(1501))), Ok(below));
-        assert_eq!(note.within(Err("no leader")), Err("no leader"), "and no claim");
-    }
-
-    #[test]
-    fn what_was_committed_of_a_topic_says_nothing_of_its_successor() {
-        let [one, other] = [1, 2].map(|id| Some(TopicId(id)));
-        let note = Note { topic: one, ..Note::new(epoch(), progress()) };
-        let in_topic = |note: &Note, now, connected| {
-            note.clone().in_topic(now, |topic| Some(topic) == connected)
-        };
-        assert_eq!(in_topic(&note, one, one), Ok(note.clone()));
-        let anew = Note { epoch: Some(epoch()), progress: None, topic: other };
-        assert_eq!(in_topic(&note, other, other), Ok(anew), "its epochs go on");
-        assert_eq!(in_topic(&note, None, one), Ok(note.clone()), "the brokers are silent");
-        assert!(in_topic(&note, None, other).is_err(), "and it may say nothing of ours");
-        let unnamed = Note { topic: None, ..note.clone() };
-        assert_eq!(in_topic(&unnamed, one, one), Ok(note));
-        assert_eq!(in_topic(&unnamed, None, one), Ok(unnamed), "commits of others are believed");
-    }
-
-    #[test]
-    fn what_was_finished_counts_if_nobody_has_claimed_the_partition_since() {
-        let committed = Note::new(epoch(), Progress::at(Offset::new(900)));
-        let finished = |epoch, last| {
-            let claim =
-                Claim { partition: PartitionId::new(LogId::new(0), Partition::new(0)), epoch };
-            Finished::new((claim, progress()), (Offset::new(last), 3))
-        };
-        let on = |note: &Note, epoch, writer| {
-            note.clone().and_finished(&finished(epoch, 1501).unwrap(), writer)
-        };
-        let and = |note: &Note, epoch| on(note, epoch, 3);
-        assert!(finished(epoch(), 1500).is_none(), "nobody could say whether that is still so");
-        assert_eq!(and(&committed, epoch()), Note::new(epoch(), progress()));
-        assert_eq!(on(&committed, epoch(), 4), committed, "another record lies there");
-        let other = epoch().next().unwrap();
-        assert_eq!(and(&committed, other), committed);
-        let forgotten = Note { progress: None, ..committed };
-        assert_eq!(and(&forgotten, epoch()), forgotten);
-        // Somebody else has moved the offset: his commit has no epoch.
-        let moved = Note { epoch: None, ..committed };
-        assert_eq!(and(&moved, epoch()), moved);
-    }
-
-    #[test]
-    fn what_has_room_fits() {
-        for characters in [64, 100, 4096] {
-            let text = BASE64.encode(vec![0; HEAD_BYTES + progress_bytes_max(characters)]);
-            assert!(VERSION.len() + text.len() <= characters);
-        }
-    }
-
-    /// The executor `Slots` counts on that.
-    #[test]
-    fn every_second_of_3000_records_has_room_in_what_brokers_take_by_default() {
-        assert!(Progress::bytes_max(1_500, 3_000) <= progress_bytes_max(4_096));
-    }
-}
+mod tests;

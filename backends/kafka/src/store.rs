@@ -15,9 +15,10 @@ use rdkafka::{Offset as Start, TopicPartitionList};
 use crate::KafkaLog;
 use crate::errors::{error, kind_of};
 use crate::log::is_of;
-use crate::metadata::Note;
+use crate::metadata::{Decoded, Ignored, Note};
+use crate::mirror::Evidence;
 use crate::names::check_subscription;
-use crate::native::{Consumer, Found, Place, TopicId, committed, committed_by, topic_ids};
+use crate::native::{Consumer, Found, Place, committed, committed_by, topic_ids};
 use crate::options::on_a_thread;
 
 /// The progress of the subscriptions of one topic, as their members commit it.
@@ -68,7 +69,7 @@ impl KafkaStore {
     ) -> Result<Vec<Option<Progress>>, Error> {
         let notes = self.ask(subscription, "read progress", Outsider::read_all).await?;
         let mut progress = Vec::new();
-        for (partition, note) in notes {
+        for (partition, Decoded { note, .. }) in notes {
             let partition = partition.get() as usize;
             progress.resize(progress.len().max(partition + 1), None);
             progress[partition] = note.progress;
@@ -95,13 +96,17 @@ impl OffsetStore for KafkaStore {
     ) -> Result<Option<(Epoch, Progress)>, Error> {
         let partition = self.partition(key)?;
         self.ask(&key.subscription, "claim a partition", move |outsider| {
-            let found = outsider.read(partition)?;
+            let Decoded { note: found, ignored, .. } = outsider.read(partition)?;
             let topic = found.topic;
             let Some((epoch, progress)) = next_claim(found, floor, start)? else {
                 return Ok(None);
             };
             let note = Note { epoch: Some(epoch), progress: Some(progress.clone()), topic };
             outsider.write(partition, &note, progress.next)?;
+            if let Some(ignored) = ignored {
+                let number = partition.get().cast_signed();
+                ignored.log(&outsider.group, outsider.log.topic(), number, progress.next);
+            }
             Ok(Some((epoch, progress)))
         })
         .await
@@ -112,7 +117,7 @@ impl OffsetStore for KafkaStore {
         for Commit { key, epoch, progress } in batch {
             let (partition, epoch, progress) = (self.partition(key)?, *epoch, (*progress).clone());
             let answer = self.ask(&key.subscription, "commit to Kafka", move |outsider| {
-                let found = outsider.read(partition)?;
+                let found = outsider.read(partition)?.note;
                 let claimed = found.epoch;
                 if let Some(newer) = claimed.filter(|claimed| *claimed > epoch) {
                     return Ok(Committed::Fenced(newer));
@@ -148,7 +153,7 @@ impl OffsetStore for KafkaStore {
             })?;
             let mut keys = Vec::new();
             for (name, found) in names.into_iter().zip(found) {
-                for (partition, note) in notes(found).filter_map(Result::ok) {
+                for (partition, Decoded { note, .. }) in notes(found).filter_map(Result::ok) {
                     if note.progress.is_some() {
                         let (subscription, log) = (name.into(), log.info().uuid);
                         keys.push(Key { subscription, log, partition });
@@ -169,7 +174,7 @@ impl OffsetStore for KafkaStore {
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         let partition = self.partition(key)?;
         self.ask(&key.subscription, "forget progress", move |outsider| {
-            let note = outsider.read(partition)?;
+            let note = outsider.read(partition)?.note;
             let Some(progress) = &note.progress else { return Ok(()) };
             let (epoch, next) = (note.epoch.unwrap_or(Epoch::FIRST), progress.next);
             let forgotten = Note { epoch: Some(epoch), progress: None, ..note };
@@ -211,7 +216,7 @@ pub(crate) async fn keys_of(
         let mut keys = Vec::new();
         for topic in topics {
             let notes = outsider.committed(partitions_of(&topic))?;
-            let begun = notes.into_iter().filter(|(_, note)| note.progress.is_some());
+            let begun = notes.into_iter().filter(|(_, found)| found.note.progress.is_some());
             keys.extend(begun.map(|(partition, _)| Key {
                 subscription: Arc::clone(&subscription),
                 log: topic.uuid,
@@ -221,6 +226,35 @@ pub(crate) async fn keys_of(
         Ok(keys)
     })
     .await
+}
+
+/// Rewrites the commits that were copied into a group without members as commits of these topics. Must be called
+/// before joining, which destroys the [`Evidence`] that they are copies.
+pub(crate) fn adopt_copies(
+    log: KafkaLog,
+    group: &str,
+    topics: &[Arc<LogInfo>],
+) -> Result<(), Error> {
+    if !Evidence::new(&log.0.known.inquiry, group).is_imported() {
+        return Ok(());
+    }
+    let doing = "adopt mirrored commits";
+    let outsider = Outsider::new(log, group, doing)?;
+    let mut list = TopicPartitionList::new();
+    for topic in topics {
+        let commits = outsider.committed(partitions_of(topic))?;
+        for (partition, Decoded { note, ignored, .. }) in outsider.in_topic(topic, commits)? {
+            if let (Some(Ignored::Copied), Some(progress)) = (ignored, &note.progress) {
+                let number = partition.get().cast_signed();
+                Ignored::Copied.log(group, &topic.name, number, progress.next);
+                outsider.add(&mut list, (topic, partition), &note, progress.next);
+            }
+        }
+    }
+    if list.count() == 0 {
+        return Ok(());
+    }
+    outsider.consumer.commit(&list).map_err(|cause| error(doing, cause))
 }
 
 /// Up to where the subscription has committed these partitions of topics.
@@ -256,14 +290,16 @@ fn partitions_of(topic: &LogInfo) -> TopicPartitionList {
 }
 
 /// What is committed, where anything is.
-fn notes(found: Vec<Found>) -> impl Iterator<Item = Result<(Partition, Note), (Partition, Code)>> {
+fn notes(
+    found: Vec<Found>,
+) -> impl Iterator<Item = Result<(Partition, Decoded), (Partition, Code)>> {
     found.into_iter().filter_map(|(place, text, result)| {
         let partition = Partition::new(place.partition.unsigned_abs());
         match result {
             Err(code) => Some(Err((partition, code))),
             Ok(()) => {
                 let offset = Offset::new(u64::try_from(place.offset).ok()?);
-                Some(Ok((partition, Note::decode(offset, &text))))
+                Some(Ok((partition, Decoded::new(offset, &text))))
             }
         }
     })
@@ -291,44 +327,61 @@ impl Outsider {
             .in_partition(PartitionId::new(LogId::new(0), partition))
     }
 
-    fn read(&self, partition: Partition) -> Result<Note, Error> {
+    fn read(&self, partition: Partition) -> Result<Decoded, Error> {
         let mut list = TopicPartitionList::new();
         list.add_partition(self.log.topic(), partition.get().cast_signed());
-        let note = self.committed(list)?.pop().map(|(_, note)| note).unwrap_or_default();
-        self.in_topic(partition, note, self.topic())
+        let found = self.committed(list)?.pop().map(|(_, found)| found).unwrap_or_default();
+        Ok(self.in_topic(&self.log.info(), vec![(partition, found)])?.remove(0).1)
     }
 
-    fn read_all(&self) -> Result<Vec<(Partition, Note)>, Error> {
-        let (notes, topic) = (self.committed(all_partitions(&self.log))?, self.topic());
-        let notes = notes.into_iter();
-        notes.map(|(of, note)| Ok((of, self.in_topic(of, note, topic)?))).collect()
+    fn read_all(&self) -> Result<Vec<(Partition, Decoded)>, Error> {
+        self.in_topic(&self.log.info(), self.committed(all_partitions(&self.log))?)
     }
 
-    fn in_topic(&self, of: Partition, note: Note, now: Option<TopicId>) -> Result<Note, Error> {
-        let (log, name) = (self.log.info().uuid, self.log.topic());
-        let note = note.in_topic(now, |topic| is_of(log, &self.log.0.cluster, name, topic));
-        note.map_err(|code| self.error(kind_of(code), of).with_hint(code.to_string()))
+    /// What these commits say of the topic that has the name now.
+    fn in_topic(
+        &self,
+        LogInfo { name, uuid, .. }: &LogInfo,
+        commits: Vec<(Partition, Decoded)>,
+    ) -> Result<Vec<(Partition, Decoded)>, Error> {
+        let ids = topic_ids(self.consumer.client(), &[name], ASK_WITHIN);
+        let here = ((*uuid).into(), ids.ok().and_then(|mut ids| ids.remove(name)?));
+        let evidence = Evidence::new(&self.log.0.known.inquiry, &self.group);
+        let is_connected = |topic| is_of(*uuid, &self.log.0.cluster, name, topic);
+        let resolve =
+            |(of, found): (Partition, Decoded)| match found
+                .in_topic(here, is_connected, |topic| evidence.is_source(topic))
+            {
+                Ok(found) => Ok((of, found)),
+                Err(code) => Err(self.error(kind_of(code), of).with_hint(code.to_string())),
+            };
+        commits.into_iter().map(resolve).collect()
     }
 
-    /// Which topic has the name now.
-    fn topic(&self) -> Option<TopicId> {
-        let name = self.log.topic();
-        topic_ids(self.consumer.client(), &[name], ASK_WITHIN).ok()?.remove(name)?
-    }
-
-    fn committed(&self, list: TopicPartitionList) -> Result<Vec<(Partition, Note)>, Error> {
+    fn committed(&self, list: TopicPartitionList) -> Result<Vec<(Partition, Decoded)>, Error> {
         let failed = |cause| error(self.doing, cause);
         let found = self.consumer.committed_offsets(list, ASK_WITHIN).map_err(failed)?;
         let refused = |(partition, code)| self.error(kind_of(code), partition);
         notes(committed(&found)).map(|note| note.map_err(refused)).collect()
     }
 
-    fn write(&self, partition: Partition, note: &Note, offset: Offset) -> Result<(), Error> {
-        let mut list = TopicPartitionList::new();
-        let mut element = list.add_partition(self.log.topic(), partition.get().cast_signed());
+    fn add(
+        &self,
+        list: &mut TopicPartitionList,
+        (topic, partition): (&LogInfo, Partition),
+        note: &Note,
+        offset: Offset,
+    ) {
+        let mut element = list.add_partition(&topic.name, partition.get().cast_signed());
         // Never negative.
         let _ = element.set_offset(Start::Offset(Note::place(offset)));
-        element.set_metadata(note.encode(offset));
+        let characters_max = self.log.0.known.options.progress_bytes_max;
+        element.set_metadata(note.encode(offset, topic.uuid.into(), characters_max));
+    }
+
+    fn write(&self, partition: Partition, note: &Note, offset: Offset) -> Result<(), Error> {
+        let mut list = TopicPartitionList::new();
+        self.add(&mut list, (&self.log.info(), partition), note, offset);
         self.consumer.commit(&list).map_err(|cause| match cause.rdkafka_error_code() {
             Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
                 self.error(ErrorKind::Locked, partition).with_hint(

@@ -16,6 +16,8 @@ use crate::native::TopicId;
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 /// The wait before a claim that could not be made is tried again.
 const CLAIM_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// A claim that fails for so long is answered with a transient error: the consumer reports it and claims again.
+const CLAIM_WITHIN: Duration = Duration::from_secs(10);
 /// A topic that no broker knows for so long is not there. One that has just started, and a client that
 /// has just heard of new partitions, say so of any. As long as librdkafka believes it of what it reads.
 pub(super) const MISSING_WITHIN: Duration = Duration::from_secs(30);
@@ -28,6 +30,8 @@ pub(super) struct Ledger {
     left: HashMap<PartitionId, Finished>,
     /// Claims that are to be made, and from when on.
     claims: Vec<(Instant, ClaimAsk)>,
+    /// When the latest claim of each partition was asked for.
+    asked: HashMap<PartitionId, Instant>,
     sent: HashMap<usize, Sent>,
     ids: usize,
     /// A claim was asked for.
@@ -67,13 +71,14 @@ struct Flight {
 }
 
 /// One partition of a commit: where it stands, and what is to be written beside it.
-pub(super) type Line = (PartitionId, Offset, String);
+pub(super) type Line = (PartitionId, Offset, Note);
 
 impl Ledger {
     // ---- Claims ----------------------------------------------------------------------------
 
     pub(super) fn ask(&mut self, claim: ClaimAsk, now: Instant) {
         self.is_used = true;
+        self.asked.insert(claim.partition, now);
         self.claims.push((now, claim));
     }
 
@@ -105,7 +110,12 @@ impl Ledger {
     }
 
     /// It could not be made now. Whoever takes the partition away ends the wait.
-    pub(super) fn claim_again(&mut self, ask: ClaimAsk, now: Instant) {
+    pub(super) fn claim_again(&mut self, ask: ClaimAsk, code: Code, now: Instant) {
+        if self.asked.get(&ask.partition).is_some_and(|asked| now >= *asked + CLAIM_WITHIN) {
+            let error = Error::new(ErrorKind::Unavailable, "claim a partition");
+            let error = error.in_partition(ask.partition).with_hint(code.to_string());
+            return drop(ask.answer.send(Err(error)));
+        }
         self.claims.push((now + CLAIM_AGAIN_AFTER, ask));
     }
 
@@ -128,7 +138,7 @@ impl Ledger {
             let Raise { ask, epoch, progress, topic } = raise;
             let note =
                 Note { epoch: Some(*epoch), progress: Some(progress.clone()), topic: *topic };
-            (ask.partition, progress.next, note.encode(progress.next))
+            (ask.partition, progress.next, note)
         };
         let lines = claims.iter().map(line).collect();
         (self.send(What::Claims(claims), now), lines)
@@ -154,7 +164,7 @@ impl Ledger {
             if let Some((epoch, topic)) = owned.filter(|(epoch, _)| *epoch == claim.epoch) {
                 let next = progress.next;
                 let note = Note { epoch: Some(epoch), progress: Some(progress), topic };
-                lines.push((claim.partition, next, note.encode(next)));
+                lines.push((claim.partition, next, note));
             }
         }
         if lines.is_empty() {
@@ -198,7 +208,9 @@ impl Ledger {
             None => tracing::info!(target: "procession::kafka", "a commit was answered too late"),
             // Only when it has no answer.
             Some(What::Looks(claims)) => {
-                claims.into_iter().for_each(|claim| self.claim_again(claim, now));
+                claims
+                    .into_iter()
+                    .for_each(|claim| self.claim_again(claim, Code::OperationTimedOut, now));
             }
             Some(What::Claims(claims)) => {
                 for Raise { ask, epoch, progress, topic } in claims {
@@ -210,7 +222,7 @@ impl Ledger {
                             // Whoever asked may be gone, which is why nobody minds.
                             let _ = ask.answer.send(Ok(Some((epoch, progress))));
                         }
-                        Err(code) if self.may_pass(code, now) => self.claim_again(ask, now),
+                        Err(code) if self.may_pass(code, now) => self.claim_again(ask, code, now),
                         Err(code) => {
                             let error = refused(ask.partition, code, false);
                             let _ = ask.answer.send(Err(error));

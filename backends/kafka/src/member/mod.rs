@@ -51,8 +51,10 @@ use self::seat::KafkaSeat;
 use crate::errors::{error, explain, kind_of};
 use crate::inquiry::Inquiry;
 use crate::log::is_of;
+use crate::metadata::Origin;
 use crate::native::{Feed, GroupClient, TopicId};
 use crate::options::on_a_thread;
+use crate::store::adopt_copies;
 use crate::topic::identify;
 use crate::{KafkaLog, KafkaOptions, Protocol};
 
@@ -118,6 +120,11 @@ impl Joining {
     fn is_same(&self, topic: &str, id: TopicId) -> bool {
         let at = self.topics.iter().position(|known| known == topic);
         at.is_some_and(|at| is_of(self.uuids[at], &self.cluster, topic, id))
+    }
+
+    fn origin(&self, topic: &str) -> Option<Origin> {
+        let at = self.topics.iter().position(|known| known == topic)?;
+        Some((*self.uuids.get(at)?).into())
     }
 
     /// Who keeps a log and joins again may find other topics under their names. A store of the user would give them the
@@ -234,6 +241,12 @@ impl Membership for Member {
                 }
                 answer => break answer?,
             }
+        }
+        let (own, group) = (log.clone(), joining.group.clone());
+        let adopt = move || adopt_copies(own, &group, &infos);
+        if let Err(error) = on_a_thread("join the group", adopt).await {
+            // Usually another member has adopted them and joined. If not, the claims log what they discard.
+            tracing::info!(target: "procession::kafka", "{error}");
         }
         let (client, feed) = joining.join()?;
         desk.open(client.queue());

@@ -76,6 +76,7 @@ pub(super) struct Owner {
     /// Partitions whose position librdkafka takes for out of range, and when to look after them.
     stalled: Vec<(Instant, PartitionId)>,
     missing: Missing,
+    check_ids_at: Instant,
     handoff: Option<Handoff>,
     /// Not ours any more, and librdkafka was not told yet; where they were read.
     forgotten: Vec<(PartitionId, Offset)>,
@@ -147,6 +148,7 @@ impl Owner {
             ledger: Ledger::default(),
             stalled: Vec::new(),
             missing: Missing::default(),
+            check_ids_at: Instant::now() + looks::CHECK_IDS_EVERY,
             handoff: None,
             forgotten: Vec::new(),
             pulse: Pulse::new(manner.session, clock::now()),
@@ -174,6 +176,7 @@ impl Owner {
         self.replace_client();
         self.go_on_with_stalled();
         self.go_on_with_missing();
+        self.look_for_recreated(Instant::now());
         self.claim();
         self.serve_events();
         ControlFlow::Continue(())
@@ -261,6 +264,7 @@ impl Owner {
                 Sight::Bounds(position, bounds) => self.out_of_range(position, bounds),
                 Sight::Topics(known) => self.topics_seen(known),
                 Sight::Woken => self.is_waking = false,
+                Sight::Recreated(topic) => self.recreated(&topic),
             }
         }
         for commit in commits {

@@ -24,6 +24,8 @@ pub(super) struct Pulse {
     heard: Duration,
     /// Partitions of ours with a commit that it has not taken, and since when.
     unheard: BTreeMap<PartitionId, Duration>,
+    /// The earliest of those times, which every poll needs.
+    unheard_since: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +37,14 @@ struct Doubt {
 
 impl Pulse {
     pub(super) const fn new(session: Duration, now: Duration) -> Self {
-        Self { session, last: now, doubt: None, heard: now, unheard: BTreeMap::new() }
+        Self {
+            session,
+            last: now,
+            doubt: None,
+            heard: now,
+            unheard: BTreeMap::new(),
+            unheard_since: None,
+        }
     }
 
     pub(super) const fn session(&self) -> Duration {
@@ -55,6 +64,7 @@ impl Pulse {
     /// A commit of this partition was sent. If it fails it is sent again for as long as the partition is ours.
     pub(super) fn sent(&mut self, partition: PartitionId, now: Duration) {
         self.unheard.entry(partition).or_insert(now);
+        self.unheard_since.get_or_insert(now);
     }
 
     /// The group has taken the commit of this number.
@@ -62,11 +72,13 @@ impl Pulse {
         self.doubt = self.doubt.filter(|doubt| commit <= doubt.commit);
         self.heard = now;
         self.unheard.clear();
+        self.unheard_since = None;
     }
 
     /// Nothing more is committed of it.
     pub(super) fn lost(&mut self, partition: PartitionId) {
         self.unheard.remove(&partition);
+        self.unheard_since = self.unheard.values().min().copied();
     }
 
     /// Up to when turns may start, unless we look around before.
@@ -75,10 +87,10 @@ impl Pulse {
             return Duration::ZERO;
         }
         let looked = self.last + self.session / 2;
-        match self.unheard.values().min() {
+        match self.unheard_since {
             // Who was idle for long asks for the first time, and gets a moment for the answer.
             Some(since) => {
-                looked.min((self.heard + self.session / 2).max(*since + self.session / 8))
+                looked.min((self.heard + self.session / 2).max(since + self.session / 8))
             }
             None => looked,
         }

@@ -207,12 +207,11 @@ impl GroupClient {
         mut partitions: TopicPartitionList,
         within: Duration,
     ) -> HashMap<(String, i32), u64> {
-        let millis = i32::try_from(within.as_millis()).unwrap_or(i32::MAX);
         // `End` is always valid. It is negative, and stays in the list where there is no answer.
         let _ = partitions.set_all_offsets(rdkafka::Offset::End);
         // SAFETY: both are alive.
         let found = unsafe {
-            bindings::rd_kafka_offsets_for_times(self.native(), partitions.ptr(), millis);
+            code::rd_kafka_offsets_for_times(self.native(), partitions.ptr(), millis(within));
             places(partitions.ptr())
         };
         let answered =

@@ -24,6 +24,7 @@ mod message;
 mod partitioner;
 mod producer;
 mod queue;
+mod simple_group;
 mod topics;
 
 pub(crate) use admin::{create_topic, topic_config};
@@ -39,6 +40,7 @@ pub(crate) use message::Message;
 pub(crate) use partitioner::{Partitioner, librdkafka_routes};
 pub(crate) use producer::{Producer, Report};
 pub(crate) use queue::Queue;
+pub(crate) use simple_group::is_simple_group;
 pub(crate) use topics::{TopicId, topic_ids};
 
 /// The broker that answers for administration, as the cluster's first answer named it.

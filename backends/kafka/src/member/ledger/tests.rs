@@ -150,3 +150,17 @@ fn a_topic_that_no_broker_knows_is_missing_only_after_a_while() {
     assert_eq!(try_at(31, unknown), ["unknown"], "counted from the last answer to the contrary");
     assert_eq!(try_at(61, unknown), ["refused"]);
 }
+
+#[test]
+fn a_claim_that_keeps_failing_is_reported_as_a_transient_error() {
+    let (mut ledger, now) = (Ledger::default(), Instant::now());
+    let (answer, mut answered) = oneshot::channel();
+    ledger.ask(ClaimAsk { partition: partition(0), floor: Epoch::FIRST, start: None, answer }, now);
+    for now in [now, now + CLAIM_WITHIN] {
+        assert!(answered.try_recv().unwrap().is_none());
+        let ask = ledger.take_claims(now).remove(0);
+        ledger.claim_again(ask, Code::LeaderNotAvailable, now);
+    }
+    let error = answered.try_recv().unwrap().unwrap().unwrap_err();
+    assert!(error.is_retryable() && error.to_string().contains("Leader"), "{error}");
+}

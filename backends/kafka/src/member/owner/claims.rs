@@ -1,5 +1,6 @@
 //! Claims and commits: what is committed is looked up, and written through the consumer.
 
+use std::collections::HashMap;
 use std::time::Instant;
 
 use procession_core::{Error, ErrorKind};
@@ -13,7 +14,7 @@ use crate::errors::kind_of;
 use crate::member::MADE_ANEW;
 use crate::member::desk::ClaimAsk;
 use crate::member::ledger::{Line, Raise};
-use crate::metadata::Note;
+use crate::metadata::Decoded;
 use crate::native::Place;
 use crate::store::next_claim;
 
@@ -59,20 +60,25 @@ impl Owner {
             Ok(found) => found,
             Err(code) => return asks.into_iter().for_each(|ask| self.cannot_claim(ask, code)),
         };
+        let by_partition = |(place, found): Looked| Some((self.partition(&place)?, found));
+        let found: HashMap<_, _> = found.into_iter().filter_map(by_partition).collect();
         let mut raises = Vec::new();
         for ask in asks {
-            let of = |(place, _): &&Looked| self.partition(place) == Some(ask.partition);
-            let note = match found.iter().find(of) {
-                Some((_, Err(code))) => {
+            let Decoded { note, ignored, .. } = match found.get(&ask.partition) {
+                Some(Err(code)) => {
                     self.cannot_claim(ask, *code);
                     continue;
                 }
-                Some((_, Ok(note))) => note.clone(),
-                None => Note::default(),
+                Some(Ok(found)) => found.clone(),
+                None => Decoded::default(),
             };
             let topic = note.topic;
             match next_claim(note, ask.floor, ask.start) {
                 Ok(Some((epoch, progress))) => {
+                    if let Some(ignored) = ignored {
+                        let (name, number) = (self.topic(ask.partition), number(ask.partition));
+                        ignored.log(&self.joining.group, name, number, progress.next);
+                    }
                     raises.push(Raise { ask, epoch, progress, topic });
                 }
                 Ok(None) => drop(ask.answer.send(Ok(None))),
@@ -92,7 +98,7 @@ impl Owner {
             return drop(ask.answer.send(Err(error)));
         }
         if self.ledger.may_pass(code, now) {
-            return self.ledger.claim_again(ask, now);
+            return self.ledger.claim_again(ask, code, now);
         }
         let error = Error::new(kind_of(code), "read the progress that is committed to Kafka")
             .in_partition(ask.partition)
@@ -116,12 +122,14 @@ impl Owner {
         }
         let mut list = TopicPartitionList::with_capacity(lines.len());
         let now = clock::now();
-        for (partition, offset, text) in lines {
+        for (partition, offset, note) in lines {
             self.pulse.sent(partition, now);
             let mut element = list.add_partition(self.topic(partition), number(partition));
             // An offset that Kafka can name, and text without a zero in it.
             let _ = element.set_offset(Start::Offset(offset.get().cast_signed()));
-            element.set_metadata(text);
+            let origin = self.joining.uuids[partition.log.get() as usize].into();
+            let characters_max = self.joining.options.progress_bytes_max;
+            element.set_metadata(note.encode(offset, origin, characters_max));
         }
         if let Err(code) = self.client.commit(&list, id) {
             self.ledger.answered(id, |_| Err(code), Instant::now());
@@ -134,17 +142,14 @@ impl Owner {
         partitions: &[(Place, Result<(), Code>)],
         result: Result<(), Code>,
     ) {
-        let answers: Vec<_> = partitions
+        let answers: HashMap<_, _> = partitions
             .iter()
             .filter_map(|(place, answer)| Some((self.partition(place)?, result.and(*answer))))
             .collect();
-        if answers.iter().any(|(_, answer)| answer.is_ok()) {
+        if answers.values().any(Result::is_ok) {
             self.pulse.taken(id, clock::now());
         }
-        let answer = |partition| {
-            let found = answers.iter().find(|(of, _)| *of == partition);
-            found.map_or(result, |(_, answer)| *answer)
-        };
+        let answer = |partition| answers.get(&partition).copied().unwrap_or(result);
         self.ledger.answered(id, answer, Instant::now());
     }
 }

@@ -13,12 +13,16 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::Owner;
 use crate::member::Joining;
-use crate::metadata::{Finished, Note};
+use crate::metadata::{Decoded, Finished, Ignored};
+use crate::mirror::Evidence;
 use crate::native::{GroupClient, Place, committed, topic_ids};
 use crate::read::{self, writers};
 
 /// How long a question may take.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
+
+/// How often the ids of the topics are checked.
+pub(super) const CHECK_IDS_EVERY: Duration = Duration::from_secs(10);
 
 /// What was found out.
 #[derive(Debug)]
@@ -31,10 +35,12 @@ pub(in crate::member) enum Sight {
     Topics(Option<BTreeSet<String>>),
     /// The request that wakes fetchers has ended.
     Woken,
+    /// This topic was deleted and recreated since its log was connected.
+    Recreated(String),
 }
 
 /// What is committed of a partition.
-pub(in crate::member) type Looked = (Place, Result<Note, Code>);
+pub(in crate::member) type Looked = (Place, Result<Decoded, Code>);
 
 /// What we had finished of partitions when they were lost, by topic and number.
 pub(super) type Left = HashMap<read::Place, Finished>;
@@ -62,6 +68,25 @@ impl Owner {
     /// Asks which topics there are. Says whether the question is under way.
     pub(super) fn look_for_topics(&mut self) -> bool {
         self.look(|client| Sight::Topics(client.topics(ASK_WITHIN).ok()))
+    }
+
+    /// Checks the ids of the topics, if that is due. librdkafka continues at the old position in a recreated topic,
+    /// and reports nothing if that position exists.
+    pub(super) fn look_for_recreated(&mut self, now: Instant) {
+        if now < self.check_ids_at {
+            return;
+        }
+        self.check_ids_at = now + CHECK_IDS_EVERY;
+        let (joining, desk) = (self.joining.clone(), Arc::clone(&self.desk));
+        self.aside(move || {
+            let names: Vec<_> = joining.topics.iter().map(String::as_str).collect();
+            let ids = topic_ids(joining.inquiry.client().client(), &names, ASK_WITHIN);
+            for (name, id) in ids.unwrap_or_default() {
+                if id.is_some_and(|id| !joining.is_same(&name, id)) {
+                    desk.order(|orders| orders.found.push(Sight::Recreated(name)));
+                }
+            }
+        });
     }
 
     /// Sends a request to the leaders of the resumed partitions. Returns whether it is in flight.
@@ -114,44 +139,66 @@ fn notes(
         true => HashMap::new(),
         false => writers(&joining.options, records, ASK_WITHIN).unwrap_or_default(),
     };
-    let read = |(place, text, result): (Place, String, Result<(), Code>)| {
-        let offset = u64::try_from(place.offset).ok();
-        let note = offset.map(|offset| Note::decode(Offset::new(offset), &text));
-        let is_whole = offset.zip(note.as_ref()).is_some_and(|(offset, note)| {
-            !left.is_empty() && note.encode(Offset::new(offset)) == text
-        });
-        let (note, topic) = (note.unwrap_or_default(), ids.get(&place.topic).copied().flatten());
+    let evidence = Evidence::new(&joining.inquiry, &joining.group);
+    let read = |place: &Place, text: &str, result: Result<(), Code>| {
+        let topic = ids.get(&place.topic).copied().flatten();
         let is_same = |topic| joining.is_same(&place.topic, topic);
-        let note = match topic {
-            Some(topic) if !is_same(topic) => Err(Code::InconsistentTopicId),
-            topic => result.and_then(|()| note.in_topic(topic, is_same)),
-        };
+        if topic.is_some_and(|topic| !is_same(topic)) {
+            return Err(Code::InconsistentTopicId);
+        }
+        result?;
+        let here = (joining.origin(&place.topic).ok_or(Code::UnknownTopic)?, topic);
+        let offset = u64::try_from(place.offset).map(Offset::new);
+        let found = offset.map(|offset| Decoded::new(offset, text)).unwrap_or_default();
+        let mut found = found.in_topic(here, is_same, |topic| evidence.is_source(topic))?;
         let key = (place.topic.clone(), place.partition);
-        // Who has moved the offset means it, though our text may still lie beside it.
-        let finished = left.get(&key).filter(|_| is_whole).zip(writers.get(&key));
-        let note = note.map(|note| match finished {
-            Some((finished, writer)) => note.and_finished(finished, *writer),
-            None => note,
-        });
-        (place, note)
+        // An offset that was moved takes precedence over what we had finished.
+        if found.ignored.is_none()
+            && let Some((finished, writer)) = left.get(&key).zip(writers.get(&key))
+        {
+            found.note = found.note.and_finished(finished, *writer);
+        }
+        Ok(found)
     };
-    let mut looked: Vec<Looked> = committed(&list).into_iter().map(read).collect();
+    let mut looked = Vec::new();
+    for (place, text, result) in committed(&list) {
+        let found = read(&place, &text, result);
+        looked.push((place, found));
+    }
     // A broker that hangs costs those behind it their answer: another time they come first.
     let first = id % looked.len().max(1);
     looked.rotate_left(first);
-    let deadline = Instant::now() + ASK_WITHIN;
-    for (place, note) in &mut looked {
-        let Some(claimed) = note.as_ref().ok().filter(|note| note.is_above_its_offset()) else {
-            continue;
-        };
-        // Nothing above the end of the log can be finished. Without an answer there is no claim.
-        let end = match deadline.saturating_duration_since(Instant::now()) {
-            Duration::ZERO => Err(Code::OperationTimedOut),
-            left => bounds(client, &place.topic, place.partition, left).map(|(_, end)| end),
-        };
-        *note = claimed.clone().within(end);
-    }
+    check_ends(client, &mut looked);
     Ok(looked)
+}
+
+/// Nothing above the end of the log can be finished. Without an answer there is no claim.
+fn check_ends(client: &GroupClient, looked: &mut [Looked]) {
+    let has_ranges = |found: &&Decoded| found.note.is_above_its_offset();
+    let mut list = TopicPartitionList::new();
+    for (place, found) in &*looked {
+        if found.as_ref().is_ok_and(|found| has_ranges(&found)) {
+            list.add_partition(&place.topic, place.partition);
+        }
+    }
+    let ends = if list.count() > 1 { client.ends(list, ASK_WITHIN) } else { HashMap::new() };
+    let deadline = Instant::now() + ASK_WITHIN;
+    for (place, found) in looked {
+        let Some(mut claimed) = found.as_ref().ok().filter(has_ranges).cloned() else { continue };
+        let left = deadline.saturating_duration_since(Instant::now());
+        let end = match ends.get(&(place.topic.clone(), place.partition)) {
+            Some(end) => Ok(Offset::new(*end)),
+            None if left.is_zero() => Err(Code::OperationTimedOut),
+            // One partition without a leader can fail the request for all of them.
+            None => bounds(client, &place.topic, place.partition, left).map(|(_, end)| end),
+        };
+        *found = claimed.note.clone().within(end).map(|note| {
+            if note != claimed.note {
+                (claimed.note, claimed.ignored) = (note, Some(Ignored::Truncated));
+            }
+            claimed
+        });
+    }
 }
 
 fn bounds(

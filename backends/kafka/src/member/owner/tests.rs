@@ -8,6 +8,7 @@ use rdkafka::types::RDKafkaRespErr;
 use super::*;
 use crate::KafkaLog;
 use crate::inquiry::Inquiry;
+use crate::log::uuid_of;
 use crate::member::home::home;
 use crate::member::tests::Ear;
 
@@ -18,7 +19,7 @@ fn owner(cluster: &MockCluster<'_, impl rdkafka::ClientContext>) -> (Owner, Arc<
     let options = KafkaLog::connect(cluster.bootstrap_servers(), "topic");
     let (group, topics) = ("group".to_owned(), vec!["topic".to_owned()]);
     let inquiry = Arc::new(Inquiry::new(options.settings.client(&[], &[])).unwrap());
-    let (uuids, cluster) = (Vec::new(), String::new());
+    let (uuids, cluster) = (vec![uuid_of("", "topic", None)], String::new());
     let joining = Joining { options, group, topics, partitions: vec![1], uuids, cluster, inquiry };
     let (client, feed) = joining.join().unwrap();
     let second = Duration::from_secs(1);

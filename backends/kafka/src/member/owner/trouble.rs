@@ -10,6 +10,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::Owner;
 use crate::context::passing;
 use crate::errors::{is_cut_off, kind_of};
+use crate::member::MADE_ANEW;
 use crate::native::Place;
 
 /// The wait before a question that had no answer is asked again.
@@ -118,6 +119,11 @@ impl Owner {
             let hint = format!("no broker knows the topic \"{}\"", topics[gone]);
             self.inlet.event(Event::Failed(error.with_hint(hint)));
         }
+    }
+
+    pub(super) fn recreated(&self, topic: &str) {
+        let error = Error::new(ErrorKind::NotFound, format!("consume topic \"{topic}\""));
+        self.inlet.event(Event::Failed(error.with_hint(MADE_ANEW)));
     }
 
     /// The log has no record at our position any more, or librdkafka thinks so. This is what it has.
