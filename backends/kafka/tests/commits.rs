@@ -12,8 +12,11 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use futures::executor::block_on;
-use procession_core::{ErrorKind, Offset, Progress, Record};
+use procession_core::{Error, ErrorKind, Offset, Progress, Record, Start};
+use rdkafka::ClientConfig;
 use rdkafka::TopicPartitionList;
+use rdkafka::admin::{AdminClient, AdminOptions};
+use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{CommitMode, Consumer};
 use siphasher::sip::SipHasher13;
 use support::{Admin, Site, broker};
@@ -74,6 +77,25 @@ fn metadata_that_is_ignored_is_logged() {
     }
 }
 
+/// When the offsets of an empty group expire, the broker deletes the group.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_start_after_the_offsets_are_gone_is_logged_with_its_position() {
+    let (site, _) = handled_100();
+    site.fill(1, 10);
+    let admin: AdminClient<DefaultClientContext> =
+        ClientConfig::new().set("bootstrap.servers", broker()).create().unwrap();
+    for (start, records, said) in
+        [(Start::Latest, 0, "offset 110"), (Start::Earliest, 110, "offset 0")]
+    {
+        let deleted = block_on(admin.delete_groups(&[&site.subscription], &AdminOptions::new()));
+        deleted.unwrap().remove(0).unwrap();
+        let run = site.builder("m").start(start).until_end().run(|_| async { Ok::<_, Error>(()) });
+        assert_eq!(block_on(run).unwrap().records_done, records);
+        assert_logged(&site, said);
+    }
+}
+
 /// Its position exists in the new topic too, so no fetch is out of range.
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
@@ -128,10 +150,11 @@ fn commit(site: &Site, offset: i64, text: &str) {
     site.outsider().commit(&list, CommitMode::Sync).unwrap();
 }
 
+/// Checks and removes what was logged for the subscription.
 #[track_caller]
 fn assert_logged(site: &Site, said: &str) {
-    let mut lines = LINES.lock().unwrap().clone();
-    lines.retain(|line| line.contains(&site.subscription) && line.contains(&site.topic));
+    let is_of_site = |line: &mut String| line.contains(&site.subscription);
+    let lines: Vec<_> = LINES.lock().unwrap().extract_if(.., is_of_site).collect();
     assert!(lines.iter().any(|line| line.contains(said)), "no {said:?} in {lines:?}");
 }
 
