@@ -2,8 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
-use procession::{Batch, Budget, Error, Failure, Log, Partition, Policy, Record, Turn};
+use procession::{
+    Batch, Budget, Chains, ChainsOptions, Claim, Epoch, Error, Failure, GroupExecutor, Log, LogId,
+    Offset, Partition, PartitionId, Policy, Progress, Record, Turn, Want,
+};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms};
@@ -80,5 +84,26 @@ fn large_records_that_are_retried_stay_within_the_byte_budget() {
         });
         assert_eq!(run.await.unwrap().records_skipped, 192);
         assert!(peak.load(Ordering::SeqCst) < 14, "{peak:?} MiB were held");
+    });
+}
+
+/// Each partition fills its share before the next one makes the shares smaller.
+#[test]
+fn partitions_that_are_claimed_one_by_one_do_not_multiply_the_budget() {
+    Virtual::new().block_on(async {
+        let (log, now) = (backlog().await, Instant::now());
+        let mut chains = Chains::new(ChainsOptions::new().budget(BUDGET));
+        for partition in (0..64).map(Partition::new) {
+            let id = PartitionId::new(LogId::new(0), partition);
+            let claim = Claim { partition: id, epoch: Epoch::FIRST };
+            chains.assign(claim, &Progress::default(), now);
+            let (_, max) = chains.credit().unwrap();
+            if !chains.is_over_budget() {
+                let chunks = log.read(&[Want { partition, from: Offset::ZERO, max }], max).await;
+                chains.admit(claim, chunks.unwrap().remove(0), now);
+            }
+        }
+        let held = chains.load().held.bytes >> 20;
+        assert!((18..20).contains(&held), "{held} MiB are held");
     });
 }

@@ -1,6 +1,6 @@
 //! The claims, what each holds, and how much more it may have.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use crate::types::{Budget, Claim, PartitionId, Progress};
 
@@ -34,8 +34,17 @@ pub(super) struct Claims {
     /// Slots whose window has moved by less than a batch, and when they are announced.
     deferred: Vec<u32>,
     deferred_until: Option<Nanos>,
-    /// Slots that were given well more than their shares. May include some that no longer hold it.
-    in_excess: BTreeSet<u32>,
+    /// Slots that hold well more than their shares. May include some that no longer do.
+    in_excess: BTreeMap<u32, Excess>,
+}
+
+/// Why a claim holds more than its share of the bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Excess {
+    /// Its last record was large, or its window dates from when there were fewer claims.
+    Admitted,
+    /// It already held them when the budget was divided again.
+    ShareChanged,
 }
 
 #[derive(Debug)]
@@ -109,7 +118,7 @@ impl Claims {
             batch_credit,
             deferred: Vec::new(),
             deferred_until: None,
-            in_excess: BTreeSet::new(),
+            in_excess: BTreeMap::new(),
         }
     }
 
@@ -164,14 +173,11 @@ impl Claims {
         self.live(slot).is_some_and(|live| live.held.bytes < self.share.bytes / 2)
     }
 
-    /// Tracks the claim if new records have left it an eighth above its share: the last one was
-    /// large, or its window dates from when there were fewer claims.
-    pub(super) fn note_excess(&mut self, slot: u32) {
-        if self
-            .live(slot)
-            .is_some_and(|live| live.held.minus(self.share).bytes > self.share.bytes / 8)
-        {
-            self.in_excess.insert(slot);
+    /// Tracks the claim if it is an eighth above its share.
+    pub(super) fn note_excess(&mut self, slot: u32, why: Excess) {
+        let Some(live) = self.live(slot) else { return };
+        if live.held.minus(self.share).bytes > self.share.bytes / 8 {
+            self.in_excess.insert(slot, why);
         }
     }
 
@@ -187,11 +193,13 @@ impl Claims {
         if held.bytes < self.budget.bytes {
             return false;
         }
+        // New claims get half a budget even while the older ones free nothing.
+        let is_far_over = held.bytes - self.budget.bytes >= self.budget.bytes / 2;
         let (mut total, mut largest) = (0, 0);
-        self.in_excess.retain(|slot| {
+        self.in_excess.retain(|slot, why| {
             let Some(live) = &self.slots[*slot as usize].live else { return false };
             let excess = live.held.minus(self.share).bytes;
-            if is_active(live) {
+            if (*why == Excess::Admitted || is_far_over) && is_active(live) {
                 total += excess;
                 largest = largest.max(excess);
             }
@@ -211,6 +219,7 @@ impl Claims {
             if let Some(live) = self.live_mut(slot) {
                 live.near = live.near_of(share);
             }
+            self.note_excess(slot, Excess::ShareChanged);
             self.notice(slot);
         }
     }

@@ -8,7 +8,7 @@ use crate::types::{Budget, Offset, OneOrMany, Stored};
 
 use super::Chains;
 use super::chain::{Chain, State};
-use super::claims::Live;
+use super::claims::{Excess, Live};
 use super::clock::Nanos;
 use super::entries::NIL;
 use super::lane::Lane;
@@ -49,7 +49,7 @@ impl Chains {
         self.held = self.held.plus(live.held.minus(before));
         if new {
             live.window.advance(chunk.next);
-            self.claims.note_excess(slot);
+            self.claims.note_excess(slot, Excess::Admitted);
         }
         if self.aside != 0 {
             self.recall(slot, now);
