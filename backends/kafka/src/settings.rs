@@ -136,6 +136,11 @@ impl Settings {
         if self.tokens.is_some() {
             config.set("security.protocol", "SASL_SSL").set("sasl.mechanism", "OAUTHBEARER");
         }
+        // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`. Producers set their own.
+        let fetch_bytes = self.get("fetch.max.bytes").and_then(|bytes| bytes.parse::<u32>().ok());
+        if fetch_bytes.is_some_and(|bytes| bytes < 1_000_000) {
+            config.set("message.max.bytes", "1000");
+        }
         for (name, value) in defaults {
             config.set(name, *value);
         }

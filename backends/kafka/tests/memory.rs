@@ -24,22 +24,29 @@ const MIB: u64 = 1 << 20;
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn records_larger_than_a_partitions_share_do_not_multiply_the_budget() {
-    Backlog { partitions: 64, each: 3, bytes: 5_000_000 }.stays_on_the_brokers();
+    Backlog { partitions: 64, each: 3, bytes: 5_000_000 }.stays_on_the_brokers("snappy", &[]);
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn buffered_records_do_not_grow_with_the_number_of_partitions() {
-    Backlog { partitions: 300, each: 6, bytes: 200_000 }.stays_on_the_brokers();
+    Backlog { partitions: 300, each: 6, bytes: 200_000 }.stays_on_the_brokers("snappy", &[]);
 }
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_compressed_backlog_is_not_decompressed_at_once() {
-    Backlog { partitions: 16, each: 2_000, bytes: 10_000 }.stays_on_the_brokers();
+    Backlog { partitions: 16, each: 2_000, bytes: 10_000 }.stays_on_the_brokers("snappy", &[]);
 }
 
-/// Compressed about 20 times.
+/// Snappy compresses these payloads about 20 times, zstd thousands of times.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_small_fetch_size_bounds_a_highly_compressed_backlog() {
+    let backlog = Backlog { partitions: 4, each: 100, bytes: 900_000 };
+    backlog.stays_on_the_brokers("zstd", &[("fetch.max.bytes", "1000")]);
+}
+
 struct Backlog {
     partitions: i32,
     /// Records in each partition, all with one key.
@@ -48,13 +55,15 @@ struct Backlog {
 }
 
 impl Backlog {
-    fn stays_on_the_brokers(&self) {
+    fn stays_on_the_brokers(&self, codec: &str, properties: &[(&str, &str)]) {
         // The allocator's counters are those of the whole process.
         static ALONE: Mutex<()> = Mutex::new(());
         let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
         let (brokers, topic) = (support::broker(), topic_name("memory"));
-        self.produce(&brokers, &topic);
-        let log = KafkaLog::connect(&brokers, &topic).connect_blocking().unwrap();
+        self.produce(&brokers, &topic, codec);
+        let options = KafkaLog::connect(&brokers, &topic);
+        let options = properties.iter().fold(options, |all, (name, value)| all.set(*name, *value));
+        let log = options.connect_blocking().unwrap();
         let before = allocated();
         let (release, released) = oneshot::channel::<()>();
         let (released, next) = (released.shared(), Mutex::new(HashMap::new()));
@@ -104,7 +113,7 @@ impl Backlog {
         assert!(at_rest <= reported + 16, "load() reports {reported} of {at_rest} MiB");
     }
 
-    fn produce(&self, brokers: &str, topic: &str) {
+    fn produce(&self, brokers: &str, topic: &str, codec: &str) {
         let limit = [("max.message.bytes", "6000000")];
         block_on(Admin::new(brokers).create(topic, self.partitions, &limit));
         let producer: BaseProducer = ClientConfig::new()
@@ -113,7 +122,7 @@ impl Backlog {
             // A new partition may refuse the first batch and accept the second.
             .set("max.in.flight", "1")
             .set("message.max.bytes", "6000000")
-            .set("compression.type", "snappy")
+            .set("compression.type", codec)
             .create()
             .unwrap();
         let payload = vec![b'x'; self.bytes];

@@ -186,11 +186,6 @@ impl Joining {
         if limits.into_iter().chain(["fetch.max.bytes"]).all(|name| chosen(name).is_none()) {
             defaults.extend([("fetch.max.bytes", &*fetch_bytes), (limits[0], &*partition_bytes)]);
         }
-        // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`, which limits nothing in a consumer.
-        let is_small = |bytes: &str| bytes.parse().is_ok_and(|bytes: u32| bytes < 1_000_000);
-        if chosen("fetch.max.bytes").is_some_and(is_small) {
-            fixed.push(("message.max.bytes", "1000"));
-        }
         let config = options.settings.client(&defaults, &fixed);
         GroupClient::join(&config, topics)
             .map_err(|cause| error(format!("join subscription \"{group}\""), cause))
