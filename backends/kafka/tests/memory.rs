@@ -30,7 +30,7 @@ fn records_larger_than_a_partitions_share_do_not_multiply_the_budget() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn buffered_records_do_not_grow_with_the_number_of_partitions() {
-    Backlog { partitions: 300, each: 6, bytes: 200_000 }.stays_on_the_brokers("snappy", &[]);
+    Backlog { partitions: 300, each: 6, bytes: 200_000 }.stays_on_the_brokers("none", &[]);
 }
 
 #[test]

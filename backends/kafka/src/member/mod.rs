@@ -76,9 +76,16 @@ struct Inner {
 /// How long turns may take to end when a partition is taken away, at the most.
 const DRAIN_WITHIN: Duration = Duration::from_secs(30);
 
-/// The default of `fetch.max.bytes`. It counts compressed bytes, and librdkafka decompresses a whole response at
-/// once, so one response can take this much times the compression ratio. A larger batch is still returned, alone.
-const FETCH_BYTES_MAX: u32 = 2 << 20;
+/// The defaults of `fetch.max.bytes` and `max.partition.fetch.bytes` for so many partitions.
+///
+/// They count compressed bytes, and librdkafka decompresses a whole response at once, so small is safe. But each
+/// request names every partition, which costs the broker about as much as sending a few KiB of each.
+fn fetch_limits(partitions: u32) -> [u32; 2] {
+    let response = partitions.saturating_mul(32 << 10).clamp(2 << 20, 16 << 20);
+    // A few partitions share each response, so that one backlog does not delay the others.
+    let partition = if partitions <= 16 { response / partitions.clamp(2, 8) } else { 1 << 20 };
+    [response, partition]
+}
 
 impl Member {
     pub(crate) fn new(log: KafkaLog) -> Self {
@@ -103,8 +110,8 @@ pub(super) struct Joining {
     options: KafkaOptions,
     group: String,
     topics: Vec<String>,
-    /// Of each topic, when its log was connected.
-    partitions: Vec<u32>,
+    /// In all topics, when their logs were connected.
+    partitions: u32,
     /// What the topics were when their logs were connected.
     uuids: Vec<LogUuid>,
     cluster: String,
@@ -163,10 +170,7 @@ impl Joining {
             Protocol::Eager => ("partition.assignment.strategy", "range"),
             Protocol::Consumer => ("group.protocol", "consumer"),
         });
-        let fetch_bytes = FETCH_BYTES_MAX.to_string();
-        // Several partitions fit into one response, and a pause discards little.
-        let sharing = self.partitions.iter().sum::<u32>().clamp(2, 8);
-        let partition_bytes = (FETCH_BYTES_MAX / sharing).to_string();
+        let [fetch_bytes, partition_bytes] = fetch_limits(self.partitions).map(|n| n.to_string());
         let mut defaults = vec![
             // A commit that its connection loses is sent again. Before the coordinator is found anew,
             // about half a second later, the library would take that for another loss, and go round
@@ -220,7 +224,7 @@ impl Membership for Member {
             options: log.0.known.options.clone(),
             group,
             topics,
-            partitions: infos.iter().map(|info| info.partitions.get()).collect(),
+            partitions: infos.iter().map(|info| info.partitions.get()).sum(),
             uuids: infos.iter().map(|info| info.uuid).collect(),
             cluster: log.0.cluster.clone(),
             inquiry: Arc::clone(&log.0.known.inquiry),

@@ -20,7 +20,7 @@ fn owner(cluster: &MockCluster<'_, impl rdkafka::ClientContext>) -> (Owner, Arc<
     let (group, topics) = ("group".to_owned(), vec!["topic".to_owned()]);
     let inquiry = Arc::new(Inquiry::new(options.settings.client(&[], &[])).unwrap());
     let (uuids, cluster) = (vec![uuid_of("", "topic", None)], String::new());
-    let joining = Joining { options, group, topics, partitions: vec![1], uuids, cluster, inquiry };
+    let joining = Joining { options, group, topics, partitions: 1, uuids, cluster, inquiry };
     let (client, feed) = joining.join().unwrap();
     let second = Duration::from_secs(1);
     let out_of_range = OutOfRange::Fail;
