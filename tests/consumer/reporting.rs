@@ -161,7 +161,7 @@ fn a_partition_with_too_many_holes_is_reported() {
     let handler =
         async |turn: Turn| (turn.offset().get() % 2 == 1).then_some(()).ok_or_else(long_back_off);
     run_during(&world, filled(&world, 34_000, 34_000), handler, async |_| {
-        world.sleep(ms(1_000)).await
+        world.sleep(ms(1_000)).await;
     });
     assert_logged(1, &["WARN", "reading is paused"]);
 }

@@ -42,6 +42,9 @@ fn a_partition_that_was_just_added_has_an_end() {
         let ends = block_on(log.ends(Position::End)).unwrap();
         assert!([partitions - 1, partitions].contains(&ends.len()), "{ends:?}");
         assert!(ends.iter().all(|end| *end == Offset::ZERO));
+        // A busy broker could otherwise fall more than one partition behind the controller.
+        let added = Partition::new(partitions as u32 - 1);
+        assert_eq!(block_on(log.end(added, Position::End)).unwrap(), Some(Offset::ZERO));
     }
 }
 
