@@ -11,6 +11,7 @@ mod troubled;
 mod claim_cost;
 mod coming_back;
 mod crashes;
+mod file_replays;
 mod orders;
 mod policies;
 mod resets;

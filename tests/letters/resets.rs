@@ -4,13 +4,11 @@ use std::pin::pin;
 
 use futures::executor::block_on;
 use futures::future::select;
-use procession::{
-    Commit, Epoch, Failure, FileLog, Key, Letters, Offset, OffsetStore, Partition, Policy, Progress,
-};
-use procession_memory::MemoryLog;
+use procession::{Commit, Epoch, Key, Letters, Offset, OffsetStore, Partition, Policy, Progress};
+use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::shop::{Shop, ms};
-use crate::support::{Virtual, fill};
+use crate::support::Virtual;
 
 const POLICIES: [fn(MemoryLog) -> Policy; 3] = [Policy::park, Policy::cascade, Policy::dead_letter];
 
@@ -43,36 +41,14 @@ fn redrive(shop: &Shop, log: &MemoryLog, group: &str) {
     shop.run(Policy::park(log.clone())).unwrap();
 }
 
-#[test]
-fn a_removed_subscription_replays_records_that_were_parked_and_redriven() {
-    let folder = tempfile::tempdir().unwrap();
-    block_on(async {
-        let log = FileLog::open(folder.path().join("log")).await.unwrap();
-        let parked = FileLog::open(folder.path().join("parked")).await.unwrap();
-        let send = |payloads: &'static str| {
-            fill(log.clone(), payloads.chars().map(|c| ("key".to_owned(), c.to_string())))
-        };
-        let run = async |bad: &'static [u8]| {
-            let (sender, handled) = std::sync::mpsc::channel();
-            let builder = log.subscribe("test").on_exhausted(Policy::park(parked.clone()));
-            let run = builder.until_end().run(move |turn| {
-                if turn.payload() == bad {
-                    return std::future::ready(Err(Failure::permanent("rejected")));
-                }
-                sender.send(char::from(turn.payload()[0])).unwrap();
-                std::future::ready(Ok(()))
-            });
-            run.await.unwrap();
-            handled.try_iter().collect::<String>()
-        };
-        send("abc").await;
-        assert_eq!(run(b"b").await, "a");
-        Letters::new(parked.clone()).redrive("key").await.unwrap();
-        assert_eq!(run(b"").await, "bc");
-        send("d").await;
-        log.remove_subscription("test").await.unwrap();
-        assert_eq!(run(b"").await, "abcd");
-    });
+/// Starts a consumer and drops it during its first turns.
+fn crash(shop: &mut Shop, policy: Policy) {
+    let own = shop.clone();
+    let run = shop.builder(policy).run(move |turn| own.clone().handle(turn));
+    let crash = shop.world.sleep(ms(2));
+    shop.world.block_on(async { drop(select(pin!(run), pin!(crash)).await) });
+    shop.world = Virtual::new();
+    shop.running.lock().unwrap().clear();
 }
 
 #[test]
@@ -139,13 +115,7 @@ fn a_crash_during_a_replay_skips_nothing() {
         shop.run(Policy::park(log.clone())).unwrap();
         redrive(&shop, &log, "a");
         reset(&shop, 3);
-        let own = shop.clone();
-        let policy = if with_park_log { Policy::park(log.clone()) } else { Policy::Skip };
-        let run = shop.builder(policy).run(move |turn| own.clone().handle(turn));
-        let crash = shop.world.sleep(ms(2));
-        shop.world.block_on(async { drop(select(pin!(run), pin!(crash)).await) });
-        shop.world = Virtual::new();
-        shop.running.lock().unwrap().clear();
+        crash(&mut shop, if with_park_log { Policy::park(log.clone()) } else { Policy::Skip });
         shop.run(Policy::park(log.clone())).unwrap();
         assert_eq!(shop.done_of("a"), ["1", "2"]);
         assert_eq!(shop.letters(&log), ["3 parked"]);
@@ -163,4 +133,36 @@ fn restoring_the_progress_of_a_stopped_consumer_replays_later_dead_letters() {
     overwrite(&shop, &saved);
     shop.run(Policy::park(log)).unwrap();
     assert_eq!(shop.done_of("a"), ["3", "4"]);
+}
+
+#[test]
+fn a_restored_store_that_reuses_an_epoch_skips_nothing() {
+    let (mut shop, log) = shop(&["b:0", "a:4"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    let (key, epoch, saved) = claim(&shop);
+    shop.send(3..6);
+    shop.run(Policy::park(log.clone())).unwrap();
+    shop.mend();
+    shop.store = MemoryStore::new();
+    block_on(shop.store.claim(&key, epoch, Some(Offset::ZERO))).unwrap();
+    block_on(shop.store.commit(&[Commit { key: &key, epoch, progress: &saved }])).unwrap();
+    shop.done.lock().unwrap().clear();
+    crash(&mut shop, Policy::park(log.clone()));
+    shop.run(Policy::park(log)).unwrap();
+    assert_eq!(shop.done_of("a"), ["3", "4", "5"]);
+}
+
+#[test]
+fn a_checkpoint_that_an_older_version_carried_along_reports_no_loss() {
+    let (shop, log) = shop(&["a:1"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    let (.., mut saved) = claim(&shop);
+    redrive(&shop, &log, "a");
+    // After a redrive, 0.1.0 removes mark 3 and keeps the unknown mark 4.
+    assert_eq!(saved.marks[..2], [3, 4]);
+    saved.marks = saved.marks.slice(6..);
+    overwrite(&shop, &saved);
+    log.trim(Partition::new(0), Offset::new(u64::MAX)).unwrap();
+    shop.run(Policy::park(log)).unwrap();
+    assert_eq!(shop.warnings_with("were deleted"), 0);
 }

@@ -155,7 +155,9 @@ impl ConsumerBuilder {
     /// By default the consumer stops:
     /// - with [`Config`](crate::ErrorKind::Config) if groups are held in a log that none of its policies uses;
     /// - with [`Trimmed`](crate::ErrorKind::Trimmed) if records of held groups were deleted from their log, for
-    ///   example by retention. Groups that still have records there stay held.
+    ///   example by retention. Groups that still have records there stay held;
+    /// - with [`Mismatch`](crate::ErrorKind::Mismatch) if a restored or truncated source log reuses the offsets
+    ///   of unfinished dead letters. This option discards those.
     pub const fn abandon_letters(mut self) -> Self {
         self.options.abandons_letters = true;
         self

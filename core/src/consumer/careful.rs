@@ -337,7 +337,8 @@ impl<T> Careful<T> {
         if let Some(guarded) = find(&mut self.claims, claim) {
             let holding = checkpoints.iter().filter(|checkpoint| checkpoint.oldest.held.is_some());
             guarded.marks.letters = holding.map(|checkpoint| checkpoint.log).collect();
-            guarded.marks.checkpoints = (!guarded.is_let_go()).then_some(checkpoints);
+            guarded.marks.checkpoints =
+                Some(if guarded.is_let_go() { Vec::new() } else { checkpoints });
         }
     }
 
@@ -504,7 +505,7 @@ impl Guarded {
     fn let_go(&mut self) {
         self.marks.open = false;
         self.marks.suspects.clear();
-        self.marks.checkpoints = None;
+        self.marks.checkpoints = Some(Vec::new());
         self.unsure = None;
         (self.open, self.acked) = (true, u64::MAX);
     }

@@ -391,7 +391,7 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
         if highest == epoch && !engine.letters.is_empty() {
             match open_lanes(&engine, claim, &key, &progress).await? {
                 Lanes::Opened(lanes) => {
-                    let moved = lanes.iter().flat_map(|found| &found.absorbed);
+                    let moved = lanes.iter().flat_map(|found| &found.uncovered);
                     progress = progress.and(moved.map(|moved| moved.stored.offset));
                     engine.lanes_opened(claim, lanes);
                 }

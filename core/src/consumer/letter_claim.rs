@@ -8,7 +8,7 @@ use super::control::answer;
 use super::engine::Engine;
 use super::warning::Warning;
 use crate::letters::{
-    Found, LoadRequest, Loader, Loss, Note, Reconciler, existing, finished_notes, put,
+    Found, LoadRequest, Loader, Loss, Note, Reconciler, Resolution, finished_notes, put, resolve,
 };
 use crate::log::{Batch, CleanupPolicy, Log};
 use crate::store::Key;
@@ -51,7 +51,7 @@ pub(super) async fn open_lanes(
     for loader in &engine.loaders {
         let found = open_lane(engine, loader, claim, key, progress).await;
         let found = found.map_err(|error| engine.in_partition(error, claim.partition))?;
-        if let Some(epoch) = found.lane.epoch().filter(|epoch| *epoch > claim.epoch) {
+        if let Some(epoch) = found.conflict {
             return Ok(Lanes::Above(epoch));
         }
         lanes.push(found);
@@ -88,25 +88,46 @@ async fn open_lane(
         LoadRequest { key: Arc::clone(key), epoch, home, claimed, reconciler, notes: Vec::new() };
     loop {
         let found = answer(engine, wanted, refused, || loader.load(&request).boxed()).await?;
-        if found.lane.epoch() > Some(epoch) {
+        if found.conflict.is_some() {
             return Ok(found);
         }
-        // A dead letter whose source record is gone is the only copy, and stays.
-        let check = || existing(source, key.partition, &found.stale).boxed();
-        let retired = answer(engine, wanted, waits, check).await?;
-        if retired.is_empty() {
+        let compare = || resolve(source, key.partition, &found.uncovered).boxed();
+        let Resolution { absorbed, retired, displaced } =
+            answer(engine, wanted, waits, compare).await?;
+        if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, found.loss)?;
             // Only shortens the next claim's scan, so its outcome does not matter.
             drop(log.append(Batch::one(home, found.lane.stands(claimed).write(key))));
-            return Ok(found);
+            return Ok(Found { uncovered: absorbed, ..found });
         }
-        for note in finished_notes(&retired, epoch) {
+        report_displaced(engine, &info.name, displaced.len())?;
+        let letters = retired.iter().chain(&displaced).map(|letter| letter.at);
+        for note in finished_notes(&letters.collect::<Vec<_>>(), epoch) {
             write(&note).await?;
             request.notes.push(note);
         }
-        let (log, next, records) = (info.name.clone(), progress.next, retired.len() as u64);
-        engine.warn(&Warning::DeadLettersRetired { partition, log, next, records });
+        if let Some(first) = retired.iter().map(|letter| letter.stored.offset).min() {
+            let (log, next, records) = (info.name.clone(), progress.next, retired.len() as u64);
+            engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
+        }
     }
+}
+
+/// New records at the offsets of unfinished dead letters would be taken for duplicates of them.
+fn report_displaced(engine: &Engine, log: &str, count: usize) -> Result<(), Error> {
+    if count == 0 {
+        return Ok(());
+    }
+    let cause = format!(
+        "the source log was restored or truncated, and reuses the offsets of {count} dead letters in log \"{log}\""
+    );
+    if !engine.options.abandons_letters {
+        return Err(engine.error(ErrorKind::Mismatch).with_hint(format!(
+            "{cause}; save them with `Letters::show_all`, then run once with `abandon_letters()` to discard them"
+        )));
+    }
+    tracing::warn!(subscription = &*engine.subscription, "{cause}; discarding them");
+    Ok(())
 }
 
 /// Warns about deleted dead letters, or fails if newer records would overtake them.

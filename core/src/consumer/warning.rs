@@ -199,6 +199,8 @@ pub enum Warning {
         log: String,
         /// The new position.
         next: Offset,
+        /// The lowest source offset among them. Moving the progress beyond it skips these records.
+        first: Offset,
         /// The number of retired dead letters.
         records: u64,
     },
@@ -323,10 +325,11 @@ impl fmt::Display for Warning {
                 "partition {partition}: dead letters were deleted from log \"{log}\" before they were \
                  redriven; check its retention"
             ),
-            Self::DeadLettersRetired { partition, log, next, records } => write!(
+            Self::DeadLettersRetired { partition, log, next, first, records } => write!(
                 f,
                 "partition {partition}: progress was reset to offset {next}; {records} dead letters in log \
-                 \"{log}\" were retired, and their records are delivered again"
+                 \"{log}\" were retired, and their records are delivered again; moving the progress beyond \
+                 offset {first} would skip them"
             ),
             Self::ProgressGrows { partition, next, bytes, bytes_max } => write!(
                 f,

@@ -1,6 +1,6 @@
 //! Loads the dead-letter state of many source partitions in shared passes over the log.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use super::batcher::Batcher;
 use super::lane::Lane;
 use super::letter::Letter;
 use super::note::Note;
-use super::reconcile::{Absorbed, Loss, Reconciler};
-use super::scan::{Spans, each_in, offsets_of};
+use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
+use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use crate::log::{Log, Position};
 use crate::store::Key;
 use crate::types::{Epoch, Offset, Partition, Stored};
@@ -51,11 +51,37 @@ impl Loader {
     }
 }
 
+/// Compares uncovered dead letters with `partition` of their source log.
+pub(crate) async fn resolve(
+    source: &dyn Log,
+    partition: Partition,
+    uncovered: &[Uncovered],
+) -> Result<Resolution, Error> {
+    let wanted: BTreeSet<_> = uncovered.iter().map(|letter| letter.stored.offset).collect();
+    let Some(last) = wanted.last() else { return Ok(Resolution::default()) };
+    let mut from = end_of(source, partition, Position::Earliest).await?;
+    let end = end_of(source, partition, Position::End).await?;
+    let mut records = BTreeMap::new();
+    while let Some(next) = wanted.range(from..).next() {
+        let mut span = [(partition, *next..end.min(last.after()))].into();
+        let Some(chunks) = read_next(source, &mut span).await.map_err(retry_if_trimmed)? else {
+            break;
+        };
+        for chunk in chunks {
+            let found = chunk.records.iter().filter(|stored| wanted.contains(&stored.offset));
+            records.extend(found.map(|stored| (stored.offset, fingerprint(stored))));
+            from = chunk.next;
+        }
+    }
+    Ok(Resolution::new(uncovered.to_vec(), &records, end))
+}
+
 /// Retention can move the start of the log during a scan. The next scan starts there.
 fn retry_if_trimmed(error: Error) -> Error {
     match error.kind() {
-        ErrorKind::Trimmed => Error::new(ErrorKind::Unavailable, "scan a dead-letter log")
-            .with_hint(error.to_string()),
+        ErrorKind::Trimmed => {
+            Error::new(ErrorKind::Unavailable, "load dead letters").with_hint(error.to_string())
+        }
         _ => error,
     }
 }
@@ -78,9 +104,10 @@ pub(crate) struct Found {
     pub(crate) lane: Lane,
     /// Its partition in the dead-letter log.
     pub(crate) home: Partition,
-    pub(crate) absorbed: Vec<Absorbed>,
-    /// Unfinished dead letters whose records a reset delivers again: their offsets by source offset.
-    pub(crate) stale: BTreeMap<Offset, Offset>,
+    /// Once the claim has resolved them, only the absorbed ones.
+    pub(crate) uncovered: Vec<Uncovered>,
+    /// The claim must be repeated above this epoch, which another owner has used.
+    pub(crate) conflict: Option<Epoch>,
     pub(crate) loss: Option<Loss>,
 }
 
@@ -137,6 +164,8 @@ struct Loading {
     request: LoadRequest,
     lane: Lane,
     earliest: Offset,
+    /// A dead letter has the epoch of the claim: a restored store has issued it twice.
+    epoch_reused: bool,
     /// The last `stands` note: its offset, where reading starts and the epoch there.
     start: Option<(Offset, Offset, Epoch)>,
 }
@@ -148,6 +177,7 @@ impl Lanes {
             lane: Lane::new(Arc::clone(&request.key)),
             earliest: earliest[&request.home],
             start: None,
+            epoch_reused: false,
             request,
         });
         Self { all: all.collect(), by_key, with_letters: HashSet::new() }
@@ -200,9 +230,11 @@ impl Lanes {
         each_in(log, spans, |partition, stored| {
             let at = stored.offset;
             if let Some(letter) = Letter::read(&stored)
-                && let Some(Loading { request, lane, .. }) = self.get(&letter.origin, partition, at)
+                && let Some(Loading { request, lane, epoch_reused, .. }) =
+                    self.get(&letter.origin, partition, at)
                 && lane.see(at, &letter)
             {
+                *epoch_reused |= letter.epoch == request.epoch;
                 request.reconciler.see(at, letter, !lane.is_finished(at));
             }
         })
@@ -235,15 +267,14 @@ impl Loading {
 
     fn finish(self) -> Found {
         let span = self.span();
-        let Self { request, mut lane, earliest, .. } = self;
+        let Self { request, mut lane, earliest, epoch_reused, .. } = self;
         let loss = request.reconciler.loss(earliest, span.start, span.end);
-        let (absorbed, mut stale) = request.reconciler.finish();
+        let mut uncovered = request.reconciler.finish();
         // A finished copy later in the log also finishes the earlier one.
-        stale.retain(|_, at| !lane.is_finished(*at));
-        let current = |(at, letter)| Absorbed { waits: !lane.is_finished(at), ..letter };
-        let absorbed = absorbed.into_iter().map(current).collect();
+        uncovered.iter_mut().for_each(|letter| letter.waits = !lane.is_finished(letter.at));
+        let conflict = lane.epoch().filter(|epoch| *epoch > request.epoch || epoch_reused);
         lane.settle();
-        Found { lane, home: request.home, absorbed, stale, loss }
+        Found { lane, home: request.home, uncovered, conflict, loss }
     }
 }
 

@@ -32,7 +32,7 @@ pub use whose::Whose;
 
 pub(crate) use lane::{Group, Lane, Offer, Sweep, finished_notes};
 pub(crate) use letter::Cause;
-pub(crate) use load::{Found, LoadRequest, Loader};
+pub(crate) use load::{Found, LoadRequest, Loader, resolve};
 pub(crate) use note::Note;
-pub(crate) use reconcile::{Absorbed, Loss, Reconciler};
-pub(crate) use scan::{Spans, each, end_of, existing, put, read_next};
+pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
+pub(crate) use scan::{Spans, each, end_of, put, read_next};

@@ -4,24 +4,76 @@
 //!
 //! - The previous owner crashed between writing it and committing. The record is terminal, so the claim *absorbs*
 //!   it into the progress.
-//! - The progress was reset. The record is delivered again, so the dead letter is *stale*.
+//! - The progress was reset. The record is delivered again, so the dead letter is *retired*.
+//!
+//! Both require that the source log has not reused the offset for another record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::letter::{Letter, LetterKind};
 use crate::Error;
 use crate::types::{
-    Checkpoint, Epoch, LogName, Marks, Offset, Oldest, Partition, Progress, Stored,
+    Checkpoint, Epoch, GroupKey, Headers, LogName, Marks, Offset, Oldest, Partition, Progress,
+    Record, Stored,
 };
 
-/// A dead letter that its writer did not commit.
+/// A dead letter whose source record the progress does not cover.
 #[derive(Clone, Debug)]
-pub(crate) struct Absorbed {
+pub(crate) struct Uncovered {
+    /// Its offset in the dead-letter log.
+    pub(crate) at: Offset,
     pub(crate) kind: LetterKind,
     /// It has not been redriven or discarded.
     pub(crate) waits: bool,
     /// The source record, without its payload.
     pub(crate) stored: Stored,
+    fingerprint: u64,
+    /// A crash left it uncovered, not a reset.
+    from_crash: bool,
+}
+
+/// Distinguishes records that have had the same offset. Never stored.
+pub(crate) fn fingerprint(stored: &Stored) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (stored.key(), stored.payload(), stored.log_time.as_millis()).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// What a claim does with uncovered dead letters. Those that are in no list stay as they are.
+#[derive(Debug, Default)]
+pub(crate) struct Resolution {
+    pub(crate) absorbed: Vec<Uncovered>,
+    pub(crate) retired: Vec<Uncovered>,
+    /// Unfinished, but the source log was truncated or restored and reuses their offsets.
+    pub(crate) displaced: Vec<Uncovered>,
+}
+
+impl Resolution {
+    /// `source` has the fingerprints of the source records that still exist, and `end` is the end of their log.
+    pub(crate) fn new(
+        uncovered: Vec<Uncovered>,
+        source: &BTreeMap<Offset, u64>,
+        end: Offset,
+    ) -> Self {
+        let (mut resolution, mut still_held) = (Self::default(), HashSet::new());
+        for letter in uncovered.into_iter().rev() {
+            let (offset, group) = (letter.stored.offset, letter.stored.key().cloned());
+            let record = source.get(&offset);
+            if offset >= end || record.is_some_and(|record| *record != letter.fingerprint) {
+                resolution.displaced.extend(letter.waits.then_some(letter));
+            } else if letter.from_crash {
+                resolution.absorbed.push(letter);
+            } else if letter.waits && record.is_none() {
+                // It is the only copy. Earlier records of its group must stay in front of it.
+                still_held.extend(letter.kind.holds().then_some(group));
+            } else if letter.waits && !still_held.contains(&group) {
+                resolution.retired.push(letter);
+            }
+        }
+        resolution.absorbed.reverse();
+        resolution
+    }
 }
 
 /// Unfinished dead letters were deleted from their log.
@@ -52,14 +104,20 @@ pub(crate) struct Reconciler {
     expects_held: bool,
     /// Dead letters from this epoch on continue the progress. `None` after a reset.
     continues_from: Option<Epoch>,
-    absorbed: Vec<(Offset, Absorbed)>,
-    stale: BTreeMap<Offset, Offset>,
+    uncovered: Vec<Uncovered>,
 }
 
 impl Reconciler {
     pub(crate) fn new(progress: &Progress, log: LogName) -> Result<Self, Error> {
         let marks = Marks::from_bytes(&progress.marks)?;
-        let checkpoint = marks.checkpoints.iter().flatten().find(|c| c.log == log).copied();
+        let mut checkpoint = marks.checkpoints.iter().flatten().find(|c| c.log == log).copied();
+        let expects_held = marks.letters.contains(&log);
+        if let Some(outdated) =
+            checkpoint.as_mut().filter(|c| c.oldest.held.is_some() != expects_held)
+        {
+            // An older version carried the checkpoint along without updating it.
+            outdated.oldest = Oldest::default();
+        }
         // A writer that keeps no checkpoints still leaves these marks, which a reset removes.
         let predates_checkpoints =
             marks.checkpoints.is_none() && (marks.open || !marks.letters.is_empty());
@@ -71,10 +129,9 @@ impl Reconciler {
             progress: progress.clone(),
             checkpoint,
             closed_cleanly: !marks.open,
-            expects_held: marks.letters.contains(&log),
+            expects_held,
             continues_from,
-            absorbed: Vec::new(),
-            stale: BTreeMap::new(),
+            uncovered: Vec::new(),
         })
     }
 
@@ -92,16 +149,19 @@ impl Reconciler {
         }
         // A claim commits the `open` mark before its first turn. If a later claim ran a turn and the mark is
         // missing, older progress has been restored over that commit.
-        if self.closed_cleanly && attempts > 0 && self.checkpoint.is_some_and(|c| c.epoch < epoch) {
-            self.continues_from = None;
-            let waiting = self.absorbed.drain(..).filter(|(_, letter)| letter.waits);
-            self.stale.extend(waiting.map(|(at, letter)| (letter.stored.offset, at)));
+        let is_restored =
+            self.closed_cleanly && attempts > 0 && self.checkpoint.is_some_and(|c| c.epoch < epoch);
+        if is_restored && self.continues_from.take().is_some() {
+            self.uncovered.iter_mut().for_each(|letter| letter.from_crash = false);
         }
-        if self.continues_from.is_some_and(|from| from <= epoch) {
-            stored.record = stored.record.with_payload(None);
-            self.absorbed.push((at, Absorbed { kind, waits, stored }));
-        } else if waits {
-            self.stale.insert(stored.offset, at);
+        let from_crash = self.continues_from.is_some_and(|from| from <= epoch);
+        if from_crash || waits {
+            let fingerprint = fingerprint(&stored);
+            // A reset can uncover a whole log, and headers keep their record's buffer alive.
+            let headers = if from_crash { stored.headers().clone() } else { Headers::EMPTY };
+            stored.record =
+                Record::from_parts(stored.key().map(GroupKey::detached), None, headers, None);
+            self.uncovered.push(Uncovered { at, kind, waits, stored, fingerprint, from_crash });
         }
     }
 
@@ -113,8 +173,8 @@ impl Reconciler {
         Loss::of(self.checkpoint?.oldest, |at| !(earliest..end).contains(&at))
     }
 
-    /// The absorbed dead letters with their offsets, and the offsets of the stale ones by source offset.
-    pub(super) fn finish(self) -> (Vec<(Offset, Absorbed)>, BTreeMap<Offset, Offset>) {
-        (self.absorbed, self.stale)
+    /// The uncovered dead letters, in the order of their log.
+    pub(super) fn finish(self) -> Vec<Uncovered> {
+        self.uncovered
     }
 }

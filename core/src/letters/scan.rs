@@ -95,27 +95,6 @@ pub(crate) async fn read_next(
     Ok((!chunks.is_empty()).then_some(chunks))
 }
 
-/// The values of `wanted` whose offsets still have a record in `partition`.
-pub(crate) async fn existing<T: Copy + Send + Sync>(
-    log: &dyn Log,
-    partition: Partition,
-    wanted: &BTreeMap<Offset, T>,
-) -> Result<Vec<T>, Error> {
-    let mut found = Vec::new();
-    let Some((last, _)) = wanted.last_key_value() else { return Ok(found) };
-    let mut from = end_of(log, partition, Position::Earliest).await?;
-    let end = end_of(log, partition, Position::End).await?.min(last.after());
-    while let Some((next, _)) = wanted.range(from..).next() {
-        let mut span = [(partition, *next..end)].into();
-        let Some(chunks) = read_next(log, &mut span).await? else { break };
-        for chunk in chunks {
-            found.extend(chunk.records.iter().filter_map(|stored| wanted.get(&stored.offset)));
-            from = chunk.next;
-        }
-    }
-    Ok(found)
-}
-
 /// Writes one record, and waits until it is durable.
 pub(crate) async fn put(
     log: &dyn Log,

@@ -6,6 +6,7 @@
 //!   2 suspects  n x (gap: varint, deaths: varint)   unfinished records, ascending; each gap from the one before
 //!   3 letters   n x u32, big endian                 logs in which groups of the partition wait, ascending
 //!   4 checkpoints  n x checkpoint                  one per dead-letter log; see `checkpoint.rs`
+//! 255 reserved                                     added and removed by the Kafka backend
 //! ```
 //!
 //! A tag that this build does not know is kept as it is. One that is not there says nothing: progress
@@ -65,8 +66,10 @@ impl Marks {
             let names = self.letters.iter().flat_map(|name| name.0.to_be_bytes());
             entries.insert(LETTERS, names.collect());
         }
-        // An empty list matters only beside `open`, where it distinguishes this writer from an older one.
-        if let Some(all) = self.checkpoints.as_ref().filter(|all| self.open || !all.is_empty()) {
+        // An empty list matters only beside other marks, where it distinguishes this writer from an older one.
+        if let Some(all) =
+            self.checkpoints.as_ref().filter(|all| !entries.is_empty() || !all.is_empty())
+        {
             let mut value = Vec::new();
             all.iter().for_each(|checkpoint| checkpoint.write(&mut value));
             entries.insert(CHECKPOINTS, value.into());

@@ -7,7 +7,7 @@ use super::super::{Engine, State};
 use super::{Book, Owned, log_of, origin_of, place};
 use crate::Error;
 use crate::executor::{GroupExecutor, Scope};
-use crate::letters::{Absorbed, Found, Note, Spans};
+use crate::letters::{Found, Note, Spans, Uncovered};
 use crate::log::Chunk;
 use crate::types::{Claim, LogId, Offset, Partition, PartitionId};
 
@@ -25,10 +25,10 @@ impl State {
         let Some(book) = &mut self.book else { return };
         let lanes = book.opened.remove(&claim).unwrap_or_default();
         let mut scopes = Vec::new();
-        for (log, Found { lane, home, absorbed, .. }) in lanes.into_iter().enumerate() {
+        for (log, Found { lane, home, uncovered, .. }) in lanes.into_iter().enumerate() {
             let groups = lane.groups().map(|(group, _)| group.clone());
             scopes.extend(groups.map(|key| Scope { partition: claim.partition, key }));
-            for Absorbed { kind, waits, stored } in absorbed {
+            for Uncovered { kind, waits, stored, .. } in uncovered {
                 if waits {
                     engine.tell_absorbed(claim, &stored, kind);
                 }
