@@ -59,7 +59,7 @@
 //! |---|---|
 //! | `file` (default) | `FileLog`: embedded, durable, no server; four threads of its own per log |
 //! | `kafka` | `KafkaLog`: existing topics, members on many machines; builds librdkafka, which needs a C compiler and make |
-//! | `kafka-ssl`, `kafka-ssl-vendored`, `kafka-gssapi`, `kafka-zstd`, `kafka-dynamic-linking` | what librdkafka is built with |
+//! | `kafka-ssl`, `kafka-ssl-vendored`, `kafka-gssapi`, `kafka-zstd`, `kafka-dynamic-linking` | what librdkafka is built with; `kafka-zstd` has no effect, because zstd is always included |
 //! | `memory` | `MemoryLog`, `MemoryStore`: survives nothing; for tests |
 //! | `lz4` | `Compression::Lz4` for the file log; what it wrote opens only in builds that have it |
 //! | `slots` | `Slots`, `SlotsOptions`: another executor: a fixed number of slots, and whole batches. Slower than the default |

@@ -242,7 +242,7 @@ fn partitions_that_are_added_are_found() {
     let brokers = support::broker();
     let log = log(&brokers, "growing", &[]);
     append(&log, [Record::new("k", "first")]);
-    block_on(Admin::new(&brokers).grow(&log.info().name, 3));
+    block_on(Admin::new(&brokers).widen(&log.info().name, 3));
     assert_eq!(block_on(log.ends(Position::End)).unwrap().len(), 3);
     assert_eq!(log.info().partitions, NonZeroU32::new(3).unwrap());
     let added = Partition::new(2);

@@ -96,8 +96,10 @@ async fn open_lane(
             answer(engine, wanted, waits, compare).await?;
         if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, found.loss)?;
-            // Only shortens the next claim's scan, so its outcome does not matter.
-            drop(log.append(Batch::one(home, found.lane.stands(claimed).write(key))));
+            if found.long_scan {
+                // Only shortens the next claim's scan, so its outcome does not matter.
+                drop(log.append(Batch::one(home, found.lane.stands(claimed).write(key))));
+            }
             return Ok(Found { uncovered: absorbed, ..found });
         }
         report_displaced(engine, &info.name, displaced.len())?;

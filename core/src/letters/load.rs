@@ -19,6 +19,8 @@ use crate::{Error, ErrorKind};
 
 /// The minimum number of offsets in the first step of a backward search. Each step doubles it.
 const TAIL_MIN: u64 = 256;
+/// Reading this many offsets again costs less than writing a note to skip them.
+const SHORT_SCAN_MAX: u64 = 16;
 
 /// Reads one dead-letter log for the claims of a consumer. Concurrent calls share their reads.
 pub(crate) struct Loader {
@@ -109,6 +111,8 @@ pub(crate) struct Found {
     /// The claim must be repeated above this epoch, which another owner has used.
     pub(crate) conflict: Option<Epoch>,
     pub(crate) loss: Option<Loss>,
+    /// The scan was long enough to justify a new `stands` note.
+    pub(crate) long_scan: bool,
 }
 
 /// The partition that stores each lane. A lane stays where it started when the log gains partitions, so a new
@@ -274,7 +278,8 @@ impl Loading {
         uncovered.iter_mut().for_each(|letter| letter.waits = !lane.is_finished(letter.at));
         let conflict = lane.epoch().filter(|epoch| *epoch > request.epoch || epoch_reused);
         lane.settle();
-        Found { lane, home: request.home, uncovered, conflict, loss }
+        let long_scan = span.end.get().saturating_sub(span.start.get()) > SHORT_SCAN_MAX;
+        Found { lane, home: request.home, uncovered, conflict, loss, long_scan }
     }
 }
 

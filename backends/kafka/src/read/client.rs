@@ -1,5 +1,6 @@
 //! A client that reads from given places: it is assigned by hand, and a member of nothing.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind, Offset, Partition, Position, Timestamp};
@@ -94,8 +95,10 @@ impl Client {
                 list.add_partition_offset(&self.topic, number(*partition), asked)?;
             }
             let answers = self.consumer.offsets_for_times(list, self.patience)?;
+            let answers: HashMap<_, _> =
+                answers.elements().into_iter().map(|e| (e.partition(), e)).collect();
             let offset = |partition: &Partition| {
-                let answer = answers.find_partition(&self.topic, number(*partition));
+                let answer = answers.get(&number(*partition));
                 answer.map_or(Ok(KafkaOffset::Invalid), |e| e.error().map(|()| e.offset()))
             };
             partitions.iter().map(offset).collect()

@@ -112,11 +112,4 @@ impl Admin {
         let trimmed = self.0.delete_records(&below, &AdminOptions::new()).await.unwrap();
         trimmed.elements().iter().for_each(|element| element.error().unwrap());
     }
-
-    /// Adds partitions until there are `count`.
-    pub(crate) async fn grow(&self, topic: &str, count: usize) {
-        let more = NewPartitions::new(topic, count);
-        let grown = self.0.create_partitions([&more], &AdminOptions::new()).await.unwrap();
-        assert_eq!(grown, [Ok(topic.to_owned())]);
-    }
 }
