@@ -303,3 +303,22 @@ fn a_group_whose_record_is_too_large_to_dead_letter_counts_as_blocked() {
     let summary = shop.run(Policy::dead_letter(dead)).unwrap();
     assert_eq!((summary.records_dead, summary.groups_blocked), (0, 1));
 }
+
+#[test]
+fn pending_dead_letter_writes_delay_new_turns_for_at_most_a_second() {
+    let (shop, silent) = (Shop::new(&[]), Arc::new(AtomicBool::new(false)));
+    let failing = || (0..5_000).map(|n| (format!("bad-{n}"), "0".to_owned()));
+    shop.bad.lock().unwrap().extend(failing().map(|(group, _)| format!("{group}:0")));
+    let policy = Policy::dead_letter(Silent(MemoryLog::new(1), Arc::clone(&silent)));
+    beside(&shop, shop.builder(policy), |shop, handle| async move {
+        shop.world.sleep(ms(100)).await;
+        silent.store(true, Ordering::SeqCst);
+        fill(shop.log.clone(), failing()).await;
+        shop.world.sleep(ms(500)).await;
+        assert_eq!(handle.load().open, 2048);
+        fill(shop.log.clone(), [("a".to_owned(), "3".to_owned())]).await;
+        shop.world.sleep(ms(1_000)).await;
+        assert_eq!(shop.done_of("a"), ["0", "1", "2", "3"]);
+        handle.shutdown().await;
+    });
+}

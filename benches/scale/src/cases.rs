@@ -33,6 +33,8 @@ pub(crate) enum Name {
     UniqueKeys,
     /// 50,000 groups back off while 50 healthy records arrive per second
     BackingOff,
+    /// 120,000 × 600 B with unique keys, all dead-lettered
+    DeadLetters,
     /// 192 × 5 MB on 64 partitions, with a slow handler
     KafkaLargeRecords,
     /// Restart on 1,000 partitions, without a park topic
@@ -71,6 +73,8 @@ pub(crate) struct Handler {
     pub(crate) turn_ms: u64,
     /// Shuts the consumer down after this many records.
     pub(crate) stop_after: Option<u64>,
+    /// Fails every record permanently, into a dead-letter log.
+    pub(crate) fails: bool,
 }
 
 /// One minute of `slow-handler`, whose 100 keys allow 10,000 records per second.
@@ -101,7 +105,7 @@ impl Case {
             Name::SlowHandler => {
                 let stops = !full && u64::from(scaled(300_000)) > SLOW_RECORDS_MAX;
                 let stop_after = stops.then_some(SLOW_RECORDS_MAX);
-                let handler = Handler { pause_ms: 0, turn_ms: 10, stop_after };
+                let handler = Handler { pause_ms: 0, turn_ms: 10, stop_after, fails: false };
                 file(300_000, 100, Keys::Cycle(100), Work::Consume(handler))
             }
             Name::PausedKey => {
@@ -116,9 +120,13 @@ impl Case {
                 let budget_factor = scaled(1).into();
                 file(50_000, 100, Keys::Uuid, Work::BackOff { healthy, budget_factor })
             }
+            Name::DeadLetters => {
+                let handler = Handler { fails: true, ..Handler::default() };
+                file(120_000, 600, Keys::Uuid, Work::Consume(handler))
+            }
             Name::KafkaLargeRecords => {
                 // The pause lets every prefetch queue fill, however fast the broker is.
-                let handler = Handler { pause_ms: 5_000, turn_ms: 100, stop_after: None };
+                let handler = Handler { pause_ms: 5_000, turn_ms: 100, ..Handler::default() };
                 on_kafka(64, None, file(192, 5_000_000, Keys::Cycle(192), Work::Consume(handler)))
             }
             Name::KafkaRestart => restart(None),

@@ -67,8 +67,13 @@ async fn open_and_run(job: &Job, meter: &Arc<Meter>) -> Result<Measurement> {
     match &job.location {
         Location::File(path) => {
             let log = FileLog::open(path).await?;
+            let mut builder = log.subscribe(name);
+            if let Step::Consume(_, Handler { fails: true, .. }) = job.step {
+                let dead = FileLog::open(path.join(".dead-letters")).await?;
+                builder = builder.on_exhausted(Policy::dead_letter(dead));
+            }
             meter.file_log_opened()?;
-            let measurement = step(job, log.clone(), log.subscribe(name), meter).await?;
+            let measurement = step(job, log.clone(), builder, meter).await?;
             log.close().await?;
             Ok(measurement)
         }
@@ -164,9 +169,10 @@ async fn consume(
         if handler.stop_after == Some(checker.handled()) {
             handle.request_shutdown();
         }
-        Ok::<_, Failure>(())
+        if handler.fails { Err(Failure::permanent("planned failure")) } else { Ok(()) }
     });
-    let done = run.await?.records_done;
+    let summary = run.await?;
+    let done = if handler.fails { summary.records_dead } else { summary.records_done };
     let (handled, missing) = (checker.handled(), checker.missing());
     let stopped = handler.stop_after.is_some_and(|records| handled >= records);
     ensure!(stopped || missing == 0, "the consumer ended with {missing} records not handled");

@@ -52,6 +52,8 @@ pub(super) struct Book {
     parking: HashMap<Scope, usize>,
     /// Turns whose records are being written.
     carried: HashMap<TurnId, PartitionId>,
+    /// Since when `carried` has been at its limit.
+    congested_since: Option<Instant>,
     /// Groups whose next record no log of letters takes, since it is too large.
     too_large: HashSet<Scope>,
     /// Groups of which a letter may have been written, and nobody knows. Their next record goes there.
@@ -177,6 +179,7 @@ impl Book {
             moves: Vec::new(),
             parking: HashMap::new(),
             carried: HashMap::new(),
+            congested_since: None,
             too_large: HashSet::new(),
             doubts: HashMap::new(),
             back: Chains::new(options),

@@ -194,7 +194,8 @@ impl State {
                 }
                 Step::Commit | Step::Wait(_) => return true,
             }
-            if let Some(at) = self.pace.as_ref().and_then(|pace| pace.not_before(now)) {
+            let paced = self.pace.as_ref().and_then(|pace| pace.not_before(now));
+            if let Some(at) = paced.or_else(|| self.congested_until(now)) {
                 self.arm(at, after);
                 return true;
             }

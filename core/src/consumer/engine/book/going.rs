@@ -18,6 +18,11 @@ use crate::{Error, ErrorKind};
 
 /// Before a record is written again whose log did not take it.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// While this many turns are being written to dead-letter logs, no turn starts. Each write holds a copy of its
+/// records outside the budget.
+const WRITES_MAX: usize = 2048;
+/// After this long at that limit turns start anyway, so that an unresponsive log does not stop healthy groups.
+const WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A turn whose records are to be written into a log of letters.
 #[derive(Clone, Debug)]
@@ -46,6 +51,17 @@ pub(crate) struct Arrival {
 }
 
 impl State {
+    /// Until when new turns wait for dead-letter writes to complete.
+    pub(in crate::consumer::engine) fn congested_until(&mut self, now: Instant) -> Option<Instant> {
+        let book = self.book.as_mut()?;
+        if book.carried.len() < WRITES_MAX {
+            book.congested_since = None;
+            return None;
+        }
+        Some(later(*book.congested_since.get_or_insert(now), WRITES_WAIT_MAX))
+            .filter(|until| now < *until)
+    }
+
     /// The group is held from now on, and its records are on their way to this log.
     pub(in crate::consumer::engine) fn park_later(&mut self, scope: Scope, log: usize) {
         if let Some(book) = &mut self.book {
