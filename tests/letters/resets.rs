@@ -150,6 +150,8 @@ fn a_restored_store_that_reuses_an_epoch_skips_nothing() {
     crash(&mut shop, Policy::park(log.clone()));
     shop.run(Policy::park(log)).unwrap();
     assert_eq!(shop.done_of("a"), ["3", "4", "5"]);
+    assert_eq!(shop.done_of("b"), [""; 0], "it stays parked");
+    assert_eq!(shop.warnings_with("delivered again"), 1);
 }
 
 #[test]

@@ -388,24 +388,25 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
             let known = answer(&engine, wanted, waits, || fence.raise(&key, epoch));
             highest = highest.max(known.await?);
         }
-        if highest == epoch && !engine.letters.is_empty() {
+        let mut conflict = (highest > epoch).then_some(highest);
+        if conflict.is_none() && !engine.letters.is_empty() {
             match open_lanes(&engine, claim, &key, &progress).await? {
                 Lanes::Opened(lanes) => {
                     let moved = lanes.iter().flat_map(|found| &found.uncovered);
                     progress = progress.and(moved.map(|moved| moved.stored.offset));
                     engine.lanes_opened(claim, lanes);
                 }
-                Lanes::Above(epoch) => highest = epoch,
+                Lanes::Above(epoch) => conflict = Some(epoch),
             }
         }
-        if highest == epoch {
+        let Some(used) = conflict else {
             let mut end = None;
             if engine.ended_badly(&progress) {
                 end = end_of(Position::End).await?;
             }
             return Ok(Accepted { claim, key, progress, end, asked });
-        }
-        floor = highest.next().ok_or_else(|| {
+        };
+        floor = used.next().ok_or_else(|| {
             engine.error(ErrorKind::Exhausted).with_hint("a fence knows the highest epoch there is")
         })?;
     }

@@ -18,7 +18,7 @@ use crate::{Error, ErrorKind};
 /// What a claim found in the dead-letter logs.
 pub(super) enum Lanes {
     Opened(Vec<Found>),
-    /// One of them knows a higher epoch: claim above it.
+    /// Another owner has used this epoch, which is that of the claim or higher: claim above it.
     Above(Epoch),
 }
 
