@@ -203,6 +203,10 @@ impl Files {
             _ => {}
         }
         let (generation, active) = found.map_or((0, 1), |(generation, _, at)| (generation, at));
+        if found.is_some() {
+            // A killed process may have left this header unsynced, and compaction blanks the only other one.
+            files[active].sync().map_err(|e| system(OPERATION, &paths[active], e))?;
+        }
         let size = bytes[active].len();
         let mut this =
             Self { log, files, paths, active, generation, byte: size, size, bytes_min, checkpoint };

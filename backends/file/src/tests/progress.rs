@@ -96,3 +96,30 @@ fn commits_of_a_batch_are_answered_one_by_one() {
         if newer.get() == 5 && e.kind() == ErrorKind::NotFound)
     );
 }
+
+#[test]
+fn progress_survives_a_kill_and_then_a_power_cut_during_recovery() {
+    // Opens the log until `changes` are used up. Returns whether that interrupted the open.
+    let interrupt = |disk: &MemoryDisk, changes| {
+        disk.power_off_after(changes);
+        options(disk).open_blocking().is_err()
+    };
+    for kill_after in 0.. {
+        for cut_after in 0.. {
+            let disk = MemoryDisk::new();
+            let log = open(&disk);
+            let key = key(&log, "s", 0);
+            claim(&&log, &key, 9);
+            drop(log);
+            if !interrupt(&disk, kill_after) {
+                return;
+            }
+            disk.heal();
+            if !interrupt(&disk, cut_after) {
+                break;
+            }
+            disk.crash(2 * (100 * kill_after + cut_after));
+            assert_eq!(claim(&&open(&disk), &key, 1).0, 10, "{kill_after}, {cut_after}");
+        }
+    }
+}
