@@ -42,6 +42,8 @@ pub(crate) struct Lane {
     attempts: BTreeMap<Offset, u32>,
     /// Orders up to here were heard when a group last failed on its way back.
     failed: HashMap<Group, Offset>,
+    /// Redrives of earlier owners that extend to this dead letter and have not failed since.
+    extended: HashMap<Group, Offset>,
     orders: Vec<(Offset, Whom, Order)>,
     /// Orders that were heard while letters were on their way; of each group the last.
     early: HashMap<Whom, (Offset, Order)>,
@@ -81,6 +83,8 @@ pub(crate) struct Held {
     dealt: Offset,
     /// Where the last one lies that keeps the group: those that only follow it do not.
     keeper: Offset,
+    /// The offset of the request that last set the phase to `Asked`.
+    asked_at: Offset,
     pub(crate) phase: Phase,
 }
 
@@ -129,6 +133,7 @@ impl Lane {
             payloads: BTreeMap::new(),
             attempts: BTreeMap::new(),
             failed: HashMap::new(),
+            extended: HashMap::new(),
             orders: Vec::new(),
             early: HashMap::new(),
             groups: HashMap::new(),
@@ -156,6 +161,7 @@ impl Lane {
             // A newer owner has not known of it, and did as if it had never been written. So does the next.
             Note::Finished { epoch, .. }
             | Note::Repeats { epoch, .. }
+            | Note::Extended { epoch, .. }
             | Note::Failed { epoch, .. }
                 if self.is_void(at, epoch) => {}
             Note::Finished { letters, .. } => {
@@ -167,8 +173,10 @@ impl Lane {
             }),
             Note::Failed { letter, group, attempts, heard, .. } => {
                 self.attempts.insert(letter, attempts);
+                self.extended.remove(&group);
                 self.failed.insert(group, heard);
             }
+            Note::Extended { letter, group, .. } => _ = self.extended.insert(group, letter),
             Note::Redrive(whom) => self.orders.push((at, whom, Order::Redrive)),
             Note::Discard(whom) => self.orders.push((at, whom, Order::Discard)),
             Note::Release(whom) => self.orders.push((at, whom, Order::Release)),
@@ -260,8 +268,9 @@ impl Lane {
             }
         }
         let (first, last, keeper) = (at, at, at);
-        let dealt = Offset::ZERO;
-        let new = Held { kind, first, last, letters: 0, dealt, keeper, phase: Phase::Waits };
+        let (dealt, asked_at) = (Offset::ZERO, Offset::ZERO);
+        let new =
+            Held { kind, first, last, letters: 0, dealt, keeper, asked_at, phase: Phase::Waits };
         let held = match self.groups.get_mut(&group) {
             Some(held) => held,
             None => {
@@ -310,7 +319,10 @@ impl Lane {
     /// from now on.
     pub(crate) fn settle(&mut self) -> Vec<Group> {
         let mut changed = Vec::new();
-        for (at, whom, order) in std::mem::take(&mut self.orders) {
+        let extended = std::mem::take(&mut self.extended).into_iter();
+        let resumed =
+            extended.map(|(group, last)| (last.after(), Whom::Group(group), Order::Redrive));
+        for (at, whom, order) in resumed.chain(std::mem::take(&mut self.orders)) {
             self.oldest.take_if(|_| order == Order::Release);
             let Self { groups, failed, asked, .. } = self;
             let mut obey = |group: &Group, held: &mut Held| {
@@ -337,7 +349,7 @@ impl Lane {
                             // it may run meanwhile.
                             changed.push(group.clone());
                         }
-                        held.phase = Phase::Asked(order);
+                        (held.phase, held.asked_at) = (Phase::Asked(order), at);
                     }
                 }
             };
@@ -372,9 +384,7 @@ impl Lane {
 
     /// Where the dead letters start that a redrive has yet to read completely.
     pub(crate) fn oldest_unread(&self) -> Oldest {
-        oldest_of(self.groups.values().filter(|held| {
-            matches!(held.phase, Phase::Returning { order: Order::Redrive, read: false, .. })
-        }))
+        oldest_of(self.groups.values().filter(|held| held.is_redrive_unread()))
     }
 
     fn remove(&mut self, group: &Group) {
@@ -475,6 +485,21 @@ impl Lane {
             _ => None,
         });
         on_their_way.max().unwrap_or_default()
+    }
+
+    /// Notes for the redrives that [reach](Self::reach) beyond their request. Without them, the next owner
+    /// would consider such a redrive complete once the older dead letters are finished.
+    pub(crate) fn extensions(&self, epoch: Epoch) -> Vec<Note> {
+        let extended = self
+            .groups
+            .iter()
+            .filter(|(_, held)| held.is_redrive_unread() && held.last >= held.asked_at);
+        let by_offset: BTreeMap<_, _> =
+            extended.map(|(group, held)| (held.last, group.clone())).collect();
+        by_offset
+            .into_iter()
+            .map(|(letter, group)| Note::Extended { letter, group, epoch })
+            .collect()
     }
 
     /// The sweep has come to this letter.
@@ -628,6 +653,12 @@ impl Lane {
                 _ => self.remove(group),
             }
         }
+    }
+}
+
+impl Held {
+    const fn is_redrive_unread(&self) -> bool {
+        matches!(self.phase, Phase::Returning { order: Order::Redrive, read: false, .. })
     }
 }
 

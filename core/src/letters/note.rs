@@ -22,6 +22,8 @@ pub(crate) enum Note {
     /// The group came back and failed again, at this letter: it waits on. Orders up to `heard` were heard by
     /// then.
     Failed { letter: Offset, group: Option<GroupKey>, attempts: u32, heard: Offset, epoch: Epoch },
+    /// The group's redrive extends to this dead letter, which was written after the operator's request.
+    Extended { letter: Offset, group: Option<GroupKey>, epoch: Epoch },
     /// A person wants these back in their groups, in order.
     Redrive(Whom),
     /// A person wants these thrown away.
@@ -59,6 +61,10 @@ impl Note {
             Self::Failed { letter, group, attempts, heard, epoch } => {
                 key.clone_from(group);
                 write!(text, " letter={letter} attempts={attempts} heard={heard} epoch={epoch}")
+            }
+            Self::Extended { letter, group, epoch } => {
+                key.clone_from(group);
+                write!(text, " letter={letter} epoch={epoch}")
             }
             Self::Redrive(whom) | Self::Discard(whom) | Self::Release(whom) => match whom {
                 Whom::All => write!(text, " all=yes"),
@@ -105,6 +111,7 @@ impl Note {
                 heard: Offset::new(words.number("heard")?),
                 epoch: epoch()?,
             },
+            "extended" => Self::Extended { letter: letter()?, group: group(), epoch: epoch()? },
             "redrive" => Self::Redrive(whom()),
             "discard" => Self::Discard(whom()),
             "release" => Self::Release(whom()),
@@ -125,6 +132,7 @@ impl Note {
             | Self::Stands { .. }
             | Self::Finished { .. }
             | Self::Repeats { .. }
+            | Self::Extended { .. }
             | Self::Failed { .. } => false,
             Self::Redrive(_)
             | Self::Discard(_)
@@ -141,6 +149,7 @@ impl Note {
             Self::Finished { .. } => "finished",
             Self::Repeats { .. } => "repeats",
             Self::Failed { .. } => "failed",
+            Self::Extended { .. } => "extended",
             Self::Redrive(_) => "redrive",
             Self::Discard(_) => "discard",
             Self::Release(_) => "release",
@@ -184,6 +193,7 @@ mod tests {
             Note::Finished { letters: letters.clone(), epoch },
             Note::Repeats { letters, epoch },
             Note::Failed { letter, group: group.clone(), attempts: 9, heard: letter, epoch },
+            Note::Extended { letter, group: group.clone(), epoch },
             Note::Redrive(Whom::All),
             Note::Redrive(Whom::Group(None)),
             Note::Discard(Whom::Group(group.clone())),

@@ -95,3 +95,13 @@ fn a_run_that_fails_is_shrunk_to_a_short_one_that_fails_alike() {
     // The plan says it all: run again, it fails again.
     assert_eq!(run(&shortest.plan).history, shortest.history);
 }
+
+/// 1832: a power cut while the progress store recovers from a kill.
+/// 3598: a crash during a redrive that includes a dead letter written after the request.
+#[test]
+fn rare_crashes_during_recovery_and_redrive_keep_every_promise() {
+    for seed in [1832, 3598] {
+        let failure = run(&Plan::of(seed)).failure.map(|failure| failure.to_string());
+        assert_eq!(failure, None, "seed {seed}");
+    }
+}

@@ -700,3 +700,29 @@ fn a_set_keeps_ranges_that_neither_touch_nor_overlap() {
         assert!((0..510).all(|at| set.contains(Offset::new(at)) == plain.contains(&at)));
     }
 }
+
+#[test]
+fn the_next_owner_resumes_a_redrive_that_extends_beyond_its_request() {
+    let (at, epoch) = (Offset::new, Epoch::FIRST);
+    let mut first = Lane::new(Arc::new(origin()));
+    first.add(at(1), LetterKind::Dead, group("a"), at(10), true);
+    first.hear(at(2), Note::Redrive(of("a")));
+    first.settle();
+    first.begin().unwrap();
+    assert_eq!(first.extensions(epoch), []);
+    first.add(at(3), LetterKind::Dead, group("a"), at(11), true);
+    first.reach();
+    let extended = first.extensions(epoch).remove(0);
+    let (_, failed) = first.fail(at(3), &group("a"), 1, at(2));
+    for (notes, resumes) in
+        [(vec![], false), (vec![&extended], true), (vec![&extended, &failed], false)]
+    {
+        // Only the later dead letter is left.
+        let mut next = Lane::new(Arc::new(origin()));
+        next.hear(at(2), Note::Redrive(of("a")));
+        (4..).zip(notes).for_each(|(offset, note)| next.hear(at(offset), note.clone()));
+        next.add(at(3), LetterKind::Dead, group("a"), at(11), true);
+        next.settle();
+        assert_eq!(next.comes_back(&group("a")), resumes);
+    }
+}

@@ -153,8 +153,9 @@ impl Engine {
                 || executor.explain(scope).is_some_and(|explain| open(explain.state))
         });
         if job.busy.is_empty() && !std::mem::replace(&mut job.still, true) {
-            let owned = book.lanes.get_mut(&job.place);
-            job.sweep.to = owned.map_or(job.sweep.to, |owned| owned.lane.reach());
+            let owned = book.lanes.get_mut(&job.place)?;
+            job.sweep.to = owned.lane.reach();
+            owned.notes.extend(owned.lane.extensions(job.claim.epoch));
         }
         if !job.busy.is_empty() {
             book.awaits_turns = true;
