@@ -9,14 +9,14 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, Error, ErrorKind, GroupKey, LETTER_HEADER, Log, LogId,
-    LogInfo, Offset, OneOrMany, Outcome, Partition, PartitionId, Position, Receipt, Record,
-    Sequence, Stored, Timestamp, Version, Want,
+    Appending, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, GroupKey, LETTER_HEADER,
+    LocalMembership, Log, LogId, LogInfo, Offset, OneOrMany, Outcome, Partition, PartitionId,
+    Position, Producer, Receipt, Record, Sequence, Stored, Timestamp, Version, Want,
 };
 
-use crate::MemoryLogBuilder;
 use crate::builder::Clock;
 use crate::waiters::Waiters;
+use crate::{MemoryLogBuilder, MemoryStore};
 
 /// How far a dead letter may exceed `record_bytes_max`. A consumer adds headers with the origin,
 /// the subscription's name and up to 4 KiB of error text.
@@ -39,6 +39,8 @@ struct Shared {
     capacity_bytes: u64,
     clock: Clock,
     state: Mutex<State>,
+    store: MemoryStore,
+    membership: LocalMembership,
 }
 
 struct State {
@@ -88,7 +90,40 @@ impl MemoryLog {
             waiters: Waiters::default(),
         };
         let state = Mutex::new(state);
-        Self(Arc::new(Shared { info: Arc::new(info), capacity_bytes, clock, state }))
+        Self(Arc::new(Shared {
+            info: Arc::new(info),
+            capacity_bytes,
+            clock,
+            state,
+            store: MemoryStore::new(),
+            membership: LocalMembership::new(),
+        }))
+    }
+
+    /// A producer with the default settings. Use [`Producer::builder`] to change them.
+    #[must_use]
+    pub fn producer(&self) -> Producer {
+        Producer::new(self.clone())
+    }
+
+    /// A consumer of the subscription `name`.
+    ///
+    /// Progress is kept in this log's [`store`](Self::store), so a later run resumes from the last
+    /// commit. Consumers of one subscription that run at the same time share the partitions.
+    pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
+        ConsumerBuilder::new(name, self.clone(), self.store()).membership(self.membership())
+    }
+
+    /// The offset store that [`subscribe`](Self::subscribe) uses, shared by all clones of this log.
+    #[must_use]
+    pub fn store(&self) -> MemoryStore {
+        self.0.store.clone()
+    }
+
+    /// The membership that [`subscribe`](Self::subscribe) uses, shared by all clones of this log.
+    #[must_use]
+    pub fn membership(&self) -> LocalMembership {
+        self.0.membership.clone()
     }
 
     /// Removes the records of a partition below `offset`: reading them is

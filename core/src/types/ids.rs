@@ -209,6 +209,17 @@ impl PartitionId {
     pub const fn new(log: LogId, partition: Partition) -> Self {
         Self { log, partition }
     }
+
+    /// The partition number within its log, from 0. Partitions of different logs can share a number.
+    ///
+    /// ```
+    /// use procession_core::{LogId, Partition, PartitionId};
+    /// assert_eq!(PartitionId::new(LogId::new(1), Partition::new(3)).number(), 3);
+    /// ```
+    #[must_use]
+    pub const fn number(self) -> u32 {
+        self.partition.get()
+    }
 }
 
 impl fmt::Display for PartitionId {
