@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 use std::time::{Instant, SystemTime};
 
 use procession_core::{Bare, BoxFuture, Error, ErrorKind, Runtime, Timer};
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Sleep;
 
 /// A [`Runtime`] that spawns on a tokio runtime and waits on its timers.
@@ -29,9 +29,12 @@ use tokio::time::Sleep;
 /// it spawns and arms belongs to its runtime, not to the thread that calls. It holds a handle, so it
 /// does not keep the runtime alive; once that is shut down, spawned futures are dropped.
 ///
-/// Timers are as coarse as tokio's: they fire up to about a millisecond late, never early. The
-/// clock is the real one: under `tokio::time::pause` timers would run ahead of it, so tests that
-/// want a clock of their own bring a [`Runtime`] of their own.
+/// Timers are as coarse as tokio's: they fire up to about a millisecond late, never early.
+///
+/// # Paused time
+/// The clock is that of the tokio runtime. Under `#[tokio::test(start_paused = true)]`, a consumer
+/// with `.runtime(Tokio::current())` spends no real time on back-offs and timeouts. Use a memory
+/// log and an async handler there: tokio also advances a paused clock while other threads work.
 #[derive(Clone, Debug)]
 pub struct Tokio {
     handle: Handle,
@@ -68,7 +71,7 @@ impl From<Handle> for Tokio {
 
 impl Runtime for Tokio {
     fn now(&self) -> Instant {
-        Instant::now()
+        now(&self.handle)
     }
 
     fn wall(&self) -> SystemTime {
@@ -84,6 +87,19 @@ impl Runtime for Tokio {
     }
 }
 
+/// Reads the runtime's clock from any thread.
+fn now(handle: &Handle) -> Instant {
+    // Only a current-thread runtime can be paused, so others avoid the cost of `enter`.
+    // `enter` panics on a thread that is exiting.
+    if handle.runtime_flavor() != RuntimeFlavor::CurrentThread
+        || Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
+    {
+        return Instant::now();
+    }
+    let _entered = handle.enter();
+    tokio::time::Instant::now().into_std()
+}
+
 /// One boxed sleep, made at the first wait and re-armed ever after.
 struct TokioTimer {
     handle: Handle,
@@ -94,7 +110,7 @@ struct TokioTimer {
 
 impl Timer for TokioTimer {
     fn poll_at(&mut self, at: Instant, cx: &mut Context<'_>) -> Poll<()> {
-        if at <= Instant::now() {
+        if at <= now(&self.handle) {
             return Poll::Ready(());
         }
         if let Some(timer) = &mut self.orphaned {
