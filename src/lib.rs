@@ -67,6 +67,7 @@
 //! | `smol` | `Smol`: a [`Runtime`] value |
 //! | `tower` | `run_service`: a tower service as the handler |
 //! | `json` | `Json`: values of all types that serde knows, with upgrades for old ones |
+//! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |
 //! | `record` | `Recorder`: producers and consumers write a history that the checker `ordercheck` judges |
 //! | `cli` | the program `procession`: for people, the letters of file logs |
 //! | `full` | all of these, but what begins with `kafka-` |

@@ -121,7 +121,7 @@ impl ConsumerBuilder {
     /// run. When the process ends again, those that were marked run alone, one after the other, so that
     /// each death counts for one record; who passes is cleared. After as many deaths as a record has
     /// [attempts](Self::retry), two at least, it goes to the policy without running. The first death of all
-    /// comes on top: nothing was marked yet.
+    /// comes on top: nothing was marked yet. [`Retry::unlimited`] and [`Retry::for_up_to`] count as 8 attempts.
     ///
     /// While nothing dies, this costs one commit when a partition is claimed. After an end that was not in
     /// order (a kill, a run that was dropped), the partition's records run at most 64 at a time, with a

@@ -1,6 +1,7 @@
 //! How a handler says what kind of failure it met.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
@@ -49,8 +50,9 @@ impl fmt::Display for Class {
 /// A handler that uses `?` on errors of all kinds returns `Result<(), BoxError>`, and
 /// `Err(Failure::permanent("no such account").into())` where it knows more.
 ///
-/// With `anyhow`, let the handler return `Failure` and put the `anyhow::Error` inside
-/// (`Failure::permanent(error)`): the other way round, `anyhow` hides the type of what it carries.
+/// A handler may also return `anyhow::Result`: `Err(Failure::permanent(..))?` keeps its class, with or
+/// without added context. With the `anyhow` feature, a handler that returns `Result<(), Failure>`
+/// can use `?` on an `anyhow::Error`.
 ///
 /// ```
 /// use procession_core::{Class, Failure};
@@ -168,16 +170,54 @@ impl Failure {
     fn carried(error: BoxError) -> Self {
         match error.downcast::<Self>() {
             Ok(failure) => *failure,
-            Err(error) => {
-                let mut cause = error.source();
-                while let Some(inner) = cause {
-                    if let Some(&Self { class, after, done, judged, .. }) = inner.downcast_ref() {
-                        return Self { class, error, after, done, judged };
-                    }
-                    cause = inner.source();
+            Err(error) => match Metadata::find(&*error) {
+                Some(Metadata { class, after, done, judged }) => {
+                    Self { class, error, after, done, judged }
                 }
-                Self { judged: false, ..Self::transient(error) }
+                None => Self { judged: false, ..Self::transient(error) },
+            },
+        }
+    }
+}
+
+/// Keeps the class of a [`Failure`] inside the error. Any other error is transient, unless
+/// [`classify`](super::ConsumerBuilder::classify) decides otherwise. The backtrace is dropped, so
+/// that `classify` can downcast the error.
+#[cfg(feature = "anyhow")]
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        Self::carried(error.reallocate_into_boxed_dyn_error_without_backtrace())
+    }
+}
+
+/// The fields of a [`Failure`] other than its error.
+#[derive(Clone, Copy)]
+struct Metadata {
+    class: Class,
+    after: Option<Duration>,
+    done: u32,
+    judged: bool,
+}
+
+thread_local! {
+    /// Set by `Failure::source` for [`Metadata::find`].
+    static VISITED: Cell<Option<Metadata>> = const { Cell::new(None) };
+}
+
+impl Metadata {
+    /// Finds the outermost [`Failure`] in a chain of errors.
+    ///
+    /// Transparent wrappers (a boxed `anyhow::Error`, `Arc`, `io::Error`) defeat downcasting, but they
+    /// forward `source`, so a `Failure` reports itself from there. `Error::provide` is unstable, and a
+    /// marker in the chain would break callers that downcast the source of a `Failure`.
+    fn find(mut error: &(dyn StdError + 'static)) -> Option<Self> {
+        VISITED.set(None);
+        loop {
+            let source = error.source();
+            if let Some(found) = VISITED.take() {
+                return Some(found);
             }
+            error = source?;
         }
     }
 }
@@ -208,6 +248,8 @@ impl fmt::Debug for Failure {
 
 impl StdError for Failure {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        let Self { class, after, done, judged, .. } = *self;
+        VISITED.set(Some(Metadata { class, after, done, judged }));
         Some(&*self.error)
     }
 }
@@ -229,6 +271,27 @@ mod tests {
         fn source(&self) -> Option<&(dyn StdError + 'static)> {
             Some(&self.0)
         }
+    }
+
+    #[test]
+    fn a_failure_is_found_behind_a_transparent_wrapper() {
+        let delay = Duration::from_secs(1);
+        let failure = || Failure::corrupt("closed").retry_after(delay).after_first(2);
+        let wrapped: [BoxError; 2] =
+            [std::sync::Arc::new(failure()).into(), std::io::Error::other(failure()).into()];
+        for error in wrapped {
+            let found = Failure::of(error, Some(&|_| Class::Transient));
+            assert_eq!(
+                (found.class(), found.delay(), found.records_done()),
+                (Class::Corrupt, Some(delay), 2)
+            );
+        }
+    }
+
+    #[test]
+    fn reading_the_source_of_a_failure_does_not_classify_the_next_error() {
+        assert!(Failure::permanent(fmt::Error).source().unwrap().is::<fmt::Error>());
+        assert_eq!(Failure::of("unrelated".into(), None).class(), Class::Transient);
     }
 
     #[test]

@@ -2,12 +2,12 @@
 
 use std::error::Error as StdError;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
 
 use super::engine::{Ended, Engine};
 use super::failure::{BoxError, Class, Failure};
 use super::places::Panic;
 use super::policy::Act;
+use super::retry_clock::{Attempt, NextRetry, WARN_AFTER};
 use super::warning::Warning;
 use crate::executor::{Rest, Turn, TurnId, Verdict};
 use crate::letters::Cause;
@@ -28,9 +28,6 @@ pub(crate) struct Running {
     /// The offsets behind the head; without them a turn of one record allocates nothing.
     pub(crate) behind: Vec<Offset>,
 }
-
-/// Who fails for so long is worth a warning, however many attempts are left.
-const LASTING: Duration = Duration::from_secs(60);
 
 /// A record that failed for good.
 #[derive(Debug)]
@@ -111,10 +108,17 @@ impl Running {
         let back_off = (failure.class() == Class::Transient)
             .then(|| engine.options.retry.delay(attempt, random))
             .flatten();
-        match back_off {
-            Some(back_off) => {
-                self.alarm(engine, terminal, attempt, &failure);
-                let at = later(engine.runtime.now(), failure.delay().unwrap_or(back_off));
+        let next = back_off.and_then(|back_off| {
+            let record = (self.claim, self.offset_of(terminal));
+            next_retry(
+                engine,
+                Attempt { record, number: attempt, back_off, requested: failure.delay() },
+            )
+        });
+        match next {
+            Some(NextRetry { delay, warn }) => {
+                self.alarm(engine, terminal, attempt, warn, &failure);
+                let at = later(engine.runtime.now(), delay);
                 let verdict = Verdict { terminal, rest: Rest::Again { at, counted: true } };
                 Ended { id: self.id, verdict, failure: None, failed: None, end }
             }
@@ -134,7 +138,7 @@ impl Running {
     }
 
     /// Tells somebody while there are attempts left, and when a group waits for long.
-    fn alarm(&self, engine: &Engine, at: u32, attempt: u32, failure: &Failure) {
+    fn alarm(&self, engine: &Engine, at: u32, attempt: u32, waits: bool, failure: &Failure) {
         let (partition, offset) = (self.claim.partition, self.offset_of(at));
         tracing::debug!(
             subscription = &*engine.subscription,
@@ -146,7 +150,6 @@ impl Running {
         );
         engine.waits(partition, self.group.clone(), offset);
         let retry = &engine.options.retry;
-        let waits = retry.waited(attempt) >= LASTING && retry.waited(attempt - 1) < LASTING;
         if attempt != retry.alarm_at() && !waits {
             return;
         }
@@ -183,13 +186,28 @@ impl Running {
     }
 }
 
+/// Schedules a retry, unless the record has reached its time limit.
+fn next_retry(engine: &Engine, attempt: Attempt) -> Option<NextRetry> {
+    let retry = &engine.options.retry;
+    if let Some(limit) = retry.time_limit() {
+        return engine.timed_retry(attempt, limit);
+    }
+    let Attempt { number, back_off, requested, .. } = attempt;
+    let warn = retry.waited(number) >= WARN_AFTER && retry.waited(number - 1) < WARN_AFTER;
+    Some(NextRetry { delay: requested.unwrap_or(back_off), warn })
+}
+
 /// An error and its causes, for people.
 pub(super) fn chain(error: &dyn StdError) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
+        let message = error.to_string();
+        // A `Failure` found behind a transparent wrapper would state its class twice.
+        if message != text {
+            text.push_str(": ");
+            text.push_str(&message);
+        }
         cause = error.source();
     }
     text

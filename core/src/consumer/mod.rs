@@ -21,6 +21,7 @@ mod places;
 mod policy;
 mod reload;
 mod retry;
+mod retry_clock;
 #[cfg(feature = "tower")]
 mod service;
 mod starts;

@@ -12,11 +12,15 @@ use std::time::Duration;
 /// use procession_core::Retry;
 /// use std::time::Duration;
 /// let patient = Retry::exponential().attempts(20).max(Duration::from_secs(300));
-/// # let _ = patient;
+/// let timed = Retry::for_up_to(Duration::from_secs(600));
+/// let unlimited = Retry::unlimited().max(Duration::from_secs(5));
+/// # let _ = (patient, timed, unlimited);
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retry {
     attempts: u32,
+    /// `Duration::MAX` for unlimited retries, which are timed for their warnings.
+    time_limit: Option<Duration>,
     initial: Duration,
     max: Duration,
     jitter: bool,
@@ -27,6 +31,7 @@ impl Default for Retry {
     fn default() -> Self {
         Self {
             attempts: 8,
+            time_limit: None,
             initial: Duration::from_millis(100),
             max: Duration::from_secs(30),
             jitter: true,
@@ -47,7 +52,32 @@ impl Retry {
         Self::default().attempts(1)
     }
 
-    /// Attempts in all, the first one included. There is no "for ever": the highest is `u32::MAX`.
+    /// Retries with the default back-off until `limit` has passed since the record first failed.
+    ///
+    /// Time in the handler counts, but a running attempt is not interrupted. The last back-off is
+    /// shortened to end at the limit. If [`retry_after`](super::Failure::retry_after) asks for a
+    /// delay past the limit, the record goes to the policy at once. With
+    /// [`attempts`](Self::attempts), the limit that is reached first applies.
+    ///
+    /// The time is kept in memory: it starts again after a restart, a handoff or a redrive. A record
+    /// that crashes the process is treated as under [`unlimited`](Self::unlimited).
+    #[must_use]
+    pub fn for_up_to(limit: Duration) -> Self {
+        Self { attempts: u32::MAX, time_limit: Some(limit), ..Self::default() }
+    }
+
+    /// Retries transient failures with the default back-off until the handler succeeds, and reports
+    /// [`KeepsFailing`](super::Warning::KeepsFailing) meanwhile.
+    ///
+    /// Permanent and corrupt failures still go to the policy. So does a record that
+    /// [crashes the process](super::ConsumerBuilder::on_exhausted) 8 times (or
+    /// [`attempts`](Self::attempts) times, if set), because a crash stops every group.
+    #[must_use]
+    pub fn unlimited() -> Self {
+        Self::for_up_to(Duration::MAX)
+    }
+
+    /// The maximum number of attempts, including the first. See also [`unlimited`](Self::unlimited).
     /// 0 is refused when the consumer is built.
     #[must_use]
     pub const fn attempts(mut self, attempts: u32) -> Self {
@@ -80,6 +110,20 @@ impl Retry {
         self.attempts
     }
 
+    pub(crate) const fn time_limit(&self) -> Option<Duration> {
+        self.time_limit
+    }
+
+    /// How often a record may crash the process. A time limit restarts with the process, so it
+    /// cannot end a crash loop.
+    pub(crate) fn crashes_max(&self) -> u32 {
+        if self.limits_attempts() { self.attempts } else { Self::default().attempts }
+    }
+
+    const fn limits_attempts(&self) -> bool {
+        self.time_limit.is_none() || self.attempts < u32::MAX
+    }
+
     /// About how long a record has waited after so many failed attempts.
     pub(crate) fn waited(&self, failed: u32) -> Duration {
         let (mut delay, mut sum, mut left) = (self.initial, Duration::ZERO, failed);
@@ -98,7 +142,7 @@ impl Retry {
 
     /// The delay after `failed` failed attempts (from 1); `None` when they are used up.
     pub(crate) fn delay(&self, failed: u32, random: &mut fastrand::Rng) -> Option<Duration> {
-        if failed >= self.attempts {
+        if failed >= self.attempts && self.limits_attempts() {
             return None;
         }
         let doublings = (failed - 1).min(63);
@@ -110,6 +154,14 @@ impl Retry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unlimited_retries_limit_crashes_but_not_attempts() {
+        assert!(Retry::unlimited().delay(u32::MAX, &mut fastrand::Rng::with_seed(1)).is_some());
+        assert_eq!(Retry::unlimited().crashes_max(), 8);
+        assert_eq!(Retry::for_up_to(Duration::from_secs(1)).attempts(20).crashes_max(), 20);
+        assert_eq!(Retry::exponential().attempts(u32::MAX).crashes_max(), u32::MAX);
+    }
 
     #[test]
     fn back_off_doubles_up_to_its_bound_and_then_ends() {

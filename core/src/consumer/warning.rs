@@ -121,6 +121,10 @@ pub enum Warning {
     },
     /// A record fails again and again, and its group waits for it: three quarters of its attempts are used
     /// up, or it goes on for about a minute. Told once for either.
+    ///
+    /// With [`Retry::for_up_to`](super::Retry::for_up_to) and [`Retry::unlimited`](super::Retry::unlimited),
+    /// it is reported after about a minute or three quarters of the time limit, whichever is sooner,
+    /// and again each time the wait has doubled.
     KeepsFailing {
         /// In which partition.
         partition: PartitionId,
@@ -130,7 +134,7 @@ pub enum Warning {
         group: Option<GroupKey>,
         /// Attempts so far.
         attempts: u32,
-        /// When they are used up, the policy decides.
+        /// When they are used up, the policy decides. `u32::MAX` if attempts are not limited.
         attempts_max: u32,
         /// The last failure, with all causes.
         error: String,
@@ -290,7 +294,11 @@ impl fmt::Display for Warning {
                 if let Some(group) = group {
                     write!(f, " of group \"{group}\"")?;
                 }
-                write!(f, " has failed {attempts} times of {attempts_max}: {error}")
+                write!(f, " has failed {attempts} times")?;
+                if *attempts_max < u32::MAX {
+                    write!(f, " of {attempts_max}")?;
+                }
+                write!(f, ": {error}")
             }
             Self::Failed { partition, offset, group, becomes, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;

@@ -67,3 +67,7 @@ pub fn run(plan: &Plan) -> Outcome {
     let work: Arc<dyn work::Work> = Arc::new(work::Mixed);
     run::run(plan, &work)
 }
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/testing.md")]
+struct TestingGuide;

@@ -35,7 +35,7 @@ impl Guard {
     ) -> Option<Self> {
         let Options { retry, progress_bytes_max, budget, .. } = options;
         options.guards().then(|| Self {
-            careful: Careful::new(retry.attempts_max(), *progress_bytes_max, letters),
+            careful: Careful::new(retry.crashes_max(), *progress_bytes_max, letters),
             records: budget.records,
             limited: progress_bytes_max.is_some(),
             others: Arc::clone(others),

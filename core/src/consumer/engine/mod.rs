@@ -62,6 +62,7 @@ use super::failure::Class;
 use super::options::Options;
 use super::pace::Pace;
 use super::policy::Act;
+use super::retry_clock::RetryClock;
 use super::summary::Summary;
 use super::warning::Warning;
 use super::watch::Watch;
@@ -161,6 +162,7 @@ struct State {
     /// The last commit failed, and that was reported.
     commit_failing: bool,
     retry_at: Option<Instant>,
+    retry_clock: RetryClock,
     stop: Option<Stop>,
     failure: Option<Error>,
     summary: Summary,
@@ -226,6 +228,7 @@ impl Engine {
                 commit_now: false,
                 commit_failing: false,
                 retry_at: None,
+                retry_clock: RetryClock::default(),
                 stop: None,
                 failure: None,
                 summary: Summary::default(),

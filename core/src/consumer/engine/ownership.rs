@@ -404,6 +404,7 @@ impl State {
         let open = self.revoke(owned.claim, Revoke::Fence);
         self.leave_lanes(partition);
         self.abandoned.retain(|(of, _), _| *of != partition);
+        self.retry_clock.release(owned.claim);
         self.blocked_alone.retain(|(of, _)| *of != partition);
         self.guard_dropped(partition);
         let claim = Some(owned.claim);

@@ -8,6 +8,7 @@ use super::{After, Engine, State, Stop};
 use crate::consumer::careful::Step;
 use crate::consumer::judge::{Failed, Running};
 use crate::consumer::policy::Act;
+use crate::consumer::retry_clock::{Attempt, NextRetry, RetryClock};
 use crate::executor::{Completed, Next, Turn, TurnId, Verdict};
 use crate::observe::TurnEnd;
 use crate::runtime::later;
@@ -139,11 +140,24 @@ impl Engine {
         }
     }
 
+    /// Schedules a retry under a time limit; `None` if the limit is reached.
+    pub(crate) fn timed_retry(&self, attempt: Attempt, limit: Duration) -> Option<NextRetry> {
+        let now = self.runtime.now();
+        let (claim, _) = attempt.record;
+        let mut state = self.lock();
+        if state.claims.get(&claim.partition).is_none_or(|owned| owned.claim != claim) {
+            // An entry for a released claim would never be removed.
+            return RetryClock::default().failed(attempt, limit, now);
+        }
+        state.retry_clock.failed(attempt, limit, now)
+    }
+
     /// A record that was to be read again is not in the log any more.
     pub(crate) fn gone(&self, claim: Claim, offset: Offset) {
         let now = self.runtime.now();
         self.with(|state, after| {
             self.tell_gone(claim, offset);
+            state.retry_clock.forget((claim, offset));
             let completed = state.executor.gone(claim, offset, now);
             state.follow(completed, after);
             after.ring = true;
@@ -201,6 +215,9 @@ impl State {
             }
             match self.next(now) {
                 Next::Run(turn) => {
+                    if turn.attempt() > 1 {
+                        self.retry_clock.started(turn.id(), (turn.claim(), turn.offset()));
+                    }
                     self.touch_waiting(&turn);
                     if !self.blocked_alone.is_empty() {
                         self.blocked_alone.remove(&(turn.partition(), turn.offset()));
@@ -223,6 +240,7 @@ impl State {
                     after.control = true;
                 }
                 Next::Divert(turn) => {
+                    self.retry_clock.forget((turn.claim(), turn.offset()));
                     self.touch_waiting(&turn);
                     self.divert(engine, turn, now, after);
                 }
@@ -251,6 +269,7 @@ impl State {
         now: Instant,
         after: &mut After,
     ) {
+        self.retry_clock.ended(end.id, end.verdict.terminal > 0 || end.failed.is_some());
         let counts = &mut self.summary;
         match end.end {
             TurnEnd::Done => counts.turns_done += 1,
