@@ -122,3 +122,29 @@ pub use procession_slots::{Slots, SlotsOptions};
 pub use procession_smol::Smol;
 #[cfg(feature = "tokio")]
 pub use procession_tokio::Tokio;
+
+/// Compiles the Rust blocks of the manual: `cargo test --features full --doc`.
+#[cfg(all(doctest, feature = "file"))]
+mod manual {
+    #[cfg(feature = "kafka")]
+    #[doc = include_str!("../README.md")]
+    struct Readme;
+
+    #[cfg(feature = "json")]
+    #[doc = include_str!("../docs/consuming.md")]
+    struct Consuming;
+
+    #[doc = include_str!("../docs/failure.md")]
+    struct Failures;
+
+    #[cfg(feature = "kafka")]
+    #[doc = include_str!("../docs/kafka.md")]
+    struct Kafka;
+
+    #[doc = include_str!("../docs/keys.md")]
+    struct Keys;
+
+    #[cfg(feature = "kafka")]
+    #[doc = include_str!("../docs/migrating.md")]
+    struct Migrating;
+}
