@@ -195,6 +195,12 @@ impl Error {
         matches!(self.kind(), ErrorKind::Full | ErrorKind::Timeout | ErrorKind::Unavailable)
     }
 
+    /// Whether an idempotent request, such as a commit, may succeed if it is repeated. Unlike
+    /// [`is_retryable`](Self::is_retryable), this includes an unknown outcome.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_retryable() || matches!(self.kind(), ErrorKind::Unknown | ErrorKind::Repeated)
+    }
+
     /// The group it is about.
     #[must_use]
     pub fn group(&self) -> Option<&GroupKey> {

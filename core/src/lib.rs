@@ -6,11 +6,12 @@
 
 mod codec;
 mod consumer;
+mod dead_letter;
 mod error;
 mod executor;
+mod failure;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
-mod letters;
 mod log;
 mod membership;
 mod observe;
@@ -26,20 +27,22 @@ mod types;
 pub use codec::Json;
 pub use codec::{Codec, SCHEMA_HEADER, Typed, TypedBatch, typed, typed_batch, typed_blocking};
 pub use consumer::{
-    BoxError, Class, Consumer, ConsumerBuilder, Deliveries, Delivery, Drain, Failure, Handle,
-    OutOfRange, Policy, Retry, Start, Summary, Warning,
+    Consumer, ConsumerBuilder, Deliveries, Delivery, Handle, Policy, Retry, Start, Summary, Warning,
 };
+pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};
 pub use executor::{
     Chains, ChainsOptions, Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next,
     OffsetWindow, Order, Rest, Revoke, Scope, Turn, TurnId, Verdict,
 };
-pub use letters::{GroupLetters, LETTER_HEADER, Letter, LetterKind, Letters, Placed, Whose};
+pub use failure::{BoxError, Class, Failure};
 pub use log::{
     Appending, Batch, Chunk, CleanupPolicy, Durability, Log, LogInfo, Outcome, Position, Receipt,
     Receipts, Version, Want,
 };
-pub use membership::{Drained, Event, Inlet, LocalMembership, Membership, Seat, Subscription};
+pub use membership::{
+    Drain, Drained, Event, Inlet, LocalMembership, Membership, OutOfRange, Seat, Subscription,
+};
 pub use observe::{
     Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, SendEnd, Spot, TurnEnd,
 };
@@ -50,21 +53,7 @@ pub use router::{Router, RouterId, SipRouter, router};
 pub use runtime::{Bare, BoxFuture, Runtime, Timer};
 pub use store::{Commit, Committed, Fence, Key, OffsetStore};
 pub use types::{
-    Budget, Claim, Credit, Epoch, GroupKey, Headers, HeadersIter, LogId, LogUuid, Offset,
-    OneOrMany, OneOrManyIntoIter, Partition, PartitionId, Permit, ProducerId, Progress, Ranges,
-    Record, RecordId, RoutingEpoch, Sequence, Stored, Timestamp,
+    AbsentKey, Budget, Claim, Credit, Epoch, GroupKey, Headers, HeadersIter, LetterKind, LogId,
+    LogUuid, Offset, OneOrMany, OneOrManyIntoIter, Partition, PartitionId, Permit, ProducerId,
+    Progress, Ranges, Record, RecordId, RoutingEpoch, Sequence, Stored, Timestamp,
 };
-
-/// What becomes of records whose key is absent. Declared by the producer and by the subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum AbsentKey {
-    /// Refused: a producer hands the record back, a consumer stops at it with an error.
-    #[default]
-    Reject,
-    /// Each is a group of its own: no order among them. A producer spreads them over the
-    /// partitions in turn.
-    Spread,
-    /// All of a partition are one group. A producer sends them to the partition of the empty key.
-    Serial,
-}

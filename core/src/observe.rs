@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::letters::LetterKind;
+use crate::types::LetterKind;
 use crate::types::{Epoch, GroupKey, LogUuid, Offset, Partition, Progress};
 
 /// Is told what producers and members do, so that somebody else can judge the order of it.

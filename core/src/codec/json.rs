@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::Codec;
-use crate::consumer::BoxError;
+use crate::failure::BoxError;
 use crate::{Error, ErrorKind};
 
 /// Values as JSON, with upgrades for what older programs wrote.

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::consumer::{BoxError, Failure};
 use crate::executor::Turn;
+use crate::failure::{BoxError, Failure};
 use crate::types::{GroupKey, Headers, Record};
 use crate::{Error, ErrorKind};
 

@@ -9,8 +9,8 @@ use std::task::{Context, Poll, ready};
 use pin_project_lite::pin_project;
 
 use super::Codec;
-use crate::consumer::{BoxError, Failure};
 use crate::executor::{Singly, Turn};
+use crate::failure::{BoxError, Failure};
 
 /// Turns a handler of values into a handler of turns, for [`run`](crate::Consumer::run) and
 /// [`run_local`](crate::Consumer::run_local).

@@ -10,17 +10,17 @@ use futures::FutureExt;
 use shuttle::future::block_on;
 use shuttle::thread;
 
-use super::drain::{Drain, DrainHome, DrainState};
+use super::Delivery;
 use super::engine::{Accepted, Engine, EngineInlet};
-use super::options::Options;
 use super::worker::Worker;
-use super::{BoxError, Delivery};
+use crate::consumer::config::Options;
 use crate::executor::{Chains, ChainsOptions, Turn};
+use crate::failure::BoxError;
 use crate::interleavings::{Quiet, Still, explore};
 use crate::log::Chunk;
+use crate::membership::Drain;
 use crate::membership::{Drained, Event, Inlet, Seat};
 use crate::observe::Asked;
-use crate::runtime::Runtime;
 use crate::signal::{Seen, Signal};
 use crate::store::{Commit, Committed, Key, OffsetStore};
 use crate::sync::Mutex;
@@ -30,21 +30,6 @@ use crate::types::{
     RoutingEpoch, Stored, Timestamp,
 };
 use crate::{Error, ErrorKind};
-
-/// A drain of nothing.
-pub(crate) fn settled_drain() -> Drain {
-    struct Nobody;
-    impl DrainHome for Nobody {
-        fn expire(&self, _: PartitionId) -> Drained {
-            unreachable!("nothing is drained")
-        }
-        fn is_over(&self) -> bool {
-            false
-        }
-    }
-    let still = Still::new();
-    Drain::new(DrainState::new(Vec::new()), Arc::new(Nobody), still.now(), still.timer())
-}
 
 const PARTITION: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
 const CLAIM: Claim = Claim { partition: PARTITION, epoch: Epoch::FIRST };

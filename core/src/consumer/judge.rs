@@ -4,13 +4,13 @@ use std::error::Error as StdError;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::engine::{Ended, Engine};
-use super::failure::{BoxError, Class, Failure};
 use super::places::Panic;
-use super::policy::Act;
 use super::retry_clock::{Attempt, NextRetry, WARN_AFTER};
-use super::warning::Warning;
+use crate::consumer::config::Action;
+use crate::consumer::report::Warning;
+use crate::dead_letter::Cause;
 use crate::executor::{Rest, Turn, TurnId, Verdict};
-use crate::letters::Cause;
+use crate::failure::{BoxError, Class, Failure};
 use crate::observe::TurnEnd;
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, Offset};
@@ -35,7 +35,7 @@ pub(crate) struct Failed {
     pub(crate) claim: Claim,
     pub(crate) offset: Offset,
     pub(crate) group: Option<GroupKey>,
-    pub(crate) act: Act,
+    pub(crate) act: Action,
     pub(crate) cause: Cause,
     /// What ends the run, if it is to end.
     pub(crate) error: Error,

@@ -6,8 +6,8 @@ use futures::FutureExt;
 
 use super::control::answer;
 use super::engine::Engine;
-use super::warning::Warning;
-use crate::letters::{
+use crate::consumer::report::Warning;
+use crate::dead_letter::{
     Found, LoadRequest, Loader, Loss, Note, Reconciler, Resolution, finished_notes, put, resolve,
 };
 use crate::log::{Batch, CleanupPolicy, Log};

@@ -12,7 +12,7 @@ use std::pin::pin;
 use super::control::Control;
 use super::engine::{Arrival, Engine, Job, Move, Notes, may_pass};
 use super::letter_claim::report_loss;
-use crate::letters::{Letter, Spans, each, end_of, read_next};
+use crate::dead_letter::{Letter, Spans, each, end_of, read_next};
 use crate::log::{Batch, Log, Outcome, Position, Version, Want};
 use crate::runtime::later;
 use crate::signal::Seen;

@@ -8,10 +8,10 @@ use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
 
 use super::engine::Engine;
-use super::options::OutOfRange;
-use super::warning::Warning;
 use crate::ErrorKind;
+use crate::consumer::report::Warning;
 use crate::log::Want;
+use crate::membership::OutOfRange;
 use crate::signal::Seen;
 use crate::types::{Claim, Offset};
 

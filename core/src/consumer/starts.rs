@@ -4,9 +4,9 @@ use futures::future::{BoxFuture, try_join_all};
 
 use super::control::answer;
 use super::engine::Engine;
-use super::options::Start;
-use super::warning::Warning;
 use crate::Error;
+use crate::consumer::config::Start;
+use crate::consumer::report::Warning;
 use crate::log::Position;
 use crate::types::Offset;
 

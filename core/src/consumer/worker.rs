@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use self::timeout::Timeouts;
 use super::engine::{Ended, Engine};
-use super::failure::BoxError;
 use super::judge::Running;
 use super::places::{Panic, Places};
 use crate::ErrorKind;
 use crate::executor::Turn;
+use crate::failure::BoxError;
 
 /// Polls in one go before the worker lets other tasks of its thread run.
 const POLLS_MAX: usize = 512;

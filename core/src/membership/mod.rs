@@ -9,14 +9,31 @@ use async_trait::async_trait;
 
 use crate::Error;
 use crate::log::{Chunk, Log};
+use crate::runtime::BoxFuture;
 use crate::types::{Budget, Claim, Offset, PartitionId, Progress};
 
+mod drain;
 mod local;
 
+pub use drain::Drain;
+pub(crate) use drain::{DrainSource, DrainState};
 pub use local::LocalMembership;
 
-use crate::consumer::OutOfRange;
-use crate::runtime::BoxFuture;
+/// What to do when a subscription's position lies below what its log still has: retention was told
+/// not to wait for it, or it was away for too long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum OutOfRange {
+    /// The run ends with [`Trimmed`](crate::ErrorKind::Trimmed): somebody should know that records were
+    /// not handled.
+    #[default]
+    Fail,
+    /// Go on at the lowest offset that can be read, with a
+    /// [`Warning::Skipped`](crate::Warning::Skipped).
+    Earliest,
+    /// Go on above everything that can be read now, with the same warning.
+    Latest,
+}
 
 /// Decides which member of a subscription owns which partition, and brings the records.
 ///
@@ -148,7 +165,7 @@ pub trait Inlet: Send + Sync {
     /// [`drain_within`](crate::ConsumerBuilder::drain_within) if that is shorter, their futures are
     /// dropped at their await points; what is open then cannot be dropped. May be called again, to
     /// wait for that.
-    fn revoking(&self, partitions: &[PartitionId], within: Duration) -> crate::consumer::Drain;
+    fn revoking(&self, partitions: &[PartitionId], within: Duration) -> Drain;
 
     /// Makes what is finished durable, through the consumer's own store: whoever polls this does
     /// the work, so that it is done also while nobody polls the consumer. Claims of these

@@ -4,6 +4,7 @@ mod budget;
 mod checkpoint;
 mod ids;
 mod key;
+mod kinds;
 mod marks;
 mod one_or_many;
 mod progress;
@@ -18,6 +19,7 @@ pub use ids::{
     Sequence, Timestamp,
 };
 pub use key::GroupKey;
+pub use kinds::{AbsentKey, LetterKind};
 pub(crate) use marks::Marks;
 pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};
 pub use progress::Progress;

@@ -21,12 +21,13 @@ use std::time::Instant;
 
 use super::{After, Engine, State};
 use crate::AbsentKey;
+use crate::dead_letter::{Cause, Found, Group, Lane, Note};
 use crate::executor::{
     Chains, ChainsOptions, GroupExecutor, GroupState, Hold, Next, Revoke, Scope, Turn, TurnId,
     Verdict,
 };
-use crate::letters::{Cause, Found, Group, Lane, LetterKind, Note};
 use crate::log::Log;
+use crate::types::LetterKind;
 use crate::types::{
     Budget, Checkpoint, Claim, Epoch, LogId, LogName, Offset, OneOrMany, Partition, PartitionId,
     Sequence, Stored,

@@ -27,7 +27,7 @@ pub(super) type Snapshot = (Claim, Arc<Key>, Progress);
 /// Whether the same commit or append may succeed later. An unknown outcome may: snapshots only grow, and
 /// who writes letters looks first whether they are there.
 pub(crate) fn may_pass(error: &Error) -> bool {
-    error.is_retryable() || matches!(error.kind(), ErrorKind::Unknown | ErrorKind::Repeated)
+    error.is_transient()
 }
 
 impl Engine {

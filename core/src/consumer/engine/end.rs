@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::{After, Engine, State};
 use crate::Error;
 use crate::consumer::judge::Failed;
-use crate::consumer::summary::Summary;
+use crate::consumer::report::Summary;
 use crate::executor::Scope;
 use crate::membership::Seat;
 use crate::signal::{Seen, Signal};
@@ -247,5 +247,27 @@ impl State {
             known.into_iter().chain(self.claims.values()).find(|owned| !reached(owned));
         self.unfinished = unfinished.map(|owned| owned.claim.partition);
         self.unfinished.is_none() && self.letters_are_quiet()
+    }
+}
+
+/// Ends the engine when its run is over or dropped: workers drop what they hold.
+pub(crate) struct CloseOnDrop(pub(crate) Arc<Engine>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        if self.0.is_closed() {
+            return;
+        }
+        let (subscription, started) = (&*self.0.subscription, !self.0.bells().is_empty());
+        if started && std::thread::panicking() {
+            tracing::error!(subscription, "consumer stopped by a panic in its task");
+        } else if started {
+            tracing::warn!(
+                subscription,
+                "consumer dropped without a shutdown; uncommitted records will be redelivered"
+            );
+        }
+        // There is no caller to return the outcome to; `close` logs it.
+        let _ = self.0.close(Ok(()));
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::{After, Engine, State};
 use crate::consumer::Warning;
-use crate::consumer::policy::Act;
+use crate::consumer::config::Action;
 use crate::executor::{GroupExecutor, GroupState, Hold, Scope, Turn};
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, Offset, PartitionId};
@@ -98,7 +98,7 @@ impl State {
             if owned.waiting.note_full(full && engine.options.progress_bytes_max.is_none()) {
                 after.warnings.push(Warning::ProgressFull { partition, groups });
             }
-            let Some(Act::Move(_, log)) = engine.full else { continue };
+            let Some(Action::Divert(_, log)) = engine.full else { continue };
             // Going down to three quarters spreads the cost of choosing over many records.
             let excess = (records >= capacity - capacity / 8).then(|| records - capacity / 4 * 3);
             if excess.is_some() || full {

@@ -1,39 +1,14 @@
 //! The user's hooks: told of what came and went, one after another, in the order it happened.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 
 use super::Engine;
 use crate::ErrorKind;
 use crate::consumer::Warning;
-use crate::consumer::failure::panic_message;
+use crate::failure::panic_message;
 use crate::sync::{Mutex, MutexGuard, PoisonError};
 use crate::types::{Claim, PartitionId};
-
-/// A user's hook for partitions that come or go.
-pub(crate) type ClaimsHook = dyn Fn(&[Claim]) + Send + Sync;
-/// A user's hook for warnings.
-pub(crate) type WarningHook = dyn Fn(&Warning) + Send + Sync;
-
-/// The hooks of one consumer.
-#[derive(Clone, Default)]
-pub(crate) struct Hooks {
-    pub(crate) assigned: Option<Arc<ClaimsHook>>,
-    pub(crate) revoked: Option<Arc<ClaimsHook>>,
-    pub(crate) warning: Option<Arc<WarningHook>>,
-}
-
-impl fmt::Debug for Hooks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Hooks")
-            .field("assigned", &self.assigned.is_some())
-            .field("revoked", &self.revoked.is_some())
-            .field("warning", &self.warning.is_some())
-            .finish()
-    }
-}
 
 /// What a hook is to be told.
 #[derive(Debug)]

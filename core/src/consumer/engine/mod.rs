@@ -35,8 +35,7 @@ mod work;
 
 pub(crate) use book::{Arrival, Job, Move, Notes};
 pub(crate) use commit::may_pass;
-pub(crate) use end::Stop;
-pub(crate) use hooks::Hooks;
+pub(crate) use end::{CloseOnDrop, Stop};
 pub(crate) use ownership::{Accepted, ClaimFlight, EngineInlet};
 pub(crate) use work::Ended;
 
@@ -57,18 +56,18 @@ use self::held::Look;
 use self::hooks::HookQueue;
 use self::ownership::{Owned, Pending};
 use self::stays::{Stay, Stays};
-use super::drain::DrainState;
-use super::failure::Class;
-use super::options::Options;
 use super::pace::Pace;
-use super::policy::Act;
 use super::retry_clock::RetryClock;
-use super::summary::Summary;
-use super::warning::Warning;
 use super::watch::Watch;
+use crate::consumer::config::Action;
+use crate::consumer::config::Options;
+use crate::consumer::report::Summary;
+use crate::consumer::report::Warning;
+use crate::dead_letter::Loader;
 use crate::executor::{Explain, GroupExecutor, Load, Order, Scope};
-use crate::letters::Loader;
+use crate::failure::Class;
 use crate::log::{Chunk, Log};
+use crate::membership::DrainState;
 use crate::membership::{Drained, Seat};
 use crate::runtime::Runtime;
 use crate::signal::Signal;
@@ -92,7 +91,7 @@ pub(crate) struct Engine {
     /// Lanes of letters have become ours.
     pub(crate) lanes: Signal,
     /// Where groups go that hold too much.
-    full: Option<Act>,
+    full: Option<Action>,
     pub(crate) store: Arc<dyn OffsetStore>,
     pub(crate) subscription: Arc<str>,
     pub(crate) options: Options,
@@ -404,7 +403,7 @@ impl Engine {
     }
 
     /// What becomes of a record that failed for good in this way.
-    pub(crate) fn act(&self, class: Class) -> Act {
+    pub(crate) fn act(&self, class: Class) -> Action {
         self.options.policies.act(class, &self.letters)
     }
 

@@ -5,9 +5,9 @@ use super::book::is_back;
 use super::commit::Snapshot;
 use super::work::Ended;
 use crate::consumer::judge::Running;
-use crate::letters::LetterKind;
 use crate::log::Chunk;
 use crate::observe::{Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, Spot, TurnEnd};
+use crate::types::LetterKind;
 use crate::types::{Claim, GroupKey, LogUuid, Offset, PartitionId, Stored};
 
 impl Engine {

@@ -16,10 +16,10 @@ use futures::future::Shared;
 use super::hooks::Call;
 use super::waiting::WaitingGroups;
 use super::{After, Engine, State};
-use crate::consumer::drain::{Drain, DrainHome, DrainState};
 use crate::consumer::{Warning, letters};
 use crate::executor::Revoke;
 use crate::log::Chunk;
+use crate::membership::{Drain, DrainSource, DrainState};
 use crate::membership::{Drained, Event, Inlet};
 use crate::observe::Asked;
 use crate::runtime::{BoxFuture, later};
@@ -284,7 +284,7 @@ impl Engine {
             }
             drain
         });
-        let home: Arc<dyn DrainHome> = Arc::<Self>::clone(self);
+        let home: Arc<dyn DrainSource> = Arc::<Self>::clone(self);
         Drain::new(drain, home, deadline, self.runtime.timer())
     }
 
@@ -427,7 +427,7 @@ impl Drained {
     }
 }
 
-impl DrainHome for Engine {
+impl DrainSource for Engine {
     fn expire(&self, partition: PartitionId) -> Drained {
         let now = self.runtime.now();
         let drained = self.with(|state, after| {

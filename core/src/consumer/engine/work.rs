@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::book::is_back;
 use super::{After, Engine, State, Stop};
 use crate::consumer::careful::Step;
+use crate::consumer::config::Action;
 use crate::consumer::judge::{Failed, Running};
-use crate::consumer::policy::Act;
 use crate::consumer::retry_clock::{Attempt, NextRetry, RetryClock};
 use crate::executor::{Completed, Next, Turn, TurnId, Verdict};
 use crate::observe::TurnEnd;
@@ -295,7 +295,7 @@ impl State {
         }
         self.survived(end.id, end.verdict.terminal > 0, after);
         if let Some(failed) = end.failed.take() {
-            if failed.act == Act::Block {
+            if failed.act == Action::Block {
                 self.stays(&failed);
                 self.add_waiting(failed.claim.partition, failed.group.clone(), failed.offset);
             }

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use super::Worker;
 use crate::consumer::engine::{Ended, Engine};
-use crate::consumer::failure::{BoxError, Failure};
 use crate::consumer::judge::Running;
 use crate::consumer::places::Places;
 use crate::executor::{Turn, TurnId};
+use crate::failure::{BoxError, Failure};
 use crate::observe::TurnEnd;
 use crate::runtime::{Timer, later};
 

@@ -8,14 +8,30 @@ use futures::future::{poll_fn, select};
 use shuttle::future::block_on;
 use shuttle::thread;
 
-use crate::consumer::settled_drain;
-use crate::interleavings::{Quiet, explore};
+use crate::interleavings::{Quiet, Still, explore};
+use crate::membership::{DrainSource, DrainState, Drained};
 use crate::runtime::BoxFuture;
+use crate::runtime::Runtime;
 use crate::signal::{Seen, Signal};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::types::PartitionId;
 use crate::{Drain, Error, Event, Inlet, LocalMembership, Membership, Subscription};
+
+/// A drain of nothing.
+fn settled_drain() -> Drain {
+    struct NoTurns;
+    impl DrainSource for NoTurns {
+        fn expire(&self, _: PartitionId) -> Drained {
+            unreachable!("nothing is drained")
+        }
+        fn is_over(&self) -> bool {
+            false
+        }
+    }
+    let still = Still::new();
+    Drain::new(DrainState::new(Vec::new()), Arc::new(NoTurns), still.now(), still.timer())
+}
 
 /// Who was told that a partition is his, and not yet that it is lost.
 #[derive(Default)]

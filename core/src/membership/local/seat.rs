@@ -13,8 +13,8 @@ use futures::{FutureExt, StreamExt};
 
 use super::Rolls;
 use super::roll::{MemberId, Place, Roll};
-use crate::consumer::OutOfRange;
 use crate::log::{Chunk, Log, Position, Version, Want};
+use crate::membership::OutOfRange;
 use crate::membership::{Event, Inlet, Seat, Subscription};
 use crate::signal::{Seen, Signal};
 use crate::sync::{Mutex, MutexGuard, PoisonError};

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use super::super::{After, Engine, State, Stop, may_pass};
 use super::{Doubt, Given, hold_of, place};
 use crate::consumer::Warning;
+use crate::consumer::config::Action;
 use crate::consumer::judge::Failed;
-use crate::consumer::policy::Act;
+use crate::dead_letter::Cause;
 use crate::executor::{GroupExecutor, Hold, Rest, Scope, Turn, Verdict};
-use crate::letters::{Cause, LetterKind};
 use crate::runtime::later;
 use crate::store::Key;
+use crate::types::LetterKind;
 use crate::types::{GroupKey, Offset, Partition, PartitionId};
 use crate::{AbsentKey, Class};
 use crate::{Error, ErrorKind};
@@ -84,7 +85,7 @@ impl State {
             // It runs elsewhere, and fails there.
             return verdict;
         }
-        if act == Act::Stop {
+        if act == Action::Stop {
             self.failure.get_or_insert(error);
             self.stop = Some(Stop::Failed);
             after.control = true;
@@ -98,19 +99,19 @@ impl State {
             error: cause.error.clone(),
         });
         match act {
-            Act::Stop | Act::Block => {
+            Action::Stop | Action::Block => {
                 self.blocked.insert(scope);
                 self.count_blocked();
                 self.look_at_held();
                 verdict
             }
-            Act::Skip => {
+            Action::Skip => {
                 engine.tell_skipped(claim, offset, scope.key.as_ref(), "failed for good");
                 self.summary.records_skipped += 1;
                 let rest = Rest::Again { at: now, counted: false };
                 Verdict { terminal: verdict.terminal + 1, rest }
             }
-            Act::Move(kind, log) => {
+            Action::Divert(kind, log) => {
                 // A record that is a group by itself has nobody behind it.
                 let alone = scope.key.is_none() && engine.options.absent_key == AbsentKey::Spread;
                 let kind = if alone { LetterKind::Dead } else { kind };

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use super::super::{Engine, State};
 use super::{Book, Owned, log_of, origin_of, place};
 use crate::Error;
+use crate::dead_letter::{Found, Note, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
-use crate::letters::{Found, Note, Spans, Uncovered};
 use crate::log::Chunk;
 use crate::types::{Claim, LogId, Offset, Partition, PartitionId};
 

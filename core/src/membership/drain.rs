@@ -23,7 +23,7 @@ use crate::types::PartitionId;
 #[must_use = "whoever drains must commit what it yields"]
 pub struct Drain {
     state: Arc<DrainState>,
-    home: Arc<dyn DrainHome>,
+    home: Arc<dyn DrainSource>,
     deadline: Instant,
     timer: Box<dyn Timer>,
     /// Goes on waiting behind the deadline.
@@ -32,7 +32,7 @@ pub struct Drain {
 }
 
 /// What a drain asks of the engine that runs the turns.
-pub(crate) trait DrainHome: Send + Sync {
+pub(crate) trait DrainSource: Send + Sync {
     /// The deadline has come: cut the partition's turns off, say what is finished.
     fn expire(&self, partition: PartitionId) -> Drained;
 
@@ -92,7 +92,7 @@ impl DrainState {
 impl Drain {
     pub(crate) fn new(
         state: Arc<DrainState>,
-        home: Arc<dyn DrainHome>,
+        home: Arc<dyn DrainSource>,
         deadline: Instant,
         timer: Box<dyn Timer>,
     ) -> Self {

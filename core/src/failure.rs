@@ -45,7 +45,7 @@ impl fmt::Display for Class {
 ///
 /// A handler may return any error; that counts as [`Class::Transient`]. Returning a `Failure`
 /// says more. It is looked for in the returned error and its chain of sources; for errors of your
-/// own types, [`classify`](super::ConsumerBuilder::classify) decides instead.
+/// own types, [`classify`](crate::ConsumerBuilder::classify) decides instead.
 ///
 /// A handler that uses `?` on errors of all kinds returns `Result<(), BoxError>`, and
 /// `Err(Failure::permanent("no such account").into())` where it knows more.
@@ -95,7 +95,7 @@ impl Failure {
     }
 
     /// The first `records` of the turn are done; it is the next one that failed. For turns of
-    /// [several records](super::ConsumerBuilder::batch): what is done never runs again, the rest
+    /// [several records](crate::ConsumerBuilder::batch): what is done never runs again, the rest
     /// stays at the head of its group, in order. Without this, none is done.
     ///
     /// A count that covers the whole turn is cut to all but the last record: a failure never
@@ -181,7 +181,7 @@ impl Failure {
 }
 
 /// Keeps the class of a [`Failure`] inside the error. Any other error is transient, unless
-/// [`classify`](super::ConsumerBuilder::classify) decides otherwise. The backtrace is dropped, so
+/// [`classify`](crate::ConsumerBuilder::classify) decides otherwise. The backtrace is dropped, so
 /// that `classify` can downcast the error.
 #[cfg(feature = "anyhow")]
 impl From<anyhow::Error> for Failure {

@@ -5,12 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Retry;
-use super::engine::Hooks;
-use super::failure::Classify;
+use super::hooks::Hooks;
 use super::policy::{Policies, Policy};
+use super::retry::Retry;
 use crate::executor::Order;
-use crate::membership::Subscription;
+use crate::failure::Classify;
+use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::runtime::Runtime;
 use crate::store::Fence;
@@ -28,7 +28,7 @@ use crate::{AbsentKey, Error, ErrorKind};
 /// A subscription whose committed offsets are gone is new again. Kafka deletes the offsets of a group that
 /// has been empty for `offsets.retention.minutes` (7 days by default); `Earliest` then replays the log, and
 /// `Latest` skips the backlog. Every start without a committed offset is logged with its position, and one
-/// that skips records is a [`Warning::BacklogSkipped`](super::Warning::BacklogSkipped).
+/// that skips records is a [`Warning::BacklogSkipped`](crate::Warning::BacklogSkipped).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Start {
@@ -40,22 +40,6 @@ pub enum Start {
     Latest,
     /// At the first record that the log took at or after this time (log time).
     At(Timestamp),
-}
-
-/// What to do when a subscription's position lies below what its log still has: retention was told
-/// not to wait for it, or it was away for too long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum OutOfRange {
-    /// The run ends with [`Trimmed`](ErrorKind::Trimmed): somebody should know that records were
-    /// not handled.
-    #[default]
-    Fail,
-    /// Go on at the lowest offset that can be read, with a
-    /// [`Warning::Skipped`](super::Warning::Skipped).
-    Earliest,
-    /// Go on above everything that can be read now, with the same warning.
-    Latest,
 }
 
 pub(crate) struct Options {

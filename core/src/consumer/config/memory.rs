@@ -13,13 +13,13 @@ const RECORD_BYTES_MAX: u64 = 640;
 const RECORDS_MIN: u64 = 256;
 
 /// Lowers the number of records until their bookkeeping takes no more than the byte budget.
-pub(super) fn limit_records(budget: Budget) -> Budget {
+pub(crate) fn limit_records(budget: Budget) -> Budget {
     let records = (budget.bytes / RECORD_BYTES_MAX).max(RECORDS_MIN);
     Budget::new(budget.records.min(records), budget.bytes)
 }
 
 /// Adds the bookkeeping to the bytes of the bodies.
-pub(super) const fn with_overhead(mut load: Load) -> Load {
+pub(crate) const fn with_overhead(mut load: Load) -> Load {
     load.held.bytes += load.held.records * RECORD_BYTES + load.groups as u64 * GROUP_BYTES;
     load
 }

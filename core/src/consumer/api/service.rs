@@ -7,9 +7,12 @@ use std::task::{Context, Poll, ready};
 use pin_project_lite::pin_project;
 use tower_service::Service;
 
-use super::{BoxError, Consumer, ConsumerBuilder, Summary};
+use super::builder::ConsumerBuilder;
+use super::consumer::Consumer;
 use crate::Error;
+use crate::consumer::report::Summary;
 use crate::executor::Turn;
+use crate::failure::BoxError;
 
 impl Consumer {
     /// As [`run`](Self::run), with a tower [`Service`] as the handler: each turn gets a clone of it,

@@ -13,7 +13,7 @@ pub struct Summary {
     /// Of these, the ones that panicked.
     pub turns_panicked: u64,
     /// Of these, the ones that ran for too long and were dropped; see
-    /// [`turn_timeout`](super::ConsumerBuilder::turn_timeout).
+    /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout).
     pub turns_timed_out: u64,
     /// Turns that were dropped before their end and count as no attempt: the time to drain was over,
     /// the partition was lost, or a delivery was dropped without a verdict.
@@ -35,6 +35,6 @@ pub struct Summary {
     /// Groups that wait for a person, blocked by a record that failed for good.
     pub groups_blocked: usize,
     /// Turns still open when the run ended: blocked inside a poll, or held by the user as a
-    /// [`Delivery`](super::Delivery), they could not be dropped.
+    /// [`Delivery`](crate::Delivery), they could not be dropped.
     pub turns_open: usize,
 }

@@ -1,11 +1,12 @@
 //! What is written of a record that failed for good.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::Class;
+use crate::failure::Class;
 use crate::store::Key;
+use crate::types::LetterKind;
 use crate::types::{
     Epoch, LogUuid, Offset, Partition, Record, RoutingEpoch, Sequence, Stored, Timestamp,
 };
@@ -24,44 +25,6 @@ const ERROR_HEADER: &str = "procession-error";
 
 /// Of a chain of errors, so many bytes are kept.
 const ERROR_BYTES_MAX: usize = 4096;
-
-/// What became of the group of a letter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum LetterKind {
-    /// It went on without the record.
-    Dead,
-    /// Its later records follow the dead one.
-    Cascaded,
-    /// Its records wait here, in order.
-    Parked,
-}
-
-impl LetterKind {
-    /// Whether later records of the group come here too.
-    #[must_use]
-    pub const fn holds(self) -> bool {
-        !matches!(self, Self::Dead)
-    }
-
-    pub(super) const fn word(self) -> &'static str {
-        match self {
-            Self::Dead => "dead",
-            Self::Cascaded => "cascaded",
-            Self::Parked => "parked",
-        }
-    }
-
-    pub(super) fn read(word: &str) -> Option<Self> {
-        [Self::Dead, Self::Cascaded, Self::Parked].into_iter().find(|kind| kind.word() == word)
-    }
-}
-
-impl fmt::Display for LetterKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
-    }
-}
 
 /// Why a record was moved.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -289,7 +252,7 @@ impl<'a> Words<'a> {
 pub(super) mod tests {
     use super::*;
 
-    pub(in crate::letters) fn origin() -> Key {
+    pub(in crate::dead_letter) fn origin() -> Key {
         Key {
             subscription: "archive the old".into(),
             log: LogUuid::from_u128(0x1f),
@@ -297,7 +260,7 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::letters) fn stored(offset: u64, record: Record) -> Stored {
+    pub(in crate::dead_letter) fn stored(offset: u64, record: Record) -> Stored {
         Stored {
             offset: Offset::new(offset),
             sequence: Some(Sequence::new(4)),

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::lane::{Lane, Phase};
-use super::letter::{Letter, LetterKind};
+use super::letter::Letter;
 use super::note::{Note, Whom};
 use super::scan::{each, end_of, put};
 use super::whose::Whose;
 use crate::log::{Log, Position};
 use crate::store::Key;
+use crate::types::LetterKind;
 use crate::types::{GroupKey, Offset, Partition};
 use crate::{Error, ErrorKind};
 

@@ -5,13 +5,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::engine::{Ended, Engine};
-use super::failure::{BoxError, Class, Failure};
-use super::judge::Running;
 use crate::Error;
+use crate::consumer::engine::{Ended, Engine};
+use crate::consumer::judge::Running;
 use crate::executor::Turn;
+use crate::failure::{BoxError, Class, Failure};
 
-/// A [`Turn`] from a [`Deliveries`](super::Deliveries) stream, until its verdict.
+/// A [`Turn`] from a [`Deliveries`](crate::Deliveries) stream, until its verdict.
 ///
 /// No other turn of its group starts while it lives. End it with [`ack`](Self::ack),
 /// [`retry`](Self::retry), [`reject`](Self::reject) or [`finish`](Self::finish), from any thread or
@@ -20,10 +20,10 @@ use crate::executor::Turn;
 ///
 /// **Dropping** a delivery *releases* it: its records stay first in their group and come again after
 /// a back-off (100 ms, doubling). That is no attempt, and is counted as
-/// [`deliveries_abandoned`](super::Summary::deliveries_abandoned); sixteen times in a row for one
+/// [`deliveries_abandoned`](crate::Summary::deliveries_abandoned); sixteen times in a row for one
 /// record ends the stream with an [`Abandoned`](crate::ErrorKind::Abandoned) error.
 ///
-/// It may be held for as long as it takes. With a [`turn_timeout`](super::ConsumerBuilder::turn_timeout)
+/// It may be held for as long as it takes. With a [`turn_timeout`](crate::ConsumerBuilder::turn_timeout)
 /// one that is held for longer is told of, and never taken away.
 ///
 /// # Errors
@@ -92,7 +92,7 @@ impl Delivery {
     }
 
     /// What a handler's result would do: `Ok` acknowledges; an error is judged by its [`Failure`]
-    /// or by [`classify`](super::ConsumerBuilder::classify), and is transient otherwise.
+    /// or by [`classify`](crate::ConsumerBuilder::classify), and is transient otherwise.
     ///
     /// # Errors
     /// If the verdict came [too late](Self#errors).

@@ -11,8 +11,9 @@
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use super::letter::{Letter, LetterKind};
+use super::letter::Letter;
 use crate::Error;
+use crate::types::LetterKind;
 use crate::types::{
     Checkpoint, Epoch, GroupKey, Headers, LogName, Marks, Offset, Oldest, Partition, Progress,
     Record, Stored,

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::failure::Class;
-use crate::letters::LetterKind;
+use crate::failure::Class;
 use crate::log::Log;
+use crate::types::LetterKind;
 
 /// What happens to a record that failed for good: its attempts are used up, or its failure is
 /// permanent or corrupt.
@@ -14,7 +14,7 @@ use crate::log::Log;
 /// |---|---|---|---|---|
 /// | `Stop` | comes first in the next run | wait | the run ends | mends the handler, runs again |
 /// | `Skip` | is gone | run | run | reads the warnings |
-/// | `Block` | stays first | wait | run | mends the handler, [lets the group go](super::Handle::release) |
+/// | `Block` | stays first | wait | run | mends the handler, [lets the group go](crate::Handle::release) |
 /// | `DeadLetter` | lies in a log | run | run | [`Letters`](crate::Letters): redrives or discards |
 /// | `Cascade` | lies in a log | follow it there, in order | run | the same, or releases the group |
 /// | `Park` | waits in a log | wait behind it there, in order | run | the same |
@@ -30,11 +30,11 @@ pub enum Policy {
     /// when the subscription runs again.
     #[default]
     Stop,
-    /// The record is passed over, with a [`Warning`](super::Warning) that says so. Nothing else
+    /// The record is passed over, with a [`Warning`](crate::Warning) that says so. Nothing else
     /// remembers it.
     Skip,
     /// The group waits for a person, in memory: its records count against the
-    /// [budget](super::ConsumerBuilder::budget). After a restart the record is tried again.
+    /// [budget](crate::ConsumerBuilder::budget). After a restart the record is tried again.
     Block,
     /// The record moves to this log; its group goes on without it.
     DeadLetter(Arc<dyn Log>),
@@ -63,15 +63,15 @@ impl Policy {
     }
 
     /// The same, its log by its number.
-    fn find(&self, logs: &[Arc<dyn Log>]) -> Act {
+    fn find(&self, logs: &[Arc<dyn Log>]) -> Action {
         match self {
-            Self::Stop => Act::Stop,
-            Self::Skip => Act::Skip,
-            Self::Block => Act::Block,
-            policy => policy.log().map_or(Act::Stop, |(kind, log)| {
+            Self::Stop => Action::Stop,
+            Self::Skip => Action::Skip,
+            Self::Block => Action::Block,
+            policy => policy.log().map_or(Action::Stop, |(kind, log)| {
                 let uuid = log.info().uuid;
                 let number = logs.iter().position(|known| known.info().uuid == uuid);
-                number.map_or(Act::Stop, |number| Act::Move(kind, number))
+                number.map_or(Action::Stop, |number| Action::Divert(kind, number))
             }),
         }
     }
@@ -110,23 +110,23 @@ pub(crate) struct Policies {
 
 /// A policy, as the engine looks it up: logs by their number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum Action {
     Stop,
     Skip,
     Block,
-    Move(LetterKind, usize),
+    Divert(LetterKind, usize),
 }
 
-impl Act {
+impl Action {
     /// What becomes of the record, in a sentence that begins with it.
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Stop => "stops the run",
             Self::Skip => "is skipped",
             Self::Block => "blocks its group",
-            Self::Move(LetterKind::Dead, _) => "is a dead letter",
-            Self::Move(LetterKind::Cascaded, _) => "is a dead letter, and its group follows",
-            Self::Move(LetterKind::Parked, _) => "is parked with its group",
+            Self::Divert(LetterKind::Dead, _) => "is a dead letter",
+            Self::Divert(LetterKind::Cascaded, _) => "is a dead letter, and its group follows",
+            Self::Divert(LetterKind::Parked, _) => "is parked with its group",
         }
     }
 }
@@ -138,7 +138,7 @@ impl Policies {
     }
 
     /// Where groups go that hold too much.
-    pub(crate) fn full(&self, logs: &[Arc<dyn Log>]) -> Option<Act> {
+    pub(crate) fn full(&self, logs: &[Arc<dyn Log>]) -> Option<Action> {
         self.full.as_ref().map(|policy| policy.find(logs))
     }
 
@@ -153,7 +153,7 @@ impl Policies {
         logs
     }
 
-    pub(crate) fn act(&self, class: Class, logs: &[Arc<dyn Log>]) -> Act {
+    pub(crate) fn act(&self, class: Class, logs: &[Arc<dyn Log>]) -> Action {
         let own = self.of.iter().rev().find(|(of, _)| *of == class).map(|(_, policy)| policy);
         own.unwrap_or(&self.all).find(logs)
     }

@@ -55,7 +55,7 @@ impl Retry {
     /// Retries with the default back-off until `limit` has passed since the record first failed.
     ///
     /// Time in the handler counts, but a running attempt is not interrupted. The last back-off is
-    /// shortened to end at the limit. If [`retry_after`](super::Failure::retry_after) asks for a
+    /// shortened to end at the limit. If [`retry_after`](crate::Failure::retry_after) asks for a
     /// delay past the limit, the record goes to the policy at once. With
     /// [`attempts`](Self::attempts), the limit that is reached first applies.
     ///
@@ -67,10 +67,10 @@ impl Retry {
     }
 
     /// Retries transient failures with the default back-off until the handler succeeds, and reports
-    /// [`KeepsFailing`](super::Warning::KeepsFailing) meanwhile.
+    /// [`KeepsFailing`](crate::Warning::KeepsFailing) meanwhile.
     ///
     /// Permanent and corrupt failures still go to the policy. So does a record that
-    /// [crashes the process](super::ConsumerBuilder::on_exhausted) 8 times (or
+    /// [crashes the process](crate::ConsumerBuilder::on_exhausted) 8 times (or
     /// [`attempts`](Self::attempts) times, if set), because a crash stops every group.
     #[must_use]
     pub fn unlimited() -> Self {

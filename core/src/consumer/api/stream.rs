@@ -9,23 +9,25 @@ use std::task::{Context, Poll};
 use futures::future::{Either, select};
 use futures::stream::{FusedStream, Stream};
 
-use super::control::Control;
 use super::delivery::Delivery;
-use super::engine::Engine;
-use super::failure::panic_message;
-use super::places::{Panic, Places};
-use super::{CloseOnDrop, Handle, Summary};
+use super::handle::Handle;
+use crate::consumer::control::Control;
+use crate::consumer::engine::CloseOnDrop;
+use crate::consumer::engine::Engine;
+use crate::consumer::places::{Panic, Places};
+use crate::consumer::report::Summary;
 use crate::executor::Turn;
+use crate::failure::panic_message;
 use crate::runtime::BoxFuture;
 use crate::{Error, ErrorKind};
 
 /// A stream of [`Delivery`]s: each record when the turn of its group has come.
 ///
-/// The same engine as [`Consumer::run`](super::Consumer::run), the other way round: the loop is the
-/// user's. At most [`concurrency`](super::ConsumerBuilder::concurrency) deliveries are out at a
+/// The same engine as [`Consumer::run`](crate::Consumer::run), the other way round: the loop is the
+/// user's. At most [`concurrency`](crate::ConsumerBuilder::concurrency) deliveries are out at a
 /// time; at the bound the stream waits until one has its verdict. After an error it ends; after
 /// [`Handle::shutdown`], or at the end with
-/// [`until_end`](super::ConsumerBuilder::until_end), it ends once every delivery has its verdict and
+/// [`until_end`](crate::ConsumerBuilder::until_end), it ends once every delivery has its verdict and
 /// progress is committed.
 ///
 /// ```
@@ -53,7 +55,7 @@ use crate::{Error, ErrorKind};
 ///
 /// # Who does the work behind it
 /// Reading, claiming and committing happen on the consumer's
-/// [`runtime`](super::ConsumerBuilder::runtime), in a task of its own, from the first poll on.
+/// [`runtime`](crate::ConsumerBuilder::runtime), in a task of its own, from the first poll on.
 /// Without a runtime they happen when the stream is polled: a loop that works for a minute between
 /// two polls commits once a minute. Verdicts never need a poll, and neither does giving partitions
 /// up to another member of this process, which commits for this one.
@@ -69,7 +71,7 @@ use crate::{Error, ErrorKind};
 /// - `chunks(n)`, `ready_chunks(n)`: hold deliveries of n *different* groups, since no second
 ///   record of a group comes before the first has its verdict. `chunks(n)` waits for ever while
 ///   fewer than n groups are active. For many records of one group use
-///   [`batch`](super::ConsumerBuilder::batch).
+///   [`batch`](crate::ConsumerBuilder::batch).
 /// - `take(n)`, `next().now_or_never()`, a `timeout` around `next()`: lose nothing; a delivery that
 ///   was not yielded is not out.
 /// - Anything that drops items (`filter`, `skip`, `take_while`, `zip` with a shorter stream)
@@ -79,7 +81,7 @@ use crate::{Error, ErrorKind};
 /// - `peekable`, `buffer`-like adapters that hold a delivery: its group waits as long.
 ///
 /// # Ordering
-/// As in [`Consumer::run`](super::Consumer::run): deliveries of one group come one after the other,
+/// As in [`Consumer::run`](crate::Consumer::run): deliveries of one group come one after the other,
 /// in order, whatever tasks they are handled on.
 ///
 /// # Cancel safety

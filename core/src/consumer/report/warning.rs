@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::types::{GroupKey, Offset, PartitionId};
 
 /// Something that works, and probably not as it was meant. Given to
-/// [`on_warning`](super::ConsumerBuilder::on_warning) and logged with `tracing`.
+/// [`on_warning`](crate::ConsumerBuilder::on_warning) and logged with `tracing`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
@@ -50,7 +50,7 @@ pub enum Warning {
     },
     /// There are more members than partitions: this one has none.
     NothingAssigned,
-    /// A partition had no committed offset, and [`Start`](super::Start) put its position past existing
+    /// A partition had no committed offset, and [`Start`](crate::Start) put its position past existing
     /// records. This is expected for a new subscription. For an existing one it means that its offsets
     /// expired or were deleted.
     BacklogSkipped {
@@ -68,7 +68,7 @@ pub enum Warning {
         error: String,
     },
     /// A waiting group is being parked to free its partition; see
-    /// [`park_when_full`](super::ConsumerBuilder::park_when_full).
+    /// [`park_when_full`](crate::ConsumerBuilder::park_when_full).
     GroupParked {
         /// The partition.
         partition: PartitionId,
@@ -96,7 +96,7 @@ pub enum Warning {
     },
     /// The progress of a partition takes more than half of what its store can keep: many records are
     /// finished behind one that is not. At the limit most others of the partition wait for it, unless groups
-    /// are [parked](super::ConsumerBuilder::park_when_full). Told once, and again only after it took less than
+    /// are [parked](crate::ConsumerBuilder::park_when_full). Told once, and again only after it took less than
     /// a quarter.
     ProgressGrows {
         /// Of which partition.
@@ -110,7 +110,7 @@ pub enum Warning {
     },
     /// Groups that wait hold more than half of what may be held of their partition. When it is all of it,
     /// the others of the partition wait too, unless one is
-    /// [parked](super::ConsumerBuilder::park_when_full). Told again only after it was less.
+    /// [parked](crate::ConsumerBuilder::park_when_full). Told again only after it was less.
     HeldBack {
         /// Of which partition.
         partition: PartitionId,
@@ -122,7 +122,7 @@ pub enum Warning {
     /// A record fails again and again, and its group waits for it: three quarters of its attempts are used
     /// up, or it goes on for about a minute. Told once for either.
     ///
-    /// With [`Retry::for_up_to`](super::Retry::for_up_to) and [`Retry::unlimited`](super::Retry::unlimited),
+    /// With [`Retry::for_up_to`](crate::Retry::for_up_to) and [`Retry::unlimited`](crate::Retry::unlimited),
     /// it is reported after about a minute or three quarters of the time limit, whichever is sooner,
     /// and again each time the wait has doubled.
     KeepsFailing {
@@ -162,7 +162,7 @@ pub enum Warning {
     },
     /// A turn's time is over, and nobody can drop it: its handler blocks the thread, or the user
     /// still holds its delivery. Told once a turn; it ends as it ends, and its group waits for it.
-    /// Only with a [`turn_timeout`](super::ConsumerBuilder::turn_timeout).
+    /// Only with a [`turn_timeout`](crate::ConsumerBuilder::turn_timeout).
     TurnStuck {
         /// In which partition.
         partition: PartitionId,
@@ -185,7 +185,7 @@ pub enum Warning {
         retain_bytes: Option<u64>,
     },
     /// Dead letters were deleted from their log before they were redriven or discarded. For parked and cascaded
-    /// records this is an error, unless [`abandon_letters`](super::ConsumerBuilder::abandon_letters) is set.
+    /// records this is an error, unless [`abandon_letters`](crate::ConsumerBuilder::abandon_letters) is set.
     #[non_exhaustive]
     DeadLettersLost {
         /// The source partition.

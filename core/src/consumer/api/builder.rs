@@ -6,14 +6,16 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::engine::Engine;
-use super::failure::{BoxError, Class};
-use super::memory::limit_records;
-use super::options::{Options, OutOfRange, Start};
-use super::{Consumer, Deliveries, Policy, Retry, Summary, Warning};
+use super::consumer::Consumer;
+use super::stream::Deliveries;
+use crate::consumer::config::limit_records;
+use crate::consumer::config::{Options, Policy, Retry, Start};
+use crate::consumer::engine::Engine;
+use crate::consumer::report::{Summary, Warning};
 use crate::executor::{Chains, ChainsOptions, GroupExecutor, Order, Turn};
+use crate::failure::{BoxError, Class};
 use crate::log::Log;
-use crate::membership::{LocalMembership, Membership, Subscription};
+use crate::membership::{LocalMembership, Membership, OutOfRange, Subscription};
 use crate::runtime::{Bare, Runtime};
 use crate::store::{Fence, OffsetStore};
 use crate::types::{Budget, Claim};
@@ -179,7 +181,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// The class of the handler's errors, where they are not [`Failure`](super::Failure)s.
+    /// The class of the handler's errors, where they are not [`Failure`](crate::Failure)s.
     /// Without this, every error is transient.
     ///
     /// ```
@@ -195,7 +197,7 @@ impl ConsumerBuilder {
     /// ```
     ///
     /// It gets what the handler returned. A wrapper hides the type of what it carries, `anyhow` too:
-    /// look along [`source`](StdError::source), or return [`Failure`](super::Failure)s.
+    /// look along [`source`](StdError::source), or return [`Failure`](crate::Failure)s.
     pub fn classify(
         mut self,
         classify: impl Fn(&(dyn StdError + 'static)) -> Class + Send + Sync + 'static,
@@ -300,7 +302,7 @@ impl ConsumerBuilder {
 
     /// Turns of up to so many consecutive records of one group; see [`Turn::records`]. A group with
     /// fewer waits up to `linger` for more before its turn starts; with zero it never waits. A
-    /// handler's `Ok` finishes all of them; [`Failure::after_first`](super::Failure::after_first)
+    /// handler's `Ok` finishes all of them; [`Failure::after_first`](crate::Failure::after_first)
     /// says how many leading ones are done, and the rest stays in order. One record by default.
     ///
     /// So a handler must look at all of [`Turn::records`]: [`Turn::payload`] and its like are those
@@ -348,7 +350,7 @@ impl ConsumerBuilder {
     /// `async`, a long computation, a function of [`run_blocking`](Self::run_blocking)) runs to its end,
     /// and counts as it ends; no second attempt ever runs beside it. It is told of once, as
     /// [`Warning::TurnStuck`]: with a [`runtime`](Self::runtime), or from `run_blocking`, when its time
-    /// is over; otherwise only when it returns. Likewise a [`Delivery`](super::Delivery) that is held for
+    /// is over; otherwise only when it returns. Likewise a [`Delivery`](crate::Delivery) that is held for
     /// longer is told of and never taken away.
     ///
     /// What the handler has *spawned* is not dropped with it: a task of its own, or a
@@ -451,7 +453,7 @@ impl ConsumerBuilder {
     ///
     /// A member that owns no partition, since there are more members than partitions, does not know what
     /// the others have finished. It stays, ready to take over: until one of them leaves it a partition, which it
-    /// sees to its end, or until it is [asked to end](super::Handle::shutdown).
+    /// sees to its end, or until it is [asked to end](crate::Handle::shutdown).
     ///
     /// On Kafka, members that have finished their own partitions wait for the others, since one may have been
     /// killed: what it had is nobody's until its session is over, and theirs then. They end when everything is

@@ -4,8 +4,9 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
-use super::letter::{LETTER_HEADER, LetterKind, SUBSCRIPTION_HEADER, Words, text_of};
+use super::letter::{LETTER_HEADER, SUBSCRIPTION_HEADER, Words, text_of};
 use crate::store::Key;
+use crate::types::LetterKind;
 use crate::types::{Epoch, GroupKey, Headers, Offset, Ranges, Record, Stored};
 
 /// A remark about the letters of one lane. Offsets are those of letters, in the log where they lie.

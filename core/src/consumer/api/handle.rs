@@ -4,9 +4,9 @@ use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Weak};
 
-use super::engine::{Ending, Engine, Stop};
-use super::memory::with_overhead;
-use super::summary::Summary;
+use crate::consumer::config::with_overhead;
+use crate::consumer::engine::{Ending, Engine, Stop};
+use crate::consumer::report::Summary;
 use crate::executor::{Explain, Load};
 use crate::types::{GroupKey, LogId, Partition, PartitionId};
 
@@ -41,7 +41,7 @@ impl Handle {
     }
 
     /// Asks the run to end: no new turn starts; running ones may end within
-    /// [`drain_within`](super::ConsumerBuilder::drain_within), then they are dropped at their await
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within), then they are dropped at their await
     /// points; what is finished is committed, and the run returns. Waits for nothing, so it is for
     /// signal handlers and `select!` arms; whoever holds the run awaits that.
     pub fn request_shutdown(&self) {
@@ -52,10 +52,10 @@ impl Handle {
 
     /// As [`request_shutdown`](Self::request_shutdown), at the call and not at the first poll. The
     /// future resolves when the run is over, with the number of turns that are still open because
-    /// they are blocked inside a poll, or held as a [`Delivery`](super::Delivery).
+    /// they are blocked inside a poll, or held as a [`Delivery`](crate::Delivery).
     ///
     /// Not to be awaited inside a handler: it would wait for that very turn, until
-    /// [`drain_within`](super::ConsumerBuilder::drain_within) is over. There, use
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within) is over. There, use
     /// [`request_shutdown`](Self::request_shutdown).
     ///
     /// # Cancel safety
@@ -92,7 +92,7 @@ impl Handle {
         engine.explain(group, routed)
     }
 
-    /// Lets a group go that a record has [blocked](super::Policy::Block), or one that is too large for the log
+    /// Lets a group go that a record has [blocked](crate::Policy::Block), or one that is too large for the log
     /// where it should go: that is tried again at once, and blocks its group again if it fails. Says whether
     /// there was one.
     pub fn release(&self, group: impl Into<GroupKey>) -> bool {
@@ -110,7 +110,7 @@ impl Handle {
 
     /// Groups, open turns, records and bytes held right now. The bytes are those of keys, payloads and
     /// headers, plus an estimate of the bookkeeping: 200 per record and 160 per group. So they may exceed
-    /// the [`budget`](super::ConsumerBuilder::budget), but not twice the budget.
+    /// the [`budget`](crate::ConsumerBuilder::budget), but not twice the budget.
     /// On Kafka, what the member has [read ahead](crate::Seat::buffered_bytes) is added to that.
     #[must_use]
     pub fn load(&self) -> Load {

@@ -27,7 +27,7 @@ mod scan;
 mod whose;
 
 pub use desk::{GroupLetters, Letters, Placed};
-pub use letter::{LETTER_HEADER, Letter, LetterKind};
+pub use letter::{LETTER_HEADER, Letter};
 pub use whose::Whose;
 
 pub(crate) use lane::{Group, Lane, Offer, Sweep, finished_notes};

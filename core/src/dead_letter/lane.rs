@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::letter::{Letter, LetterKind};
+use super::letter::Letter;
 use super::note::{Note, Whom};
 use crate::store::Key;
+use crate::types::LetterKind;
 use crate::types::{Epoch, GroupKey, Offset, Oldest, Ranges};
 
 /// One note names so many ranges at the most, so that any log takes it.

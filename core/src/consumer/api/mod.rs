@@ -1,0 +1,15 @@
+//! The public handles of a consumer.
+
+mod builder;
+mod consumer;
+mod delivery;
+mod handle;
+#[cfg(feature = "tower")]
+mod service;
+mod stream;
+
+pub use builder::ConsumerBuilder;
+pub use consumer::Consumer;
+pub use delivery::Delivery;
+pub use handle::Handle;
+pub use stream::Deliveries;

@@ -1,0 +1,14 @@
+//! The settings of a consumer.
+
+mod hooks;
+mod memory;
+mod options;
+mod policy;
+mod retry;
+
+pub(super) use memory::{limit_records, with_overhead};
+pub(super) use options::Options;
+pub use options::Start;
+pub(super) use policy::Action;
+pub use policy::Policy;
+pub use retry::Retry;
