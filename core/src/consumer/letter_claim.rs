@@ -8,7 +8,8 @@ use super::control::answer;
 use super::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
-    Found, LoadRequest, Loader, Loss, Note, Reconciler, Resolution, finished_notes, put, resolve,
+    ControlRecord, LoadRequest, LoadedIndex, Loader, Loss, Reconciler, Resolution, append_one,
+    finished_records, resolve,
 };
 use crate::log::{Batch, CleanupPolicy, Log};
 use crate::store::Key;
@@ -17,7 +18,7 @@ use crate::{Error, ErrorKind};
 
 /// What a claim found in the dead-letter logs.
 pub(super) enum Lanes {
-    Opened(Vec<Found>),
+    Opened(Vec<LoadedIndex>),
     /// Another owner has used this epoch, which is that of the claim or higher: claim above it.
     Above(Epoch),
 }
@@ -65,7 +66,7 @@ async fn open_lane(
     Claim { partition, epoch }: Claim,
     key: &Arc<Key>,
     progress: &Progress,
-) -> Result<Found, Error> {
+) -> Result<LoadedIndex, Error> {
     let (log, source) = (loader.log(), &*engine.logs[partition.log.get() as usize]);
     let info = log.info();
     let wanted = || engine.wants(partition);
@@ -78,14 +79,20 @@ async fn open_lane(
         Some(home) => home,
         None => answer(engine, wanted, refused, || loader.locate(key).boxed()).await?,
     };
-    let write = |note: &Note| {
+    let write = |note: &ControlRecord| {
         let record = note.write(key);
-        answer(engine, wanted, refused, move || put(log, home, record.clone()).boxed())
+        answer(engine, wanted, refused, move || append_one(log, home, record.clone()).boxed())
     };
     // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
-    let claimed = write(&Note::Claimed { epoch }).await?;
-    let mut request =
-        LoadRequest { key: Arc::clone(key), epoch, home, claimed, reconciler, notes: Vec::new() };
+    let claimed = write(&ControlRecord::Claimed { epoch }).await?;
+    let mut request = LoadRequest {
+        key: Arc::clone(key),
+        epoch,
+        partition: home,
+        claimed,
+        reconciler,
+        control_records: Vec::new(),
+    };
     loop {
         let found = answer(engine, wanted, refused, || loader.load(&request).boxed()).await?;
         if found.conflict.is_some() {
@@ -98,15 +105,15 @@ async fn open_lane(
             report_loss(engine, log, partition, found.loss)?;
             if found.long_scan {
                 // Only shortens the next claim's scan, so its outcome does not matter.
-                drop(log.append(Batch::one(home, found.lane.stands(claimed).write(key))));
+                drop(log.append(Batch::one(home, found.index.snapshot(claimed).write(key))));
             }
-            return Ok(Found { uncovered: absorbed, ..found });
+            return Ok(LoadedIndex { uncovered: absorbed, ..found });
         }
         report_displaced(engine, &info.name, displaced.len())?;
         let letters = retired.iter().chain(&displaced).map(|letter| letter.at);
-        for note in finished_notes(&letters.collect::<Vec<_>>(), epoch) {
+        for note in finished_records(&letters.collect::<Vec<_>>(), epoch) {
             write(&note).await?;
-            request.notes.push(note);
+            request.control_records.push(note);
         }
         if let Some(first) = retired.iter().map(|letter| letter.stored.offset).min() {
             let (log, next, records) = (info.name.clone(), progress.next, retired.len() as u64);

@@ -12,7 +12,7 @@ use std::pin::pin;
 use super::control::Control;
 use super::engine::{Arrival, Engine, Job, Move, Notes, may_pass};
 use super::letter_claim::report_loss;
-use crate::dead_letter::{Letter, Spans, each, end_of, read_next};
+use crate::dead_letter::{Letter, Spans, end_of, for_each, read_next};
 use crate::log::{Batch, Log, Outcome, Position, Version, Want};
 use crate::runtime::later;
 use crate::signal::Seen;
@@ -261,7 +261,7 @@ async fn letters_of(log: &dyn Log, moves: &[Move]) -> Result<Vec<Vec<Offset>>, E
     });
     let wanted: HashMap<_, _> = records.collect();
     let mut found = vec![Vec::new(); moves.len()];
-    each(log, home, from, end, |stored| {
+    for_each(log, home, from, end, |stored| {
         let Some(letter) = Letter::read(&stored) else { return };
         let place = wanted.get(&(&*letter.origin, letter.stored.offset));
         if let Some((index, number)) = place

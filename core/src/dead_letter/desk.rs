@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::lane::{Lane, Phase};
+use super::lane::{PartitionIndex, Phase};
 use super::letter::Letter;
-use super::note::{Note, Whom};
-use super::scan::{each, end_of, put};
+use super::note::{ControlRecord, Whom};
+use super::scan::{append_one, end_of, for_each};
 use super::whose::Whose;
 use crate::log::{Log, Position};
 use crate::store::Key;
@@ -171,7 +171,7 @@ impl Letters {
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if the group has no letters; else if the log fails.
     pub async fn redrive(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
-        self.order(whose.into(), Note::Redrive).await
+        self.order(whose.into(), ControlRecord::Redrive).await
     }
 
     /// Brings all letters back, each group in order. Returns how many that is.
@@ -179,7 +179,7 @@ impl Letters {
     /// # Errors
     /// If the log fails.
     pub async fn redrive_all(&self) -> Result<u64, Error> {
-        self.order_all(&Note::Redrive(Whom::All)).await
+        self.order_all(&ControlRecord::Redrive(Whom::All)).await
     }
 
     /// Throws the letters of a group away; its newer records run again. Returns how many letters.
@@ -187,7 +187,7 @@ impl Letters {
     /// # Errors
     /// As [`redrive`](Self::redrive).
     pub async fn discard(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
-        self.order(whose.into(), Note::Discard).await
+        self.order(whose.into(), ControlRecord::Discard).await
     }
 
     /// Throws all letters away. Returns how many.
@@ -195,7 +195,7 @@ impl Letters {
     /// # Errors
     /// If the log fails.
     pub async fn discard_all(&self) -> Result<u64, Error> {
-        self.order_all(&Note::Discard(Whom::All)).await
+        self.order_all(&ControlRecord::Discard(Whom::All)).await
     }
 
     /// Lets the newer records of a group run again although its letters are still here: the end of a
@@ -204,7 +204,7 @@ impl Letters {
     /// # Errors
     /// As [`redrive`](Self::redrive).
     pub async fn release(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
-        self.order(whose.into(), Note::Release).await
+        self.order(whose.into(), ControlRecord::Release).await
     }
 
     /// Leaves one letter out when its group comes back.
@@ -212,7 +212,7 @@ impl Letters {
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if there is no letter at this place; else if the log fails.
     pub async fn skip(&self, place: (Partition, Offset)) -> Result<(), Error> {
-        self.remark(place, Note::Skip { letter: place.1 }).await
+        self.remark(place, ControlRecord::Skip { letter: place.1 }).await
     }
 
     /// Gives a letter another payload for when its group comes back; `None` is a tombstone. The
@@ -225,14 +225,14 @@ impl Letters {
         place: (Partition, Offset),
         payload: Option<Bytes>,
     ) -> Result<(), Error> {
-        self.remark(place, Note::Supersede { letter: place.1, payload }).await
+        self.remark(place, ControlRecord::Supersede { letter: place.1, payload }).await
     }
 
-    async fn order(&self, whose: Whose, note: fn(Whom) -> Note) -> Result<u64, Error> {
+    async fn order(&self, whose: Whose, note: fn(Whom) -> ControlRecord) -> Result<u64, Error> {
         let Whose { group, entry } = whose;
         if let Some((key, home, letters)) = entry {
             let note = note(Whom::Group(group)).write(&key);
-            return put(&*self.log, home, note).await.map(|_| letters);
+            return append_one(&*self.log, home, note).await.map(|_| letters);
         }
         let mut letters = 0;
         for number in 0..self.log.info().partitions.get() {
@@ -241,7 +241,7 @@ impl Letters {
                 let Some((_, held)) = lane.groups().find(|(of, _)| **of == group) else { continue };
                 letters += held.letters;
                 let note = note(Whom::Group(group.clone()));
-                put(&*self.log, partition, note.write(&key)).await?;
+                append_one(&*self.log, partition, note.write(&key)).await?;
             }
         }
         if letters == 0 {
@@ -254,14 +254,14 @@ impl Letters {
         Ok(letters)
     }
 
-    async fn order_all(&self, note: &Note) -> Result<u64, Error> {
+    async fn order_all(&self, note: &ControlRecord) -> Result<u64, Error> {
         let mut letters = 0;
         for number in 0..self.log.info().partitions.get() {
             let partition = Partition::new(number);
             for (key, lane) in self.lanes(partition).await? {
                 let here: u64 = lane.groups().map(|(_, held)| held.letters).sum();
                 if here > 0 {
-                    put(&*self.log, partition, note.write(&key)).await?;
+                    append_one(&*self.log, partition, note.write(&key)).await?;
                 }
                 letters += here;
             }
@@ -269,7 +269,7 @@ impl Letters {
         Ok(letters)
     }
 
-    async fn remark(&self, place: (Partition, Offset), note: Note) -> Result<(), Error> {
+    async fn remark(&self, place: (Partition, Offset), note: ControlRecord) -> Result<(), Error> {
         let (partition, at) = place;
         let lanes = self.lanes(partition).await?;
         let mut origin = None;
@@ -283,21 +283,21 @@ impl Letters {
             let hint = format!("no letter waits at offset {at} of partition {partition}");
             return Err(self.error(ErrorKind::NotFound).with_hint(hint));
         };
-        put(&*self.log, partition, note.write(&origin)).await.map(drop)
+        append_one(&*self.log, partition, note.write(&origin)).await.map(drop)
     }
 
     /// What every lane of a partition comes to.
-    async fn lanes(&self, partition: Partition) -> Result<BTreeMap<Key, Lane>, Error> {
-        let mut lanes: BTreeMap<Key, Lane> = BTreeMap::new();
+    async fn lanes(&self, partition: Partition) -> Result<BTreeMap<Key, PartitionIndex>, Error> {
+        let mut lanes: BTreeMap<Key, PartitionIndex> = BTreeMap::new();
         let (from, to) = self.bounds(partition).await?;
-        let new = |key: &Key| Lane::new(Arc::new(key.clone()));
-        each(&*self.log, partition, from, to, |stored| {
-            if let Some((key, note)) = Note::read(&stored) {
-                lanes.entry(key).or_insert_with_key(new).hear(stored.offset, note);
+        let new = |key: &Key| PartitionIndex::new(Arc::new(key.clone()));
+        for_each(&*self.log, partition, from, to, |stored| {
+            if let Some((key, note)) = ControlRecord::read(&stored) {
+                lanes.entry(key).or_insert_with_key(new).apply(stored.offset, note);
             }
         })
         .await?;
-        each(&*self.log, partition, from, to, |stored| {
+        for_each(&*self.log, partition, from, to, |stored| {
             if let Some(letter) = Letter::read(&stored) {
                 let lane = lanes.entry((*letter.origin).clone()).or_insert_with_key(new);
                 lane.see(stored.offset, &letter);
@@ -315,13 +315,13 @@ impl Letters {
     async fn letters(
         &self,
         partition: Partition,
-        lanes: &BTreeMap<Key, Lane>,
+        lanes: &BTreeMap<Key, PartitionIndex>,
         mut seen: impl FnMut(Offset, Letter),
     ) -> Result<(), Error> {
         let (from, to) = self.bounds(partition).await?;
-        each(&*self.log, partition, from, to, |stored| {
+        for_each(&*self.log, partition, from, to, |stored| {
             let Some(letter) = Letter::read(&stored) else { return };
-            let waits = |lane: &Lane| lane.waits(stored.offset, &letter);
+            let waits = |lane: &PartitionIndex| lane.waits(stored.offset, &letter);
             if lanes.get(&letter.origin).is_some_and(waits) {
                 seen(stored.offset, letter);
             }
@@ -340,7 +340,7 @@ impl Letters {
 }
 
 /// With what has happened to it since it was written.
-fn as_it_is_now(lane: &Lane, at: Offset, mut letter: Letter) -> Letter {
+fn as_it_is_now(lane: &PartitionIndex, at: Offset, mut letter: Letter) -> Letter {
     letter.attempts = lane.attempts(at).unwrap_or(letter.attempts);
     letter.skipped = lane.skips(at);
     if let Some(payload) = lane.payload(at) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::letter::Letter;
-use super::note::{Note, Whom};
+use super::note::{ControlRecord, Whom};
 use crate::store::Key;
 use crate::types::LetterKind;
 use crate::types::{Epoch, GroupKey, Offset, Oldest, Ranges};
@@ -19,7 +19,7 @@ pub(crate) type Group = Option<GroupKey>;
 
 /// The letters of one partition of one subscription in one log: a state machine without I/O.
 ///
-/// Read twice: first the [notes](Self::hear), which say what is finished, then the
+/// Read twice: first the [notes](Self::apply), which say what is finished, then the
 /// [letters](Self::see), of which only those that are left take memory, by group. Then it
 /// [settles](Self::settle) what people have ordered.
 ///
@@ -29,7 +29,7 @@ pub(crate) type Group = Option<GroupKey>;
 ///    └────────────────────────────────────┘
 /// ```
 #[derive(Clone, Debug)]
-pub(crate) struct Lane {
+pub(crate) struct PartitionIndex {
     pub(crate) key: Arc<Key>,
     /// Where each member began, ascending in both.
     claims: Vec<(Offset, Epoch)>,
@@ -106,7 +106,7 @@ pub(crate) enum Phase {
 
 /// Letters that are to be read, up to a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sweep {
+pub(crate) struct RedriveScan {
     pub(crate) from: Offset,
     pub(crate) to: Offset,
 }
@@ -122,7 +122,7 @@ pub(crate) enum Offer {
     Dropped,
 }
 
-impl Lane {
+impl PartitionIndex {
     pub(crate) fn new(key: Arc<Key>) -> Self {
         Self {
             key,
@@ -151,38 +151,42 @@ impl Lane {
     // ---- Reading it ------------------------------------------------------------------------
 
     /// A note at this place. Orders wait for [`settle`](Self::settle).
-    pub(crate) fn hear(&mut self, at: Offset, note: Note) {
+    pub(crate) fn apply(&mut self, at: Offset, note: ControlRecord) {
         match note {
-            Note::Claimed { epoch } => self.claimed(at, epoch),
-            Note::Stands { from, epoch } => {
+            ControlRecord::Claimed { epoch } => self.claimed(at, epoch),
+            ControlRecord::Stands { from, epoch } => {
                 if self.claims.is_empty() {
                     self.claims.push((from, epoch));
                 }
             }
             // A newer owner has not known of it, and did as if it had never been written. So does the next.
-            Note::Finished { epoch, .. }
-            | Note::Repeats { epoch, .. }
-            | Note::Extended { epoch, .. }
-            | Note::Failed { epoch, .. }
+            ControlRecord::Finished { epoch, .. }
+            | ControlRecord::Repeats { epoch, .. }
+            | ControlRecord::Extended { epoch, .. }
+            | ControlRecord::Failed { epoch, .. }
                 if self.is_void(at, epoch) => {}
-            Note::Finished { letters, .. } => {
+            ControlRecord::Finished { letters, .. } => {
                 letters.iter().for_each(|(from, to)| self.finished.add(from, to));
             }
-            Note::Repeats { letters, .. } => letters.iter().for_each(|(from, to)| {
+            ControlRecord::Repeats { letters, .. } => letters.iter().for_each(|(from, to)| {
                 self.finished.add(from, to);
                 self.repeats.add(from, to);
             }),
-            Note::Failed { letter, group, attempts, heard, .. } => {
+            ControlRecord::Failed { letter, group, attempts, heard, .. } => {
                 self.attempts.insert(letter, attempts);
                 self.extended.remove(&group);
                 self.failed.insert(group, heard);
             }
-            Note::Extended { letter, group, .. } => _ = self.extended.insert(group, letter),
-            Note::Redrive(whom) => self.orders.push((at, whom, Order::Redrive)),
-            Note::Discard(whom) => self.orders.push((at, whom, Order::Discard)),
-            Note::Release(whom) => self.orders.push((at, whom, Order::Release)),
-            Note::Skip { letter } => drop(self.skips.insert(letter)),
-            Note::Supersede { letter, payload } => drop(self.payloads.insert(letter, payload)),
+            ControlRecord::Extended { letter, group, .. } => {
+                _ = self.extended.insert(group, letter)
+            }
+            ControlRecord::Redrive(whom) => self.orders.push((at, whom, Order::Redrive)),
+            ControlRecord::Discard(whom) => self.orders.push((at, whom, Order::Discard)),
+            ControlRecord::Release(whom) => self.orders.push((at, whom, Order::Release)),
+            ControlRecord::Skip { letter } => drop(self.skips.insert(letter)),
+            ControlRecord::Supersede { letter, payload } => {
+                drop(self.payloads.insert(letter, payload))
+            }
         }
     }
 
@@ -192,7 +196,7 @@ impl Lane {
     }
 
     /// Where the last member that claimed it began.
-    pub(crate) fn begun(&self) -> Offset {
+    pub(crate) fn claimed_at(&self) -> Offset {
         self.claims.last().map_or(Offset::ZERO, |(at, _)| *at)
     }
 
@@ -298,11 +302,11 @@ impl Lane {
 
     /// This order was heard while letters are on their way: one may lie before it, and be
     /// [added](Self::add) after it. What is added then is to be [settled](Self::settle).
-    pub(crate) fn expect(&mut self, at: Offset, order: &Note) {
+    pub(crate) fn defer(&mut self, at: Offset, order: &ControlRecord) {
         let (whom, order) = match order {
-            Note::Redrive(whom) => (whom, Order::Redrive),
-            Note::Discard(whom) => (whom, Order::Discard),
-            Note::Release(whom) => (whom, Order::Release),
+            ControlRecord::Redrive(whom) => (whom, Order::Redrive),
+            ControlRecord::Discard(whom) => (whom, Order::Discard),
+            ControlRecord::Release(whom) => (whom, Order::Release),
             _ => return,
         };
         if *whom == Whom::All {
@@ -312,7 +316,7 @@ impl Lane {
     }
 
     /// Nothing is on its way any more.
-    pub(crate) fn expect_nothing(&mut self) {
+    pub(crate) fn clear_deferred(&mut self) {
         self.early.clear();
     }
 
@@ -395,12 +399,12 @@ impl Lane {
 
     /// Every record of a held group below this place is dealt with: its letter is here, or it was done
     /// before the first of them failed.
-    pub(crate) fn dealt_with(&self, group: &Group) -> Option<Offset> {
+    pub(crate) fn handled_below(&self, group: &Group) -> Option<Offset> {
         self.groups.get(group).filter(|held| held.kind.holds()).map(|held| held.dealt)
     }
 
     /// Whether letters of the group come back, or are asked for.
-    pub(crate) fn comes_back(&self, group: &Group) -> bool {
+    pub(crate) fn is_redriving(&self, group: &Group) -> bool {
         self.groups.get(group).is_some_and(|held| held.phase != Phase::Waits)
     }
 
@@ -439,11 +443,11 @@ impl Lane {
     }
 
     /// The note after which nothing below its `from` needs to be read again.
-    pub(crate) fn stands(&self, end: Offset) -> Note {
+    pub(crate) fn snapshot(&self, end: Offset) -> ControlRecord {
         let from = self.groups.values().map(|held| held.first).min().unwrap_or(end);
         let below = self.claims.partition_point(|(at, _)| *at < from);
         let epoch = below.checked_sub(1).map_or(Epoch::FIRST, |last| self.claims[last].1);
-        Note::Stands { from, epoch }
+        ControlRecord::Stands { from, epoch }
     }
 
     // ---- Coming back -----------------------------------------------------------------------
@@ -455,11 +459,11 @@ impl Lane {
 
     /// Begins to bring back what was asked for: the letters to be read, and the groups whose own
     /// records must wait from now on. Not while another sweep reads.
-    pub(crate) fn begin(&mut self) -> Option<(Sweep, Vec<Group>)> {
+    pub(crate) fn begin_scan(&mut self) -> Option<(RedriveScan, Vec<Group>)> {
         if std::mem::take(&mut self.asked) == 0 {
             return None;
         }
-        let mut sweep: Option<Sweep> = None;
+        let mut sweep: Option<RedriveScan> = None;
         let mut groups = Vec::new();
         for (group, held) in &mut self.groups {
             let Phase::Asked(order) = held.phase else { continue };
@@ -467,7 +471,7 @@ impl Lane {
             held.phase = Phase::Returning { order, upto, open: 0, read: false, next: None };
             groups.push(group.clone());
             let (from, to) = (held.first, held.last.after());
-            let sweep = sweep.get_or_insert(Sweep { from, to });
+            let sweep = sweep.get_or_insert(RedriveScan { from, to });
             (sweep.from, sweep.to) = (sweep.from.min(from), sweep.to.max(to));
         }
         self.returning += groups.len();
@@ -475,9 +479,9 @@ impl Lane {
     }
 
     /// How far the letters of the groups on their way reach. More may have been written after
-    /// [`begin`](Self::begin), as long as a turn of theirs was open. What comes from now on waits for another
+    /// [`begin`](Self::begin_scan), as long as a turn of theirs was open. What comes from now on waits for another
     /// order: records that are groups by themselves go on failing meanwhile.
-    pub(crate) fn reach(&mut self) -> Offset {
+    pub(crate) fn scan_end(&mut self) -> Offset {
         let on_their_way = self.groups.values_mut().filter_map(|held| match &mut held.phase {
             Phase::Returning { upto, read: false, next, .. } => {
                 (*upto, *next) = (held.last, None);
@@ -488,9 +492,9 @@ impl Lane {
         on_their_way.max().unwrap_or_default()
     }
 
-    /// Notes for the redrives that [reach](Self::reach) beyond their request. Without them, the next owner
+    /// Notes for the redrives that [reach](Self::scan_end) beyond their request. Without them, the next owner
     /// would consider such a redrive complete once the older dead letters are finished.
-    pub(crate) fn extensions(&self, epoch: Epoch) -> Vec<Note> {
+    pub(crate) fn extensions(&self, epoch: Epoch) -> Vec<ControlRecord> {
         let extended = self
             .groups
             .iter()
@@ -499,7 +503,7 @@ impl Lane {
             extended.map(|(group, held)| (held.last, group.clone())).collect();
         by_offset
             .into_iter()
-            .map(|(letter, group)| Note::Extended { letter, group, epoch })
+            .map(|(letter, group)| ControlRecord::Extended { letter, group, epoch })
             .collect()
     }
 
@@ -539,7 +543,7 @@ impl Lane {
     }
 
     /// The sweep has read everything. Letters that are not there any more, nobody waits for.
-    pub(crate) fn end(&mut self, sweep: Sweep) {
+    pub(crate) fn end_scan(&mut self, sweep: RedriveScan) {
         for (group, held) in &mut self.groups {
             if let Phase::Returning { open, read, upto, .. } = &mut held.phase
                 && *upto < sweep.to
@@ -591,7 +595,7 @@ impl Lane {
         group: &Group,
         attempts: u32,
         heard: Offset,
-    ) -> (LetterKind, Note) {
+    ) -> (LetterKind, ControlRecord) {
         let attempts = self.attempts.get(&at).copied().unwrap_or(0).saturating_add(attempts);
         self.attempts.insert(at, attempts);
         let held = self.groups.get_mut(group);
@@ -606,29 +610,35 @@ impl Lane {
         });
         self.oldest = None;
         let (group, epoch) = (group.clone(), self.epoch().unwrap_or(Epoch::FIRST));
-        (kind, Note::Failed { letter: at, group, attempts, heard, epoch })
+        (kind, ControlRecord::Failed { letter: at, group, attempts, heard, epoch })
     }
 
     /// What is finished and not written yet, and the groups that can go on once it is.
-    pub(crate) fn take_unwritten(&mut self) -> Option<(Vec<Note>, Vec<Group>)> {
+    pub(crate) fn take_unwritten(&mut self) -> Option<(Vec<ControlRecord>, Vec<Group>)> {
         let epoch = self.epoch().unwrap_or(Epoch::FIRST);
         let Self { unwritten, unwritten_repeats, home, .. } = self;
         if unwritten.is_empty() && unwritten_repeats.is_empty() && home.is_empty() {
             return None;
         }
         // Repeats first: without that note, a finished one would take the other one with it.
-        let mut notes =
-            std::mem::take(unwritten_repeats).notes(|letters| Note::Repeats { letters, epoch });
-        notes.extend(std::mem::take(unwritten).notes(|letters| Note::Finished { letters, epoch }));
+        let mut notes = std::mem::take(unwritten_repeats)
+            .notes(|letters| ControlRecord::Repeats { letters, epoch });
+        notes.extend(
+            std::mem::take(unwritten).notes(|letters| ControlRecord::Finished { letters, epoch }),
+        );
         Some((notes, std::mem::take(home)))
     }
 
     /// It could not be written. Returns the notes that say something else.
-    pub(crate) fn put_back(&mut self, mut notes: Vec<Note>, home: Vec<Group>) -> Vec<Note> {
+    pub(crate) fn put_back(
+        &mut self,
+        mut notes: Vec<ControlRecord>,
+        home: Vec<Group>,
+    ) -> Vec<ControlRecord> {
         notes.retain(|note| {
             let (letters, unwritten) = match note {
-                Note::Finished { letters, .. } => (letters, &mut self.unwritten),
-                Note::Repeats { letters, .. } => (letters, &mut self.unwritten_repeats),
+                ControlRecord::Finished { letters, .. } => (letters, &mut self.unwritten),
+                ControlRecord::Repeats { letters, .. } => (letters, &mut self.unwritten_repeats),
                 _ => return true,
             };
             letters.iter().for_each(|(from, to)| unwritten.add(from, to));
@@ -639,7 +649,7 @@ impl Lane {
     }
 
     /// That every letter of these groups is finished is durable.
-    pub(crate) fn came_home(&mut self, groups: &[Group]) {
+    pub(crate) fn finish_redrive(&mut self, groups: &[Group]) {
         self.returning -= groups.len();
         for group in groups {
             let Some(held) = self.groups.get_mut(group) else { continue };
@@ -668,10 +678,10 @@ fn oldest_of<'a>(groups: impl Iterator<Item = &'a Held>) -> Oldest {
 }
 
 /// The notes that mark the dead letters at these offsets as finished.
-pub(crate) fn finished_notes(letters: &[Offset], epoch: Epoch) -> Vec<Note> {
+pub(crate) fn finished_records(letters: &[Offset], epoch: Epoch) -> Vec<ControlRecord> {
     let mut set = Set::default();
     letters.iter().for_each(|at| set.add(*at, at.after()));
-    set.notes(|letters| Note::Finished { letters, epoch })
+    set.notes(|letters| ControlRecord::Finished { letters, epoch })
 }
 
 /// Offsets, kept as ranges that neither touch nor overlap.
@@ -704,7 +714,7 @@ impl Set {
     }
 
     /// As notes that any log takes.
-    fn notes(&self, note: impl Fn(Ranges) -> Note) -> Vec<Note> {
+    fn notes(&self, note: impl Fn(Ranges) -> ControlRecord) -> Vec<ControlRecord> {
         let all: Vec<_> = self.0.iter().collect();
         let notes = all.chunks(RANGES_MAX).map(|some| {
             let mut letters = Ranges::default();

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::FutureExt;
 
 use super::batcher::Batcher;
-use super::lane::Lane;
+use super::lane::PartitionIndex;
 use super::letter::Letter;
-use super::note::Note;
+use super::note::ControlRecord;
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use crate::log::{Log, Position};
@@ -26,7 +26,7 @@ const SHORT_SCAN_MAX: u64 = 16;
 pub(crate) struct Loader {
     log: Arc<dyn Log>,
     locating: Batcher<Arc<Key>, Partition>,
-    loading: Batcher<LoadRequest, Found>,
+    loading: Batcher<LoadRequest, LoadedIndex>,
 }
 
 impl Loader {
@@ -46,7 +46,7 @@ impl Loader {
     }
 
     /// Reads the lane up to its claim.
-    pub(crate) async fn load(&self, request: &LoadRequest) -> Result<Found, Error> {
+    pub(crate) async fn load(&self, request: &LoadRequest) -> Result<LoadedIndex, Error> {
         let log = Arc::clone(&self.log);
         let found = self.loading.submit(request.clone(), |requests| load(log, requests).boxed());
         found.await.map_err(retry_if_trimmed)
@@ -94,18 +94,18 @@ pub(crate) struct LoadRequest {
     pub(crate) key: Arc<Key>,
     pub(crate) epoch: Epoch,
     /// The partition and offset of the claim.
-    pub(crate) home: Partition,
+    pub(crate) partition: Partition,
     pub(crate) claimed: Offset,
     pub(crate) reconciler: Reconciler,
     /// What the new owner has written after its claim.
-    pub(crate) notes: Vec<Note>,
+    pub(crate) control_records: Vec<ControlRecord>,
 }
 
 /// A lane as its new owner finds it.
-pub(crate) struct Found {
-    pub(crate) lane: Lane,
+pub(crate) struct LoadedIndex {
+    pub(crate) index: PartitionIndex,
     /// Its partition in the dead-letter log.
-    pub(crate) home: Partition,
+    pub(crate) partition: Partition,
     /// Once the claim has resolved them, only the absorbed ones.
     pub(crate) uncovered: Vec<Uncovered>,
     /// The claim must be repeated above this epoch, which another owner has used.
@@ -142,13 +142,13 @@ async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>
 }
 
 fn key_of(stored: &Stored) -> Option<Key> {
-    let note = Note::read(stored).map(|(key, _)| key);
+    let note = ControlRecord::read(stored).map(|(key, _)| key);
     note.or_else(|| Some(Arc::unwrap_or_clone(Letter::read(stored)?.origin)))
 }
 
 /// Reads each lane up to its claim. The keys must be distinct.
-async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<Found>, Error> {
-    let homes = requests.iter().map(|request| request.home).collect();
+async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<LoadedIndex>, Error> {
+    let homes = requests.iter().map(|request| request.partition).collect();
     let earliest = offsets_of(&*log, homes, Position::Earliest).await?;
     let mut lanes = Lanes::new(requests, &earliest);
     lanes.find_starts(&*log).await?;
@@ -166,7 +166,7 @@ struct Lanes {
 
 struct Loading {
     request: LoadRequest,
-    lane: Lane,
+    lane: PartitionIndex,
     earliest: Offset,
     /// A dead letter has the epoch of the claim: a restored store has issued it twice.
     epoch_reused: bool,
@@ -178,8 +178,8 @@ impl Lanes {
     fn new(requests: Vec<LoadRequest>, earliest: &BTreeMap<Partition, Offset>) -> Self {
         let by_key = requests.iter().map(|request| Arc::clone(&request.key)).zip(0..).collect();
         let all = requests.into_iter().map(|request| Loading {
-            lane: Lane::new(Arc::clone(&request.key)),
-            earliest: earliest[&request.home],
+            lane: PartitionIndex::new(Arc::clone(&request.key)),
+            earliest: earliest[&request.partition],
             start: None,
             epoch_reused: false,
             request,
@@ -195,7 +195,8 @@ impl Lanes {
                 break;
             };
             each_in(log, spans, |partition, stored| {
-                if let Some((key, Note::Stands { from, epoch })) = Note::read(&stored)
+                if let Some((key, ControlRecord::Stands { from, epoch })) =
+                    ControlRecord::read(&stored)
                     && let Some(loading) = self.get(&key, partition, stored.offset)
                 {
                     loading.start = loading.start.max(Some((stored.offset, from, epoch)));
@@ -206,31 +207,33 @@ impl Lanes {
         for loading in &mut self.all {
             if let Some((.., epoch)) = loading.start {
                 let from = loading.span().start;
-                loading.lane.hear(from, Note::Stands { from, epoch });
+                loading.lane.apply(from, ControlRecord::Stands { from, epoch });
             }
         }
         Ok(())
     }
 
     async fn read_notes(&mut self, log: &dyn Log) -> Result<(), Error> {
-        each_in(log, self.spans(|_| true), |partition, stored| match Note::read(&stored) {
-            Some((key, note)) => {
-                if let Some(loading) = self.get(&key, partition, stored.offset) {
-                    loading.lane.hear(stored.offset, note);
+        each_in(log, self.spans(|_| true), |partition, stored| {
+            match ControlRecord::read(&stored) {
+                Some((key, note)) => {
+                    if let Some(loading) = self.get(&key, partition, stored.offset) {
+                        loading.lane.apply(stored.offset, note);
+                    }
                 }
+                None => _ = self.with_letters.insert(partition),
             }
-            None => _ = self.with_letters.insert(partition),
         })
         .await?;
         for Loading { request, lane, .. } in &mut self.all {
             lane.claimed(request.claimed, request.epoch);
-            request.notes.drain(..).for_each(|note| lane.hear(request.claimed, note));
+            request.control_records.drain(..).for_each(|note| lane.apply(request.claimed, note));
         }
         Ok(())
     }
 
     async fn read_letters(&mut self, log: &dyn Log) -> Result<(), Error> {
-        let spans = self.spans(|loading| self.with_letters.contains(&loading.request.home));
+        let spans = self.spans(|loading| self.with_letters.contains(&loading.request.partition));
         each_in(log, spans, |partition, stored| {
             let at = stored.offset;
             if let Some(letter) = Letter::read(&stored)
@@ -248,7 +251,7 @@ impl Lanes {
     /// The lane that needs this record, if any.
     fn get(&mut self, key: &Key, partition: Partition, at: Offset) -> Option<&mut Loading> {
         let loading = &mut self.all[*self.by_key.get(key)?];
-        (loading.request.home == partition && loading.span().contains(&at)).then_some(loading)
+        (loading.request.partition == partition && loading.span().contains(&at)).then_some(loading)
     }
 
     /// The offsets that cover the selected lanes.
@@ -256,7 +259,7 @@ impl Lanes {
         let mut spans = Spans::new();
         for loading in self.all.iter().filter(|loading| select(loading)) {
             let Range { start, end } = loading.span();
-            let span = spans.entry(loading.request.home).or_insert(start..end);
+            let span = spans.entry(loading.request.partition).or_insert(start..end);
             *span = span.start.min(start)..span.end.max(end);
         }
         spans
@@ -269,7 +272,7 @@ impl Loading {
         from..self.request.claimed
     }
 
-    fn finish(self) -> Found {
+    fn finish(self) -> LoadedIndex {
         let span = self.span();
         let Self { request, mut lane, earliest, epoch_reused, .. } = self;
         let loss = request.reconciler.loss(earliest, span.start, span.end);
@@ -279,7 +282,14 @@ impl Loading {
         let conflict = lane.epoch().filter(|epoch| *epoch > request.epoch || epoch_reused);
         lane.settle();
         let long_scan = span.end.get().saturating_sub(span.start.get()) > SHORT_SCAN_MAX;
-        Found { lane, home: request.home, uncovered, conflict, loss, long_scan }
+        LoadedIndex {
+            index: lane,
+            partition: request.partition,
+            uncovered,
+            conflict,
+            loss,
+            long_scan,
+        }
     }
 }
 

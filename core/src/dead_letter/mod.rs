@@ -30,9 +30,9 @@ pub use desk::{GroupLetters, Letters, Placed};
 pub use letter::{LETTER_HEADER, Letter};
 pub use whose::Whose;
 
-pub(crate) use lane::{Group, Lane, Offer, Sweep, finished_notes};
+pub(crate) use lane::{Group, Offer, PartitionIndex, RedriveScan, finished_records};
 pub(crate) use letter::Cause;
-pub(crate) use load::{Found, LoadRequest, Loader, resolve};
-pub(crate) use note::Note;
+pub(crate) use load::{LoadRequest, LoadedIndex, Loader, resolve};
+pub(crate) use note::ControlRecord;
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
-pub(crate) use scan::{Spans, each, end_of, put, read_next};
+pub(crate) use scan::{Spans, append_one, end_of, for_each, read_next};

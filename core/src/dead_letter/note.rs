@@ -11,7 +11,7 @@ use crate::types::{Epoch, GroupKey, Headers, Offset, Ranges, Record, Stored};
 
 /// A remark about the letters of one lane. Offsets are those of letters, in the log where they lie.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Note {
+pub(crate) enum ControlRecord {
     /// A member owns the lane from here on: what older epochs write behind this is void.
     Claimed { epoch: Epoch },
     /// Nothing below `from` matters any more; the highest claim below it had this epoch.
@@ -46,7 +46,7 @@ pub(crate) enum Whom {
     Group(Option<GroupKey>),
 }
 
-impl Note {
+impl ControlRecord {
     pub(crate) fn write(&self, origin: &Key) -> Record {
         let (mut key, mut payload) = (None, Some(Bytes::new()));
         let mut text = Words::write(self.word(), origin);
@@ -127,7 +127,7 @@ impl Note {
     }
 
     /// Whether a person wrote it, and not a member.
-    pub(crate) const fn is_of_people(&self) -> bool {
+    pub(crate) const fn is_command(&self) -> bool {
         match self {
             Self::Claimed { .. }
             | Self::Stands { .. }
@@ -189,22 +189,28 @@ mod tests {
         let (letter, from, epoch) = (Offset::new(17), Offset::new(4), Epoch::FIRST);
         let group = Some(GroupKey::from("case-7"));
         let notes = [
-            Note::Claimed { epoch },
-            Note::Stands { from, epoch },
-            Note::Finished { letters: letters.clone(), epoch },
-            Note::Repeats { letters, epoch },
-            Note::Failed { letter, group: group.clone(), attempts: 9, heard: letter, epoch },
-            Note::Extended { letter, group: group.clone(), epoch },
-            Note::Redrive(Whom::All),
-            Note::Redrive(Whom::Group(None)),
-            Note::Discard(Whom::Group(group.clone())),
-            Note::Release(Whom::Group(group)),
-            Note::Skip { letter },
-            Note::Supersede { letter, payload: None },
-            Note::Supersede { letter, payload: Some("better".into()) },
+            ControlRecord::Claimed { epoch },
+            ControlRecord::Stands { from, epoch },
+            ControlRecord::Finished { letters: letters.clone(), epoch },
+            ControlRecord::Repeats { letters, epoch },
+            ControlRecord::Failed {
+                letter,
+                group: group.clone(),
+                attempts: 9,
+                heard: letter,
+                epoch,
+            },
+            ControlRecord::Extended { letter, group: group.clone(), epoch },
+            ControlRecord::Redrive(Whom::All),
+            ControlRecord::Redrive(Whom::Group(None)),
+            ControlRecord::Discard(Whom::Group(group.clone())),
+            ControlRecord::Release(Whom::Group(group)),
+            ControlRecord::Skip { letter },
+            ControlRecord::Supersede { letter, payload: None },
+            ControlRecord::Supersede { letter, payload: Some("better".into()) },
         ];
         for note in notes {
-            let read = Note::read(&stored(30, note.write(&origin())));
+            let read = ControlRecord::read(&stored(30, note.write(&origin())));
             assert_eq!(read, Some((origin(), note)));
         }
     }
@@ -214,8 +220,8 @@ mod tests {
         for text in ["3-3", "5-4", "3-9 8-10", "x", "1"] {
             assert_eq!(ranges(text.as_bytes()), None, "{text}");
         }
-        assert_eq!(Note::read(&stored(1, Record::new("a", "b"))), None);
+        assert_eq!(ControlRecord::read(&stored(1, Record::new("a", "b"))), None);
         let odd = Record::new("a", "b").with_header(LETTER_HEADER, "redrive log=zz partition=1");
-        assert_eq!(Note::read(&stored(1, odd)), None);
+        assert_eq!(ControlRecord::read(&stored(1, odd)), None);
     }
 }

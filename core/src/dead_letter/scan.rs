@@ -46,7 +46,7 @@ pub(crate) async fn end_of(
 }
 
 /// Every record from `from` up to `to`, in order.
-pub(crate) async fn each(
+pub(crate) async fn for_each(
     log: &dyn Log,
     partition: Partition,
     from: Offset,
@@ -96,7 +96,7 @@ pub(crate) async fn read_next(
 }
 
 /// Writes one record, and waits until it is durable.
-pub(crate) async fn put(
+pub(crate) async fn append_one(
     log: &dyn Log,
     partition: Partition,
     record: Record,

@@ -21,7 +21,7 @@ use std::time::Instant;
 
 use super::{After, Engine, State};
 use crate::AbsentKey;
-use crate::dead_letter::{Cause, Found, Group, Lane, Note};
+use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{
     Chains, ChainsOptions, GroupExecutor, GroupState, Hold, Next, Revoke, Scope, Turn, TurnId,
     Verdict,
@@ -45,7 +45,7 @@ pub(super) struct Book {
     /// By the log of letters and the partition that they come from; see [`place`].
     lanes: HashMap<PartitionId, Owned>,
     /// Lanes of claims that are not ours yet.
-    opened: HashMap<Claim, Vec<Found>>,
+    opened: HashMap<Claim, Vec<LoadedIndex>>,
     /// Why a record is to be moved; until it is.
     causes: HashMap<(PartitionId, Offset), Given>,
     moves: Vec<Move>,
@@ -95,7 +95,7 @@ struct Origin {
 
 struct Owned {
     claim: Claim,
-    lane: Lane,
+    lane: PartitionIndex,
     /// In which partition of its log it lies.
     home: Partition,
     /// Notes up to here were read.
@@ -109,7 +109,7 @@ struct Owned {
     coming: HashMap<Offset, Origin>,
     /// The number of the next letter that comes back.
     next: Offset,
-    notes: Vec<Note>,
+    notes: Vec<ControlRecord>,
     /// Others are on their way, and those must be there before these.
     noting: bool,
 }
@@ -287,7 +287,7 @@ impl Book {
     /// Whether letters of the group come back, or are about to.
     fn comes_back(&self, logs: usize, scope: &Scope) -> bool {
         Self::everywhere(scope, logs).any(|Scope { partition, key }| {
-            self.lanes.get(&partition).is_some_and(|owned| owned.lane.comes_back(&key))
+            self.lanes.get(&partition).is_some_and(|owned| owned.lane.is_redriving(&key))
         })
     }
 }

@@ -10,7 +10,7 @@ use crate::types::{Record, Timestamp};
 /// A partition of a log of letters, and what the owner of a lane in it knows.
 struct Post {
     written: Vec<Written>,
-    lane: Lane,
+    lane: PartitionIndex,
     epoch: Epoch,
     /// What a sweep has thrown away.
     dropped: Vec<Offset>,
@@ -18,7 +18,7 @@ struct Post {
 
 enum Written {
     Letter(Letter),
-    Note(Note),
+    ControlRecord(ControlRecord),
 }
 
 fn group(name: &str) -> Group {
@@ -36,7 +36,7 @@ fn place(name: &str, n: u64) -> Offset {
 
 impl Post {
     fn new() -> Self {
-        let lane = Lane::new(Arc::new(origin()));
+        let lane = PartitionIndex::new(Arc::new(origin()));
         let mut post = Self { written: Vec::new(), lane, epoch: Epoch::FIRST, dropped: Vec::new() };
         post.claim();
         post
@@ -50,17 +50,18 @@ impl Post {
 
     /// Claims the lane and reads it, in the steps of `open_lane`.
     fn claim(&mut self) {
-        let mut lane = Lane::new(Arc::new(origin()));
-        let stands = self.notes(Offset::ZERO).filter(|(_, n)| matches!(n, Note::Stands { .. }));
+        let mut lane = PartitionIndex::new(Arc::new(origin()));
+        let stands =
+            self.notes(Offset::ZERO).filter(|(_, n)| matches!(n, ControlRecord::Stands { .. }));
         let from = match stands.last() {
-            Some((_, Note::Stands { from, epoch })) => {
-                lane.hear(*from, Note::Stands { from: *from, epoch: *epoch });
+            Some((_, ControlRecord::Stands { from, epoch })) => {
+                lane.apply(*from, ControlRecord::Stands { from: *from, epoch: *epoch });
                 *from
             }
             _ => Offset::ZERO,
         };
-        self.notes(from).for_each(|(at, note)| lane.hear(at, note.clone()));
-        let claimed = self.note(Note::Claimed { epoch: self.epoch });
+        self.notes(from).for_each(|(at, note)| lane.apply(at, note.clone()));
+        let claimed = self.note(ControlRecord::Claimed { epoch: self.epoch });
         lane.claimed(claimed, self.epoch);
         for at in from.get()..claimed.get() {
             if let Written::Letter(letter) = &self.written[at as usize] {
@@ -68,14 +69,14 @@ impl Post {
             }
         }
         lane.settle();
-        self.note(lane.stands(claimed));
+        self.note(lane.snapshot(claimed));
         self.lane = lane;
     }
 
-    fn notes(&self, from: Offset) -> impl Iterator<Item = (Offset, &Note)> {
+    fn notes(&self, from: Offset) -> impl Iterator<Item = (Offset, &ControlRecord)> {
         let all = self.written.iter().enumerate().skip(from.get() as usize);
         all.filter_map(|(at, written)| match written {
-            Written::Note(note) => Some((Offset::new(at as u64), note)),
+            Written::ControlRecord(note) => Some((Offset::new(at as u64), note)),
             Written::Letter(_) => None,
         })
     }
@@ -85,14 +86,14 @@ impl Post {
         Offset::new(self.written.len() as u64 - 1)
     }
 
-    fn note(&mut self, note: Note) -> Offset {
-        self.write(Written::Note(note))
+    fn note(&mut self, note: ControlRecord) -> Offset {
+        self.write(Written::ControlRecord(note))
     }
 
     fn letter(&self, at: Offset) -> &Letter {
         match &self.written[at.get() as usize] {
             Written::Letter(letter) => letter,
-            Written::Note(note) => panic!("no letter at {at}: {note:?}"),
+            Written::ControlRecord(note) => panic!("no letter at {at}: {note:?}"),
         }
     }
 
@@ -132,20 +133,20 @@ impl Post {
     }
 
     /// A person writes this, and the owner hears it. Returns the groups that are free by that.
-    fn order(&mut self, note: Note) -> Vec<Group> {
+    fn order(&mut self, note: ControlRecord) -> Vec<Group> {
         let at = self.note(note.clone());
-        self.lane.hear(at, note);
+        self.lane.apply(at, note);
         self.lane.settle()
     }
 
     /// Reads what was ordered back. Returns what is to run.
     fn sweep(&mut self) -> Vec<Offset> {
-        let Some((sweep, _)) = self.lane.begin() else { return Vec::new() };
+        let Some((sweep, _)) = self.lane.begin_scan() else { return Vec::new() };
         self.read(sweep)
     }
 
-    fn read(&mut self, sweep: Sweep) -> Vec<Offset> {
-        let sweep = Sweep { to: self.lane.reach(), ..sweep };
+    fn read(&mut self, sweep: RedriveScan) -> Vec<Offset> {
+        let sweep = RedriveScan { to: self.lane.scan_end(), ..sweep };
         let mut run = Vec::new();
         for at in sweep.from.get()..sweep.to.get() {
             let Written::Letter(letter) = &self.written[at as usize] else { continue };
@@ -155,7 +156,7 @@ impl Post {
                 Offer::Dropped => self.dropped.push(Offset::new(at)),
             }
         }
-        self.lane.end(sweep);
+        self.lane.end_scan(sweep);
         run
     }
 
@@ -181,7 +182,7 @@ impl Post {
         for note in notes {
             self.note(note);
         }
-        self.lane.came_home(&home);
+        self.lane.finish_redrive(&home);
         home
     }
 
@@ -192,7 +193,7 @@ impl Post {
                 Written::Letter(letter) => {
                     letter.stored.key() == group.as_ref() && !self.lane.is_finished(*at)
                 }
-                Written::Note(_) => false,
+                Written::ControlRecord(_) => false,
             };
             let mut letters = (held.first.get()..).map(Offset::new);
             letters.find(waits).map(|at| self.letter(at).stored.offset.get() / 3)
@@ -215,7 +216,7 @@ fn a_group_is_held_by_a_record_that_is_parked_and_not_by_a_dead_one() {
     for _ in 0..2 {
         assert_eq!(post.lane.holds(&group("a")), None);
         assert_eq!(post.lane.holds(&group("b")), Some(LetterKind::Parked));
-        assert_eq!(post.lane.dealt_with(&group("b")), Some(place("b", 2).after()));
+        assert_eq!(post.lane.handled_below(&group("b")), Some(place("b", 2).after()));
         post.next_owner();
     }
 }
@@ -235,7 +236,7 @@ fn what_an_owner_writes_behind_the_claim_of_the_next_one_is_void() {
     assert!(
         !post.lane.waits(late, post.letter(late)) && !post.lane.waits(alone, post.letter(alone))
     );
-    post.order(Note::Redrive(Whom::All));
+    post.order(ControlRecord::Redrive(Whom::All));
     assert_eq!(post.sweep().len(), 3);
 }
 
@@ -250,7 +251,7 @@ fn a_record_that_was_written_twice_counts_once() {
         post.settle();
         post.next_owner();
     }
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     assert_eq!(post.sweep(), first);
 }
 
@@ -263,7 +264,7 @@ fn dead_letters_count_in_whatever_order_their_records_failed() {
         assert_eq!(post.known()[&group("a")], (LetterKind::Dead, 3, Some(5)));
         post.next_owner();
     }
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     assert_eq!(post.sweep(), letters);
     post.done(&letters);
     assert_eq!(post.settle(), [group("a")]);
@@ -276,9 +277,9 @@ fn dead_letters_that_come_while_others_are_on_their_way_back_wait_for_another_or
     let mut post = Post::new();
     let old = [0, 1].map(|record| post.moved("a", record, LetterKind::Dead, 1));
     post.moved("b", 2, LetterKind::Dead, 1);
-    post.order(Note::Redrive(Whom::All));
-    let (sweep, _) = post.lane.begin().unwrap();
-    let sweep = Sweep { to: post.lane.reach(), ..sweep };
+    post.order(ControlRecord::Redrive(Whom::All));
+    let (sweep, _) = post.lane.begin_scan().unwrap();
+    let sweep = RedriveScan { to: post.lane.scan_end(), ..sweep };
     let new = post.moved("a", 5, LetterKind::Dead, 1);
     let offers = (sweep.from.get()..=new.get()).map(Offset::new).filter(|at| {
         let Written::Letter(letter) = &post.written[at.get() as usize] else { return false };
@@ -286,11 +287,11 @@ fn dead_letters_that_come_while_others_are_on_their_way_back_wait_for_another_or
     });
     let run: Vec<_> = offers.collect();
     assert_eq!((run.len(), &run[..2]), (3, &old[..]));
-    post.lane.end(sweep);
+    post.lane.end_scan(sweep);
     post.done(&run);
     assert_eq!(post.settle().len(), 2);
     assert_eq!(post.known().len(), 1);
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     assert_eq!(post.sweep(), [new]);
 }
 
@@ -300,21 +301,21 @@ fn what_is_ordered_of_letters_that_came_while_others_return_is_done_when_those_a
     for heard_before in [false, true] {
         let mut post = Post::new();
         let old = post.moved("a", 0, LetterKind::Dead, 1);
-        post.order(Note::Redrive(of("a")));
+        post.order(ControlRecord::Redrive(of("a")));
         assert_eq!(post.sweep(), [old]);
         let new = post.moved_perhaps("a", 1, LetterKind::Dead, 1);
-        let know = |lane: &mut Lane| {
+        let know = |lane: &mut PartitionIndex| {
             lane.add(new, LetterKind::Dead, group("a"), place("a", 1), true);
             lane.settle();
         };
         if heard_before {
-            post.order(Note::Redrive(Whom::All));
+            post.order(ControlRecord::Redrive(Whom::All));
             let at = Offset::new(post.written.len() as u64 - 1);
-            post.lane.expect(at, &Note::Redrive(Whom::All));
+            post.lane.defer(at, &ControlRecord::Redrive(Whom::All));
             know(&mut post.lane);
         } else {
             know(&mut post.lane);
-            post.order(Note::Redrive(Whom::All));
+            post.order(ControlRecord::Redrive(Whom::All));
         }
         post.done(&[old]);
         assert_eq!(post.settle(), [group("a")]);
@@ -332,7 +333,7 @@ fn a_copy_that_its_writer_knew_nothing_of_does_not_come_back_behind_newer_record
         for record in 0..letters {
             post.moved("a", record, LetterKind::Parked, 1);
         }
-        post.order(Note::Redrive(of("a")));
+        post.order(ControlRecord::Redrive(of("a")));
         let run = post.sweep();
         post.done(&run);
         assert_eq!(post.settle(), [group("a")]);
@@ -350,7 +351,7 @@ fn a_copy_that_its_writer_knew_nothing_of_does_not_come_back_behind_newer_record
 fn a_group_is_home_when_its_last_letter_is_done_and_that_is_durable() {
     let mut post = Post::new();
     let [first, second, third] = post.parked("a");
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     assert_eq!(post.sweep(), [first, second, third]);
     post.done(&[first, second]);
     assert_eq!(post.settle(), []);
@@ -362,14 +363,14 @@ fn a_group_is_home_when_its_last_letter_is_done_and_that_is_durable() {
     assert_eq!(post.settle(), [group("a")]);
     assert!(!post.lane.is_busy() && post.known().is_empty());
     post.next_owner();
-    assert!(post.known().is_empty() && post.lane.begin().is_none());
+    assert!(post.known().is_empty() && post.lane.begin_scan().is_none());
 }
 
 #[test]
 fn what_was_done_and_not_written_comes_back_under_the_next_owner() {
     let mut post = Post::new();
     let [first, second, third] = post.parked("a");
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     post.sweep();
     post.done(&[first]);
     post.settle();
@@ -382,8 +383,8 @@ fn what_was_done_and_not_written_comes_back_under_the_next_owner() {
 fn a_letter_that_is_written_while_its_group_begins_to_come_back_comes_with_it() {
     let mut post = Post::new();
     let letters = post.parked("a");
-    post.order(Note::Redrive(of("a")));
-    let (sweep, groups) = post.lane.begin().unwrap();
+    post.order(ControlRecord::Redrive(of("a")));
+    let (sweep, groups) = post.lane.begin_scan().unwrap();
     assert_eq!(groups, [group("a")]);
     // Its turn was open.
     let last = post.moved("a", 3, LetterKind::Parked, 0);
@@ -396,9 +397,9 @@ fn sweeps_pass_by_what_another_one_has_read() {
     let a = post.moved("a", 0, LetterKind::Parked, 1);
     let b = post.parked("b");
     let a = [a, post.moved("a", 1, LetterKind::Parked, 0)];
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     assert_eq!(post.sweep(), a);
-    post.order(Note::Redrive(of("b")));
+    post.order(ControlRecord::Redrive(of("b")));
     assert_eq!(post.sweep(), b);
     post.done(&a);
     assert_eq!(post.settle(), [group("a")]);
@@ -412,12 +413,12 @@ fn a_sweep_for_others_passes_by_a_copy_of_what_came_back_long_ago() {
     let before = post.parked("b");
     post.moved_perhaps("a", 0, LetterKind::Parked, 1);
     let first = post.moved("a", 0, LetterKind::Parked, 1);
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     assert_eq!(post.sweep(), [first]);
     post.done(&[first]);
     post.settle();
     let later = post.moved("a", 5, LetterKind::Parked, 1);
-    post.order(Note::Redrive(Whom::All));
+    post.order(ControlRecord::Redrive(Whom::All));
     assert_eq!(post.sweep(), [&before[..], &[later]].concat());
 }
 
@@ -425,11 +426,11 @@ fn a_sweep_for_others_passes_by_a_copy_of_what_came_back_long_ago() {
 fn an_order_that_comes_before_the_note_of_a_failure_and_after_it_stands_under_the_next_owner() {
     let mut post = Post::new();
     let [first, ..] = post.parked("a");
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     post.sweep();
     let heard = Offset::new(post.written.len() as u64 - 1);
     let (_, failed) = post.lane.fail(first, &group("a"), 1, heard);
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     post.note(failed);
     post.next_owner();
     assert_eq!(post.sweep().len(), 3);
@@ -439,10 +440,10 @@ fn an_order_that_comes_before_the_note_of_a_failure_and_after_it_stands_under_th
 fn nobody_waits_for_letters_that_are_not_there_any_more() {
     let mut post = Post::new();
     let [_, _, third] = post.parked("a");
-    post.order(Note::Redrive(of("a")));
-    let (sweep, _) = post.lane.begin().unwrap();
+    post.order(ControlRecord::Redrive(of("a")));
+    let (sweep, _) = post.lane.begin_scan().unwrap();
     // Retention was faster.
-    assert!(post.read(Sweep { from: third.after(), ..sweep }).is_empty());
+    assert!(post.read(RedriveScan { from: third.after(), ..sweep }).is_empty());
     assert_eq!(post.settle(), [group("a")]);
 }
 
@@ -453,7 +454,7 @@ fn a_group_that_fails_again_waits_on_from_there_and_attempts_add_up() {
     let second = post.moved("a", 1, LetterKind::Cascaded, 0);
     let third = post.moved("a", 2, LetterKind::Cascaded, 0);
     let redrive = |post: &mut Post| {
-        post.order(Note::Redrive(of("a")));
+        post.order(ControlRecord::Redrive(of("a")));
         post.sweep()
     };
     assert_eq!(redrive(&mut post), [first, second, third]);
@@ -479,10 +480,10 @@ fn a_group_that_fails_again_waits_on_from_there_and_attempts_add_up() {
 fn an_order_that_is_repeated_brings_a_group_back_once() {
     let mut post = Post::new();
     let letters = post.parked("a");
-    post.order(Note::Redrive(of("a")));
-    post.order(Note::Redrive(Whom::All));
+    post.order(ControlRecord::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(Whom::All));
     assert_eq!(post.sweep(), letters);
-    post.order(Note::Redrive(of("a")));
+    post.order(ControlRecord::Redrive(of("a")));
     assert_eq!(post.sweep(), []);
     post.done(&letters);
     assert_eq!(post.settle(), [group("a")]);
@@ -499,9 +500,9 @@ fn an_order_that_is_repeated_brings_a_group_back_once() {
 fn a_discarded_group_runs_nothing_and_of_another_one_a_skipped_letter_alone_is_left_out() {
     let mut post = Post::new();
     let (a, b) = (post.parked("a"), post.parked("b"));
-    post.order(Note::Discard(of("a")));
-    post.order(Note::Skip { letter: b[1] });
-    post.order(Note::Redrive(of("b")));
+    post.order(ControlRecord::Discard(of("a")));
+    post.order(ControlRecord::Skip { letter: b[1] });
+    post.order(ControlRecord::Redrive(of("b")));
     assert_eq!(post.sweep(), [b[0], b[2]]);
     assert_eq!(post.dropped, [&a[..], &[b[1]]].concat());
     assert_eq!(post.settle(), [group("a")]);
@@ -514,11 +515,11 @@ fn a_letter_runs_with_the_payload_that_it_was_given_last() {
     let mut post = Post::new();
     let [letter, ..] = post.parked("a");
     for payload in [Some("better".into()), None] {
-        post.order(Note::Supersede { letter, payload });
+        post.order(ControlRecord::Supersede { letter, payload });
     }
     post.next_owner();
-    post.order(Note::Redrive(of("a")));
-    post.lane.begin().unwrap();
+    post.order(ControlRecord::Redrive(of("a")));
+    post.lane.begin_scan().unwrap();
     let offered = post.lane.offer(letter, &post.letter(letter).clone());
     assert_eq!(offered, Offer::Run { payload: Some(None) });
 }
@@ -527,7 +528,7 @@ fn a_letter_runs_with_the_payload_that_it_was_given_last() {
 fn a_released_group_is_free_until_it_fails_once_more() {
     let mut post = Post::new();
     post.moved("a", 0, LetterKind::Cascaded, 1);
-    assert_eq!(post.order(Note::Release(of("a"))), [group("a")]);
+    assert_eq!(post.order(ControlRecord::Release(of("a"))), [group("a")]);
     // It was on its way when the order came, and holds nothing.
     post.moved("a", 1, LetterKind::Cascaded, 0);
     for _ in 0..2 {
@@ -599,11 +600,11 @@ impl Walk {
         let waits = |held: &Held| held.phase == Phase::Waits;
         let waits = self.post.lane.group(&group(NAMES[of])).is_some_and(waits);
         self.post.order(match self.random.u8(..4) {
-            0 => Note::Release(self::of(NAMES[of])),
+            0 => ControlRecord::Release(self::of(NAMES[of])),
             // On its way it is not asked for again.
             _ if !waits => return,
-            1 => Note::Discard(self::of(NAMES[of])),
-            _ => Note::Redrive(self::of(NAMES[of])),
+            1 => ControlRecord::Discard(self::of(NAMES[of])),
+            _ => ControlRecord::Redrive(self::of(NAMES[of])),
         });
     }
 
@@ -675,7 +676,7 @@ fn no_letter_is_forgotten_or_overtaken_however_often_the_owner_changes() {
                 _ => walk.next_owner(),
             }
         }
-        walk.post.order(Note::Redrive(Whom::All));
+        walk.post.order(ControlRecord::Redrive(Whom::All));
         while walk.post.lane.is_busy() {
             walk.sweep();
             (0..3).for_each(|of| walk.turn(of, false));
@@ -704,25 +705,25 @@ fn a_set_keeps_ranges_that_neither_touch_nor_overlap() {
 #[test]
 fn the_next_owner_resumes_a_redrive_that_extends_beyond_its_request() {
     let (at, epoch) = (Offset::new, Epoch::FIRST);
-    let mut first = Lane::new(Arc::new(origin()));
+    let mut first = PartitionIndex::new(Arc::new(origin()));
     first.add(at(1), LetterKind::Dead, group("a"), at(10), true);
-    first.hear(at(2), Note::Redrive(of("a")));
+    first.apply(at(2), ControlRecord::Redrive(of("a")));
     first.settle();
-    first.begin().unwrap();
+    first.begin_scan().unwrap();
     assert_eq!(first.extensions(epoch), []);
     first.add(at(3), LetterKind::Dead, group("a"), at(11), true);
-    first.reach();
+    first.scan_end();
     let extended = first.extensions(epoch).remove(0);
     let (_, failed) = first.fail(at(3), &group("a"), 1, at(2));
     for (notes, resumes) in
         [(vec![], false), (vec![&extended], true), (vec![&extended, &failed], false)]
     {
         // Only the later dead letter is left.
-        let mut next = Lane::new(Arc::new(origin()));
-        next.hear(at(2), Note::Redrive(of("a")));
-        (4..).zip(notes).for_each(|(offset, note)| next.hear(at(offset), note.clone()));
+        let mut next = PartitionIndex::new(Arc::new(origin()));
+        next.apply(at(2), ControlRecord::Redrive(of("a")));
+        (4..).zip(notes).for_each(|(offset, note)| next.apply(at(offset), note.clone()));
         next.add(at(3), LetterKind::Dead, group("a"), at(11), true);
         next.settle();
-        assert_eq!(next.comes_back(&group("a")), resumes);
+        assert_eq!(next.is_redriving(&group("a")), resumes);
     }
 }

@@ -7,7 +7,7 @@ use super::super::work::Ended;
 use super::super::{After, Engine, State};
 use super::{BACK, Book, Home, Origin, log_of, origin_of};
 use crate::consumer::Warning;
-use crate::dead_letter::{Group, Letter, Loss, Note, Offer, Sweep};
+use crate::dead_letter::{ControlRecord, Group, Letter, Loss, Offer, RedriveScan};
 use crate::executor::{GroupExecutor, GroupState, Hold, Scope, TurnId, Verdict};
 use crate::log::Chunk;
 use crate::observe::TurnEnd;
@@ -26,7 +26,7 @@ pub(crate) struct Job {
     pub(crate) log: usize,
     pub(crate) key: Arc<Key>,
     pub(crate) home: Partition,
-    pub(crate) sweep: Sweep,
+    pub(crate) sweep: RedriveScan,
     /// Groups that have a turn open, as far as was looked.
     busy: Vec<Scope>,
     /// None has any more, so nothing is added to what is to be read.
@@ -44,7 +44,7 @@ pub(crate) struct Notes {
     pub(crate) key: Arc<Key>,
     /// In which partition of the log.
     pub(crate) partition: Partition,
-    pub(crate) notes: Vec<Note>,
+    pub(crate) notes: Vec<ControlRecord>,
     home: Vec<Group>,
 }
 
@@ -125,7 +125,7 @@ impl Engine {
             if sweeping.contains(&origin_of(*place)) {
                 return None;
             }
-            let (sweep, groups) = owned.lane.begin()?;
+            let (sweep, groups) = owned.lane.begin_scan()?;
             owned.sweeping = true;
             let scope = |key| Scope { partition: origin_of(*place), key };
             let busy = groups.into_iter().map(scope).collect();
@@ -154,7 +154,7 @@ impl Engine {
         });
         if job.busy.is_empty() && !std::mem::replace(&mut job.still, true) {
             let owned = book.lanes.get_mut(&job.place)?;
-            job.sweep.to = owned.lane.reach();
+            job.sweep.to = owned.lane.scan_end();
             owned.notes.extend(owned.lane.extensions(job.claim.epoch));
         }
         if !job.busy.is_empty() {
@@ -223,7 +223,7 @@ impl Engine {
         self.with(|state, after| {
             let Some(book) = &mut state.book else { return };
             if let Some(owned) = book.lanes.get_mut(&job.place).filter(|o| o.claim == job.claim) {
-                owned.lane.end(job.sweep);
+                owned.lane.end_scan(job.sweep);
                 owned.sweeping = false;
                 after.control = true;
             }
@@ -276,7 +276,7 @@ impl Engine {
                 after.control = true;
                 return;
             }
-            owned.lane.came_home(&written.home);
+            owned.lane.finish_redrive(&written.home);
             for key in written.home {
                 state.settle_hold(self, &Scope { partition: claim.partition, key });
             }

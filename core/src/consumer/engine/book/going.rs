@@ -164,7 +164,7 @@ impl State {
         });
         if let Some((book, log, ..)) = &found
             && let Some(owned) = book.lanes.get(&place(*log, turn.partition()))
-            && let Some(below) = owned.lane.dealt_with(&scope.key)
+            && let Some(below) = owned.lane.handled_below(&scope.key)
         {
             // Done before the group was held, or moved, and read again after a crash.
             let again = turn.records().iter().take_while(|stored| stored.offset < below).count();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::super::{Engine, State};
 use super::{Book, Owned, log_of, origin_of, place};
 use crate::Error;
-use crate::dead_letter::{Found, Note, Spans, Uncovered};
+use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
 use crate::types::{Claim, LogId, Offset, Partition, PartitionId};
@@ -25,7 +25,9 @@ impl State {
         let Some(book) = &mut self.book else { return };
         let lanes = book.opened.remove(&claim).unwrap_or_default();
         let mut scopes = Vec::new();
-        for (log, Found { lane, home, uncovered, .. }) in lanes.into_iter().enumerate() {
+        for (log, LoadedIndex { index: lane, partition: home, uncovered, .. }) in
+            lanes.into_iter().enumerate()
+        {
             let groups = lane.groups().map(|(group, _)| group.clone());
             scopes.extend(groups.map(|key| Scope { partition: claim.partition, key }));
             for Uncovered { kind, waits, stored, .. } in uncovered {
@@ -38,7 +40,7 @@ impl State {
             let owned = Owned {
                 claim,
                 home,
-                heard: lane.begun(),
+                heard: lane.claimed_at(),
                 lane,
                 listened: false,
                 superseded: None,
@@ -81,7 +83,7 @@ impl State {
 
 impl Engine {
     /// The lanes of a claim were read; it is ours soon, or never.
-    pub(crate) fn lanes_opened(&self, claim: Claim, lanes: Vec<Found>) {
+    pub(crate) fn lanes_opened(&self, claim: Claim, lanes: Vec<LoadedIndex>) {
         if let Some(book) = &mut self.lock().book {
             // What was read for older claims of the partition is of no use any more.
             book.opened.retain(|other, _| other.partition != claim.partition);
@@ -110,7 +112,8 @@ impl Engine {
         self.with(|state, after| {
             let Some(book) = &mut state.book else { return };
             let mut free = Vec::new();
-            let notes = chunk.records.iter().filter_map(|s| Some((s.offset, Note::read(s)?)));
+            let notes =
+                chunk.records.iter().filter_map(|s| Some((s.offset, ControlRecord::read(s)?)));
             for (at, (key, note)) in notes {
                 for source in (0..self.logs.len() as u32).map(LogId::new) {
                     let place = place(log, PartitionId::new(source, key.partition));
@@ -120,17 +123,17 @@ impl Engine {
                     }
                     owned.heard = at;
                     match &note {
-                        Note::Claimed { epoch } if *epoch > owned.claim.epoch => {
+                        ControlRecord::Claimed { epoch } if *epoch > owned.claim.epoch => {
                             owned.superseded.get_or_insert(at);
                         }
-                        note if note.is_of_people() => {
-                            owned.lane.hear(at, note.clone());
+                        note if note.is_command() => {
+                            owned.lane.apply(at, note.clone());
                             let is_known = book.carried.is_empty()
                                 && book.doubts.is_empty()
                                 && book.causes.values().all(|given| given.doubt.is_none());
                             match is_known {
-                                true => owned.lane.expect_nothing(),
-                                false => owned.lane.expect(at, note),
+                                true => owned.lane.clear_deferred(),
+                                false => owned.lane.defer(at, note),
                             }
                         }
                         _ => {}
