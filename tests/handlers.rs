@@ -1,4 +1,6 @@
 //! Handlers as users test them: on a `MemoryLog`, under tokio's paused clock.
+//!
+//! A separate target: the crash-loop test holds the process-wide crash guard under a paused clock.
 
 use std::cell::RefCell;
 use std::future::ready;

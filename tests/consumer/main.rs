@@ -1,4 +1,4 @@
-//! What a consumer promises, over the memory backend and under a virtual clock.
+//! Consumer behaviour, mostly on the memory backend under a virtual clock.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
@@ -8,11 +8,21 @@ mod support;
 mod common;
 mod logs;
 
+mod codec;
 mod cost;
+mod edges;
 mod endings;
 mod failures;
+mod fairness;
 mod handling;
 mod large_records;
+mod observed;
 mod progress;
+mod queues;
 mod record_ids;
 mod reporting;
+mod room;
+mod slots;
+mod stream;
+mod timeouts;
+mod turns;

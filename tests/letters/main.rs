@@ -1,4 +1,4 @@
-//! Records that fail for good: each policy, what becomes of the group, and the way back.
+//! Failure policies, dead-letter logs and redrive.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
@@ -8,6 +8,7 @@ mod support;
 mod shop;
 mod troubled;
 
+mod backends;
 mod claim_cost;
 mod coming_back;
 mod crashes;

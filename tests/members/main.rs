@@ -1,4 +1,4 @@
-//! What members of one subscription promise each other, under a virtual clock.
+//! Handoffs between the members of a subscription, mostly under a virtual clock.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
@@ -8,8 +8,11 @@ mod support;
 mod site;
 
 mod added;
+mod attacks;
 mod churn;
 mod claims;
 mod ends;
 mod handoffs;
+mod real_threads;
+mod sessions;
 mod several_logs;

@@ -1,10 +1,6 @@
 //! Members on real threads over a real log: what a virtual clock cannot show.
 //!
-//! `PROCESSION_SECONDS=60 cargo test --test churn` is the long form.
-
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
+//! `PROCESSION_SECONDS=60 cargo test --test members real_threads` is the long form.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -15,7 +11,8 @@ use futures::TryStreamExt;
 use futures::executor::block_on;
 use procession::{Bare, Error, FileLog, Record, Turn};
 use procession_tokio::Tokio;
-use support::{Ledger, scale};
+
+use crate::support::{self, Ledger, scale};
 
 /// Goal: members that come and go all the time, under load, on real threads, neither overlap nor
 /// lose nor repeat anything. Method: six members that stay 200 ms each, one after the other, on tokio, on

@@ -1,10 +1,6 @@
 //! How many serial queues a load needs, as consumers in production are sized: a queue is a partition whose
 //! records run one at a time, and each turn takes 40 ms.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,7 +9,8 @@ use procession::{
     Chains, ChainsOptions, ConsumerBuilder, Error, ErrorKind, Order, Policy, Producer, Record, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
-use support::Virtual;
+
+use crate::support::Virtual;
 
 const WORK: Duration = Duration::from_millis(40);
 const PLACES: usize = 64;

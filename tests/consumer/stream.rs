@@ -1,9 +1,5 @@
 //! What the stream of deliveries promises.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +15,8 @@ use procession::{
     OffsetStore, Partition, Retry, Runtime,
 };
 use procession_memory::{MemoryLog, MemoryStore};
-use support::{Ledger, Virtual, fill, poll_once, round_robin};
+
+use crate::support::{Ledger, Virtual, fill, poll_once, round_robin};
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

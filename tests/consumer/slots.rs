@@ -1,9 +1,5 @@
 //! What a consumer promises when slots are its executor, and what else they promise.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,7 +14,8 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
-use support::{Effects, Ledger, Virtual, fill, round_robin};
+
+use crate::support::{Effects, Ledger, Virtual, fill, round_robin};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -1,9 +1,5 @@
 //! The edges of what can be asked for, and what handlers must not be able to break.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::future::{Future, pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
@@ -20,7 +16,8 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_tokio::Tokio;
-use support::{Virtual, fill, poll_once, round_robin, yield_once};
+
+use crate::support::{Virtual, fill, poll_once, round_robin, yield_once};
 
 /// A hang is a failure, not a test that never ends.
 fn in_time<T: Send + 'static>(test: impl FnOnce() -> T + Send + 'static) -> T {

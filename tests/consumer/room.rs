@@ -1,9 +1,5 @@
 //! Progress in a store that keeps only so many bytes of it.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,7 +9,8 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
-use support::{Virtual, fill};
+
+use crate::support::{Virtual, fill};
 
 const BYTES_MAX: usize = 200;
 

@@ -1,9 +1,5 @@
 //! Attacks on what members, streams and hooks promise: each of these was false once.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,7 +15,8 @@ use procession::{
     PartitionId, Progress, Seat, Subscription, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
-use support::{Virtual, fill, round_robin, yield_once};
+
+use crate::support::{Virtual, fill, round_robin, yield_once};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

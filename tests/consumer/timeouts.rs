@@ -1,9 +1,5 @@
 //! Turns that run for too long.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,7 +12,8 @@ use futures::executor::block_on;
 use procession::{ConsumerBuilder, Error, ErrorKind, Offset, Retry, Turn, Warning};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_ordercheck::Recorder;
-use support::{Ledger, Virtual, fill, round_robin};
+
+use crate::support::{Ledger, Virtual, fill, round_robin};
 
 /// Longer than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,10 +1,6 @@
 //! Values in place of bytes: what cannot be decoded fails in its own turn, and old payloads are
 //! brought up to date.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::cell::RefCell;
 use std::error::Error as StdError;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,7 +18,8 @@ use procession_core::Json;
 use procession_memory::{MemoryLog, MemoryStore};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use support::Virtual;
+
+use crate::support::Virtual;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Order {
@@ -116,7 +113,7 @@ fn a_record_that_cannot_be_decoded_fails_as_corrupt_without_a_second_attempt() {
     let story = story(&error);
     assert!(story.contains("corrupt failure after 1 attempt;"), "{story}");
     assert!(
-        story.contains("decode codec::Order: the payload, written by schema version 1"),
+        story.contains("decode consumer::codec::Order: the payload, written by schema version 1"),
         "{story}"
     );
     assert!(story.contains("EOF while parsing"), "{story}");
@@ -339,7 +336,8 @@ fn a_payload_of_a_newer_version_is_refused_and_not_misread() {
     });
     let run = builder(&world, &log, &MemoryStore::new()).run(handler);
     let story = story(&world.block_on(run).unwrap_err());
-    let expected = "decode codec::Order: written by schema version 5, this reader knows up to 3";
+    let expected =
+        "decode consumer::codec::Order: written by schema version 5, this reader knows up to 3";
     assert!(story.contains(expected), "{story}");
     assert!(story.contains("corrupt failure after 1 attempt;"), "{story}");
 }

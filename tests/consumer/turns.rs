@@ -1,9 +1,5 @@
 //! Turns of several records, declared orders, rates, other ways to run, warnings, trimmed records.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,7 +14,8 @@ use procession::{
     Turn, Version, Want, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
-use support::{Ledger, Virtual, fill, round_robin};
+
+use crate::support::{self, Ledger, Virtual, fill, round_robin};
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)

@@ -1,9 +1,5 @@
 //! No partition waits for another that is far behind.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,6 +7,8 @@ use async_trait::async_trait;
 use futures::executor::block_on;
 use procession::*;
 use procession_memory::{MemoryLog, MemoryStore};
+
+use crate::support;
 
 /// A log that serves one partition a read, the lowest that has anything. The contract allows it, and
 /// the file log does it while one partition is far behind: its pass over the stream ends before it

@@ -1,11 +1,7 @@
 //! Each policy on each backend that needs no server, over runs that each open and close what they use:
 //! who fails for good holds nobody else up, and nothing of its group is lost or overtakes.
 //!
-//! tests/letters has the finer points, over a virtual clock.
-
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
+//! The other modules cover the details, under a virtual clock.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,11 +13,12 @@ use procession::{
     ConsumerBuilder, Error, ErrorKind, Failure, FileLog, Letters, Log, Policy, Summary, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
-use support::fill;
 use tempfile::TempDir;
 
+use crate::support::fill;
+
 /// What outlives a run.
-enum Place {
+enum Storage {
     Memory { records: MemoryLog, letters: MemoryLog, store: MemoryStore },
     File(TempDir),
 }
@@ -29,7 +26,7 @@ enum Place {
 /// What came of a run: its result, and what its handler did, in order.
 type Came = (Result<Summary, Error>, Vec<String>);
 
-impl Place {
+impl Storage {
     fn memory() -> Self {
         let (records, letters) = (MemoryLog::new(1), MemoryLog::new(1));
         Self::Memory { records, letters, store: MemoryStore::new() }.filled(0..3)
@@ -142,97 +139,99 @@ fn assert_others(done: &[String]) {
     assert_eq!((of("b", done), of("c", done)), (vec!["b0", "b1", "b2"], vec!["c0", "c1", "c2"]));
 }
 
-fn stop_ends_the_run_and_the_next_one_goes_on_at_the_record(place: &Place) {
-    let (result, first) = place.fail(|_| Policy::Stop, 0);
+fn stop_ends_the_run_and_the_next_one_goes_on_at_the_record(storage: &Storage) {
+    let (result, first) = storage.fail(|_| Policy::Stop, 0);
     let error = result.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Exhausted, "{error}");
     assert_eq!(of("a", &first), ["a0"]);
-    let second = place.mended(|_| Policy::Stop);
+    let second = storage.mended(|_| Policy::Stop);
     assert_eq!(of("a", &second), ["a1", "a2"]);
     assert_others(&[first, second].concat());
 }
 
-fn skip_leaves_out_the_record_and_no_other(place: &Place) {
-    let (result, done) = place.fail(|_| Policy::Skip, 6);
+fn skip_leaves_out_the_record_and_no_other(storage: &Storage) {
+    let (result, done) = storage.fail(|_| Policy::Skip, 6);
     assert_eq!((result.unwrap().records_skipped, of("a", &done)), (1, vec!["a0", "a2"]));
     assert_others(&done);
-    assert_eq!(place.mended(|_| Policy::Skip), [""; 0]);
+    assert_eq!(storage.mended(|_| Policy::Skip), [""; 0]);
 }
 
-fn block_holds_only_the_group_and_the_next_run_tries_it_again(place: &Place) {
-    let (result, done) = place.fail(|_| Policy::Block, 6);
+fn block_holds_only_the_group_and_the_next_run_tries_it_again(storage: &Storage) {
+    let (result, done) = storage.fail(|_| Policy::Block, 6);
     assert_eq!((result.unwrap().groups_blocked, of("a", &done)), (1, vec!["a0"]));
     assert_others(&done);
-    assert_eq!(place.mended(|_| Policy::Block), ["a1", "a2"]);
+    assert_eq!(storage.mended(|_| Policy::Block), ["a1", "a2"]);
 }
 
-fn dead_letter_moves_the_record_and_the_group_goes_on(place: &Place) {
-    let (result, done) = place.fail(Policy::DeadLetter, 6);
+fn dead_letter_moves_the_record_and_the_group_goes_on(storage: &Storage) {
+    let (result, done) = storage.fail(Policy::DeadLetter, 6);
     assert_eq!((result.unwrap().records_dead, of("a", &done)), (1, vec!["a0", "a2"]));
     assert_others(&done);
-    assert_eq!(place.letters(), ["1 of a: permanent failure: no such case"]);
-    assert_eq!(place.redrive(), 1);
-    assert_eq!(place.mended(Policy::DeadLetter), ["a1"]);
-    assert_eq!(place.letters(), [""; 0]);
+    assert_eq!(storage.letters(), ["1 of a: permanent failure: no such case"]);
+    assert_eq!(storage.redrive(), 1);
+    assert_eq!(storage.mended(Policy::DeadLetter), ["a1"]);
+    assert_eq!(storage.letters(), [""; 0]);
 }
 
 fn what_follows_is_moved_too_and_comes_back_in_order(
-    place: Place,
+    storage: Storage,
     policy: fn(Arc<dyn Log>) -> Policy,
 ) {
-    let (result, done) = place.fail(policy, 6);
+    let (result, done) = storage.fail(policy, 6);
     let summary = result.unwrap();
     assert_eq!((summary.records_dead + summary.records_parked, of("a", &done)), (2, vec!["a0"]));
     assert_others(&done);
     // The next run knows it before its first turn.
-    let place = place.filled(3..4);
-    let mut done = place.mended(policy);
+    let storage = storage.filled(3..4);
+    let mut done = storage.mended(policy);
     done.sort();
     assert_eq!(done, ["b3", "c3"]);
-    assert_eq!(place.letters(), ["3 of a: permanent failure: no such case"]);
-    assert_eq!(place.redrive(), 3);
-    let place = place.filled(4..5);
-    assert_eq!(of("a", &place.mended(policy)), ["a1", "a2", "a3", "a4"]);
-    assert_eq!(place.letters(), [""; 0]);
+    assert_eq!(storage.letters(), ["3 of a: permanent failure: no such case"]);
+    assert_eq!(storage.redrive(), 3);
+    let storage = storage.filled(4..5);
+    assert_eq!(of("a", &storage.mended(policy)), ["a1", "a2", "a3", "a4"]);
+    assert_eq!(storage.letters(), [""; 0]);
 }
 
 macro_rules! on {
     ($backend:ident) => {
         mod $backend {
-            use super::{Place, Policy};
+            use super::{Policy, Storage};
 
             #[test]
             fn stop_ends_the_run_and_the_next_one_goes_on_at_the_record() {
-                super::stop_ends_the_run_and_the_next_one_goes_on_at_the_record(&Place::$backend());
+                super::stop_ends_the_run_and_the_next_one_goes_on_at_the_record(
+                    &Storage::$backend(),
+                );
             }
 
             #[test]
             fn skip_leaves_out_the_record_and_no_other() {
-                super::skip_leaves_out_the_record_and_no_other(&Place::$backend());
+                super::skip_leaves_out_the_record_and_no_other(&Storage::$backend());
             }
 
             #[test]
             fn block_holds_only_the_group_and_the_next_run_tries_it_again() {
                 super::block_holds_only_the_group_and_the_next_run_tries_it_again(
-                    &Place::$backend(),
+                    &Storage::$backend(),
                 );
             }
 
             #[test]
             fn dead_letter_moves_the_record_and_the_group_goes_on() {
-                super::dead_letter_moves_the_record_and_the_group_goes_on(&Place::$backend());
+                super::dead_letter_moves_the_record_and_the_group_goes_on(&Storage::$backend());
             }
 
             #[test]
             fn cascade_moves_what_follows_too_and_it_comes_back_in_order() {
-                let place = Place::$backend();
-                super::what_follows_is_moved_too_and_comes_back_in_order(place, Policy::Cascade);
+                let storage = Storage::$backend();
+                super::what_follows_is_moved_too_and_comes_back_in_order(storage, Policy::Cascade);
             }
 
             #[test]
             fn park_moves_what_follows_too_and_it_comes_back_in_order() {
-                let place = Place::$backend();
-                super::what_follows_is_moved_too_and_comes_back_in_order(place, Policy::Park);
+                let storage = Storage::$backend();
+                super::what_follows_is_moved_too_and_comes_back_in_order(storage, Policy::Park);
             }
         }
     };

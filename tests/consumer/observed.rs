@@ -1,10 +1,6 @@
 //! Goal: what an observer is told is what happens, at the moment that counts.
 //! Method: a recorder beside real runs over memory and files; its history is read and judged.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
@@ -13,7 +9,8 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_ordercheck::{Checker, Event, Options, Recorder, Report, Sent, Verdict, parse};
-use support::{Virtual, round_robin};
+
+use crate::support::{Virtual, round_robin};
 
 fn events(recorder: &Recorder) -> Vec<Event> {
     recorder.lines().lines().map(|line| parse(1, line).unwrap().1).collect()

@@ -1,9 +1,5 @@
 //! Members whose session may be over for a while.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::io;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +13,8 @@ use procession::{
     Offset, Seat, Subscription, Summary, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
-use support::{Effects, Virtual, fill, round_robin};
+
+use crate::support::{Effects, Virtual, fill, round_robin};
 
 /// A membership of the library, whose members can be cut off from it.
 #[derive(Clone, Default)]
