@@ -1,127 +1,207 @@
-//! Records of one group walk in procession; groups walk side by side.
+//! Process records in order per key and in parallel across keys.
 //!
-//! A **group queue**: records are handled strictly in order per entity (an order, a permit, a
-//! device, an account) and in parallel across entities, through retries, crashes and handoffs. The
-//! parallelism is the number of active groups, not of partitions, consumers or threads.
+//! The records that share a key form a *group*. A consumer handles each group in order, through
+//! retries, crashes and rebalances, and runs different groups concurrently. Concurrency is limited
+//! by the number of active keys, not by the number of partitions. Records come from an embedded file
+//! log or from a Kafka topic, on any async runtime.
 //!
 //! ```no_run
 //! use procession::{FileLog, Record, Turn};
 //!
-//! # async fn archive(turn: Turn) -> Result<(), std::io::Error> { Ok(()) }
+//! # async fn bill(turn: Turn) -> Result<(), std::io::Error> { Ok(()) }
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # futures::executor::block_on(async {
-//! let log = FileLog::open("permits.log").await?;
+//! let log = FileLog::open("data/orders").await?;
 //!
-//! let receipt = log.producer().send(Record::new("case-10011", "submitted")).await?;
+//! let receipt = log.producer().send(Record::new("order-17", "paid")).await?;
 //! println!("synced at offset {}", receipt.offset);
 //!
-//! log.subscribe("archive")
+//! log.subscribe("billing")
 //!     .concurrency(256)
-//!     .run(|turn| async move { archive(turn).await })
+//!     .run(|turn| async move { bill(turn).await })
 //!     .await?;
 //! # Ok(()) })
 //! # }
 //! ```
 //!
-//! # Concepts
-//! A [`Record`] has a key: its *group*. A [`Log`] keeps records in partitions, by offset; a
-//! [`Router`] says which group goes where. A *subscription* reads a log at its own pace: a
-//! [`Consumer`] runs a handler for one [`Turn`] after the other, never two of one group at a time,
-//! or yields the turns as a stream of [`Deliveries`]; an [`OffsetStore`] keeps what is finished. A
-//! [`GroupExecutor`] decides what may run. Several members of a subscription share its partitions
-//! ([`LocalMembership`]).
+//! A [`Turn`] is one handler call. A *subscription* is a named reader with its own committed
+//! progress, like a Kafka consumer group. Its running consumers, the *members*, share the partitions.
 //!
-//! # Where to look
-//! | to | look at |
+//! # Where to start
+//! | Task | See |
 //! |---|---|
-//! | send | [`Producer`], [`Record`], [`Receipt`], [`SendError`] |
-//! | handle | [`ConsumerBuilder`] (all settings, with their defaults), [`Turn`], [`Failure`], [`Retry`] |
-//! | send and handle values, not bytes | [`Codec`], [`typed`], `Json` (feature `json`) |
-//! | write a loop of your own, `select!` | [`Deliveries`], [`Delivery`] |
-//! | decide what happens when records fail | [`Policy`], [`Letters`] |
-//! | end a run, look into it | [`Handle`], [`Summary`], [`Explain`], [`Warning`] |
-//! | know what went wrong | [`Error`], [`ErrorKind`] |
-//! | prove the order of a run | `Recorder` (feature `record`) |
-//! | keep progress in your own database | [`OffsetStore`], [`Fence`] |
-//! | bring a log, a runtime, another order of things | [`Log`], [`Runtime`], [`Membership`], [`GroupExecutor`] |
+//! | Open a log | `FileLog`, `KafkaLog`, or `MemoryLog` in tests |
+//! | Send records | [`Producer`], [`Record`] |
+//! | Handle records | [`ConsumerBuilder`] lists every setting and its default |
+//! | Consume as a `Stream` | [`Deliveries`] |
+//! | Use typed payloads | [`Codec`], [`typed`], `Json` |
+//! | Retry, dead-letter, park or redrive | [`Failure`], [`Retry`], [`Policy`], [`Letters`] |
+//! | Monitor or shut down a consumer | [`Handle`], [`Warning`], [`Summary`] |
+//! | Commit progress to your own database | [`OffsetStore`], [`Fence`] |
+//! | Add a log or a runtime | [`backend`] |
 //!
-//! The rest is reached from these pages; most of it only a backend or an executor meets.
+//! Every item in the modules can also be imported from the crate root.
 //!
 //! # Guarantees
-//! - **Order.** A record's turn starts only after its predecessor in the group is finished.
-//! - **Independence.** A slow, failing or backing-off group delays only itself.
-//! - **Nothing lost.** A record whose receipt said *synced* survives a power cut; progress never
-//!   passes a record that is not finished.
-//! - **At least once.** After a crash, what had no durable progress runs again, and no more.
+//! - **Order.** A record starts only after the previous record of its group has finished.
+//! - **Independence.** A slow or failing group delays only itself, within the consumer's [`Budget`].
+//! - **No loss.** A record with a *synced* receipt survives a power cut. Committed progress never
+//!   includes an unfinished record.
+//! - **At least once.** After a crash, only records whose progress was not durable run again. Make
+//!   handlers idempotent, with [`Turn::record_id`] as the key.
 //!
 //! # Features
-//! | feature | adds |
+//! | Feature | Adds |
 //! |---|---|
-//! | `file` (default) | `FileLog`: embedded, durable, no server; four threads of its own per log |
-//! | `kafka` | `KafkaLog`: existing topics, members on many machines; builds librdkafka, which needs a C compiler and make |
-//! | `kafka-ssl`, `kafka-ssl-vendored`, `kafka-gssapi`, `kafka-zstd`, `kafka-dynamic-linking` | what librdkafka is built with; `kafka-zstd` has no effect, because zstd is always included |
-//! | `memory` | `MemoryLog`, `MemoryStore`: survives nothing; for tests |
-//! | `lz4` | `Compression::Lz4` for the file log; what it wrote opens only in builds that have it |
-//! | `slots` | `Slots`, `SlotsOptions`: another executor: a fixed number of slots, and whole batches. Slower than the default |
-//! | `tokio` | `Tokio`: a [`Runtime`] value |
-//! | `smol` | `Smol`: a [`Runtime`] value |
+//! | `file` (default) | `FileLog`: an embedded, durable log. Starts four threads per log |
+//! | `kafka` | `KafkaLog`: existing Kafka topics. Builds librdkafka, which needs a C compiler and make |
+//! | `kafka-ssl`, `kafka-ssl-vendored`, `kafka-gssapi`, `kafka-dynamic-linking` | librdkafka build options |
+//! | `kafka-zstd` | Nothing: zstd is always included |
+//! | `memory` | `MemoryLog` and `MemoryStore`, for tests |
+//! | `lz4` | `Compression::Lz4` for the file log. Reading such a log also needs this feature |
+//! | `slots` | `Slots`: an executor with fixed serial slots and whole-batch commits. Slower than the default |
+//! | `tokio`, `smol` | `Tokio`, `Smol`: a [`Runtime`] that spawns handlers on that runtime |
 //! | `tower` | `run_service`: a tower service as the handler |
-//! | `json` | `Json`: values of all types that serde knows, with upgrades for old ones |
+//! | `json` | `Json`: a serde codec with schema upgrades |
 //! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |
-//! | `record` | `Recorder`: producers and consumers write a history that the checker `ordercheck` judges |
-//! | `cli` | the program `procession`: for people, the letters of file logs |
-//! | `full` | all of these, but what begins with `kafka-` |
+//! | `record` | `Recorder`: writes a history of a run for the `ordercheck` checker |
+//! | `cli` | The `procession` CLI, which manages dead letters and parked groups in file logs |
+//! | `full` | All of the above except `kafka-*` |
 //!
-//! No feature excludes another. Without a runtime value everything runs inside the future you
-//! poll, on any executor.
+//! Features are additive. Without a [`Runtime`], handlers run inside the future that you poll, on any
+//! executor.
 //!
 //! # Limits
-//! One process writes a file log, with all its members; others may open it for reading only. A log
-//! keeps its partition count.
-//! Handlers see a record again after a crash: make effects idempotent, with [`Turn::record_id`] as
-//! the key.
-
-pub use procession_core::{
-    AbsentKey, Appending, Bare, Batch, BoxError, BoxFuture, Budget, Chains, ChainsOptions, Chunk,
-    Claim, Class, CleanupPolicy, Codec, Commit, Committed, Completed, Consumer, ConsumerBuilder,
-    Credit, Deliveries, Delivery, Drain, Drained, Durability, Enlisted, Epoch, Error, ErrorKind,
-    Event, Explain, Failure, Fence, GroupExecutor, GroupKey, GroupLetters, GroupState, Handle,
-    Headers, HeadersIter, Hold, IdentityBuilder, Inlet, Key, LETTER_HEADER, Letter, LetterKind,
-    Letters, Load, LocalMembership, Log, LogId, LogInfo, LogUuid, Membership, Next, Offset,
-    OffsetStore, OffsetWindow, OneOrMany, OneOrManyIntoIter, Order, OutOfRange, Outcome, Partition,
-    PartitionId, Permit, Placed, Policy, Position, Producer, ProducerBuilder, ProducerId, Progress,
-    Ranges, Receipt, Receipts, Record, RecordId, Rest, Retry, Revoke, Router, RouterId,
-    RoutingEpoch, Runtime, SCHEMA_HEADER, Scope, Seat, SendError, Sending, Sequence, SipRouter,
-    Stamp, Start, Stored, Subscription, Summary, Timer, Timestamp, Turn, TurnId, Typed, TypedBatch,
-    Verdict, Version, Want, Warning, Whose, router, typed, typed_batch, typed_blocking,
-};
+//! A file log has one writing process, which also runs all its consumers. Other processes can open it
+//! read-only. Its partition count is fixed.
 
 #[cfg(feature = "json")]
-pub use procession_core::Json;
-#[cfg(feature = "record")]
-pub use procession_core::{
-    Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, SendEnd, Spot, TurnEnd,
+#[doc(inline)]
+pub use consumer::Json;
+#[doc(inline)]
+pub use consumer::{
+    Codec, Consumer, ConsumerBuilder, Deliveries, Delivery, Failure, Handle, Retry, Summary, Turn,
+    Warning,
 };
+#[doc(inline)]
+pub use dead_letter::{Letters, Policy};
+pub use procession_core::{Error, ErrorKind};
 #[cfg(feature = "file")]
-pub use procession_file::{
-    BackupReport, Compression, FileLog, FileReader, FileStore, History, HistoryEnd, OpenOptions,
-    PartitionState, Past, Pin, ProgressAhead, Quarantined, ReadOnlyOptions, RecoveryReport,
-    SubscriptionState, Trimmed, disk as file_disk,
-};
+pub use procession_file::FileLog;
 #[cfg(feature = "kafka")]
-pub use procession_kafka::{
-    ConsistentCrc32, Fnv1a, KafkaLog, KafkaOptions, KafkaStore, Murmur2, OAuthToken, Protocol,
-};
+pub use procession_kafka::KafkaLog;
 #[cfg(feature = "memory")]
-pub use procession_memory::{MemoryLog, MemoryLogBuilder, MemoryStore};
-#[cfg(feature = "record")]
-pub use procession_ordercheck::{self as ordercheck, Recorder};
-#[cfg(feature = "slots")]
-pub use procession_slots::{Slots, SlotsOptions};
+pub use procession_memory::MemoryLog;
 #[cfg(feature = "smol")]
 pub use procession_smol::Smol;
 #[cfg(feature = "tokio")]
 pub use procession_tokio::Tokio;
+#[doc(inline)]
+pub use producer::{Producer, Receipt, Record, SendError};
+
+// Globs keep every name importable from the root without listing it on the front page.
+#[cfg(feature = "file")]
+pub use self::file::*;
+#[cfg(feature = "kafka")]
+pub use self::kafka::*;
+#[cfg(feature = "record")]
+pub use self::observe::*;
+pub use self::{backend::*, consumer::*, dead_letter::*, executor::*, producer::*};
+
+/// Handling records: consumers, their settings and reports, and typed payloads.
+///
+/// Start at [`ConsumerBuilder`].
+pub mod consumer {
+    #[cfg(feature = "json")]
+    pub use procession_core::Json;
+    pub use procession_core::{
+        AbsentKey, BoxError, Budget, Class, Codec, Consumer, ConsumerBuilder, Deliveries, Delivery,
+        Drain, Explain, Failure, GroupState, Handle, Load, Order, OutOfRange, RecordId, Retry,
+        SCHEMA_HEADER, Start, Summary, Turn, Typed, TypedBatch, Warning, typed, typed_batch,
+        typed_blocking,
+    };
+}
+
+/// Sending records: producers, receipts and routing to partitions.
+///
+/// Start at [`Producer`].
+pub mod producer {
+    pub use procession_core::{
+        Durability, GroupKey, Headers, HeadersIter, IdentityBuilder, Producer, ProducerBuilder,
+        ProducerId, Receipt, Receipts, Record, Router, RouterId, SendError, Sending, Sequence,
+        SipRouter, Timestamp, router,
+    };
+}
+
+/// Records that failed permanently: failure policies, dead-letter and park logs, and redrive.
+///
+/// A [`Policy`] decides what happens to such a record. [`Letters`] lists and redrives them.
+pub mod dead_letter {
+    pub use procession_core::{
+        GroupLetters, LETTER_HEADER, Letter, LetterKind, Letters, Placed, Policy, Whose,
+    };
+}
+
+/// The embedded file log: options, read-only access, retention, backup and recovery reports.
+///
+/// Start at [`FileLog`].
+#[cfg(feature = "file")]
+pub mod file {
+    pub use procession_file::{
+        BackupReport, Compression, FileLog, FileReader, FileStore, History, HistoryEnd,
+        OpenOptions, PartitionState, Past, Pin, ProgressAhead, Quarantined, ReadOnlyOptions,
+        RecoveryReport, SubscriptionState, Trimmed, disk as file_disk,
+    };
+}
+
+/// Kafka topics as logs: connection options, the offset store and Kafka's partitioners.
+///
+/// Start at [`KafkaLog`].
+#[cfg(feature = "kafka")]
+pub mod kafka {
+    pub use procession_kafka::{
+        ConsistentCrc32, Fnv1a, KafkaLog, KafkaOptions, KafkaStore, Murmur2, OAuthToken, Protocol,
+    };
+}
+
+/// Traits and types for implementing a log, an offset store, group membership or a runtime.
+///
+/// The contracts are on [`Log`], [`OffsetStore`], [`Membership`] and [`Runtime`]. The
+/// `procession-conformance` crate tests logs and stores against them.
+pub mod backend {
+    pub use procession_core::{
+        Appending, Bare, Batch, BoxFuture, Chunk, Claim, CleanupPolicy, Commit, Committed, Credit,
+        Drained, Enlisted, Epoch, Event, Fence, Inlet, Key, LocalMembership, Log, LogId, LogInfo,
+        LogUuid, Membership, Offset, OffsetStore, OneOrMany, OneOrManyIntoIter, Outcome, Partition,
+        PartitionId, Permit, Position, Progress, Ranges, RoutingEpoch, Runtime, Seat, Stamp,
+        Stored, Subscription, Timer, Version, Want,
+    };
+    #[cfg(feature = "memory")]
+    pub use procession_memory::{MemoryLog, MemoryLogBuilder, MemoryStore};
+}
+
+/// Executors decide which records may run. They are not async runtimes.
+///
+/// [`Chains`] is the default. [`GroupExecutor`] is the contract for others.
+pub mod executor {
+    pub use procession_core::{
+        Chains, ChainsOptions, Completed, GroupExecutor, Hold, Next, OffsetWindow, Rest, Revoke,
+        Scope, TurnId, Verdict,
+    };
+    #[cfg(feature = "slots")]
+    pub use procession_slots::{Slots, SlotsOptions};
+}
+
+/// Observing producers and consumers, and recording histories for `ordercheck`.
+///
+/// Start at [`Recorder`].
+#[cfg(feature = "record")]
+pub mod observe {
+    pub use procession_core::{
+        Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, SendEnd, Spot, TurnEnd,
+    };
+    pub use procession_ordercheck::{self as ordercheck, Recorder};
+}
 
 /// Compiles the Rust blocks of the manual: `cargo test --features full --doc`.
 #[cfg(all(doctest, feature = "file"))]
