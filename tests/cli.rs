@@ -1,5 +1,4 @@
-//! The program `procession`: what a person sees, what is done when the subscription runs next, and
-//! what is refused.
+//! The `procession` CLI: its output, its effect on the next run, and its errors.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
@@ -45,7 +44,7 @@ fn open(path: PathBuf) -> OpenOptions {
     FileLog::open(path).partitions(1).segment_bytes(4 << 20)
 }
 
-/// A subscription "archive" of permits whose handler fails for good at payloads that begin with "bad"
+/// A subscription "archive" of permits whose handler fails permanently at payloads that begin with "bad"
 /// (parked) or "torn" (dead letters), with one log for the letters of both.
 struct Office(TempDir);
 
@@ -161,14 +160,14 @@ fn list_names_every_group_of_its_kind_and_sums_up() {
     let office = Office::with_letters();
     let list = office.ask("parked list");
     let lines: Vec<&str> = list.lines().collect();
-    assert!(lines[0].starts_with("GROUP  KIND    LETTERS  SUBSCRIPTION  PARTITION  OFFSET"));
+    assert!(lines[0].starts_with("GROUP  KIND    RECORDS  SUBSCRIPTION  PARTITION  OFFSET"));
     let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(words(lines[1])[..7], ["b", "parked", "3", "archive", "0", "1", "1"]);
     assert_eq!(words(lines[2])[..7], ["a", "parked", "2", "archive", "0", "2", "1"]);
     assert!(lines[1].ends_with(" s  permanent failure: no such case"), "{list}");
-    assert_eq!(lines[3..], ["5 letters in 2 groups"]);
+    assert_eq!(lines[3..], ["5 records in 2 groups"]);
     let dead = office.ask("dead list");
-    assert!(dead.contains("\nc      dead") && dead.ends_with("\n1 letter in 1 group\n"), "{dead}");
+    assert!(dead.contains("\nc      dead") && dead.ends_with("\n1 record in 1 group\n"), "{dead}");
 }
 
 #[test]
@@ -179,7 +178,7 @@ fn a_narrow_terminal_cuts_the_error_and_nothing_else() {
     let said = run(command, "");
     let cut: Vec<&str> = said.out.lines().filter(|line| line.ends_with('…')).collect();
     assert!(cut.len() == 2 && cut.iter().all(|line| line.chars().count() == 95), "{}", said.out);
-    assert!(said.out.ends_with("\n5 letters in 2 groups\n"), "{}", said.out);
+    assert!(said.out.ends_with("\n5 records in 2 groups\n"), "{}", said.out);
 }
 
 #[test]
@@ -190,7 +189,7 @@ fn show_prints_letters_in_order_with_payloads_and_errors() {
     assert!(lines.next().unwrap().ends_with("  bad 0"), "{shown}");
     assert_eq!(lines.next().unwrap().trim(), "permanent failure: no such case");
     assert!(lines.next().unwrap().ends_with("  1") && lines.next().unwrap().ends_with("  2"));
-    assert_eq!(lines.collect::<Vec<_>>(), ["3 letters of \"b\", parked"]);
+    assert_eq!(lines.collect::<Vec<_>>(), ["3 records of group \"b\", parked"]);
 }
 
 #[test]
@@ -226,7 +225,7 @@ fn a_log_that_is_in_use_can_be_looked_at_and_an_order_says_who_has_it() {
         }
         letters
     });
-    assert!(office.ask("parked list").ends_with("2 letters in 1 group\n"));
+    assert!(office.ask("parked list").ends_with("2 records in 1 group\n"));
     assert_eq!(office.json("parked show a").len(), 2);
     for order in ["redrive a", "redrive --all", "discard a --yes", "release a", "skip 0:1"] {
         office.refuses(&format!("parked {order}"), &format!("process {}", std::process::id()));
@@ -242,38 +241,44 @@ fn a_log_that_is_in_use_can_be_looked_at_and_an_order_says_who_has_it() {
 fn a_redriven_group_comes_back_when_its_subscription_runs_next() {
     let office = Office::with_letters();
     let said = office.ask("parked redrive b");
-    assert_eq!(said, "3 letters of \"b\" will come back when subscription \"archive\" runs next\n");
-    assert!(office.ask("parked list").contains("parked, comes back"));
+    assert_eq!(
+        said,
+        "3 records of group \"b\" will be redriven when subscription \"archive\" next runs\n"
+    );
+    assert!(office.ask("parked list").contains("parked, redrive pending"));
     office.send(&[("b", "3")]);
     assert_eq!(office.run(true), ["b bad 0", "b 1", "b 2", "b 3"]);
-    office.refuses("parked redrive b", "no parked letters of \"b\"");
+    office.refuses("parked redrive b", "no parked records of group \"b\"");
 }
 
 #[test]
 fn all_means_all_of_one_kind() {
     let office = Office::with_letters();
     let said = office.ask("parked redrive --all");
-    assert!(said.starts_with("5 letters of 2 groups will come back when"), "{said}");
+    assert!(said.starts_with("5 records of 2 groups will be redriven when"), "{said}");
     assert_eq!(office.run(true), ["a bad 1", "a 2", "b bad 0", "b 1", "b 2"]);
     office.refuses(
         "parked list",
-        "no parked letters here, but dead ones: see `procession dead list`",
+        "no parked records in this log; for its dead letters, run `procession dead list`",
     );
     office.ask("dead redrive --all");
     assert_eq!(office.run(true), ["c torn 0"]);
-    office.refuses("dead list", "no dead letters here\n");
+    office.refuses("dead list", "no dead letters in this log\n");
 }
 
 #[test]
 fn letters_are_thrown_away_only_once_a_person_has_agreed() {
     let office = Office::with_letters();
-    office.refuses("parked discard b", "Throw 3 letters of \"b\" away for good? [y/N]");
+    office.refuses("parked discard b", "Permanently discard 3 records of group \"b\"? [y/N]");
     let no = run(procession("parked discard b", &office.letters()), "no\n");
     assert_eq!(no.code, Some(1));
-    assert!(office.ask("parked list").contains("5 letters in 2 groups"));
+    assert!(office.ask("parked list").contains("5 records in 2 groups"));
     let yes = run(procession("parked discard b", &office.letters()), "y\n");
-    assert_eq!((yes.code, yes.out.starts_with("3 letters of \"b\" thrown away;")), (Some(0), true));
-    assert_eq!(office.ask("dead discard --all --yes"), "1 letter of \"c\" thrown away\n");
+    assert_eq!(
+        (yes.code, yes.out.starts_with("discarded 3 records of group \"b\";")),
+        (Some(0), true)
+    );
+    assert_eq!(office.ask("dead discard --all --yes"), "discarded 1 record of group \"c\"\n");
     office.refuses("dead list", "no dead letters");
     office.send(&[("b", "3")]);
     assert_eq!(office.run(false), ["b 3"]);
@@ -286,7 +291,7 @@ fn a_released_group_goes_on_and_leaves_its_letters_as_dead_ones() {
     office.send(&[("b", "3"), ("a", "3")]);
     assert_eq!(office.run(false), ["b 3"]);
     assert_eq!(office.json("dead show b").len(), 3);
-    office.refuses("dead release b", "\"b\" is not held: its newer records run already");
+    office.refuses("dead release b", "\"b\": it is not held, so its newer records already run");
 }
 
 #[test]
@@ -295,7 +300,9 @@ fn single_letters_are_skipped_or_get_another_payload() {
     let shown = office.json("parked show b");
     let places: Vec<&str> = shown.iter().map(|letter| letter["place"].as_str().unwrap()).collect();
     let said = office.ask(&format!("parked supersede {} --payload -1", places[0]));
-    assert!(said.starts_with("offset 1 of partition 0 of \"b\" will have a payload of 2 bytes"));
+    assert!(said.starts_with(
+        "the record of group \"b\" at partition 0, offset 1 will have a payload of 2 bytes"
+    ));
     office.ask(&format!("parked skip {}", places[1]));
     let file = office.0.path().join("mended");
     std::fs::write(&file, b"\xffmended").unwrap();
@@ -307,12 +314,12 @@ fn single_letters_are_skipped_or_get_another_payload() {
     assert_eq!(now, [(&"-1".into(), &no), (&"1".into(), &yes), (&hex.into(), &no)]);
     office.ask(&format!("parked supersede {} --tombstone", places[2]));
     assert_eq!(office.json("parked show b")[2]["payload"], Value::Null);
-    assert!(office.ask("parked show b").contains("left out when the group comes back"));
+    assert!(office.ask("parked show b").contains("will be skipped on redrive"));
     office.ask("parked redrive b");
     assert_eq!(office.run(false), ["b -1", "b "]);
     // A place names nothing once its letter is gone, nor where none ever was.
     for nowhere in [places[0], "0:0", "0:999", "7:0"] {
-        office.refuses(&format!("parked skip {nowhere}"), "there is no parked letter at");
+        office.refuses(&format!("parked skip {nowhere}"), "no parked record at");
     }
 }
 
@@ -355,7 +362,7 @@ fn a_wrong_folder_is_refused_and_stays_as_it_was() {
             (&missing, "nothing at this path"),
             (&empty, "the folder holds no log"),
             (&file, "it is a file"),
-            (&office.permits(), "what lies in it are no letters"),
+            (&office.permits(), "is not a dead-letter or park log"),
         ];
         for (dir, why) in cases {
             let said = run(procession(words, dir), "");
@@ -370,12 +377,15 @@ fn a_wrong_folder_is_refused_and_stays_as_it_was() {
 #[test]
 fn unknown_groups_and_logs_without_letters_exit_1() {
     let office = Office::with_letters();
-    office.refuses("parked show z", "no parked letters of \"z\" here; `procession parked list`");
-    office.refuses("parked redrive c", "but dead ones: see `procession dead list`");
+    office.refuses(
+        "parked show z",
+        "no parked records of group \"z\" in this log; run `procession parked list`",
+    );
+    office.refuses("parked redrive c", "for its dead letters, run `procession dead list`");
     let quiet = Office::new(&[("a", "0")]);
     assert_eq!(quiet.run(false), ["a 0"]);
-    quiet.refuses("parked list", "there are no parked letters here\n");
-    quiet.refuses("parked list --json", "there are no parked letters here\n");
+    quiet.refuses("parked list", "no parked records in this log\n");
+    quiet.refuses("parked list --json", "no parked records in this log\n");
 }
 
 /// As a user without rights: the files of a test may belong to root, who may do everything.
@@ -410,7 +420,7 @@ fn no_permission_is_said_as_such() {
     allow(&office.letters(), 0o755);
     assert_eq!(said.code, Some(1));
     assert!(said.err.contains("no permission") && said.err.contains("letters"), "{}", said.err);
-    assert!(office.ask("parked list").contains("5 letters"));
+    assert!(office.ask("parked list").contains("5 records"));
 }
 
 #[test]
@@ -455,7 +465,7 @@ fn every_example_in_the_help_is_understood() {
                 shell.current_dir(folder.path()).args(["-c", &line, program]);
                 let said = run(shell, "");
                 let found =
-                    said.err.contains("nothing at this path") || said.err.contains("mended.json");
+                    said.err.contains("nothing at this path") || said.err.contains("fixed.json");
                 assert!(said.code == Some(1) && found, "{example}: {said:?}");
                 tried += 1;
             }

@@ -1,18 +1,17 @@
-//! What can be ordered on the command line.
+//! Command-line arguments and help.
 
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use procession::{GroupKey, LetterKind, Offset, Partition};
 
-use crate::names;
+use crate::output::names;
 
-/// Looks after letters: records that failed for good, and what waits behind them.
+/// Inspect and redrive dead letters and parked groups
 ///
-/// They lie in a log of their own, the one that a consumer was given with `Policy::Park`,
-/// `Policy::Cascade` or `Policy::DeadLetter`. This program works on those that are file logs. `list` and
-/// `show` work while a consumer has the log open; everything else needs it alone, and is done by the
-/// subscription when it runs next.
+/// Works on the file log that a consumer passes to `Policy::Park`, `Policy::Cascade` or
+/// `Policy::DeadLetter`. `list` and `show` work while a consumer has the log open. The other commands
+/// need the log's lock, and take effect when the subscription next runs.
 #[derive(Debug, Parser)]
 #[command(name = "procession", version)]
 #[command(after_help = "Examples:
@@ -20,23 +19,23 @@ use crate::names;
   procession parked show --dir letters/parked case-7
   procession parked redrive --dir letters/parked case-7
 
-Exit codes: 0 done, 1 nothing found or refused, 2 not understood.")]
+Exit codes: 0 success, 1 not found or refused, 2 bad usage.")]
 struct Cli {
     #[command(subcommand)]
-    letters: Letters,
+    kind: KindCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Letters {
-    /// Groups that wait here, in order, behind a record that failed
+enum KindCommand {
+    /// Parked groups: a failed record and the later records with its key
     #[command(subcommand)]
-    Parked(Order),
-    /// Records whose group went on without them, or that followed a dead one
+    Parked(Command),
+    /// Dead letters: failed records, and the records cascaded after them
     #[command(subcommand)]
-    Dead(Order),
+    Dead(Command),
 }
 
-/// Which letters a command is about.
+/// Whether a command applies to parked records or to dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Parked,
@@ -55,6 +54,13 @@ impl Kind {
         }
     }
 
+    pub(crate) const fn plural(self) -> &'static str {
+        match self {
+            Self::Parked => "parked records",
+            Self::Dead => "dead letters",
+        }
+    }
+
     pub(crate) const fn other(self) -> Self {
         match self {
             Self::Parked => Self::Dead,
@@ -64,81 +70,81 @@ impl Kind {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Order {
-    /// Name every group that has letters, and why
+pub(crate) enum Command {
+    /// List the groups, each with its first error
     #[command(after_help = "Examples:
   procession parked list --dir letters/parked
   procession parked list --dir letters/parked --json | jq -r .group")]
     List {
         #[command(flatten)]
-        at: Place,
-        /// One JSON object a line, in full
+        log: LogDir,
+        /// Print one JSON object per line, without truncation
         #[arg(long)]
         json: bool,
     },
-    /// Print the letters of a group, in order, with their payloads and errors
+    /// Print a group's records in order, with payloads and errors
     #[command(after_help = "Examples:
   procession parked show --dir letters/parked case-7
   procession parked show --dir letters/parked hex:00ff --json")]
     Show {
         #[command(flatten)]
-        at: Place,
+        log: LogDir,
         #[command(flatten)]
-        group: One,
-        /// One JSON object a line, in full
+        group: OneGroup,
+        /// Print one JSON object per line, without truncation
         #[arg(long)]
         json: bool,
     },
-    /// Bring letters back: they run in order, before anything newer of their group
+    /// Process a group's records again, in order, before its pending records
     #[command(after_help = "Examples:
   procession parked redrive --dir letters/parked case-7
   procession parked redrive --dir letters/parked --all")]
     Redrive {
         #[command(flatten)]
-        at: Place,
+        log: LogDir,
         #[command(flatten)]
-        groups: Many,
+        groups: Groups,
     },
-    /// Throw letters away: they never run, and newer records of their group do
+    /// Drop a group's records permanently and let its newer records run
     #[command(after_help = "Examples:
   procession parked discard --dir letters/parked case-7
   procession parked discard --dir letters/parked --all --yes")]
     Discard {
         #[command(flatten)]
-        at: Place,
+        log: LogDir,
         #[command(flatten)]
-        groups: Many,
-        /// Do not ask first
+        groups: Groups,
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Let the newer records of a group run, although its letters stay here
+    /// Keep a group's records as dead letters and let its newer records run
     #[command(after_help = "Example:
   procession parked release --dir letters/parked case-7")]
     Release {
         #[command(flatten)]
-        at: Place,
+        log: LogDir,
         #[command(flatten)]
-        group: One,
+        group: OneGroup,
     },
-    /// Leave one letter out when its group comes back
+    /// Omit one record from its group's redrive
     #[command(after_help = "Example:
   procession parked skip --dir letters/parked 0:5")]
     Skip {
         #[command(flatten)]
-        at: Place,
-        /// The letter, by its PLACE as `show` prints it
+        log: LogDir,
+        /// The record's position in this log: the PLACE column of `show`
         #[arg(value_name = "PARTITION:OFFSET", value_parser = names::place)]
         place: (Partition, Offset),
     },
-    /// Give a letter another payload for when its group comes back
+    /// Replace one record's payload for its group's redrive
     #[command(after_help = "Examples:
   procession parked supersede --dir letters/parked 0:5 --payload '{\"state\":\"closed\"}'
-  procession parked supersede --dir letters/parked 0:5 --file mended.json")]
+  procession parked supersede --dir letters/parked 0:5 --file fixed.json")]
     Supersede {
         #[command(flatten)]
-        at: Place,
-        /// The letter, by its PLACE as `show` prints it
+        log: LogDir,
+        /// The record's position in this log: the PLACE column of `show`
         #[arg(value_name = "PARTITION:OFFSET", value_parser = names::place)]
         place: (Partition, Offset),
         #[command(flatten)]
@@ -147,33 +153,33 @@ pub(crate) enum Order {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Place {
-    /// The folder of the log in which the letters lie
+pub(crate) struct LogDir {
+    /// The folder of the dead-letter or park log
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: PathBuf,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct One {
-    /// The group: its key, or `hex:` and its bytes, as `list` prints it
+pub(crate) struct OneGroup {
+    /// The group's key as `list` prints it: text, or bytes such as `hex:00ff`
     #[arg(value_name = "GROUP", value_parser = names::group)]
     group: Option<GroupKey>,
-    /// The records without a key
+    /// Select the records without a key
     #[arg(long)]
     no_key: bool,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct Many {
-    /// The group: its key, or `hex:` and its bytes, as `list` prints it
+pub(crate) struct Groups {
+    /// The group's key as `list` prints it: text, or bytes such as `hex:00ff`
     #[arg(value_name = "GROUP", value_parser = names::group)]
     group: Option<GroupKey>,
-    /// The records without a key
+    /// Select the records without a key
     #[arg(long)]
     no_key: bool,
-    /// Every group that `list` prints
+    /// Select every group that `list` prints
     #[arg(long)]
     all: bool,
 }
@@ -184,10 +190,10 @@ pub(crate) struct Payload {
     /// The new payload
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     payload: Option<String>,
-    /// The file that holds the new payload, byte for byte
+    /// Read the new payload from this file, unchanged
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// No payload at all: a tombstone
+    /// Replace the record with a tombstone (no payload)
     #[arg(long)]
     tombstone: bool,
 }
@@ -197,42 +203,42 @@ impl Payload {
     pub(crate) fn read(self) -> Result<Option<Vec<u8>>, String> {
         let Some(file) = self.file else { return Ok(self.payload.map(String::into_bytes)) };
         let read = std::fs::read(&file);
-        read.map(Some).map_err(|e| format!("read the payload: {}: {e}", file.display()))
+        read.map(Some).map_err(|e| format!("cannot read the payload from {}: {e}", file.display()))
     }
 }
 
-/// Which groups a command is about.
+/// The groups that a command applies to.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Which {
+pub(crate) enum Selection {
     All,
-    /// `None` is that of the records without a key.
+    /// `None` selects the records without a key.
     Group(Option<GroupKey>),
 }
 
-impl From<One> for Which {
-    fn from(one: One) -> Self {
+impl From<OneGroup> for Selection {
+    fn from(one: OneGroup) -> Self {
         Self::Group(one.group)
     }
 }
 
-impl From<Many> for Which {
-    fn from(many: Many) -> Self {
+impl From<Groups> for Selection {
+    fn from(many: Groups) -> Self {
         if many.all { Self::All } else { Self::Group(many.group) }
     }
 }
 
-/// Reads the command line; ends the process with 2 if it is not understood.
-pub(crate) fn read() -> (Kind, Order) {
-    // Both kinds take the same orders, but an example has to work as it stands.
+/// Parses the command line. Exits with code 2 on bad usage.
+pub(crate) fn parse() -> (Kind, Command) {
+    // Both kinds share their commands, so adapt the examples in the help for `dead`.
     let cli = Cli::command().mut_subcommand("dead", |dead| {
-        dead.mut_subcommands(|order| match order.get_after_help().map(ToString::to_string) {
-            Some(help) => order.after_help(help.replace("parked", "dead")),
-            None => order,
+        dead.mut_subcommands(|command| match command.get_after_help().map(ToString::to_string) {
+            Some(help) => command.after_help(help.replace("parked", "dead")),
+            None => command,
         })
     });
-    let read = Cli::from_arg_matches(&cli.get_matches());
-    match read.unwrap_or_else(|error| error.exit()).letters {
-        Letters::Parked(order) => (Kind::Parked, order),
-        Letters::Dead(order) => (Kind::Dead, order),
+    let parsed = Cli::from_arg_matches(&cli.get_matches());
+    match parsed.unwrap_or_else(|error| error.exit()).kind {
+        KindCommand::Parked(command) => (Kind::Parked, command),
+        KindCommand::Dead(command) => (Kind::Dead, command),
     }
 }

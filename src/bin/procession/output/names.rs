@@ -1,4 +1,4 @@
-//! Bytes as words that a command line takes, and back.
+//! Formats and parses group keys, payloads and log positions.
 
 use std::fmt::Write as _;
 
@@ -6,8 +6,8 @@ use procession::{GroupKey, Offset, Partition};
 
 const HEX: &str = "hex:";
 
-/// Text as it is, other bytes as `hex:` and their digits. So is a text that itself begins like that: no
-/// name means two things.
+/// UTF-8 is kept; other bytes become `hex:` and their digits. Text that starts with `hex:` is also
+/// encoded, so that the result is unambiguous.
 pub(crate) fn text(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.starts_with(HEX) => text.to_owned(),
@@ -15,7 +15,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     }
 }
 
-/// The name of a group, to be read on a terminal and given back as `GROUP`.
+/// A group key that is safe to print and is accepted as `GROUP`.
 pub(crate) fn of_group(group: Option<&GroupKey>) -> String {
     let Some(group) = group else { return "(no key)".to_owned() };
     let name = text(group.as_ref());
@@ -25,13 +25,13 @@ pub(crate) fn of_group(group: Option<&GroupKey>) -> String {
 /// The name of a group in a sentence.
 pub(crate) fn quoted(group: Option<&GroupKey>) -> String {
     match group {
-        Some(_) => format!("\"{}\"", of_group(group)),
-        None => "the records without a key".to_owned(),
+        Some(_) => format!("group \"{}\"", of_group(group)),
+        None => "the keyless group".to_owned(),
     }
 }
 
-/// On one line, and without anything that a terminal would obey.
-pub(crate) fn on_a_line(text: &str) -> String {
+/// Escapes line breaks and other control characters.
+pub(crate) fn escaped(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_control() {
@@ -51,22 +51,24 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Reads a `GROUP`.
+/// Parses a `GROUP`.
 pub(crate) fn group(name: &str) -> Result<GroupKey, String> {
     let Some(digits) = name.strip_prefix(HEX) else { return Ok(name.into()) };
-    let wrong = || format!("{digits:?} is not bytes in hex: two digits a byte");
+    let wrong = || format!("{digits:?} is not valid hex; use two digits per byte");
     let digit = |c: &u8| char::from(*c).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let digits: Option<Vec<u8>> = digits.as_bytes().iter().map(digit).collect();
     let digits = digits.filter(|digits| digits.len() % 2 == 0).ok_or_else(wrong)?;
     Ok(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect::<Vec<_>>().into())
 }
 
-/// Reads a `PARTITION:OFFSET`.
+/// Parses a `PARTITION:OFFSET`.
 pub(crate) fn place(name: &str) -> Result<(Partition, Offset), String> {
     let place = name.split_once(':').and_then(|(partition, offset)| {
         Some((Partition::new(partition.parse().ok()?), Offset::new(offset.parse().ok()?)))
     });
-    place.ok_or_else(|| "a place is two numbers, like 0:5; `show` prints it".to_owned())
+    place.ok_or_else(|| {
+        "expected two numbers such as 0:5, from the PLACE column of `show`".to_owned()
+    })
 }
 
 #[cfg(test)]
@@ -89,7 +91,7 @@ mod tests {
     #[test]
     fn what_is_not_bytes_in_hex_is_refused() {
         for wrong in ["hex:0", "hex:+1", "hex:zz", "hex:é"] {
-            assert!(group(wrong).unwrap_err().contains("two digits a byte"), "{wrong}");
+            assert!(group(wrong).unwrap_err().contains("two digits per byte"), "{wrong}");
         }
         assert_eq!(group("hex:00FF").unwrap(), b"\x00\xff"[..]);
     }

@@ -1,28 +1,28 @@
-//! What programs get: one object a line, whose names stay as they are.
+//! JSON output: one object per line. Field names are stable.
 
 use procession::{GroupLetters, Letter, Offset, Partition};
 use serde::Serialize;
 
-use crate::names::text;
+use super::names::text;
 
-/// A group, by the first of its letters.
+/// A line of `list`: a group and its first letter.
 #[derive(Debug, Serialize)]
 struct Group<'a> {
     letters: u64,
-    /// It was ordered back, and that is not done yet.
+    /// A redrive is pending.
     ordered: bool,
     #[serde(flatten)]
     first: Common<'a>,
 }
 
-/// A letter of a group.
+/// A line of `show`.
 #[derive(Debug, Serialize)]
-struct One<'a> {
+struct Record<'a> {
     #[serde(flatten)]
     common: Common<'a>,
-    /// It is left out when its group comes back.
+    /// The record is omitted from the redrive.
     skipped: bool,
-    /// When its record was sent.
+    /// The source record's timestamp.
     timestamp_ms: Option<i64>,
     headers: Vec<(&'a str, Option<String>)>,
     /// `null` is a tombstone.
@@ -31,32 +31,32 @@ struct One<'a> {
 
 #[derive(Debug, Serialize)]
 struct Common<'a> {
-    /// `null` is the group of the records without a key.
+    /// `null` for records without a key.
     group: Option<String>,
     kind: String,
-    /// Where the letter lies: what `skip` and `supersede` take.
+    /// The position in the dead-letter log, as `skip` and `supersede` take it.
     place: String,
     subscription: &'a str,
-    /// Where its record lay.
+    /// `log`, `partition` and `offset` are the record's position in the source log.
     log: String,
     partition: u32,
     offset: u64,
     attempts: u32,
-    /// Both `null` where the record only followed another one.
+    /// `class` and `error` are `null` for a record that only followed a failed one.
     class: Option<String>,
     error: Option<&'a str>,
-    /// When it was moved.
+    /// When the letter was written.
     at_ms: i64,
 }
 
 fn common<'a>(
-    waiting: &GroupLetters,
+    entry: &GroupLetters,
     (partition, offset): (Partition, Offset),
     letter: &'a Letter,
 ) -> Common<'a> {
     Common {
-        group: waiting.group.as_ref().map(|group| text(group.as_ref())),
-        kind: waiting.kind.to_string(),
+        group: entry.group.as_ref().map(|group| text(group.as_ref())),
+        kind: entry.kind.to_string(),
         place: format!("{partition}:{offset}"),
         subscription: &letter.origin.subscription,
         log: letter.origin.log.to_string(),
@@ -69,22 +69,16 @@ fn common<'a>(
     }
 }
 
-/// The line of a group.
-pub(crate) fn group(waiting: &GroupLetters) -> String {
-    let GroupLetters { letters, ordered, first, head, .. } = waiting;
-    line(&Group { letters: *letters, ordered: *ordered, first: common(waiting, *first, head) })
+pub(crate) fn group(entry: &GroupLetters) -> String {
+    let GroupLetters { letters, ordered, first, head, .. } = entry;
+    line(&Group { letters: *letters, ordered: *ordered, first: common(entry, *first, head) })
 }
 
-/// The line of a letter.
-pub(crate) fn letter(
-    waiting: &GroupLetters,
-    place: (Partition, Offset),
-    letter: &Letter,
-) -> String {
+pub(crate) fn letter(entry: &GroupLetters, place: (Partition, Offset), letter: &Letter) -> String {
     let record = &letter.stored.record;
     let headers = record.headers().iter().map(|(name, value)| (name, value.map(text)));
-    line(&One {
-        common: common(waiting, place, letter),
+    line(&Record {
+        common: common(entry, place, letter),
         skipped: letter.skipped,
         timestamp_ms: record.timestamp().map(procession::Timestamp::as_millis),
         headers: headers.collect(),
@@ -93,5 +87,5 @@ pub(crate) fn letter(
 }
 
 fn line(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("every name is text") + "\n"
+    serde_json::to_string(value).expect("all keys are strings") + "\n"
 }

@@ -1,23 +1,23 @@
-//! Tables for people.
+//! Aligned tables for terminals.
 
 use std::io;
 
 use terminal_size::{Width, terminal_size_of};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// Between two columns.
+/// Spaces between columns.
 const GAP: usize = 2;
-/// The last column is never cut to less.
+/// Minimum width of the last column.
 const LAST_MIN: usize = 10;
 
-/// On which side the cells of a column stand.
+/// Column alignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Left,
     Right,
 }
 
-/// Rows under a head, each column as wide as its widest cell; the last one is cut to the terminal.
+/// Each column is as wide as its widest cell. The last one is truncated to fit the terminal.
 #[derive(Debug)]
 pub(crate) struct Table<const N: usize> {
     sides: [Side; N],
@@ -35,7 +35,7 @@ impl<const N: usize> Table<N> {
         self.rows.push((cells, below));
     }
 
-    /// One line a row, each ended. Without a width nothing is cut.
+    /// Renders the table. Truncates only if `width` is given.
     pub(crate) fn print(&self, width: Option<usize>) -> String {
         let widest = |column: usize| self.rows.iter().map(|(row, _)| row[column].width()).max();
         let widths: [usize; N] = std::array::from_fn(|column| widest(column).unwrap_or(0));
@@ -79,7 +79,7 @@ fn cut(cell: &str, width: usize) -> String {
     short + "…"
 }
 
-/// How wide the terminal is, or what `COLUMNS` says; `None` where a program or a file reads.
+/// `COLUMNS` if set, otherwise the terminal's width; `None` for a pipe or a file.
 pub(crate) fn width() -> Option<usize> {
     let asked = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     asked.or_else(|| terminal_size_of(io::stdout()).map(|(Width(width), _)| width.into()))

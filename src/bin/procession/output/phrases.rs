@@ -1,0 +1,52 @@
+//! Phrases that the commands' messages share.
+
+use std::collections::BTreeSet;
+
+use procession::{GroupLetters, Letter};
+
+use super::names;
+
+/// `1 record`, `4 records`
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// The number of records in these groups: `4 records`.
+pub(crate) fn records(list: &[GroupLetters]) -> String {
+    let letters = list.iter().map(|group| group.letters).sum::<u64>();
+    count(usize::try_from(letters).unwrap_or(usize::MAX), "record")
+}
+
+/// `group "case-7"`, `2 groups`
+pub(crate) fn groups(list: &[GroupLetters]) -> String {
+    match list.split_first() {
+        Some((first, rest)) if rest.iter().all(|other| other.group == first.group) => {
+            names::quoted(first.group.as_ref())
+        }
+        _ => count(list.len(), "group"),
+    }
+}
+
+/// `when subscription "archive" next runs`
+pub(crate) fn next_run(list: &[GroupLetters]) -> String {
+    let names: BTreeSet<_> = list.iter().map(|group| &*group.origin.subscription).collect();
+    let quoted: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+    match &quoted[..] {
+        [one] => format!("when subscription {one} next runs"),
+        more => format!("when subscriptions {} next run", more.join(", ")),
+    }
+}
+
+/// When a change to one of this group's records takes effect.
+pub(crate) fn on_redrive(group: GroupLetters) -> String {
+    match group.ordered {
+        true => next_run(&[group]),
+        false => "when you redrive the group".to_owned(),
+    }
+}
+
+/// A record by its position in the source log.
+pub(crate) fn source(letter: &Letter) -> String {
+    let (group, offset) = (names::quoted(letter.stored.key()), letter.stored.offset);
+    format!("the record of {group} at partition {}, offset {offset}", letter.origin.partition)
+}
