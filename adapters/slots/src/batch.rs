@@ -30,7 +30,7 @@ pub(crate) struct Batch {
     work: Vec<Duration>,
     /// Where it ended, once all its records are terminal.
     finished: Option<Offset>,
-    /// Whether somebody was told to commit it.
+    /// Whether its commit has been requested.
     asked: bool,
 }
 
@@ -70,7 +70,7 @@ impl Batch {
         self.finished.is_some()
     }
 
-    /// Whether a commit is wanted that nobody was told of.
+    /// Returns true once per finished batch, to request its commit.
     pub(crate) const fn ask(&mut self) -> bool {
         self.is_finished() && !std::mem::replace(&mut self.asked, true)
     }

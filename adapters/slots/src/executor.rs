@@ -1,4 +1,4 @@
-//! The executor: what a caller tells it, and what it answers.
+//! The [`GroupExecutor`] implementation.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt;
@@ -14,16 +14,16 @@ use siphasher::sip::SipHasher13;
 use crate::SlotsOptions;
 use crate::batch::{Batch, Bounds};
 use crate::partition::{Live, Partition, Wait};
-use crate::row::{Place, Row};
+use crate::row::{GroupIndex, Row};
 use crate::turns::Turns;
 
 /// A [`GroupExecutor`] with a fixed number of serial slots and batches that are acknowledged as a
-/// whole. The [crate's page](crate) says how it works and what that costs.
+/// whole. See the [crate documentation](crate) for its behaviour and cost.
 ///
 /// # Ordering
-/// That of every executor: records of one scope run in order, one turn at a time, through retries,
-/// batches and claims. Groups that share a slot run one at a time too, in the order in which their
-/// heads came.
+/// As with every executor, the records of one scope run in order, one turn at a time, across
+/// retries, batches and claims. Groups that share a slot also run one at a time, in the arrival
+/// order of their next records.
 pub struct Slots {
     pub(crate) options: SlotsOptions,
     pub(crate) hasher: SipHasher13,
@@ -31,11 +31,11 @@ pub struct Slots {
     index: HashMap<PartitionId, usize>,
     pub(crate) row: Row,
     /// Groups whose heads back off, the earliest first.
-    pub(crate) alarms: BTreeSet<(Instant, Place)>,
+    pub(crate) alarms: BTreeSet<(Instant, GroupIndex)>,
     pub(crate) turns: Turns,
-    /// Partitions with a finished batch that nobody was asked to commit.
+    /// Partitions with a finished batch whose commit has not been requested.
     pub(crate) finished: VecDeque<usize>,
-    /// Partitions with a new batch that nobody was told the window of.
+    /// Partitions with a new batch whose window has not been announced.
     pub(crate) begun: VecDeque<usize>,
     /// Claims among which the budget is shared: those that are not draining.
     pub(crate) sharing: u64,
@@ -44,12 +44,12 @@ pub struct Slots {
     pub(crate) groups: usize,
     /// Records that ever came.
     pub(crate) arrivals: u64,
-    /// The latest moment that was told, for calls that tell none.
+    /// The latest `now`, for calls that take none.
     pub(crate) now: Option<Instant>,
 }
 
 impl Slots {
-    /// An executor that owns nothing yet.
+    /// Creates an executor with no claimed partitions.
     #[must_use]
     pub fn new(options: SlotsOptions) -> Self {
         let (k0, k1) = options.seed.unwrap_or_else(|| {
@@ -233,7 +233,7 @@ impl GroupExecutor for Slots {
         let group = name.and_then(|name| self.partitions[partition].find(&name));
         if let (Some(group), Some(now)) = (group, self.now) {
             self.partitions[partition].groups[group].not_before = None;
-            self.settle(Place { partition, group }, now);
+            self.settle(GroupIndex { partition, group }, now);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The walk of a record: taken in, waiting, running, ended, acknowledged with its batch.
+//! A record's lifecycle: admitted, waiting, running, finished, acknowledged with its batch.
 
 use std::hash::Hasher;
 use std::num::NonZeroU32;
@@ -11,7 +11,7 @@ use procession_core::{
 
 use crate::Slots;
 use crate::partition::{Name, Wait, Waiting};
-use crate::row::Place;
+use crate::row::GroupIndex;
 use crate::turns::Open;
 
 impl Slots {
@@ -80,13 +80,13 @@ impl Slots {
         let records = &mut self.partitions[partition].groups[group].records;
         records.push_back(Waiting { stored, place, arrival: self.arrivals });
         if records.len() == 1 {
-            self.settle(Place { partition, group }, now);
+            self.settle(GroupIndex { partition, group }, now);
         }
     }
 
     /// Puts a group where it belongs, after anything about it has changed. The only place that
     /// decides whether a head may run.
-    pub(crate) fn settle(&mut self, at: Place, now: Instant) {
+    pub(crate) fn settle(&mut self, at: GroupIndex, now: Instant) {
         let partition = &mut self.partitions[at.partition];
         let may_start = partition.may_start();
         let group = &mut partition.groups[at.group];
@@ -128,7 +128,7 @@ impl Slots {
     }
 
     /// Runs or diverts the head of a group that its slot has chosen.
-    pub(crate) fn start(&mut self, at: Place, now: Instant) -> Next {
+    pub(crate) fn start(&mut self, at: GroupIndex, now: Instant) -> Next {
         let partition = &mut self.partitions[at.partition];
         let hold = partition.hold_of(&partition.groups[at.group].name);
         let group = &mut partition.groups[at.group];
@@ -165,7 +165,7 @@ impl Slots {
                     live.batch.count();
                     self.held = self.held.minus(live.let_go(&head));
                 }
-                group.begin_anew();
+                group.reset_head();
                 completed.progressed = true;
             } else {
                 let (not_before, counted) = match verdict.rest {
@@ -199,7 +199,7 @@ impl Slots {
         completed
     }
 
-    /// The next claim whose batch is finished and that nobody was told of.
+    /// The next claim with a finished batch whose commit has not been requested.
     pub(crate) fn next_finished(&mut self) -> Option<Claim> {
         while let Some(partition) = self.finished.pop_front() {
             if let Some(live) = &mut self.partitions[partition].live
@@ -227,12 +227,12 @@ impl Slots {
             // What came meanwhile begins it. There is nothing else here.
             let groups: Vec<_> = partition.groups.iter().map(|(group, _)| group).collect();
             for group in groups {
-                self.settle(Place { partition: at, group }, now);
+                self.settle(GroupIndex { partition: at, group }, now);
             }
         }
     }
 
-    /// The next claim that may have more delivered than it was told: the rest of a batch.
+    /// The next claim whose window has grown since it was last announced.
     pub(crate) fn next_begun(&mut self) -> Option<(Claim, Budget)> {
         let share = self.options.budget;
         let among = self.sharing.max(1);

@@ -1,4 +1,4 @@
-//! What can be chosen about [`Slots`](crate::Slots).
+//! Settings of [`Slots`](crate::Slots).
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use procession_core::{AbsentKey, Budget};
 /// The default budget holds hardly more records, so more slots would be idle.
 const SLOTS_MAX: u32 = 1 << 16;
 
-/// Options of [`Slots`](crate::Slots); the defaults are good for most.
+/// Settings of [`Slots`](crate::Slots).
 ///
 /// ```
 /// use std::time::Duration;
@@ -44,15 +44,14 @@ impl Default for SlotsOptions {
 }
 
 impl SlotsOptions {
-    /// The defaults.
+    /// The default settings.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many slots a partition has, from one to 65,536; 64 by default. What lies outside is taken for the
-    /// nearer bound: every slot takes about 50 bytes, used or not. Their number never changes while the
-    /// executor lives, so a group is always in the same slot.
+    /// The number of slots per partition; 64 by default. Clamped to `1..=65_536`. Each slot takes
+    /// about 50 bytes, even when idle. The number is fixed, so a group always uses the same slot.
     #[must_use]
     pub const fn slots(mut self, slots: u32) -> Self {
         self.slots = match slots {
@@ -63,32 +62,33 @@ impl SlotsOptions {
         self
     }
 
-    /// Whether all partitions share the slots; false by default: each has its own.
+    /// Whether all partitions share one set of slots; false by default.
     ///
-    /// Shared slots bound the open turns of the whole executor, and nothing else speaks for them:
-    /// groups of different partitions then meet in a slot, and the more partitions there are, the
-    /// more of them wait for each other. The crate's [page](crate#what-it-reaches) has figures.
+    /// Sharing bounds the concurrent turns of the whole executor. It costs
+    /// [throughput](crate#performance), because groups of different partitions then wait for each
+    /// other.
     #[must_use]
     pub const fn shared(mut self, yes: bool) -> Self {
         self.shared = yes;
         self
     }
 
-    /// How much may be held over all claims: records that are not terminal, and their bytes.
-    /// 100,000 records and 64 MiB by default.
+    /// The limit on unfinished records and their bytes, across all partitions; 100,000 records and
+    /// 64 MiB by default.
     ///
-    /// No batch is larger than its claim's equal share, but every batch may have one record. When a
-    /// claim is added the shares shrink; a batch that was let in under a larger share stays, so the
-    /// total may exceed the budget for that long.
+    /// A batch is limited to its partition's equal share, but may always have one record. Claiming
+    /// another partition shrinks the shares. Batches admitted before that are kept, so the total
+    /// can exceed the budget until they finish.
     #[must_use]
     pub const fn budget(mut self, budget: Budget) -> Self {
         self.budget = budget;
         self
     }
 
-    /// The bounds between which the size of a batch is adapted, in records; 1 and 3,000 by default:
-    /// what is finished of so many fits beside an offset of Kafka, [whatever is not](crate#bounds).
-    /// Equal bounds fix it. Both are at least one, and `max` is at least `min`.
+    /// The minimum and maximum batch size, in records; 1 and 3,000 by default. The progress of
+    /// 3,000 records [fits in Kafka's commit metadata](crate#bounds).
+    ///
+    /// Equal bounds fix the size. `min` is raised to at least 1, and `max` to at least `min`.
     #[must_use]
     pub const fn batch(mut self, min: u32, max: u32) -> Self {
         self.batch_min = if min == 0 { 1 } else { min as u64 };
@@ -96,30 +96,30 @@ impl SlotsOptions {
         self
     }
 
-    /// How long the turns of a batch may take in its busiest slot; 50 ms by default. A batch that
-    /// took longer is followed by a smaller one, a full one that took less by a larger one, down to
-    /// half and up to twice the size.
+    /// The target for a batch's total handler time in its busiest slot; 50 ms by default. After a
+    /// slower batch the size shrinks, to no less than half. After a full and faster one it grows,
+    /// to no more than double.
     ///
-    /// Only running turns count: neither back-offs nor the wait for a free place say anything about
-    /// how many records a slot can handle.
+    /// Only running turns count. Backoff and waiting for the concurrency limit do not.
     #[must_use]
     pub const fn batch_within(mut self, time: Duration) -> Self {
         self.batch_within = time;
         self
     }
 
-    /// What becomes of records without a key. `Spread`: each is a scope of its own. `Serial`: all of
-    /// a partition are one scope. `Reject` is the consumer's matter, before it admits; here it is as
-    /// `Serial`, the safe one. `Reject` by default.
+    /// How to order records without a key; `Reject` by default.
+    ///
+    /// `Spread` runs them independently. `Serial` runs those of a partition in order. `Reject` is
+    /// enforced by the consumer; the executor treats it as `Serial`.
     #[must_use]
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
         self.absent_key = policy;
         self
     }
 
-    /// Seeds the hash that leads from a scope to its slot, for a replay. Random per executor by
-    /// default: so it has nothing in common with the hash that chose the partition, and nobody
-    /// outside can choose keys that all meet in one slot.
+    /// Seeds the hash that maps groups to slots, for reproducible runs. The default is random per
+    /// executor, so that the hash is independent of the router's and an attacker cannot choose keys
+    /// that collide.
     #[must_use]
     pub const fn seed(mut self, seed: (u64, u64)) -> Self {
         self.seed = Some(seed);

@@ -52,7 +52,7 @@ pub(crate) struct Group {
 
 impl Group {
     /// Nothing was done with its head.
-    pub(crate) const fn begin_anew(&mut self) {
+    pub(crate) const fn reset_head(&mut self) {
         (self.attempts, self.diverted, self.not_before) = (0, false, None);
     }
 }

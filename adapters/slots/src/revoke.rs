@@ -6,7 +6,7 @@ use procession_core::{GroupKey, Hold};
 
 use crate::Slots;
 use crate::partition::Name;
-use crate::row::Place;
+use crate::row::GroupIndex;
 
 impl Slots {
     pub(crate) fn hold_scope(&mut self, at: usize, key: Option<&GroupKey>, how: Option<Hold>) {
@@ -29,10 +29,10 @@ impl Slots {
                 changed.extend(own.iter().filter_map(|name| partition.find(name)));
             }
         }
-        // Before the first moment was told, nothing is here.
+        // No group exists before the first call that passes `now`.
         let Some(now) = self.now else { return };
         for group in changed {
-            self.settle(Place { partition: at, group }, now);
+            self.settle(GroupIndex { partition: at, group }, now);
         }
     }
 
@@ -80,14 +80,14 @@ impl Slots {
                 self.held = self.held.minus(live.let_go(&waiting));
             }
             if !runs {
-                group.begin_anew();
+                group.reset_head();
             }
         }
-        // Nobody could name them to let them go.
+        // These records have no scope, so a hold on them could never be released.
         partition.holds.retain(|name, _| !matches!(name, Name::Own(_)));
         let groups: Vec<_> = partition.groups.iter().map(|(group, _)| group).collect();
         for group in groups {
-            self.settle(Place { partition: at, group }, now);
+            self.settle(GroupIndex { partition: at, group }, now);
         }
     }
 }

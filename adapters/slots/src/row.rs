@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// A group, by its partition's and its own number.
+/// Identifies a group by its partition's index and its index in that partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct GroupIndex {
     pub(crate) partition: usize,
     pub(crate) group: usize,
 }
 
-/// All slots in a row. Each runs one turn at a time, of the group whose head came first among those
-/// that may run; a group that may not, for whatever reason, is not here and holds nobody up.
+/// All slots. Each runs one turn at a time, for the runnable group whose head arrived first. Groups
+/// that cannot run are not queued here, so they block no other group.
 #[derive(Debug, Default)]
 pub(crate) struct Row {
     slots: Vec<Slot>,
@@ -21,7 +21,7 @@ pub(crate) struct Row {
 #[derive(Debug, Default)]
 struct Slot {
     /// Groups whose heads may run, by when these came.
-    ready: BTreeMap<u64, Place>,
+    ready: BTreeMap<u64, GroupIndex>,
     busy: bool,
     /// It is in `next`.
     listed: bool,
@@ -36,7 +36,7 @@ impl Row {
     }
 
     /// The head of this group, which came as the `arrival`th record of all, may run.
-    pub(crate) fn enter(&mut self, slot: usize, arrival: u64, group: Place) {
+    pub(crate) fn enter(&mut self, slot: usize, arrival: u64, group: GroupIndex) {
         self.slots[slot].ready.insert(arrival, group);
         self.list(slot);
     }
@@ -47,7 +47,7 @@ impl Row {
     }
 
     /// The group to run next, whose slot is busy from now on. Slots take turns.
-    pub(crate) fn start(&mut self) -> Option<Place> {
+    pub(crate) fn start(&mut self) -> Option<GroupIndex> {
         self.tidy();
         let slot = &mut self.slots[self.next.pop_front()?];
         (slot.listed, slot.busy) = (false, true);

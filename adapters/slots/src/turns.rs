@@ -5,7 +5,7 @@ use std::time::Instant;
 use procession_core::{Claim, Offset, TurnId};
 use slab::Slab;
 
-use crate::row::Place;
+use crate::row::GroupIndex;
 
 /// Open turns by their ids. Generations count all turns, so the id of one that has ended finds
 /// nothing.
@@ -17,7 +17,7 @@ pub(crate) struct Turns {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Open {
-    pub(crate) group: Place,
+    pub(crate) group: GroupIndex,
     pub(crate) claim: Claim,
     pub(crate) offset: Offset,
     pub(crate) attempt: u32,

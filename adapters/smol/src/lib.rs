@@ -1,4 +1,4 @@
-//! Runs procession on smol: one [`Runtime`] value.
+//! A procession [`Runtime`] for smol.
 //!
 //! ```
 //! use procession_core::Runtime;
@@ -21,14 +21,14 @@ use smol::Timer as Alarm;
 
 /// A [`Runtime`] that spawns on smol's global executor and waits on its reactor.
 ///
-/// Both have threads of their own, which start at the first use, so this works from any thread and
-/// inside any other runtime. The global executor has one thread unless the environment variable
-/// `SMOL_THREADS` says otherwise: set it to spread turns over cores.
+/// Both start their own threads on first use, so this works from any thread and inside any other
+/// runtime. The global executor has one thread by default; set the environment variable
+/// `SMOL_THREADS` to run handlers on more cores.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Smol(());
 
 impl Smol {
-    /// The global executor.
+    /// A handle to smol's global executor.
     #[must_use]
     pub const fn new() -> Self {
         Self(())
@@ -71,7 +71,7 @@ impl Timer for SmolTimer {
         match Pin::new(&mut self.alarm).poll(cx) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(_) => {
-                // The alarm is used up: the same moment must be armed anew.
+                // A fired timer must be set again, even for the same instant.
                 self.armed = None;
                 Poll::Ready(())
             }

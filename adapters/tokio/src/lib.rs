@@ -1,4 +1,4 @@
-//! Runs procession on tokio: one [`Runtime`] value.
+//! A procession [`Runtime`] for tokio.
 //!
 //! ```
 //! use procession_core::Runtime;
@@ -25,11 +25,11 @@ use tokio::time::Sleep;
 
 /// A [`Runtime`] that spawns on a tokio runtime and waits on its timers.
 ///
-/// It needs the time driver (`enable_time`, or `#[tokio::main]`), and works from any thread: what
-/// it spawns and arms belongs to its runtime, not to the thread that calls. It holds a handle, so it
-/// does not keep the runtime alive; once that is shut down, spawned futures are dropped.
+/// It needs the time driver (`enable_time` or `#[tokio::main]`). It can be used from any thread:
+/// tasks and timers belong to its runtime, not to the calling thread. It does not keep the runtime
+/// alive; after shutdown, spawned futures are dropped.
 ///
-/// Timers are as coarse as tokio's: they fire up to about a millisecond late, never early.
+/// Timers have tokio's resolution: they fire up to about a millisecond late, never early.
 ///
 /// # Paused time
 /// The clock is that of the tokio runtime. Under `#[tokio::test(start_paused = true)]`, a consumer
@@ -41,7 +41,7 @@ pub struct Tokio {
 }
 
 impl Tokio {
-    /// The runtime that the caller runs in.
+    /// The current tokio runtime.
     ///
     /// # Panics
     /// Outside a tokio runtime; see [`try_current`](Self::try_current).
@@ -50,7 +50,7 @@ impl Tokio {
         Self::from(Handle::current())
     }
 
-    /// The runtime that the caller runs in, if any.
+    /// The current tokio runtime, if any.
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`] outside a tokio runtime.
@@ -100,11 +100,11 @@ fn now(handle: &Handle) -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// One boxed sleep, made at the first wait and re-armed ever after.
+/// One boxed sleep, created at the first wait and then reset.
 struct TokioTimer {
     handle: Handle,
     sleep: Option<Pin<Box<Sleep>>>,
-    /// Takes over once tokio's timers are gone.
+    /// The fallback after the tokio runtime has shut down.
     orphaned: Option<Box<dyn Timer>>,
 }
 
@@ -117,7 +117,7 @@ impl Timer for TokioTimer {
             return timer.poll_at(at, cx);
         }
         let deadline = tokio::time::Instant::from_std(at);
-        // The sleep finds its driver, and takes part in tokio's budget, by the thread's context.
+        // The sleep finds its driver and tokio's coop budget through the thread's context.
         let polled = catch_unwind(AssertUnwindSafe(|| {
             let _entered = self.handle.enter();
             let sleep =
@@ -128,8 +128,8 @@ impl Timer for TokioTimer {
             sleep.as_mut().poll(cx)
         }));
         polled.unwrap_or_else(|_| {
-            // A runtime that is being shut down panics at this, and there is no way to ask it first.
-            // Whoever waits here may well outlive it: another member that takes a partition over.
+            // Polling panics during runtime shutdown, which tokio offers no way to detect first.
+            // The waiter can outlive the runtime, such as another member taking over a partition.
             self.sleep = None;
             self.orphaned.insert(Bare.timer()).poll_at(at, cx)
         })

@@ -1,4 +1,4 @@
-//! How a [`MemoryLog`] is set up.
+//! Settings of a [`MemoryLog`].
 
 use std::collections::hash_map::RandomState;
 use std::fmt;
@@ -11,9 +11,9 @@ use procession_core::{
     Durability, Error, ErrorKind, LogInfo, LogUuid, Router, RoutingEpoch, SipRouter,
 };
 
-use crate::MemoryLog;
+use crate::log::{Clock, MemoryLog};
 
-/// Options of a [`MemoryLog`]; each has a default.
+/// Configures and creates a [`MemoryLog`].
 ///
 /// ```
 /// use procession_memory::MemoryLog;
@@ -30,8 +30,21 @@ pub struct MemoryLogBuilder {
     clock: Clock,
 }
 
-/// The wall clock, or one of a test's.
-pub(crate) type Clock = Box<dyn Fn() -> SystemTime + Send + Sync>;
+impl MemoryLog {
+    /// Creates a log with this many partitions and the default settings.
+    ///
+    /// # Panics
+    /// If `partitions` is zero.
+    #[must_use]
+    pub fn new(partitions: u32) -> Self {
+        Self::builder().partitions(partitions).build().expect("a log needs at least one partition")
+    }
+
+    /// Returns a builder with the default settings.
+    pub fn builder() -> MemoryLogBuilder {
+        MemoryLogBuilder::default()
+    }
+}
 
 impl Default for MemoryLogBuilder {
     fn default() -> Self {
@@ -47,19 +60,19 @@ impl Default for MemoryLogBuilder {
 }
 
 impl MemoryLogBuilder {
-    /// The name, for people; "memory" by default.
+    /// The name used in errors and logs; "memory" by default.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// How many partitions; 8 by default.
+    /// The number of partitions; 8 by default.
     pub const fn partitions(mut self, partitions: u32) -> Self {
         self.partitions = partitions;
         self
     }
 
-    /// Which group goes to which partition; [`SipRouter`] of seed 0 by default.
+    /// Maps keys to partitions; [`SipRouter`] with seed 0 by default.
     pub fn router(mut self, router: impl Router + 'static) -> Self {
         self.router = Arc::new(router);
         self
@@ -72,28 +85,29 @@ impl MemoryLogBuilder {
         self
     }
 
-    /// How much the log holds, in bytes of its records and 128 more for each; 1 GiB by default. At
-    /// the bound a record and the rest of its batch are refused with [`ErrorKind::Full`], until
-    /// [`MemoryLog::trim`] makes room.
+    /// The log's capacity; 1 GiB by default. Each record counts as its size plus 128 bytes. When
+    /// the log is full, a record and the rest of its batch are refused with [`ErrorKind::Full`],
+    /// until [`MemoryLog::trim`] frees space.
     pub const fn capacity_bytes(mut self, bytes: u64) -> Self {
         self.capacity_bytes = bytes;
         self
     }
 
-    /// Where log time comes from; the wall clock by default. When it falls, log time stands still.
+    /// The source of log time; the system clock by default. Log time never moves backwards, even if
+    /// this clock does.
     pub fn clock(mut self, clock: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.clock = Box::new(clock);
         self
     }
 
-    /// An empty log with an identity of its own.
+    /// Creates an empty log with a new identity.
     ///
     /// # Errors
-    /// [`ErrorKind::Config`] for no partition at all.
+    /// [`ErrorKind::Config`] if `partitions` is zero.
     pub fn build(self) -> Result<MemoryLog, Error> {
         let partitions = NonZeroU32::new(self.partitions).ok_or_else(|| {
             Error::new(ErrorKind::Config, format!("build memory log \"{}\"", self.name))
-                .with_hint("a log needs at least one partition")
+                .with_hint("a log needs at least one partition; set `partitions` to 1 or more")
         })?;
         let info = LogInfo {
             uuid: random_uuid(),
@@ -111,7 +125,7 @@ impl MemoryLogBuilder {
     }
 }
 
-/// `std` has no random numbers, but the seeds of its hash maps are.
+/// `std` has no random number generator, but its hash seeds are random.
 fn random_uuid() -> LogUuid {
     let half = || u128::from(RandomState::new().hash_one(0_u8));
     LogUuid::from_u128(half() << 64 | half())

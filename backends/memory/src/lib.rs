@@ -1,8 +1,7 @@
-//! The smallest honest backend of procession: a log and an offset store in this process's memory.
+//! An in-memory log and offset store for procession.
 //!
-//! It is two things: the reference for those who write a backend (read `log.rs` and `store.rs`
-//! beside the trait pages), and a fast double for tests. It passes the whole suite of
-//! `procession-conformance`.
+//! Use it to test handlers, or read `log.rs` and `store.rs` as a reference when writing a backend.
+//! It passes the whole `procession-conformance` suite.
 //!
 //! ```
 //! use procession_core::{Batch, Log, Outcome, Partition, Record};
@@ -16,9 +15,9 @@
 //! ```
 //!
 //! # Limits
-//! Nothing survives the process: receipts say *buffered*, and so does
-//! [`LogInfo::delivers`](procession_core::LogInfo::delivers). Clones share one state, so "reopen"
-//! means: keep a clone.
+//! Nothing survives the process: receipts and
+//! [`LogInfo::delivers`](procession_core::LogInfo::delivers) report *buffered*. Clones share their
+//! state, so keep a clone to simulate a restart.
 
 mod builder;
 mod log;

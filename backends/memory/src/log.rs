@@ -6,6 +6,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use procession_core::{
@@ -14,9 +15,11 @@ use procession_core::{
     Position, Producer, Receipt, Record, Sequence, Stored, Timestamp, Version, Want,
 };
 
-use crate::builder::Clock;
+use crate::store::MemoryStore;
 use crate::waiters::Waiters;
-use crate::{MemoryLogBuilder, MemoryStore};
+
+/// The source of log time.
+pub(crate) type Clock = Box<dyn Fn() -> SystemTime + Send + Sync>;
 
 /// How far a dead letter may exceed `record_bytes_max`. A consumer adds headers with the origin,
 /// the subscription's name and up to 4 KiB of error text.
@@ -25,12 +28,12 @@ const LETTER_HEADROOM: usize = 16 << 10;
 /// A log in memory. Clones are handles to the same log.
 ///
 /// # Ordering
-/// One lock orders all appends, and each is done when the call returns.
+/// One lock orders all appends. An append is complete when the call returns.
 ///
 /// # Durability
-/// *Buffered*: it survives nothing. A batch that asks for more is refused with
-/// [`ErrorKind::Unsupported`], and so is one with a [`Stamp`](procession_core::Stamp): repeats are
-/// not absorbed.
+/// *Buffered*: records do not survive the process. A batch is refused with
+/// [`ErrorKind::Unsupported`] if it asks for a higher durability or has a
+/// [`Stamp`](procession_core::Stamp), because this log does not deduplicate sends.
 #[derive(Clone)]
 pub struct MemoryLog(Arc<Shared>);
 
@@ -61,24 +64,10 @@ struct PartitionState {
     next: u64,
 }
 
-/// What a record costs beside its bytes.
+/// The capacity that a record uses in addition to its bytes.
 const RECORD_COST_BYTES: u64 = 128;
 
 impl MemoryLog {
-    /// A log with this many partitions and defaults for everything else.
-    ///
-    /// # Panics
-    /// If there are no partitions.
-    #[must_use]
-    pub fn new(partitions: u32) -> Self {
-        Self::builder().partitions(partitions).build().expect("a log has at least one partition")
-    }
-
-    /// Sets up a log.
-    pub fn builder() -> MemoryLogBuilder {
-        MemoryLogBuilder::default()
-    }
-
     pub(crate) fn open(info: LogInfo, capacity_bytes: u64, clock: Clock) -> Self {
         let state = State {
             partitions: (0..info.partitions.get()).map(|_| PartitionState::default()).collect(),
@@ -126,9 +115,9 @@ impl MemoryLog {
         self.0.membership.clone()
     }
 
-    /// Removes the records of a partition below `offset`: reading them is
-    /// [`Trimmed`](ErrorKind::Trimmed) from now on, and their room is free. Above the end it
-    /// removes everything there is.
+    /// Deletes a partition's records below `offset` and frees their capacity. Reading them then
+    /// fails with [`Trimmed`](ErrorKind::Trimmed). An offset past the end deletes all of the
+    /// partition's records.
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) for a partition that does not exist.
@@ -153,12 +142,12 @@ impl MemoryLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held; were it so, the lists would still be whole.
+        // The state stays consistent even if a holder of the lock panics.
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn error(&self, kind: ErrorKind, doing: &str, partition: Partition) -> Error {
-        // A log does not know its place in a subscription: it is the only one it speaks of.
+        // A log does not know its index in a subscription, so it reports index 0.
         let partition = PartitionId::new(LogId::new(0), partition);
         Error::new(kind, format!("{doing} \"{}\"", self.0.info.name)).in_partition(partition)
     }
@@ -169,14 +158,14 @@ impl MemoryLog {
             return error;
         }
         error.with_hint(format!(
-            "the record has {} bytes, the limit is {}; raise `record_bytes_max` or keep the body elsewhere",
+            "the record has {} bytes, the limit is {}; raise `record_bytes_max` or store the payload elsewhere",
             record.size_bytes(),
             self.0.info.record_bytes_max
         ))
     }
 
     /// Why the record cannot be stored, if so.
-    fn objection(&self, state: &State, partition: Partition, record: &Record) -> Option<ErrorKind> {
+    fn check(&self, state: &State, partition: Partition, record: &Record) -> Option<ErrorKind> {
         let Shared { info, capacity_bytes, .. } = &*self.0;
         let excess = record.size_bytes().saturating_sub(info.record_bytes_max);
         let is_letter = || record.headers().get(LETTER_HEADER).is_some();
@@ -201,8 +190,8 @@ impl Log for MemoryLog {
     fn append(&self, batch: Batch) -> Appending {
         let Batch { records, durability, stamp, permit } = batch;
         let info = &self.0.info;
-        // The first objection that the rest of the batch shares. Were only the record that is too
-        // much for the room left out, a smaller one of its group could take its place in the order.
+        // An error that applies to the rest of the batch. If only the record that does not fit were
+        // refused, a smaller record of its group could overtake it.
         let beyond = stamp.is_some() || durability.is_some_and(|d| d > info.delivers);
         let mut all = beyond.then_some(ErrorKind::Unsupported);
         let now = Timestamp::from((self.0.clock)());
@@ -210,7 +199,7 @@ impl Log for MemoryLog {
         state.log_time = state.log_time.max(now);
         let version = state.version;
         let outcomes = records.into_iter().map(|(partition, record)| {
-            match all.or_else(|| self.objection(&state, partition, &record)) {
+            match all.or_else(|| self.check(&state, partition, &record)) {
                 None => {
                     state.version = version + 1;
                     Outcome::Stored(state.store(info, partition, record))
@@ -226,7 +215,7 @@ impl Log for MemoryLog {
         });
         let outcomes: OneOrMany<Outcome> = outcomes.collect();
         let waiters = (state.version > version).then(|| state.waiters.take());
-        // Both wakers and a permit that comes home may call us again: not under the lock.
+        // Waking and dropping the permit can call back into the log, so unlock first.
         drop(state);
         drop(permit);
         waiters.into_iter().flatten().for_each(std::task::Waker::wake);
@@ -263,7 +252,7 @@ impl Log for MemoryLog {
             Position::Earliest => Ok(partition.earliest()),
             Position::End => Ok(partition.end()),
             Position::Time(time) => Ok(partition.at(time)),
-            _ => Err(Error::new(ErrorKind::Unsupported, "ask a memory log for its ends")),
+            _ => Err(Error::new(ErrorKind::Unsupported, "look up this position in a memory log")),
         };
         state.partitions.iter().map(end).collect()
     }
@@ -346,7 +335,7 @@ impl Future for Changed<'_> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Version> {
         let log = self.log;
-        // Looking and registering are one step under the lock: no change falls in between.
+        // Check and register under one lock, so that no change is missed.
         let mut state = log.lock();
         if state.version > self.seen.0 {
             return Poll::Ready(Version(state.version));

@@ -10,10 +10,9 @@ use procession_core::{
 
 /// An offset store in memory. Clones are handles to the same store.
 ///
-/// It keeps progress as bytes, as a real store does: whatever does not survive
-/// [`Progress::to_bytes`] does not survive here.
+/// It stores progress as bytes, like a real store, so tests also exercise [`Progress::to_bytes`].
 ///
-/// Bounded by the keys that were ever claimed: subscriptions times partitions.
+/// It keeps one entry for every subscription and partition that was ever claimed.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore(Arc<Mutex<HashMap<Key, Entry>>>);
 
@@ -32,7 +31,7 @@ impl MemoryStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, Entry>> {
-        // Nothing panics while it is held; were it so, the map would still be whole.
+        // The map stays consistent even if a holder of the lock panics.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! Those who wait for the log to change.
+//! Wakers of the tasks that wait for the log to change.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -20,7 +20,7 @@ impl Waiters {
         self.waiting.insert(id, waker.clone());
     }
 
-    /// The waiter is gone.
+    /// Removes a dropped waiter.
     pub(crate) fn remove(&mut self, id: u64) {
         self.waiting.remove(&id);
     }
