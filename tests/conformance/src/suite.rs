@@ -1,9 +1,9 @@
 //! The macros: one named `#[test]` per check.
 
-/// Every check of [`log`](crate::log) as a `#[test]`, in a module `log_suite`.
+/// Generates a `#[test]` for every check in [`log`](crate::log), in a module `log_suite`.
 ///
-/// Takes an expression of a [`LogFactory`](crate::LogFactory), which is evaluated anew for each
-/// check. To run the suite over several factories, put each call into a module of its own.
+/// Takes a [`LogFactory`](crate::LogFactory) expression, which is evaluated once per check. To test
+/// several factories, put each call in its own module.
 ///
 /// If the backend needs a server, write `#[ignore = "reason"]` before the expression. Every test then
 /// has that attribute.
@@ -68,9 +68,9 @@ macro_rules! log_suite {
     };
 }
 
-/// Every check of [`store`](crate::store) as a `#[test]`, in a module `store_suite`.
+/// Generates a `#[test]` for every check in [`store`](crate::store), in a module `store_suite`.
 ///
-/// Takes an expression of a [`StoreFactory`](crate::StoreFactory), which is evaluated anew for each
+/// Takes a [`StoreFactory`](crate::StoreFactory) expression, which is evaluated once per
 /// check: `procession_conformance::store_suite!(MyStores);`
 ///
 /// Accepts `#[ignore = "reason"]` before the expression, like [`log_suite!`](crate::log_suite).
@@ -102,11 +102,11 @@ macro_rules! store_suite {
     };
 }
 
-/// Every check of [`executor`](crate::executor) as a `#[test]`, in a module `executor_suite`.
+/// Generates a `#[test]` for every check in [`executor`](crate::executor), in `executor_suite`.
 ///
 /// Takes a closure from an [`ExecutorSetup`](crate::ExecutorSetup) to an executor, or to a
-/// [`Subject`](crate::Subject) where a knob is lacking. It is evaluated anew for each check, and
-/// called as often as the check needs executors.
+/// [`Subject`](crate::Subject) if it lacks a capability. The closure is evaluated once per check, and
+/// called once per executor that the check needs.
 ///
 /// ```no_run
 /// use procession_core::{Chains, ChainsOptions};

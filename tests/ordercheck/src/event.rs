@@ -1,9 +1,9 @@
-//! What one line of a history says, once it is known to be well formed.
+//! The events of a history.
 
-/// The bytes that name a group; a string and its bytes in hex are the same group.
+/// A group's key. A string and its bytes in hex are the same group.
 pub type Group = Vec<u8>;
 
-/// A record, as seen by one subscription.
+/// A record's position and group, as one subscription sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Place<T = String, G = Group> {
     /// The subscription (`s`).
@@ -16,7 +16,7 @@ pub struct Place<T = String, G = Group> {
     pub group: G,
 }
 
-/// A member under one epoch of its ownership.
+/// A member and the epoch of its claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner<T = String> {
     /// The member (`m`).
@@ -25,14 +25,14 @@ pub struct Owner<T = String> {
     pub epoch: i64,
 }
 
-/// How a send went, as far as the producer knows.
+/// The result of a send, as the producer saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     /// Acknowledged.
     Ok,
     /// Refused.
     Fail,
-    /// Neither is known.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -41,7 +41,7 @@ pub enum Sent {
 pub enum Verdict {
     /// The record is done.
     Ok,
-    /// It may be tried again; the word is the one of the history.
+    /// The turn did not succeed and may be retried. Holds the verdict's name in the history.
     NotOk(&'static str),
 }
 
@@ -60,26 +60,26 @@ impl Verdict {
 /// What a sink did with an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// It took place.
+    /// The effect was applied.
     Applied,
-    /// It had taken place already.
+    /// The effect had already been applied.
     Duplicate,
-    /// Its epoch was too old.
+    /// The effect was rejected because its epoch was stale.
     Fenced,
 }
 
-/// How a commit went.
+/// The result of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Committed {
     /// Durable.
     Ok,
-    /// Not taken.
+    /// Rejected.
     Refused,
-    /// Neither is known.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// A way to be terminal that is not a good end.
+/// How a record became terminal without succeeding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parting {
     /// `skip`.
@@ -94,7 +94,7 @@ pub enum Parting {
 
 /// One event of a history.
 ///
-/// Its texts are its own, unless they are borrowed from the line they were read from.
+/// The type parameters allow strings and keys to be owned (the default) or borrowed from the line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are those of the format, spelled out")]
 pub enum Event<T = String, G = Group> {
@@ -104,17 +104,17 @@ pub enum Event<T = String, G = Group> {
     Stored { partition: i64, offset: i64, group: G, seq: Option<i64> },
     /// A member owns a partition.
     Own { sub: T, partition: i64, owner: Owner<T> },
-    /// A member gives a partition up.
+    /// A member releases or loses a partition.
     Drop { sub: T, partition: i64, owner: Owner<T>, drained: bool },
     /// A turn starts.
     Begin { place: Place<T, G>, attempt: i64, owner: Owner<T> },
     /// A turn ends.
     End { place: Place<T, G>, attempt: i64, owner: Owner<T>, verdict: Verdict },
-    /// A sink's answer.
+    /// A sink's result for an effect.
     Effect { place: Place<T, G>, seq: Option<i64>, owner: Owner<T>, result: Applied },
-    /// The record is terminal without a good end.
+    /// A record is skipped, dead-lettered or parked.
     Part { place: Place<T, G>, parting: Parting, why: T },
-    /// A dead or parked record is put back.
+    /// A dead-lettered or parked record is redriven.
     Redrive { place: Place<T, G> },
     /// Progress: the next offset, and what is finished above it.
     Commit {
@@ -125,19 +125,19 @@ pub enum Event<T = String, G = Group> {
         owner: Owner<T>,
         result: Committed,
     },
-    /// Progress is moved on purpose.
+    /// Progress is reset deliberately.
     Reset { sub: T, partition: i64, offset: i64 },
     /// The group is written to a partition from now on.
     Route { group: G, partition: i64, epoch: i64 },
-    /// What was stored before a routing epoch is terminal.
+    /// All records stored before this routing epoch are terminal.
     Barrier { group: G, epoch: i64 },
-    /// A member is gone.
+    /// A member crashes.
     Crash { member: T },
-    /// A member stands still.
+    /// A member is paused.
     Pause { member: T },
-    /// A member goes on.
+    /// A paused member resumes.
     Resume { member: T },
-    /// The log begins at an offset.
+    /// Records below this offset are deleted.
     Trim { partition: i64, offset: i64 },
     /// The run is over.
     Finish,

@@ -1,10 +1,9 @@
-//! One event as a line for a person.
+//! Describes events in words.
 
 use crate::event::{Applied, Event, Parting, Place, Verdict};
 use crate::report::shown;
 
-/// Whether an event is part of the story of a group: it names the group, or it is about a
-/// member, or about a partition of those given.
+/// Whether an event is relevant to a group: it names the group, a member, or one of `partitions`.
 pub fn concerns(event: &Event, group: &[u8], partitions: &[i64]) -> bool {
     match event {
         Event::Send { group: other, .. }
@@ -25,7 +24,7 @@ pub fn concerns(event: &Event, group: &[u8], partitions: &[i64]) -> bool {
     }
 }
 
-/// The partition an event puts its group in, where it does.
+/// The partition that the event assigns to its group, if any.
 pub fn partition(event: &Event) -> Option<i64> {
     match event {
         Event::Stored { partition, .. } | Event::Route { partition, .. } => Some(*partition),
@@ -34,7 +33,7 @@ pub fn partition(event: &Event) -> Option<i64> {
     }
 }
 
-/// Says in words what an event says in fields.
+/// Describes an event in one line.
 pub fn explain(event: &Event) -> String {
     match event {
         Event::Send { seq, result, .. } => format!("send of seq {seq}: {result:?}").to_lowercase(),
@@ -49,7 +48,7 @@ pub fn explain(event: &Event) -> String {
         Event::Drop { sub, partition, owner, drained } => {
             let how = if *drained { "drained" } else { "lost" };
             let (member, sub, epoch) = (word(&owner.member), word(sub), owner.epoch);
-            format!("{member} gives partition {partition} up for {sub}, epoch {epoch}, {how}")
+            format!("{member} releases partition {partition} for {sub}, epoch {epoch}, {how}")
         }
         Event::Begin { place, attempt, owner } => {
             let (member, epoch) = (word(&owner.member), owner.epoch);
@@ -98,8 +97,8 @@ pub fn explain(event: &Event) -> String {
         }
         Event::Barrier { epoch, .. } => format!("barrier of routing epoch {epoch}"),
         Event::Crash { member } => format!("{} crashes", word(member)),
-        Event::Pause { member } => format!("{} stands still", word(member)),
-        Event::Resume { member } => format!("{} goes on", word(member)),
+        Event::Pause { member } => format!("{} pauses", word(member)),
+        Event::Resume { member } => format!("{} resumes", word(member)),
         Event::Trim { partition, offset } => format!("partition {partition} trimmed to {offset}"),
         Event::Finish => "finish".to_owned(),
     }

@@ -1,9 +1,10 @@
-//! Judges the order of a recorded run.
+//! Checks a recorded run for ordering violations, loss and duplicates.
 //!
-//! A history is one JSON object a line: what producers sent, what the log stored, which turns
-//! began and ended, what sinks applied, what was committed. [`Checker`] reads it line by line and
-//! says which of fifteen promises it breaks, and with which lines it shows that. It knows nothing
-//! of the system that wrote the history.
+//! A *history* has one JSON object per line: sends, stored records, the start and end of turns,
+//! effects and commits. [`Checker`] reads it line by line and reports which of fifteen rules (A1 to
+//! A15) it breaks, with the lines that show it. The checker is independent of the system that wrote
+//! the history. [`Recorder`] writes histories, and the crate's README describes the format and the
+//! rules.
 //!
 //! ```
 //! use procession_ordercheck::{Checker, Options};
@@ -17,37 +18,40 @@
 //! # Ok::<(), procession_ordercheck::Malformed>(())
 //! ```
 //!
-//! Memory grows with the live groups, the open offsets, and about seven bytes for each stored record;
-//! the README says what else costs.
-//! Beside that, what a sound run has little of costs an entry of a map each: a record whose seq only
-//! a later line gives, a `stored` line that contradicts one before it, a barrier. A group whose
-//! routing epoch fell is judged by looking through all that waits in it, which is slow.
+//! Memory grows with the live groups and open offsets, plus about seven bytes per stored record;
+//! the README lists other costs. Rare events cost one map entry each: a record whose `seq` appears
+//! only in a later line, a `stored` line that contradicts an earlier one, and a barrier. Checking a
+//! group whose routing epoch decreased scans all its waiting records, which is slow.
 //!
-//! # How often one fault is counted
+//! # How anomalies are counted
 //!
-//! A1, A3, A8, A13 and A15 once for each turn that begins or ends where it must not, A8 also once for
-//! each record stored off its route; A2 and A9 once for each record that comes late; A6 and A7 once
-//! for each commit, effect or claim; A5 once for each record and subscription, at the first commit
-//! that covers it too early; A10 once for each record, group and reason; A11 once for each crash or
-//! handoff that cost too much, and once for each replay without one; A12 once for each effect too
-//! many; A4 and A14 once for each record and subscription, A4 once for each send.
+//! | Rule | Reported once per |
+//! |---|---|
+//! | A1, A3, A8, A13, A15 | Turn that begins or ends where it must not; A8 also per record stored off its route |
+//! | A2, A9 | Late record |
+//! | A4, A14 | Record and subscription; A4 also per send |
+//! | A5 | Record and subscription, at the first commit that covers it too early |
+//! | A6, A7 | Commit, effect or claim |
+//! | A10 | Record, group and reason |
+//! | A11 | Crash or handoff with too many replays, and replay without either |
+//! | A12 | Extra effect |
 //!
-//! # Where the format leaves it open
+//! # Edge cases
 //!
-//! - A record that is not stored yet has the place it would have now: that of the last route to its
-//!   partition, or else of the last route. What is said of it then keeps that place.
-//! - A record logged late belongs to the route of the one behind it in its partition.
-//! - Of a routing epoch that is routed twice, the last route before the record was stored counts.
-//!   Between partitions whose epochs are equal nothing is later than anything.
-//! - A redrive proves nothing: a record that was never terminal is not made so by it (A5). It takes
-//!   the record out of A3, though, and A13 judges from there.
-//! - A later `stored` of an offset adds the seq that the first one lacks. Of lines that contradict
-//!   each other (A10) each still answers its send (A4), and may be inverted (A9) or of a send that
-//!   failed (A10). A record without a seq answers one `ok` send of its group, the lowest open.
-//! - `--allow-backlog` goes by the offsets that commits cover, `ok` or `unknown`, whether or not a
+//! - A record that is not stored yet belongs to the last route to its partition, or else to the
+//!   last route. Events about it keep that position.
+//! - A record logged late belongs to the route of the next record in its partition.
+//! - If a routing epoch is routed twice, the last route before the record was stored counts.
+//!   Partitions with equal epochs are not ordered relative to each other.
+//! - A redrive does not make a record terminal (A5). It does exempt the record from A3, and A13
+//!   applies from then on.
+//! - A later `stored` line for an offset supplies a missing `seq`. Contradicting lines (A10) each
+//!   still match their send (A4), and can be inverted (A9) or belong to a failed send (A10). A
+//!   record without a `seq` matches the lowest unmatched `ok` send of its group.
+//! - `--allow-backlog` uses the offsets that `ok` or `unknown` commits cover, whether or not a
 //!   record is stored at each.
-//! - A group park outlasts a `trim` and a `reset`. A record that was trimmed, redriven and then passed
-//!   by a reset is terminal again, even if a second reset goes back below it.
+//! - A group stays parked across `trim` and `reset`. A record that was trimmed, redriven and then
+//!   passed by a reset is terminal again, even if a second reset goes back below it.
 
 mod check;
 mod event;

@@ -1,5 +1,4 @@
-//! `ordercheck`: reads a history, prints a line per anomaly and the counts, draws it, or tells the
-//! story of a group.
+//! The `ordercheck` CLI: checks, plots or explains a history.
 
 mod input;
 
@@ -12,10 +11,10 @@ use procession_ordercheck::{Checker, Options, Plot, Report, explain, hex, parse}
 
 use crate::input::each_line;
 
-/// Judges the order of a recorded run.
+/// Check a recorded run for ordering violations, loss and duplicates
 ///
-/// A history is one JSON object a line: what was sent, stored, begun, ended, applied, committed, and
-/// who owned what. The README of this crate has the format, and what each anomaly means.
+/// A history has one JSON object per line: sends, stored records, turns, effects, commits and
+/// ownership changes. The crate's README describes the format and the rules A1 to A15.
 #[derive(Debug, Parser)]
 #[command(name = "ordercheck", version)]
 #[command(after_help = "Examples:
@@ -24,7 +23,7 @@ use crate::input::each_line;
   ordercheck explain history.jsonl --group case-7
   ordercheck plot history.jsonl --out history.html
 
-Exit codes: 0 sound, 1 anomalies, 2 malformed or unreadable: no verdict.")]
+Exit codes: 0 no anomalies, 1 anomalies found, 2 the history is malformed or unreadable.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -32,11 +31,11 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Name every anomaly of a history. Exit 0: none; 1: some; 2: no verdict.
+    /// Print every anomaly in a history, then the counts
     Check(Check),
-    /// Tell the story of one group, a line an event. Exit 2 where the history is malformed.
+    /// Print the events of one group, one per line
     Explain(Explain),
-    /// Judge a history and draw it: groups as lanes over time, anomalies marked. Exit as of `check`.
+    /// Check a history and plot it as HTML, with one lane per group and anomalies marked
     Plot(PlotArgs),
 }
 
@@ -44,37 +43,37 @@ enum Command {
 struct PlotArgs {
     #[command(flatten)]
     check: Check,
-    /// The page to write, in place of what is there: HTML that needs no other file.
+    /// The self-contained HTML file to write; replaced if it exists
     #[arg(long, value_name = "X.html")]
     out: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
 struct Explain {
-    /// The history, one JSON object a line; `-` is standard input.
+    /// The history file, or `-` for standard input
     file: PathBuf,
-    /// The group: its text, or `hex:` and its bytes.
+    /// The group's key: text, or bytes such as `hex:00ff`
     #[arg(long)]
     group: String,
 }
 
 #[derive(Debug, clap::Args)]
 struct Check {
-    /// The history, one JSON object a line; `-` is standard input.
+    /// The history file, or `-` for standard input
     file: PathBuf,
-    /// Judge A11: how many replays one crash or handoff may cost.
+    /// Check A11: allow at most N replays per crash or handoff
     #[arg(long, value_name = "N")]
     max_replay: Option<u64>,
-    /// Judge A12: no effect of a record may be applied twice.
+    /// Check A12: no effect is applied twice
     #[arg(long)]
     dedup: bool,
-    /// Let A14 permit what was never begun and lies above every commit.
+    /// In A14, allow records that never started and are above every commit
     #[arg(long)]
     allow_backlog: bool,
-    /// Judge A15: after a dead record nothing later of its group ends ok.
+    /// Check A15: no record of a group succeeds after a dead-lettered one
     #[arg(long)]
     cascade: bool,
-    /// What a group is one in: with `partition`, A8 and A9 are not judged.
+    /// The scope of a group's identity; `partition` disables A8 and A9
     #[arg(long, value_enum, default_value_t = Scope::Topic)]
     scope: Scope,
 }
@@ -138,7 +137,7 @@ fn plot(args: &PlotArgs) -> Result<Report, String> {
     each_line(&args.check.file, |_, text| plot.line(text).map_err(|error| error.to_string()))?;
     let (report, page) = plot.finish(&args.check.file.display().to_string());
     std::fs::write(&args.out, page)
-        .map_err(|error| format!("write {}: {error}", args.out.display()))?;
+        .map_err(|error| format!("cannot write {}: {error}", args.out.display()))?;
     Ok(report)
 }
 
@@ -164,5 +163,5 @@ fn tell(args: &Explain) -> Result<(), String> {
 fn group(name: &str) -> Result<Vec<u8>, String> {
     let Some(digits) = name.strip_prefix("hex:") else { return Ok(name.as_bytes().to_vec()) };
     let bytes = hex(digits);
-    bytes.ok_or_else(|| format!("{digits:?} is not bytes in hex"))
+    bytes.ok_or_else(|| format!("{digits:?} is not valid hex; use two digits per byte"))
 }

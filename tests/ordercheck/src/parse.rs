@@ -7,12 +7,12 @@ use serde_json::{Map, Value};
 use crate::event::{Applied, Committed, Event, Group, Owner, Parting, Place, Sent, Verdict};
 use crate::fast;
 
-/// A history that cannot be judged, and why.
+/// The reason that a history cannot be checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Malformed {
-    /// The line, from 1.
+    /// The line number, from 1.
     pub line: u64,
-    /// The column, from 1, where the fault has one.
+    /// The column, from 1, if known.
     pub column: Option<usize>,
     /// What is wrong.
     pub why: String,
@@ -30,7 +30,8 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// Reads one line: its ticket and its event. `line` is only for the error.
+/// Parses one line into its ticket (sequence number) and its event. `line` is used only in the
+/// error.
 ///
 /// # Errors
 /// When the line is not one well-formed event.
@@ -286,7 +287,7 @@ fn unlisted(field: &'static str, value: &str) -> Fault {
     (field, format!("{field} is {value:?}, which is not one of its values"))
 }
 
-/// The bytes of hex digits of either case, in pairs.
+/// Decodes pairs of hex digits, in either case.
 pub fn hex(digits: &str) -> Option<Vec<u8>> {
     let nibbles: Option<Vec<u8>> =
         digits.chars().map(|digit| digit.to_digit(16).map(|nibble| nibble as u8)).collect();

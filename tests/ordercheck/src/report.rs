@@ -1,4 +1,4 @@
-//! What a checked history showed: its anomalies and its counts.
+//! The result of a check: anomalies and counts.
 
 use std::fmt;
 
@@ -21,16 +21,16 @@ const NAMES: [&str; 15] = [
     "cascade",
 ];
 
-/// One place where the history breaks a rule.
+/// One violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
     /// The number of the rule: 3 is A3.
     pub code: usize,
-    /// The group, where the rule is about one.
+    /// The group, if the rule concerns one.
     pub group: Option<Vec<u8>>,
-    /// The partition, where there is one.
+    /// The partition, if any.
     pub partition: Option<i64>,
-    /// The offset, where there is one.
+    /// The offset, if any.
     pub offset: Option<i64>,
     /// The lines that show it, ascending.
     pub lines: Vec<u64>,
@@ -79,7 +79,7 @@ pub(crate) fn shown(group: &[u8]) -> String {
     }
 }
 
-/// How much happened. A run without retries or handoffs proves little about them.
+/// What the history contains. A run without retries or handoffs is no evidence about them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Lines.
@@ -88,40 +88,40 @@ pub struct Counts {
     pub groups: u64,
     /// Turns begun.
     pub turns: u64,
-    /// Turns begun as an attempt above the first.
+    /// Turns with an attempt number above 1.
     pub retries: u64,
-    /// Members gone.
+    /// Member crashes.
     pub crashes: u64,
     /// Claims of a partition after its first.
     pub handoffs: u64,
-    /// Turns of records that had already ended well.
+    /// Turns of records that had already succeeded.
     pub replays: u64,
     /// Turns that outlived the epoch of their member.
     pub zombies: u64,
 }
 
-/// The verdict over a whole history.
+/// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// By the last line of each.
+    /// The anomalies, ordered by the last line of each.
     pub anomalies: Vec<Anomaly>,
-    /// How much happened.
+    /// What the history contains.
     pub counts: Counts,
 }
 
 impl Report {
-    /// How many anomalies there are of one code.
+    /// The number of anomalies of one rule: 3 for A3.
     pub fn count(&self, code: usize) -> usize {
         self.anomalies.iter().filter(|anomaly| anomaly.code == code).count()
     }
 
-    /// Whether nothing is wrong.
+    /// Whether there are no anomalies.
     pub fn is_sound(&self) -> bool {
         self.anomalies.is_empty()
     }
 }
 
-/// A line an anomaly, then the line of counts.
+/// One line per anomaly, then a line of counts.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for anomaly in &self.anomalies {

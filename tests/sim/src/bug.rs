@@ -1,5 +1,4 @@
-//! Faults of the product that are put in on purpose: a simulation that finds none of them proves
-//! nothing.
+//! Bugs injected into the library, to check that the simulation detects them.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -12,22 +11,22 @@ use procession_file::disk::{Fault, FaultOp, MemoryDisk};
 
 use crate::plan::ConsumerPlan;
 
-/// A fault that can be put in.
+/// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bug {
     /// A record that failed counts as done, as if it were completed in a `finally`.
     FinishesFailures,
-    /// A record counts as done when its turn begins: its successor overtakes it.
+    /// A record counts as done when its turn begins, so its successor overtakes it.
     Overtakes,
-    /// Syncs of segments say that all is well, and nothing is durable.
+    /// Segment syncs succeed without making anything durable.
     LosesSyncs,
-    /// A claim begins one record too far.
+    /// A claim starts one record too late.
     StartsTooFar,
 }
 
 impl Bug {
-    /// All of them, by name.
+    /// Every bug, with its name.
     pub const ALL: [(&'static str, Self); 4] = [
         ("finishes-failures", Self::FinishesFailures),
         ("overtakes", Self::Overtakes),

@@ -1,11 +1,11 @@
-//! What the runs went through: a run in which nothing happens proves nothing.
+//! Counts the events that runs exercised.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 macro_rules! coverage {
     ($($(#[doc = $doc:literal])+ $name:ident,)*) => {
-        /// How often each thing happened, in one run or in many.
+        /// Event counts of one or more runs.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct Coverage {
@@ -18,7 +18,7 @@ macro_rules! coverage {
                 $(self.$name += other.$name;)*
             }
 
-            /// Each by its name.
+            /// Every counter, with its name.
             #[must_use]
             pub fn all(&self) -> Vec<(&'static str, u64)> {
                 vec![$((stringify!($name), self.$name),)*]
@@ -30,9 +30,9 @@ macro_rules! coverage {
 coverage! {
     /// Runs.
     seeds,
-    /// Turns begun, as the history has them.
+    /// Turns started, according to the history.
     turns,
-    /// Members that crashed, as the history has them.
+    /// Member crashes, according to the history.
     crashes,
     /// Times that the process or the machine died with something written and not synced.
     crashes_in_write,
@@ -40,22 +40,21 @@ coverage! {
     kills,
     /// Power cuts.
     power_cuts,
-    /// Partitions that changed hands, as the history has them.
+    /// Partition handoffs, according to the history.
     handoffs,
-    /// Of these, the ones that were taken by force.
+    /// Handoffs that were forced.
     forced,
     /// Attempts after the first.
     retries,
-    /// Turns of records that had ended well before.
+    /// Turns of records that had already succeeded.
     replays,
-    /// Turns begun while another record of their group waited: had nobody held them, they could have
-    /// overlapped.
+    /// Turns that started while another record of their group waited, and so could have overlapped.
     overlap_opportunities,
     /// Turns that ran beside a newer owner.
     zombies,
     /// Effects that the sink refused.
     fenced_effects,
-    /// Effects that the sink had already.
+    /// Effects that the sink had already applied.
     duplicate_effects,
     /// Commits that the store refused.
     fenced_commits,
@@ -63,37 +62,37 @@ coverage! {
     torn_tails,
     /// Recoveries.
     recoveries,
-    /// Sends that a full disk handed back.
+    /// Sends refused because the disk was full.
     full_disk_refusals,
-    /// Sends of which nobody knows what became.
+    /// Sends with an unknown outcome.
     unknown_sends,
     /// Logs that stopped at a failed write or sync.
     poisoned,
-    /// Members that stood still.
+    /// Member stalls.
     stalls,
-    /// Of these, the ones that outlasted their session.
+    /// Stalls that outlasted the session.
     expiries,
     /// Turns that panicked.
     panics,
     /// Turns that blocked their thread.
     blocks,
-    /// Runs of members that ended with a record that failed for good.
+    /// Members that stopped at a permanently failed record.
     exhausted,
-    /// Records that failed for good and were skipped, or moved to a log.
+    /// Permanently failed records that were skipped or moved to a log.
     removed,
-    /// Times that somebody ordered everything back.
+    /// Requests to redrive all records.
     redrives,
-    /// Records that came back.
+    /// Records redriven.
     redriven,
-    /// Questions to the progress store that went wrong.
+    /// Failed requests to the offset store.
     store_troubles,
     /// Jumps of either clock.
     clock_jumps,
-    /// Segments that were begun.
+    /// Segments created.
     rolls,
-    /// Bits turned over at rest.
+    /// Bits flipped on disk.
     flips,
-    /// Syncs that lied.
+    /// Syncs that succeeded without making data durable.
     lost_syncs,
     /// Steps of the scheduler.
     steps,

@@ -8,13 +8,13 @@ use procession_ordercheck::{Checker, Options};
 use crate::run::{Broken, Outcome};
 use crate::world::World;
 
-/// What is wrong with a run.
+/// Why a run failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The anomaly of the history (`A3`), or the promise of the run's own that is broken (`lost`,
-    /// `stuck`, `panic` …).
+    /// The `ordercheck` rule (`A3`) or the simulation's own check (`lost`, `stuck`, `panic` …) that
+    /// failed.
     pub code: String,
-    /// In words.
+    /// A description.
     pub why: String,
 }
 

@@ -1,28 +1,26 @@
-//! Deterministic simulation of procession: the real executor, consumer, producer and file log, over
-//! a disk, a clock and a scheduler that a seed decides.
+//! Deterministic simulation of procession: the real executor, consumer, producer and file log on a
+//! simulated disk, clock and scheduler.
 //!
-//! One seed is one run, and the same run every time, to the byte of its history. A run has several
-//! members and producers, a process that is killed, a machine that loses power, a disk that fails,
-//! fills up and tears writes, clocks that jump, members that stand still for longer than their
-//! session. Then the faults end, and everything must drain. The checker of
-//! `procession-ordercheck` judges the history; beside it the run knows which records were
-//! acknowledged, and looks for them.
+//! A seed determines a run, down to the bytes of its history. A run has several members and
+//! producers, and injects process kills, power cuts, disk errors, full disks, torn writes, clock
+//! jumps and stalls that outlast a session. Then the faults stop, and every record must finish.
+//! `procession-ordercheck` checks the history, and the run also checks that no acknowledged record
+//! is lost.
 //!
-//! [`Simulation`] is for users: it takes *their* handler through the same. [`run()`] is for the
-//! product itself; so is the program:
+//! Use [`Simulation`] to test your own handler. [`run()`] and the binary test the library itself:
 //!
 //! ```sh
 //! cargo run --release -p procession-sim -- --seeds 10000
 //! cargo run --release -p procession-sim -- --seed 17 --out history.jsonl
 //! ```
 //!
-//! | seen as | is really |
+//! | Component | Simulated by |
 //! |---|---|
-//! | [`procession_file::disk::MemoryDisk`] | pages that survive a power cut or do not |
-//! | a clock, timers | numbers: nothing waits |
-//! | tasks | a list, of which the seed takes the next that was woken |
-//! | the threads of the log | [`procession_file::Steps`], one unit of work at a time |
-//! | members | consumers of the product, with its own membership or one with sessions |
+//! | Disk | [`procession_file::disk::MemoryDisk`], whose unsynced pages may be lost in a power cut |
+//! | Clock and timers | A counter, so nothing waits |
+//! | Tasks | A list, from which the seed picks the next woken task |
+//! | The log's threads | [`procession_file::Steps`], one unit of work at a time |
+//! | Members | Real consumers, with local membership or a coordinator with sessions |
 
 mod bug;
 mod clock;
@@ -53,7 +51,7 @@ pub use shrink::shrink;
 pub use simulation::{Failed, Simulation};
 pub use work::Stage;
 
-/// Runs a plan: the product under faults, with a handler that is slow, fails, panics and blocks.
+/// Runs a plan against the library, with a handler that is slow, fails, panics and blocks.
 ///
 /// ```
 /// use procession_sim::{Plan, run};

@@ -1,4 +1,4 @@
-//! Runs seeds, says what they went through, and makes a short run of one that fails.
+//! The simulator's CLI: runs seeds, prints coverage, and shrinks a failing run.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,41 +10,41 @@ use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use procession_sim::{Bug, Coverage, Outcome, Plan, run, shrink};
 
-/// Simulates procession: one seed, one run, the same every time.
+/// Run deterministic simulations of procession, one per seed
 ///
-/// The last line says what the runs came to. Exit code 0 if nothing was wrong, 1 if anything was, 2
-/// if the command makes no sense. A seed that fails is shrunk to a short run that fails in the same
-/// way, whose history is written.
+/// The last line summarises the runs. A failing seed is shrunk to a short run with the same
+/// failure, and its history is written to a file. Exit codes: 0 all runs passed, 1 a run failed, 2
+/// bad usage.
 #[derive(Parser)]
 #[command(name = "procession-sim")]
 struct Args {
-    /// How many seeds to run, from `--from` on.
+    /// The number of seeds to run, starting at `--from`
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Runs this seed alone.
+    /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// Where to write the history: of `--seed`, or of the shortest run that fails.
+    /// Write the history of `--seed`, or of the shortest failing run, to this file
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Threads that run seeds; one a core unless told otherwise.
+    /// The number of threads; one per core by default
     #[arg(long)]
     jobs: Option<usize>,
-    /// Puts a fault into the product, to see that it is found: finishes-failures, overtakes,
-    /// loses-syncs, starts-too-far.
+    /// Inject a bug to check that it is detected: finishes-failures, overtakes, loses-syncs or
+    /// starts-too-far
     #[arg(long, value_parser = bug)]
     plant: Option<Bug>,
-    /// Says how often each thing happened, not only what the last line has.
+    /// Print every coverage counter, not only those of the last line
     #[arg(long)]
     coverage: bool,
 }
 
 fn bug(name: &str) -> Result<Bug, String> {
     let found = Bug::ALL.into_iter().find(|(known, _)| *known == name);
-    found.map(|(_, bug)| bug).ok_or_else(|| "there is no such fault".to_owned())
+    found.map(|(_, bug)| bug).ok_or_else(|| "unknown bug; see --help for the names".to_owned())
 }
 
 impl Args {
@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     let (from, seeds) = args.seed.map_or((args.from, args.seeds), |seed| (seed, 1));
     if seeds == 0 || args.jobs == Some(0) {
-        eprintln!("0 seeds, or 0 jobs, run nothing");
+        eprintln!("--seeds and --jobs must be at least 1");
         return ExitCode::from(2);
     }
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -95,7 +95,7 @@ fn main() -> ExitCode {
     if let Some(failed) = &sum.first
         && let Err(error) = report(&args, failed)
     {
-        eprintln!("the history could not be written: {error}");
+        eprintln!("cannot write the history: {error}");
     }
     let c = &sum.coverage;
     if args.coverage {
@@ -138,19 +138,19 @@ fn report(args: &Args, failed: &Outcome) -> std::io::Result<()> {
     let named = |(_, bug): &(&str, Bug)| Some(*bug) == args.plant;
     let plant = Bug::ALL.into_iter().find(named).map(|(name, _)| format!(" --plant {name}"));
     println!(
-        "again: cargo run --release -p procession-sim -- --seed {seed}{}",
+        "replay: cargo run --release -p procession-sim -- --seed {seed}{}",
         plant.unwrap_or_default()
     );
     let shortest = shrink(failed, run);
     if let Some(failure) = &shortest.failure {
         println!("shortest ({} events): {failure}", shortest.history.lines().count());
-        println!("its plan: {:?}", shortest.plan);
+        println!("plan: {:?}", shortest.plan);
     }
     let out = match &args.out {
         Some(out) if args.seed.is_none() => out.clone(),
         _ => std::env::temp_dir().join(format!("procession-sim-{seed}.jsonl")),
     };
     std::fs::write(&out, &shortest.history)?;
-    println!("its history: {}", out.display());
+    println!("history: {}", out.display());
     Ok(())
 }

@@ -1,28 +1,28 @@
-//! What a run will be like: drawn from its seed, and small enough to be made smaller.
+//! The parameters of a run, generated from its seed.
 
 use crate::bug::Bug;
 use crate::scheduler::Choice;
 
-/// Everything that is decided before a run. Two runs of one plan are the same, to the byte.
+/// The parameters of a run. The same plan always gives the same history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// What all other chance of the run is drawn from.
+    /// The seed of all remaining randomness in the run.
     pub seed: u64,
     /// How many records are sent.
     pub records: u32,
-    /// Over how many groups; the first few have most of the records.
+    /// The number of groups. The first few get most of the records.
     pub groups: u32,
     /// Partitions of the log.
     pub partitions: u32,
     /// Subscriptions that read it.
     pub subscriptions: u32,
-    /// Members of each subscription when all are there.
+    /// The maximum members per subscription.
     pub members: u32,
-    /// Senders, each with groups of its own.
+    /// The number of producers, each with its own groups.
     pub producers: u32,
-    /// What goes wrong, in this order.
+    /// The faults, in order.
     pub faults: Vec<Fault>,
-    /// A fault of the product that is put in, to see that it is found.
+    /// A bug to inject into the library.
     pub planted: Option<Bug>,
     pub(crate) coordinated: bool,
     /// A producer that does not know what became of a record may send it once more.
@@ -57,60 +57,59 @@ impl PolicyPlan {
     }
 }
 
-/// Something that goes wrong, once the run has come so far.
+/// A fault, and when it is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// After so many records were sent or turns begun, all counted together.
+    /// The number of sends and started turns before the fault.
     pub after: u32,
-    /// And so many steps of the scheduler more.
+    /// Further scheduler steps before the fault.
     pub steps: u32,
-    /// What.
+    /// The kind of fault.
     pub what: What,
 }
 
-/// What can go wrong.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum What {
-    /// kill -9: everything dies, what the system was given stays.
+    /// The process is killed. Data already written to the operating system survives.
     Kill,
     /// The machine loses power: unsynced pages are kept or lost, in any order.
     PowerCut,
-    /// The process dies, or with it the machine, at the nth change of the disk from now; a write is
-    /// cut short.
+    /// The process or the machine dies in the middle of a later disk write.
     DieInWrite {
-        /// So many changes come through.
+        /// The number of disk changes that complete first.
         changes: u8,
-        /// So many 64ths of the last write are there.
+        /// How much of the last write survives, in 64ths.
         part: u8,
         /// Whether the machine dies too.
         power: bool,
     },
-    /// A sync fails: the log stops, and its process is started anew.
+    /// A sync fails. The log stops, and its process restarts.
     FailSync,
-    /// A write fails half-way: the same.
+    /// A write fails halfway. The log stops, and its process restarts.
     TornWrite,
-    /// So many bytes are left on the disk, for so many ms.
+    /// The disk has only this many bytes free, for this many milliseconds.
     DiskFull(u32, u32),
-    /// A member is dropped where it stands.
+    /// A member is dropped without shutting down.
     MemberCrash,
-    /// A member leaves in order.
+    /// A member shuts down cleanly.
     MemberLeaves,
-    /// A member that is away comes back.
+    /// An absent member rejoins.
     MemberJoins,
-    /// A member stands still for so many ms.
+    /// A member is paused for this many milliseconds.
     Stall(u32),
-    /// Nobody hears of a member for so many ms, though it runs.
+    /// A member keeps running, but misses its heartbeats for this many milliseconds.
     Unheard(u32),
-    /// The coordinator moves partitions about, back and forth.
+    /// The coordinator moves partitions back and forth.
     Shuffle,
-    /// So many ms pass at once.
+    /// The clock jumps forward by this many milliseconds.
     ClockJump(u32),
-    /// The wall clock is set by so many ms.
+    /// The wall clock is adjusted by this many milliseconds.
     WallJump(i64),
-    /// The next so many questions to the progress store go wrong.
+    /// This many requests to the offset store fail.
     StoreTrouble(u8),
-    /// No fault: a person orders everything back that failed for good.
+    /// Not a fault: an operator redrives every permanently failed record.
     Redrive,
 }
 

@@ -6,10 +6,10 @@ use crate::run::Outcome;
 /// The most runs that are tried.
 const RUNS_MAX: usize = 600;
 
-/// Makes a plan that fails smaller, as long as it fails with the same code: fewer faults, records,
-/// groups, members, and so on. Returns the smallest that was found, and what it came to.
+/// Shrinks a failing plan (fewer faults, records, groups, members and so on) while it fails with
+/// the same code. Returns the outcome of the smallest plan found.
 ///
-/// At most 600 runs are tried. Nothing is random: the same plan shrinks to the same.
+/// Tries at most 600 runs. Shrinking is deterministic.
 #[must_use]
 pub fn shrink(failed: &Outcome, run: impl Fn(&Plan) -> Outcome) -> Outcome {
     let mut best = failed.clone();

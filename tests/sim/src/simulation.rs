@@ -1,4 +1,4 @@
-//! For users: is *your* handler right when members crash and records come again?
+//! Tests a user's handler under crashes and redelivery.
 
 use std::fmt;
 use std::future::Future;
@@ -14,13 +14,12 @@ use crate::run::{self, Outcome};
 use crate::shrink::shrink;
 use crate::work::{Stage, Work};
 
-/// Runs a handler through crashes, power cuts, handoffs and redelivery, and looks at the end whether
-/// the state that it keeps is as it must be.
+/// Runs a handler through crashes, power cuts, handoffs and redelivery, then checks its state.
 ///
-/// The state is what survives everything: the database, the sink. Each run begins with a fresh one.
-/// A handler may be dropped at every `await`, and then runs again, from its beginning, for the same
-/// record; so put [`Stage::step`] wherever the real one would wait. Between two awaits nothing is
-/// torn: that is one transaction.
+/// The state stands for durable storage such as a database: it survives crashes, and each run
+/// starts with a new one. A handler can be dropped at any `await` and then runs again from the
+/// start for the same record, so call [`Stage::step`] wherever the real handler would wait. The
+/// code between two awaits is atomic, like a transaction.
 ///
 /// ```
 /// use procession_sim::Simulation;
@@ -67,10 +66,11 @@ type Check<S> = dyn Fn(&S, &[Stored]) -> Result<(), String> + Send + Sync;
 type Payload = dyn Fn(u32, &str) -> Vec<u8> + Send + Sync;
 
 impl<S: Send + Sync + 'static> Simulation<S> {
-    /// With this state, made anew for every run: 100 seeds, 100 records of 10 groups, 3 members.
+    /// `state` creates the state of each run. The defaults are 100 seeds, 100 records, 10 groups
+    /// and 3 members.
     ///
-    /// In the environment, `PROCESSION_SEED` has one seed run in place of all others, and
-    /// `PROCESSION_SEEDS` says how many there are.
+    /// The environment variable `PROCESSION_SEED` selects a single seed, and `PROCESSION_SEEDS`
+    /// sets the number of seeds.
     pub fn new(state: impl Fn() -> S + Send + Sync + 'static) -> Self {
         Self {
             make: Arc::new(state),
@@ -86,13 +86,13 @@ impl<S: Send + Sync + 'static> Simulation<S> {
         }
     }
 
-    /// So many runs, with the seeds from 0 on.
+    /// The number of runs, with seeds from 0.
     pub const fn seeds(mut self, seeds: u64) -> Self {
         (self.first, self.seeds) = (0, seeds);
         self
     }
 
-    /// One run, of this seed.
+    /// Runs only this seed.
     pub const fn seed(mut self, seed: u64) -> Self {
         (self.first, self.seeds) = (seed, 1);
         self
@@ -104,34 +104,35 @@ impl<S: Send + Sync + 'static> Simulation<S> {
         self
     }
 
-    /// Over how many groups, named `g0`, `g1` …; the first have the most. At least 1.
+    /// The number of groups; at least 1. They are named `g0`, `g1` …, and the first get the most
+    /// records.
     pub const fn groups(mut self, groups: u32) -> Self {
         self.groups = if groups == 0 { 1 } else { groups };
         self
     }
 
-    /// How many members share the work when all are there; at least 1.
+    /// The maximum number of members at a time; at least 1.
     pub const fn members(mut self, members: u32) -> Self {
         self.members = if members == 0 { 1 } else { members };
         self
     }
 
-    /// Turns of up to so many records; 1 by default.
+    /// The maximum records per turn; 1 by default.
     pub const fn batch(mut self, records: u32) -> Self {
         self.batch = if records == 0 { 1 } else { records };
         self
     }
 
-    /// Whether partitions may be taken by force from members that stand still for too long. Their
-    /// turns go on beside those of the new owner, as with any coordinator that has sessions: only a
-    /// state that compares epochs ([`Turn::epoch`]) is safe from that. Not by default: the members
-    /// of one process never overlap.
+    /// Whether a member that stalls for too long loses its partitions by force, as under any
+    /// coordinator with sessions. Its turns then overlap those of the new owner, so the state must
+    /// compare epochs ([`Turn::epoch`]). False by default, because members in one process never
+    /// overlap.
     pub const fn zombies(mut self, zombies: bool) -> Self {
         self.zombies = zombies;
         self
     }
 
-    /// What a record holds, by its number (from 0) and its group.
+    /// Generates a record's payload from its number (from 0) and its group.
     pub fn payload(
         mut self,
         payload: impl Fn(u32, &str) -> Vec<u8> + Send + Sync + 'static,
@@ -140,8 +141,8 @@ impl<S: Send + Sync + 'static> Simulation<S> {
         self
     }
 
-    /// What must be true of the state at the end of every run, when everything that the log holds
-    /// (given as well, in the order of each partition) was handled.
+    /// Checks the state at the end of each run, once every record has been handled. It also
+    /// receives the log's records, in order per partition.
     pub fn check(
         mut self,
         check: impl Fn(&S, &[Stored]) -> Result<(), String> + Send + Sync + 'static,
@@ -150,11 +151,11 @@ impl<S: Send + Sync + 'static> Simulation<S> {
         self
     }
 
-    /// Runs every seed, up to the first that fails; says what they went through.
+    /// Runs the seeds until one fails, and returns their coverage.
     ///
     /// # Errors
-    /// [`Failed`] names the seed, what is wrong, and how to run it again; it has the history of a
-    /// short run that fails in the same way.
+    /// [`Failed`] has the seed, the failure, and the history of a short run that fails in the same
+    /// way.
     pub fn run<H, F, E>(self, handler: H) -> Result<Coverage, Box<Failed>>
     where
         H: Fn(Turn, Stage, Arc<S>) -> F + Send + Sync + 'static,
@@ -223,13 +224,13 @@ impl<S> fmt::Debug for Simulation<S> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Failed {
-    /// Its seed: `Simulation::seed`, or `PROCESSION_SEED` in the environment, runs it again.
+    /// The seed. Replay it with `Simulation::seed` or the environment variable `PROCESSION_SEED`.
     pub seed: u64,
-    /// What was wrong.
+    /// The failure.
     pub failure: Failure,
-    /// What is wrong with the shortest run that was found to fail in the same way.
+    /// The failure of the shortest run found that fails in the same way.
     pub shortest: Failure,
-    /// The history of that one, for `ordercheck`.
+    /// The history of the shortest run, for `ordercheck`.
     pub history: String,
 }
 
@@ -249,7 +250,7 @@ impl fmt::Display for Failed {
         let Self { seed, failure, shortest, history } = self;
         write!(
             f,
-            "seed {seed} fails: {failure}\n  again: PROCESSION_SEED={seed}, or `.seed({seed})`\n  \
+            "seed {seed} fails: {failure}\n  replay: PROCESSION_SEED={seed}, or `.seed({seed})`\n  \
              shortest: {} events: {shortest}",
             history.lines().count()
         )

@@ -28,7 +28,7 @@ pub(crate) trait Work: Send + Sync {
     }
 }
 
-/// Where a turn runs: its member, in its world.
+/// A handler's access to its member and to the simulated clock and scheduler.
 #[derive(Clone)]
 pub struct Stage {
     pub(crate) world: Arc<World>,
@@ -48,8 +48,8 @@ impl Stage {
         }
     }
 
-    /// A point at which everything may happen to the member: it goes on later, much later, or never.
-    /// Call it wherever the handler that is tested waits for something, between its effects above all.
+    /// Yields to the scheduler, which may resume the handler soon, much later or never. Call it
+    /// wherever the real handler waits, especially between effects.
     pub async fn step(&self) {
         let times = self.world.random().u32(1..4);
         for _ in 0..times {
@@ -68,13 +68,13 @@ impl Stage {
         self.world.clock.elapsed()
     }
 
-    /// The name of this life of the member.
+    /// The member's name, which changes when it restarts.
     #[must_use]
     pub fn member(&self) -> &str {
         self.member.name()
     }
 
-    /// A number of the run's own chance, below the bound (which is at least 1).
+    /// A number from the run's seeded generator, below the bound (which is at least 1).
     #[must_use]
     pub fn random(&self, below: u32) -> u32 {
         self.world.random().u32(..below.max(1))

@@ -78,7 +78,7 @@ impl Driver {
         claim
     }
 
-    /// Admits records, given by offset and key; reading goes on right above the last one.
+    /// Admits records, given by offset and key; reading continues right above the last one.
     pub(super) fn admit<'a>(
         &mut self,
         claim: Claim,
@@ -155,12 +155,12 @@ impl Driver {
         }
     }
 
-    /// The next turn to be moved away, which must be there.
+    /// The next turn to be diverted, which must be there.
     #[track_caller]
     pub(super) fn divert(&mut self, why: &str) -> Turn {
         match self.step() {
             Step::Divert(turn) => turn,
-            other => panic!("{why}: expected a turn to be moved away, got {other:?}"),
+            other => panic!("{why}: expected a turn to divert, got {other:?}"),
         }
     }
 
@@ -180,7 +180,9 @@ impl Driver {
         loop {
             match self.step() {
                 Step::Run(turn) => turns.push(turn),
-                Step::Divert(turn) => panic!("nobody holds this group, yet diverted: {turn:?}"),
+                Step::Divert(turn) => {
+                    panic!("a turn was diverted although its group is not held: {turn:?}")
+                }
                 Step::Idle(_) => return turns,
             }
         }

@@ -1,11 +1,11 @@
-//! Claims that end: stale ones, drains, fences, returns.
+//! The end of a claim: stale claims, drains, fencing and reassignment.
 
 use procession_core::{Completed, GroupState, Offset, Progress, Revoke, Verdict};
 
 use super::driver::*;
 use super::{ExecutorSetup, Factory, Knob};
 
-/// What carries the claim of before changes nothing.
+/// Calls with a stale claim change nothing.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -20,7 +20,7 @@ pub fn stale_claims_are_ignored(factory: Factory<'_>) {
     }
     driver.admit(new, [(0, "a"), (1, "a"), (2, "b")]);
     let turn = driver.run("the new claim runs");
-    assert_eq!(turn.claim(), new, "whose turn it is");
+    assert_eq!(turn.claim(), new, "the claim of the turn");
     driver.done(&turn);
     let high = Progress::at(Offset::new(1_000));
     for stale in [old, never] {
@@ -40,13 +40,13 @@ pub fn stale_claims_are_ignored(factory: Factory<'_>) {
     driver.admit(new, [(3, "c")]);
     let (before, mut ran) = (turn.records().len(), driver.finish_all());
     ran.sort_unstable();
-    assert_eq!(before + ran.len(), 4, "the new claim runs on, and only its records: {ran:?}");
-    let progress = driver.finished(new, "all is finished");
+    assert_eq!(before + ran.len(), 4, "the new claim keeps running, and only its records: {ran:?}");
+    let progress = driver.finished(new, "every record is finished");
     assert_eq!(progress, Progress::at(Offset::new(4)), "the progress of the new claim");
 }
 
-/// A draining claim starts nothing, counts the verdicts of its open turns, says which was the last
-/// and answers its progress until it is fenced. Other partitions run on.
+/// A draining claim starts no turns, counts the verdicts of its open turns, reports the last one,
+/// and returns its progress until it is fenced. Other partitions keep running.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -61,7 +61,7 @@ pub fn a_drain_starts_nothing_and_reports_when_it_is_done(factory: Factory<'_>) 
     assert_eq!(driver.executor().revoke(claim, Revoke::Drain), open.len(), "turns still open");
     driver.idle("a draining claim starts nothing");
     driver.admit(claim, [(36, "late"), (37, "group-0")]);
-    driver.idle("a draining claim starts nothing of what still comes");
+    driver.idle("a draining claim starts no records that arrive later");
     let mut finished = Vec::new();
     for (n, turn) in open.iter().enumerate() {
         // The first ends with a retry that is due at once: it must not start again.
@@ -82,7 +82,8 @@ pub fn a_drain_starts_nothing_and_reports_when_it_is_done(factory: Factory<'_>) 
         assert_eq!(completed.progressed, n > 0, "verdicts of a drain count");
         driver.idle("a draining claim starts nothing, though its turns end");
     }
-    let progress = driver.finished(claim, "a drained claim answers until it is fenced");
+    let progress =
+        driver.finished(claim, "a drained claim returns its progress until it is fenced");
     for offset in (0..38).map(Offset::new) {
         assert_eq!(
             progress.covers(offset),
@@ -101,7 +102,7 @@ pub fn a_drain_starts_nothing_and_reports_when_it_is_done(factory: Factory<'_>) 
     driver.admit(idle, [(0, "a")]);
     assert_eq!(driver.executor().revoke(idle, Revoke::Drain), 0, "no turn is open");
     driver.admit(busy, [(0, "a")]);
-    assert_eq!(driver.finish_all(), [0], "another partition runs on");
+    assert_eq!(driver.finish_all(), [0], "another partition keeps running");
 
     // What comes during a drain is not finished, also where nothing unfinished lies below it.
     driver.executor().revoke(busy, Revoke::Drain);
@@ -110,12 +111,12 @@ pub fn a_drain_starts_nothing_and_reports_when_it_is_done(factory: Factory<'_>) 
     assert_eq!(
         progress.next.get(),
         1,
-        "a record that came during the drain, and never ran, is passed by progress: it is lost"
+        "a record that came during the drain, and never ran, is covered by progress, so it is lost"
     );
 }
 
-/// A fenced claim has no progress; a verdict of its turns that comes late changes nothing, and the
-/// records run again under the next claim.
+/// A fenced claim has no progress. Late verdicts of its turns change nothing, and their records run
+/// again under the next claim.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -129,7 +130,7 @@ pub fn a_fence_forgets_the_claim_and_its_late_verdicts_change_nothing(factory: F
     let zombies = driver.run_all();
     assert!(!zombies.is_empty(), "records are left to run");
     assert_eq!(driver.executor().revoke(old, Revoke::Fence), zombies.len(), "turns still open");
-    assert_eq!(driver.executor().progress(old), None, "fence at once, commit nothing");
+    assert_eq!(driver.executor().progress(old), None, "a fenced claim has no progress");
     assert_eq!(driver.executor().revoke(old, Revoke::Fence), 0, "a forgotten claim has no turns");
     assert_eq!(driver.executor().load().open, zombies.len(), "zombies are counted, never hidden");
     let new = driver.assign(partition(0, 0), 2);
@@ -137,7 +138,7 @@ pub fn a_fence_forgets_the_claim_and_its_late_verdicts_change_nothing(factory: F
     for zombie in &zombies {
         let completed = driver.done(zombie);
         assert!(!completed.progressed, "the verdict of a fenced turn is no progress");
-        assert_eq!(completed.drained, None, "nobody drains");
+        assert_eq!(completed.drained, None, "no claim is draining");
         for claim in [old, new] {
             assert_eq!(
                 driver.executor().progress(claim),
@@ -163,8 +164,8 @@ pub fn a_fence_forgets_the_claim_and_its_late_verdicts_change_nothing(factory: F
     assert_eq!(ran, [0, 1, 2, 3], "everything runs again under the new claim");
 }
 
-/// A partition comes straight back, twice: each group whose old turn is still open waits for it,
-/// the others do not.
+/// When a partition is reassigned at once, twice, each group with an open turn from an old claim
+/// waits for it. Other groups do not.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -194,7 +195,11 @@ pub fn a_returning_partition_waits_for_the_old_turn_of_each_group(factory: Facto
         );
     }
     if driver.has(Knob::LaneOfItsOwn) {
-        assert_eq!(started.iter().map(key).collect::<Vec<_>>(), ["c"], "\"c\" waits for nobody");
+        assert_eq!(
+            started.iter().map(key).collect::<Vec<_>>(),
+            ["c"],
+            "\"c\" has no old turn to wait for"
+        );
     }
     for key in &shut {
         let explain = driver.executor().explain(&scope(place, key)).expect("it has records");
@@ -215,15 +220,15 @@ pub fn a_returning_partition_waits_for_the_old_turn_of_each_group(factory: Facto
             key(&zombie)
         );
         let turns = driver.run_all();
-        assert!(!turns.is_empty(), "group \"{}\" waits for nobody any more", key(&zombie));
+        assert!(!turns.is_empty(), "group \"{}\" must no longer wait", key(&zombie));
         for turn in turns {
-            assert_eq!((turn.claim(), turn.attempt()), (new, 1), "a new claim begins anew");
+            assert_eq!((turn.claim(), turn.attempt()), (new, 1), "a new claim starts at attempt 1");
             driver.done(&turn);
         }
         waiting -= 1;
         assert_eq!(driver.executor().load().open, waiting, "only zombies are open");
     }
     driver.finish_all();
-    let progress = driver.finished(new, "all is finished");
+    let progress = driver.finished(new, "every record is finished");
     assert_eq!(progress, Progress::at(Offset::new(4)), "every record ran under the new claim");
 }

@@ -1,4 +1,4 @@
-//! The checks of a [`GroupExecutor`], and what they need to make one.
+//! Checks for a [`GroupExecutor`], and the types that create executors for them.
 
 mod divert;
 mod driver;
@@ -28,24 +28,24 @@ pub use several::*;
 pub use walk::agrees_with_the_model;
 pub use window::*;
 
-/// What a check asks of an executor. A knob it cannot honour is declared on the [`Subject`].
+/// The executor settings that a check needs. Declare unsupported ones on the [`Subject`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ExecutorSetup {
-    /// The most that may be held: records admitted and not terminal, and their bytes.
+    /// The limit on admitted records that are not terminal, and on their bytes.
     pub budget: Budget,
-    /// How many bodies a group may keep; beyond them it keeps offsets, and asks for a load.
+    /// The record bodies that a group may keep. For further records it keeps offsets and reloads.
     pub bodies_per_group_max: usize,
-    /// How many records a turn may have at the most: it has more than one where they wait.
+    /// The maximum records per turn. A turn has several if several are waiting.
     pub turn_records_max: u32,
-    /// How many bytes the progress of a partition may take, if there is a limit.
+    /// The maximum size of a partition's encoded progress, if any.
     pub progress_bytes_max: Option<usize>,
-    /// Seed of whatever is random inside.
+    /// The seed for any randomness in the executor.
     pub seed: u64,
 }
 
 impl Default for ExecutorSetup {
-    /// Room for everything that a check admits, no body dropped, one record a turn.
+    /// A budget that no check exceeds, all bodies kept, and one record per turn.
     fn default() -> Self {
         Self {
             budget: Budget::new(100_000, 1 << 30),
@@ -57,23 +57,23 @@ impl Default for ExecutorSetup {
     }
 }
 
-/// A knob or promise that an executor may lack. What it lacks is printed when a check needs it.
+/// An optional capability of an executor. A check prints each missing one that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Knob {
     /// [`ExecutorSetup::budget`].
     Budget,
-    /// [`ExecutorSetup::bodies_per_group_max`]: it keeps every body.
+    /// [`ExecutorSetup::bodies_per_group_max`]. Without it, every body is kept.
     BodiesPerGroup,
-    /// [`ExecutorSetup::turn_records_max`]: its turns have one record.
+    /// [`ExecutorSetup::turn_records_max`]. Without it, every turn has one record.
     RecordsPerTurn,
-    /// [`ExecutorSetup::progress_bytes_max`]: it runs whatever is ready.
+    /// [`ExecutorSetup::progress_bytes_max`]. Without it, the size of progress is not limited.
     ProgressBytes,
-    /// That a group never waits for another: several may share a lane.
+    /// A group never waits for another. Without it, groups may share a serial queue.
     LaneOfItsOwn,
 }
 
-/// An executor under test, and what it lacks.
+/// An executor under test, with the capabilities that it lacks.
 ///
 /// ```
 /// # use procession_core::GroupExecutor;
@@ -88,7 +88,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// An executor that lacks nothing.
+    /// Wraps an executor that has every capability.
     #[must_use]
     pub fn new(executor: impl GroupExecutor + 'static) -> Self {
         Self { executor: Box::new(executor), lacks: Vec::new() }
@@ -118,10 +118,10 @@ impl fmt::Debug for Subject {
     }
 }
 
-/// Makes the executors for a check.
+/// Creates the executors for a check.
 pub type Factory<'a> = &'a dyn Fn(ExecutorSetup) -> Subject;
 
-/// Runs one check over a closure that makes executors, or subjects where something is lacking.
+/// Runs one check with a closure that returns an executor or a [`Subject`].
 pub fn run<S: Into<Subject>>(check: fn(Factory<'_>), make: impl Fn(ExecutorSetup) -> S) {
     check(&|setup| make(setup).into());
 }

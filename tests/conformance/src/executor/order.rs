@@ -5,8 +5,7 @@ use procession_core::{Completed, TurnId, Verdict};
 use super::driver::*;
 use super::{ExecutorSetup, Factory, Knob};
 
-/// One group, fifty records in several chunks: one turn at a time, each going on where the one
-/// before ended.
+/// Fifty records of one group, admitted in several chunks, run in order and one turn at a time.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -24,7 +23,7 @@ pub fn runs_one_group_in_order_and_never_two_turns_at_once(factory: Factory<'_>)
         assert_eq!(
             (turn.claim(), turn.attempt()),
             (claim, 1),
-            "whose turn it is, and which attempt"
+            "the claim and the attempt of the turn"
         );
         next += expected.len() as u64;
         driver.idle("a turn of the only group is open: two turns of one group never overlap");
@@ -71,7 +70,8 @@ pub fn runs_groups_side_by_side(factory: Factory<'_>) {
     }
 }
 
-/// One key in two partitions, and in two logs: three scopes, each with its own turn and progress.
+/// The same key in two partitions and in two logs gives three scopes, each with its own turn and
+/// progress.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -99,8 +99,7 @@ pub fn equal_keys_in_two_partitions_are_two_scopes(factory: Factory<'_>) {
     }
 }
 
-/// The id of a turn that has ended, or never was, changes nothing, not even once its place is used
-/// by another turn.
+/// Completing an ended or unknown turn id changes nothing, even after another turn reuses its slot.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -128,6 +127,6 @@ pub fn a_stale_turn_id_is_ignored(factory: Factory<'_>) {
         old.push(turn.id());
         driver.done(&turn);
     }
-    let progress = driver.finished(claim, "all is finished");
+    let progress = driver.finished(claim, "every record is finished");
     assert_eq!(progress.next.get(), 20, "every record counted once");
 }

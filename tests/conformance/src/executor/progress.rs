@@ -6,8 +6,8 @@ use super::driver::*;
 use super::{ExecutorSetup, Factory};
 use crate::random::Random;
 
-/// Forty records with gaps between their offsets finish in random order: progress covers exactly
-/// the finished ones at each step, and in the end leads over the last gap.
+/// Forty records with offset gaps finish in random order. Progress covers exactly the finished ones
+/// at each step, and finally passes the last gap.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -42,14 +42,14 @@ pub fn progress_never_passes_an_unfinished_record(factory: Factory<'_>) {
                 assert_eq!(
                     progress.covers(offset),
                     is_finished,
-                    "record {offset} is {}finished, but {progress:?} says otherwise (seed {seed}): \
+                    "record {offset} is {}finished, but {progress:?} disagrees (seed {seed}): \
                      progress never passes a record that is not terminal, and drops none that is",
                     if is_finished { "" } else { "not " }
                 );
             }
             assert!(
                 finished.contains(&first.get()) || progress.next <= first,
-                "the lowest unfinished record is {first}, yet reading would go on at {}",
+                "the lowest unfinished record is {first}, but reading would continue at {}",
                 progress.next
             );
             assert!(progress.end() <= end, "{progress:?} names offsets that were never read");
@@ -58,7 +58,7 @@ pub fn progress_never_passes_an_unfinished_record(factory: Factory<'_>) {
         assert_eq!(
             progress,
             Progress::at(end),
-            "all is finished: reading goes on where the chunk ended, above the gap after {last}"
+            "every record is finished: reading continues where the chunk ended, above the gap after {last}"
         );
         driver.executor().committed(claim, &progress);
         let further = Offset::new(end.get() + 7);
@@ -71,8 +71,8 @@ pub fn progress_never_passes_an_unfinished_record(factory: Factory<'_>) {
     }
 }
 
-/// Progress is `None` until a record is finished, and again once that was committed; an older
-/// snapshot that is committed late does not hide newer progress.
+/// Progress is `None` until a record finishes, and again once that is committed. Committing an
+/// older snapshot late does not hide newer progress.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -99,7 +99,7 @@ pub fn progress_is_none_until_something_new_is_finished(factory: Factory<'_>) {
     assert_eq!(driver.executor().progress(claim), None, "all that is finished is committed");
 }
 
-/// What `assign` was told is finished does not run, and counts as progress.
+/// Records that the progress passed to `assign` covers do not run, and stay in the progress.
 ///
 /// # Panics
 /// If the executor breaks the contract.

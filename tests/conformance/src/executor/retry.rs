@@ -1,4 +1,4 @@
-//! Retries: back-off, attempts, partial verdicts.
+//! Retries: backoff, attempts, partial verdicts.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use super::{ExecutorSetup, Factory, Knob};
 const BACK_OFF: Duration = Duration::from_secs(10);
 const MOMENT: Duration = Duration::from_millis(1);
 
-/// A record that failed runs again when its time has come, not a moment before, and before every
-/// later record of its group.
+/// A failed record runs again when its backoff ends, not earlier, and before every later record of
+/// its group.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -32,9 +32,9 @@ pub fn a_retry_waits_its_time_and_nothing_overtakes_it(factory: Factory<'_>) {
         );
         assert_eq!(driver.executor().progress(claim), None, "a failed record is not terminal");
         let until = driver.idle("the head backs off: nothing may overtake it");
-        assert_eq!(until, Some(at), "`Idle` says when the first back-off ends");
+        assert_eq!(until, Some(at), "`Idle` says when the first backoff ends");
         driver.pass(BACK_OFF.checked_sub(MOMENT).expect("a moment is short"));
-        driver.idle("one millisecond is left of the back-off");
+        driver.idle("one millisecond is left of the backoff");
         driver.pass(MOMENT);
     }
     assert_eq!(driver.finish_all(), [0, 1, 2], "the head first, then the others");
@@ -55,7 +55,7 @@ pub fn a_retry_waits_its_time_and_nothing_overtakes_it(factory: Factory<'_>) {
     }
 }
 
-/// While one group backs off for a long time, all others run to their end.
+/// While one group backs off for a long time, all others finish.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -82,16 +82,16 @@ pub fn a_back_off_delays_only_its_group(factory: Factory<'_>) {
             "fifteen groups of five records are independent of the failing one"
         );
     } else {
-        assert!(!ran.is_empty(), "one failing group stops everybody");
+        assert!(!ran.is_empty(), "one failing group stops all other groups");
     }
     driver.pass(BACK_OFF);
     let late = driver.finish_all();
     let of_first: Vec<_> = late.iter().filter(|n| *n % 16 == 0).copied().collect();
-    assert_eq!(of_first, [0, 16, 32, 48, 64], "the failed group runs when its back-off is over");
+    assert_eq!(of_first, [0, 16, 32, 48, 64], "the failed group runs when its backoff is over");
     assert_eq!(ran.len() + late.len(), 80, "every record ran");
 }
 
-/// A turn that was cancelled or released comes again under the same attempt.
+/// A cancelled or released turn runs again with the same attempt number.
 ///
 /// # Panics
 /// If the executor breaks the contract.

@@ -1,4 +1,4 @@
-//! Progress in a store that keeps only so many bytes.
+//! Progress in a store with a size limit.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use super::driver::*;
 use super::{ExecutorSetup, Factory, Knob};
 use crate::random::Random;
 
-/// A hundred groups of one record, whose turns end in any order: the progress never takes more than
-/// its limit, and everything runs in the end. At a limit that has room for no range at all, too.
+/// A hundred single-record groups finish in any order. Progress never exceeds its limit and every
+/// record runs, even with a limit too small for any range.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -47,8 +47,8 @@ pub fn progress_never_outgrows_its_limit(factory: Factory<'_>) {
     }
 }
 
-/// What was finished before the claim takes all the room there is. While the first record backs off,
-/// those behind it wait, and the claim says why; once all are done, there is nobody who waits.
+/// The progress at the claim already fills the limit. While the first record backs off, later ones
+/// wait and `is_full` is true. Once all have finished, it is false.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -64,12 +64,12 @@ pub fn a_claim_says_that_its_progress_is_full(factory: Factory<'_>) {
     assert!(!driver.executor().is_full(claim), "nothing waits");
     let keys: Vec<_> = (0..10).map(|n| format!("group-{n}")).collect();
     driver.admit(claim, (0..).zip(keys.iter().map(String::as_str)));
-    let first = driver.run("the first record makes no progress longer");
+    let first = driver.run("finishing the first record does not enlarge the progress");
     let pause = Duration::from_secs(1);
     let later = driver.now + pause;
     driver.complete(&first, Verdict::again(later, true));
-    driver.idle("no other has room");
-    assert!(driver.executor().is_full(claim), "nine records wait for room");
+    driver.idle("no other record fits in the progress limit");
+    assert!(driver.executor().is_full(claim), "nine records wait for the progress limit");
     driver.pass(pause);
     assert_eq!(driver.finish_all().len(), 10);
     assert!(!driver.executor().is_full(claim), "every record is finished");

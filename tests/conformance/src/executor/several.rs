@@ -14,8 +14,8 @@ fn setup() -> ExecutorSetup {
     ExecutorSetup { turn_records_max: SEVERAL, ..ExecutorSetup::default() }
 }
 
-/// A turn has the head of one scope and those right behind it, never more than it may, and no
-/// other turn of the scope starts while it is open.
+/// A turn holds consecutive records from the start of one scope, up to the limit. No other turn of
+/// that scope starts while it is open.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -64,12 +64,12 @@ pub fn a_turn_of_several_records_is_consecutive_and_of_one_scope(factory: Factor
     assert!(waiting.values().all(Vec::is_empty), "these never ran: {waiting:?}");
     assert!(
         several || !driver.has(Knob::RecordsPerTurn),
-        "ten records of one group waited, yet no turn had two of them"
+        "ten records of one group waited, but no turn had two of them"
     );
 }
 
-/// What of a turn did not become terminal is the head of its group again, in order, with what has
-/// come since behind it; what became terminal is progress and does not run again.
+/// After a partial verdict, the unfinished records run again first and in order. The finished ones
+/// count as progress and do not run again.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -88,7 +88,7 @@ pub fn a_partial_verdict_keeps_the_rest_in_order(factory: Factory<'_>) {
         driver.admit(claim, (first..first + 6).map(|n| (n, "a")));
         let turn = driver.run("six records wait");
         let ran = offsets(&turn);
-        assert!(ran.len() > 1, "six records wait, yet the turn has {ran:?}");
+        assert!(ran.len() > 1, "six records wait, but the turn has {ran:?}");
         let completed = driver.complete(&turn, Verdict { terminal: 1, rest });
         assert!(completed.progressed, "one record became terminal");
         let progress = driver.finished(claim, "one record is finished");
@@ -118,6 +118,6 @@ pub fn a_partial_verdict_keeps_the_rest_in_order(factory: Factory<'_>) {
         let expected: Vec<_> = (first + 1..first + 7).collect();
         assert_eq!(driver.finish_all(), expected, "{rest:?}: each once, in order");
     }
-    let progress = driver.finished(claim, "all is finished");
+    let progress = driver.finished(claim, "every record is finished");
     assert_eq!(progress.next.get(), 27, "every record became terminal");
 }

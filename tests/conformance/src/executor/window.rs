@@ -34,16 +34,16 @@ fn take_credit(driver: &mut Driver, readers: &mut [Reader]) {
         let reader = reader.expect("credit is for a live claim");
         assert!(
             window.records >= reader.window.records && window.bytes >= reader.window.bytes,
-            "the window of {claim} fell from {:?} to {window:?}: totals only grow",
+            "the window of {claim} shrank from {:?} to {window:?}: totals only grow",
             reader.window
         );
         reader.window = window;
     }
-    panic!("`credit` answers for ever: it is `None` when nothing has moved")
+    panic!("`credit` never returns `None`; it must when no window has changed")
 }
 
-/// Two partitions of two hundred records pass through a window of eight records, or of a thousand
-/// bytes, and never is more held (but for one record per partition).
+/// Two partitions of 200 records pass through a budget of 8 records or 1,000 bytes. The executor
+/// never holds more, except for one record per partition.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -90,8 +90,8 @@ pub fn the_window_bounds_what_is_held(factory: Factory<'_>) {
     }
 }
 
-/// One group far longer than the bodies it may keep: the others are loaded again when their turn
-/// comes, in order, each once at a time; another group runs meanwhile.
+/// A group far longer than its limit of bodies reloads the rest in order, with one request per
+/// record at a time. Another group runs meanwhile.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -141,15 +141,15 @@ pub fn a_group_over_its_share_is_loaded_again_in_order(factory: Factory<'_>) {
                     driver.load(claim, offset);
                 }
             }
-            other => panic!("nothing is held, yet {other:?}"),
+            other => panic!("nothing is held, but {other:?}"),
         }
     }
     ran.retain(|offset| *offset != 41);
     let expected: Vec<_> = (0..41).collect();
     assert_eq!(ran, expected, "loaded or not, a group runs in order, and each record once");
-    assert!(driver.loads > 0, "of 40 records 4 bodies may be kept, yet none was loaded");
+    assert!(driver.loads > 0, "of 40 records 4 bodies may be kept, but none was loaded");
     driver.finish_all();
-    let progress = driver.finished(claim, "all is finished");
+    let progress = driver.finished(claim, "every record is finished");
     assert_eq!(progress.next.get(), 42, "loaded records are progress like all others");
 
     // A body that comes for a claim that has ended is dropped.
@@ -161,7 +161,7 @@ pub fn a_group_over_its_share_is_loaded_again_in_order(factory: Factory<'_>) {
             Next::Run(turn) => drop(driver.done(&turn)),
             Next::Load { offset, .. } => late = Some(offset),
             Next::Commit(claim) => driver.commit(claim),
-            other => panic!("bodies are missing, yet {other:?}"),
+            other => panic!("bodies are missing, but {other:?}"),
         }
     }
     let new = driver.assign(partition(0, 0), 2);
@@ -171,8 +171,8 @@ pub fn a_group_over_its_share_is_loaded_again_in_order(factory: Factory<'_>) {
     assert_eq!(driver.finish_all(), [42], "the new claim runs what it was given");
 }
 
-/// A record that was to be loaded and is not in the log any more becomes terminal without a turn,
-/// and its group goes on; what is not being loaded is never passed over.
+/// A record that is reported gone while being reloaded becomes terminal without a turn, and its
+/// group continues. No other record can be reported gone.
 ///
 /// # Panics
 /// If the executor breaks the contract.
@@ -188,7 +188,7 @@ pub fn a_record_that_is_gone_is_passed_over(factory: Factory<'_>) {
     driver.admit(claim, (0..6).map(|n| (n, "a")));
     for never in (0..7).map(Offset::new) {
         let nothing = driver.gone(claim, never);
-        assert_eq!(nothing, Completed::default(), "{never} was not asked for, yet it is gone");
+        assert_eq!(nothing, Completed::default(), "{never} was not asked for, but it is gone");
     }
     let (mut ran, mut gone) = (Vec::new(), Vec::new());
     loop {
@@ -202,12 +202,16 @@ pub fn a_record_that_is_gone_is_passed_over(factory: Factory<'_>) {
                 assert_eq!(driver.gone(old, offset), Completed::default(), "a stale claim");
                 let other = Offset::new(offset.get() + 1);
                 assert_eq!(driver.gone(claim, other), Completed::default(), "not asked for");
-                driver.idle("the group waits for its body, or for the word that it is gone");
+                driver.idle("the group waits for its body, or for `gone`");
                 let completed = driver.gone(claim, offset);
                 assert!(completed.progressed, "{offset} is gone: that is progress");
                 let last = offset.get() == 5;
-                assert_eq!(completed.runnable, !last, "after {offset} the group goes on");
-                assert_eq!(driver.gone(claim, offset), Completed::default(), "said twice");
+                assert_eq!(completed.runnable, !last, "after {offset} the group continues");
+                assert_eq!(
+                    driver.gone(claim, offset),
+                    Completed::default(),
+                    "a second `gone` changes nothing"
+                );
                 // The read was under way all the same: the body comes too late.
                 driver.load(claim, offset);
                 gone.push(offset.get());
@@ -215,17 +219,17 @@ pub fn a_record_that_is_gone_is_passed_over(factory: Factory<'_>) {
             Next::Load { claim, offset } => driver.load(claim, offset),
             Next::Commit(claim) => driver.commit(claim),
             Next::Idle { .. } => break,
-            other => panic!("nothing is held, yet {other:?}"),
+            other => panic!("nothing is held, but {other:?}"),
         }
     }
-    assert!(gone.contains(&5), "the last record has no body here, yet it was not asked for");
+    assert!(gone.contains(&5), "the last record has no body here, but it was not asked for");
     let expected: Vec<_> = (0..6).filter(|offset| !gone.contains(offset)).collect();
     assert_eq!(ran, expected, "what is not gone runs, in order, and once");
-    let progress = driver.finished(claim, "all is finished");
+    let progress = driver.finished(claim, "every record is finished");
     assert_eq!(progress.next.get(), 6, "a record that is gone is terminal");
     assert_eq!(driver.executor().load(), Load::default(), "nothing of the group is left");
 
-    // One that a drain let go of is not terminal: whoever reads on must meet it.
+    // One that a drain let go of is not terminal: the next owner must read it.
     driver.admit(claim, (6..8).map(|n| (n, "a")));
     let turn = driver.run("the head may run");
     driver.done(&turn);
@@ -236,5 +240,5 @@ pub fn a_record_that_is_gone_is_passed_over(factory: Factory<'_>) {
     driver.executor().revoke(claim, Revoke::Drain);
     assert_eq!(driver.gone(claim, offset), Completed::default(), "the claim is drained");
     let progress = driver.finished(claim, "one more is finished");
-    assert_eq!(progress.next, offset, "what a drain let go of is passed by nobody");
+    assert_eq!(progress.next, offset, "progress must not pass a record that a drain dropped");
 }

@@ -13,8 +13,7 @@ use super::tools::*;
 use crate::declared;
 use crate::patience::soon;
 
-/// Sixty-four appends whose futures are polled from the last to the first, or never: stored in the
-/// order of the calls.
+/// Records are stored in call order, even if the 64 append futures are polled in reverse or never.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -28,7 +27,7 @@ pub async fn appends_in_call_order_however_futures_are_polled(factory: &dyn LogF
     appends.retain(|(n, _)| n % 3 != 2);
     let mut offsets = Vec::new();
     for (n, append) in appends.into_iter().rev() {
-        let outcomes = soon(append, "an append was never answered").await;
+        let outcomes = soon(append, "an append did not complete").await;
         let outcome = outcomes.into_iter().next().expect("one outcome per record");
         offsets.push((n, stored(outcome).offset));
     }
@@ -46,8 +45,8 @@ pub async fn appends_in_call_order_however_futures_are_polled(factory: &dyn LogF
     );
 }
 
-/// One batch for three partitions: each partition has its records, in the order of the batch, and
-/// the outcomes are in that order too.
+/// A batch that spans three partitions keeps its order in each, and its outcomes are in batch
+/// order.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -75,8 +74,8 @@ pub async fn a_batch_keeps_its_order_and_its_partitions(factory: &dyn LogFactory
     }
 }
 
-/// A receipt leads to its record and names a level that was reached. A level above the one the log
-/// delivers at is either reached or refused as unsupported, never answered with less.
+/// A receipt gives the record's position and the durability reached. A higher requested durability
+/// is either reached or refused as unsupported, never silently lowered.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -97,7 +96,9 @@ pub async fn receipts_name_the_place_and_the_level(factory: &dyn LogFactory) {
                 {
                     continue;
                 }
-                other => panic!("asked for {durability:?}, a plain record came to {other:?}"),
+                other => {
+                    panic!("asked for {durability:?}, a valid record had the outcome {other:?}")
+                }
             };
             assert!(
                 durability.is_none_or(|asked| receipt.durability >= asked),
@@ -109,7 +110,7 @@ pub async fn receipts_name_the_place_and_the_level(factory: &dyn LogFactory) {
             assert_eq!(
                 (receipt.partition, record.offset, number(record)),
                 (P1, receipt.offset, n + 100 * i),
-                "another record lies at the place the receipt names"
+                "the receipt's position holds a different record"
             );
             assert_eq!(
                 record.sequence, receipt.sequence,
@@ -119,8 +120,8 @@ pub async fn receipts_name_the_place_and_the_level(factory: &dyn LogFactory) {
     }
 }
 
-/// Every combination of absent, empty and binary parts comes back as it was; a record without a
-/// timestamp comes back with one.
+/// Absent, empty and binary keys, payloads and headers are read back unchanged. A record without a
+/// timestamp is given one.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -149,7 +150,7 @@ pub async fn reads_back_every_part_of_a_record(factory: &dyn LogFactory) {
     let read = read_all(&*log, P0, records.len()).await;
     let routing = log.info().routing;
     for (was, is) in records.iter().zip(&read) {
-        let rule = "absent and empty are two things, and every byte comes back";
+        let rule = "absent must differ from empty, and every byte must be preserved";
         assert_eq!(is.record.key(), was.key(), "the key of {was:?}: {rule}");
         assert_eq!(is.record.payload(), was.payload(), "the payload of {was:?}: {rule}");
         assert_eq!(is.record.headers(), was.headers(), "the headers of {was:?}: {rule}");
@@ -164,7 +165,7 @@ pub async fn reads_back_every_part_of_a_record(factory: &dyn LogFactory) {
     }
 }
 
-/// A record for a partition that does not exist comes back; the others of its batch are stored.
+/// A record for an unknown partition is refused and returned. The rest of its batch is stored.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -179,8 +180,8 @@ pub async fn an_unknown_partition_is_refused(factory: &dyn LogFactory) {
     assert_eq!(error.kind(), ErrorKind::NotFound, "reading an unknown partition: {error:?}");
 }
 
-/// A record of the largest size is stored; one byte more and it comes back, while the others of
-/// its batch are stored.
+/// A record of the maximum size is stored. One that is a byte larger is refused and returned, and
+/// the rest of its batch is stored.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -220,19 +221,19 @@ async fn refuses_only_the_second(
             assert_eq!(record, bad.1, "a refused record is handed back as it was");
             assert_eq!(error.kind(), kind, "the reason for the refusal: {error:?}");
         }
-        other => panic!("the record must be refused ({kind:?}), but came to {other:?}"),
+        other => panic!("the record must be refused ({kind:?}), but the outcome is {other:?}"),
     }
     stored(next());
     let read = read_all(log, P0, 2).await;
     assert_eq!(
         numbers(&read),
         [0, 2],
-        "the others of the batch are stored, the refused one is not"
+        "the rest of the batch must be stored, without the refused record"
     );
 }
 
-/// Where the log says that it mints sequences: every group counts from 0 without a gap, over
-/// batches and single records; a record without a key has none.
+/// If the log assigns sequences, each group counts from 0 without gaps, across batches and single
+/// records. A record without a key has no sequence.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -262,14 +263,14 @@ pub async fn sequences_count_each_group_without_gaps(factory: &dyn LogFactory) {
     }
     let keyless = Record::from_parts(None, Some("x".into()), Headers::default(), None);
     let receipt = append(&*log, [(P0, keyless)]).await[0];
-    assert_eq!(receipt.sequence, None, "a record without a key is of no group and has no sequence");
+    assert_eq!(receipt.sequence, None, "a record without a key must have no sequence");
     if !info.sequences {
         declared("sequences_count_each_group_without_gaps", "no sequences");
     }
 }
 
-/// Futures that are dropped unpolled, or after one poll: their records are stored all the same,
-/// before those of later calls.
+/// Dropping an append future, unpolled or after one poll, still stores its records, before those of
+/// later calls.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -286,6 +287,6 @@ pub async fn dropping_an_append_cancels_nothing(factory: &dyn LogFactory) {
     assert_eq!(
         numbers(&read_all(&*log, P0, 31).await),
         (0..31).collect::<Vec<_>>(),
-        "\"dropping an `Appending` cancels nothing\": the record is on its way since the call"
+        "\"dropping an `Appending` cancels nothing\": the call itself queues the record"
     );
 }

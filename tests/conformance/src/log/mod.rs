@@ -1,4 +1,4 @@
-//! The checks of a [`Log`], and what they need to make one.
+//! Checks for a [`Log`], and the factory that creates logs for them.
 
 mod append;
 mod outside;
@@ -17,26 +17,26 @@ pub use read::*;
 pub use stamp::*;
 pub use wait::*;
 
-/// Makes the logs of a backend for the checks.
+/// Creates a backend's logs for the checks.
 pub trait LogFactory: Send + Sync {
-    /// A new, empty log.
+    /// Creates an empty log.
     ///
     /// # Errors
-    /// If the log cannot be made: the check fails.
+    /// If the log cannot be created. The check then fails.
     fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>>;
 
-    /// The same log after a restart: `log` is the last handle the check held. `None` declares that
+    /// Reopens the log, as after a restart. `log` is the check's last handle. `None` declares that
     /// it cannot be reopened.
     ///
     /// # Errors
-    /// If the log cannot be opened: the check fails.
+    /// If the log cannot be opened. The check then fails.
     fn reopen(&self, log: Arc<dyn Log>) -> Option<BoxFuture<'_, Result<Arc<dyn Log>, Error>>>;
 
-    /// Removes records of a partition below `offset`, at least the first one. `None` declares that
-    /// this backend cannot do it on demand.
+    /// Deletes records of a partition below `offset`, at least the first one. `None` declares that
+    /// the backend cannot trim on demand.
     ///
     /// # Errors
-    /// If the log cannot be trimmed: the check fails.
+    /// If the log cannot be trimmed. The check then fails.
     fn trim(
         &self,
         log: &Arc<dyn Log>,
@@ -45,12 +45,12 @@ pub trait LogFactory: Send + Sync {
     ) -> Option<BoxFuture<'_, Result<(), Error>>>;
 }
 
-/// What a check asks of a log. What the backend cannot honour must show in its
-/// [`LogInfo`](procession_core::LogInfo).
+/// The log that a check needs. If the backend cannot apply a setting, its
+/// [`LogInfo`](procession_core::LogInfo) must report the actual value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogSetup {
-    /// How many partitions.
+    /// The number of partitions.
     pub partitions: u32,
     /// The largest record, in bytes of key, payload and headers.
     pub record_bytes_max: usize,

@@ -1,4 +1,4 @@
-//! What reaches beyond one open handle: reopening, trimming, permits.
+//! Reopening, trimming and permits.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
@@ -10,8 +10,8 @@ use super::tools::*;
 use crate::declared;
 use crate::patience::{patience, soon};
 
-/// After a reopen the log is the same log: identity, partitions, router, records. The next offset
-/// is above every offset ever read, and sequences go on.
+/// A reopened log keeps its identity, partitions, router and records. New offsets are above every
+/// offset read before, and sequences continue.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -27,12 +27,20 @@ pub async fn survives_a_reopen(factory: &dyn LogFactory) {
     };
     let log = expect(soon(reopening, "the log was never reopened").await, "reopen");
     let again = log.info();
-    assert_eq!(again.uuid, info.uuid, "a log keeps its identity for ever");
+    assert_eq!(again.uuid, info.uuid, "a log keeps its identity");
     assert_eq!(again.partitions, info.partitions, "a log keeps its partitions");
     assert_eq!(again.router.id(), info.router.id(), "a log keeps its router");
     assert_eq!(again.routing, info.routing, "a log keeps its routing epoch");
-    assert_eq!(read_all(&*log, P0, 15).await, before[0], "what was read once is still there");
-    assert_eq!(read_all(&*log, P1, 15).await, before[1], "what was read once is still there");
+    assert_eq!(
+        read_all(&*log, P0, 15).await,
+        before[0],
+        "records read before the reopen must remain"
+    );
+    assert_eq!(
+        read_all(&*log, P1, 15).await,
+        before[1],
+        "records read before the reopen must remain"
+    );
     let receipt = append(&*log, [(P1, numbered("b", 30))]).await[0];
     assert!(
         receipt.offset > before[1][14].offset,
@@ -46,26 +54,27 @@ pub async fn survives_a_reopen(factory: &dyn LogFactory) {
         assert!(receipt.sequence > highest, "inside one group the sequence only grows");
     }
     let records = read_from(&*log, P0, before[0][14].offset, 2).await;
-    assert_eq!(numbers(&records), [28, 31], "appending goes on after what was there");
+    assert_eq!(numbers(&records), [28, 31], "appends continue after the existing records");
 }
 
-struct Home(Sender<u64>);
+struct ReleasedBytes(Sender<u64>);
 
-impl Credit for Home {
+impl Credit for ReleasedBytes {
     fn give_back(&self, bytes: u64) {
-        // The check may have failed already: nobody waits then.
+        // The receiver is gone if the check has already failed.
         let _ = self.0.send(bytes);
     }
 }
 
-/// The permit of a batch comes home: stored, refused, or its future dropped unpolled.
+/// A batch's permit is released whether the batch is stored, refused, or its future is dropped
+/// unpolled.
 ///
 /// # Panics
 /// If the log breaks the contract.
 pub async fn a_permit_comes_home_whatever_became_of_its_batch(factory: &dyn LogFactory) {
     let log = new_log(factory).await;
     let (sender, home) = channel();
-    let credit: Arc<dyn Credit> = Arc::new(Home(sender));
+    let credit: Arc<dyn Credit> = Arc::new(ReleasedBytes(sender));
     let unknown = Partition::new(log.info().partitions.get());
     let cases = [(P0, "stored"), (unknown, "refused"), (P0, "dropped")];
     for (bytes, (partition, became)) in (1..).zip(cases) {
@@ -73,21 +82,21 @@ pub async fn a_permit_comes_home_whatever_became_of_its_batch(factory: &dyn LogF
         batch.permit = Some(Permit::new(Arc::clone(&credit), bytes));
         let appending = log.append(batch);
         if became != "dropped" {
-            let outcomes = soon(appending, "an append was never answered").await;
+            let outcomes = soon(appending, "an append did not complete").await;
             let is_stored = matches!(outcomes.as_slice(), [Outcome::Stored(_)]);
             assert_eq!(is_stored, became == "stored", "a batch that should be {became}");
         }
         let back = home.recv_timeout(patience()).unwrap_or_else(|_| {
             panic!(
-                "the permit of a batch that was {became} never came home: it is dropped when \
-                    the log holds the batch no longer, whatever became of it"
+                "the permit of a batch that was {became} was never released: drop it when \
+                    the log no longer holds the batch, whatever the outcome"
             )
         });
-        assert_eq!(back, bytes, "a permit comes home whole");
+        assert_eq!(back, bytes, "a permit must release all its bytes");
     }
 }
 
-/// Below the earliest offset lies what was trimmed: an error of its own, not an empty read.
+/// Reading below the earliest offset fails with `Trimmed` instead of returning nothing.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -106,10 +115,10 @@ pub async fn reading_below_the_earliest_is_trimmed(factory: &dyn LogFactory) {
         all[10].offset
     );
     let read = read_one(&*log, P0, all[0].offset, Budget::MAX).await;
-    let error = read.expect_err("reading what was trimmed must fail, or records are lost unseen");
+    let error = read.expect_err("reading trimmed records must fail, or the loss goes unnoticed");
     assert_eq!(error.kind(), ErrorKind::Trimmed, "reading below the earliest: {error:?}");
     let left: Vec<_> = all.iter().filter(|r| r.offset >= earliest).cloned().collect();
-    assert_eq!(read_all(&*log, P0, left.len()).await, left, "the others are still there");
+    assert_eq!(read_all(&*log, P0, left.len()).await, left, "untrimmed records must remain");
     let receipt = append(&*log, [(P0, numbered("a", 20))]).await[0];
     assert!(receipt.offset > all[19].offset, "an offset is never reused");
 }

@@ -9,7 +9,7 @@ use super::tools::*;
 use crate::patience::soon;
 
 async fn read(log: &dyn Log, wants: &[Want], max: Budget) -> Vec<Chunk> {
-    let chunks = soon(log.read(wants, max), "a read was never answered").await;
+    let chunks = soon(log.read(wants, max), "a read did not complete").await;
     let chunks = expect(chunks, "read");
     for (i, chunk) in chunks.iter().enumerate() {
         assert!(
@@ -29,7 +29,8 @@ fn of(chunks: &[Chunk], partition: Partition) -> &[Stored] {
     chunks.iter().find(|c| c.partition == partition).map_or(&[], |c| &c.records)
 }
 
-/// Only the partitions asked for, from the offset asked for, ascending; several in one read.
+/// A read returns only the requested partitions, in ascending order from the requested offsets. One
+/// read can cover several partitions.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -68,8 +69,8 @@ pub async fn reads_only_what_was_asked_for(factory: &dyn LogFactory) {
     assert!(!(two.is_empty() && one.is_empty()), "at least one record for some want that has any");
 }
 
-/// Reading stops before the record that would go over, of the want or of the whole read; but a
-/// first record is given, however small the budget.
+/// A read stops before the record that would exceed the budget of its `Want` or of the whole read.
+/// It always returns a first record, however small the budget.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -92,17 +93,24 @@ pub async fn read_respects_its_budget_but_always_gives_one_record(factory: &dyn 
             let which = if own == max { "the want" } else { "the whole read" };
             let chunks = read(&*log, &[want(P0, first[0], own)], whole).await;
             let got = of(&chunks, P0).len();
-            assert!(got > 0, "a budget of {said} for {which}: a first record is always given");
+            assert!(
+                got > 0,
+                "a budget of {said} for {which}: a first record must always be returned"
+            );
             assert!(
                 got <= most,
                 "a budget of {said} for {which} gave {got} records: reading stops before the \
-                 record that would go over"
+                 record that would exceed it"
             );
             let next = chunks[0].next;
             let last = of(&chunks, P0)[got - 1].offset;
             let after = read_from(&*log, P0, next, 10 - got).await;
             assert!(next > last, "`next` is above the last record");
-            assert_eq!(after.len(), 10 - got, "`next` must not pass a record that was not given");
+            assert_eq!(
+                after.len(),
+                10 - got,
+                "`next` must not pass a record that was not returned"
+            );
         }
         let both = [want(P0, first[0], Budget::MAX), want(P1, first[1], Budget::MAX)];
         let chunks = read(&*log, &both, max).await;
@@ -114,7 +122,7 @@ pub async fn read_respects_its_budget_but_always_gives_one_record(factory: &dyn 
     }
 }
 
-/// Following `next`, one record at a time, meets every record once and ends at the end.
+/// Following `next` one record at a time returns every record once and stops at the end.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -156,7 +164,7 @@ pub async fn next_leads_to_the_end_across_gaps(factory: &dyn LogFactory) {
     }
 }
 
-/// At the end there is nothing, and no error; beyond it lies what is not yet written.
+/// A read at the end is empty. A read beyond the end fails with `NotYetWritten`.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -169,10 +177,11 @@ pub async fn reading_at_the_end_is_empty_and_beyond_it_is_not_yet_written(
         let chunks = read(&*log, &[want(P0, end, Budget::MAX)], Budget::MAX).await;
         for chunk in chunks {
             assert!(chunk.records.is_empty(), "records at the end {end}: {chunk:?}");
-            assert_eq!(chunk.next, end, "nothing is known to be empty above the end");
+            assert_eq!(chunk.next, end, "`next` must not pass the end");
         }
         let beyond = read_one(&*log, P0, end.after(), Budget::MAX).await;
-        let error = beyond.expect_err("reading beyond the end must fail: nobody wrote there yet");
+        let error =
+            beyond.expect_err("reading beyond the end must fail: that offset is not written yet");
         assert_eq!(error.kind(), ErrorKind::NotYetWritten, "reading beyond the end: {error:?}");
         if round == 0 {
             append(&*log, (0..3).map(|n| (P0, numbered("a", n)))).await;
@@ -181,7 +190,7 @@ pub async fn reading_at_the_end_is_empty_and_beyond_it_is_not_yet_written(
     }
 }
 
-/// The ends of an empty and of a filled log, and the offset of a time.
+/// `ends` returns the earliest offset, the end and the offset of a time, for empty and filled logs.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -215,8 +224,7 @@ pub async fn ends_answer_earliest_end_and_time(factory: &dyn LogFactory) {
     assert_eq!(ends(&*log, Position::Time(late)).await, end, "no record is that late: the end");
 }
 
-/// Log time does not fall from one append to the next, across partitions, nor from one offset to
-/// the next.
+/// Log time never decreases between appends, across partitions, or between offsets.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -231,5 +239,5 @@ pub async fn log_time_never_falls(factory: &dyn LogFactory) {
     }
     all.sort_by_key(number);
     let times: Vec<_> = all.iter().map(|record| record.log_time.as_millis()).collect();
-    assert!(times.is_sorted(), "log time fell between two appends: {times:?}");
+    assert!(times.is_sorted(), "log time decreased between two appends: {times:?}");
 }

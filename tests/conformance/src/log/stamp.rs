@@ -1,4 +1,4 @@
-//! Batches with a stamp: who sent them, numbered.
+//! Stamped batches: deduplication by producer and sequence number.
 
 use procession_core::{Batch, Epoch, ErrorKind, Log, Outcome, ProducerId, Receipt, Stamp};
 
@@ -7,10 +7,10 @@ use super::tools::{P0, P1, expect, new_log, numbered, numbers, outcomes, read_al
 use crate::declared;
 use crate::patience::soon;
 
-/// A log whose `LogInfo::absorbs` is set stores each number of a producer once and answers a repeat
-/// with the first receipt; it refuses gaps, older epochs and other bytes under a number that is
-/// taken. Any other log refuses stamped batches and hands them back: to ignore a stamp would store
-/// a repeat twice.
+/// A log with `LogInfo::absorbs` stores each numbered record of a producer once, and returns the
+/// original receipt for a duplicate. It refuses gaps, older epochs, and different bytes under a
+/// used number. Any other log must refuse stamped batches, because ignoring a stamp would store
+/// duplicates.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -18,7 +18,7 @@ pub async fn a_stamped_batch_is_absorbed_or_refused(factory: &dyn LogFactory) {
     let log = new_log(factory).await;
     let records = || [(P0, numbered("a", 0)), (P1, numbered("b", 1)), (P0, numbered("a", 2))];
     if !log.info().absorbs {
-        let enlisted = soon(log.enlist("check"), "enlisting was never answered").await;
+        let enlisted = soon(log.enlist("check"), "`enlist` did not complete").await;
         let error = enlisted.expect_err("`LogInfo::absorbs` is false");
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error:?}");
         let (producer, epoch) = (ProducerId::new(1), Epoch::FIRST);
@@ -30,15 +30,18 @@ pub async fn a_stamped_batch_is_absorbed_or_refused(factory: &dyn LogFactory) {
         append_plain(&*log).await;
         return declared("a_stamped_batch_is_absorbed_or_refused", "no stamps");
     }
-    let first = expect(soon(log.enlist("check"), "enlisting was never answered").await, "enlist");
+    let first = expect(soon(log.enlist("check"), "`enlist` did not complete").await, "enlist");
     assert_eq!(first.next, 0, "a new producer has stored nothing");
     let stamp = Stamp { producer: first.producer, epoch: first.epoch, base: Some(0) };
     let once = send(&*log, stamp, records()).await;
     let again = send(&*log, stamp, records()).await;
-    assert_eq!(once, again, "a repeat is answered with the receipts of the first time");
+    assert_eq!(once, again, "a duplicate must get the original receipts");
     let part = Stamp { base: Some(2), ..stamp };
     let longer = send(&*log, part, [(P0, numbered("a", 2)), (P1, numbered("b", 3))]).await;
-    assert_eq!(longer[0], once[2], "what was stored of a batch is absorbed, the rest is stored");
+    assert_eq!(
+        longer[0], once[2],
+        "the stored part of a batch is deduplicated, and the rest is stored"
+    );
     let refuse = async |stamp: Stamp, n: usize, kind: ErrorKind| {
         let record = numbered("a", n);
         let mut batch = Batch::one(P0, record.clone());
@@ -49,12 +52,16 @@ pub async fn a_stamped_batch_is_absorbed_or_refused(factory: &dyn LogFactory) {
     };
     refuse(Stamp { base: Some(5), ..stamp }, 5, ErrorKind::NotYetWritten).await;
     refuse(Stamp { base: Some(0), ..stamp }, 99, ErrorKind::Mismatch).await;
-    let second = expect(soon(log.enlist("check"), "enlisting was never answered").await, "enlist");
-    assert!(second.epoch > first.epoch, "every enlisting raises the epoch");
-    assert_eq!((second.producer, second.next), (first.producer, 4), "the numbers go on");
+    let second = expect(soon(log.enlist("check"), "`enlist` did not complete").await, "enlist");
+    assert!(second.epoch > first.epoch, "every `enlist` raises the epoch");
+    assert_eq!((second.producer, second.next), (first.producer, 4), "the numbering continues");
     refuse(Stamp { base: Some(4), ..stamp }, 4, ErrorKind::Fenced).await;
     let stamp = Stamp { epoch: second.epoch, ..stamp };
-    assert_eq!(send(&*log, stamp, records()).await, once, "also in a later life");
+    assert_eq!(
+        send(&*log, stamp, records()).await,
+        once,
+        "duplicates are also detected under a newer epoch"
+    );
     send(&*log, Stamp { base: None, ..stamp }, [(P0, numbered("a", 4))]).await;
     assert_eq!(numbers(&read_all(&*log, P0, 3).await), [0, 2, 4], "each is stored once");
     assert_eq!(numbers(&read_all(&*log, P1, 2).await), [1, 3], "each is stored once");
@@ -83,6 +90,6 @@ fn refused(outcome: Outcome, kind: ErrorKind, sent: &procession_core::Record) {
             assert_eq!(record, *sent, "a refused record is handed back as it was");
             assert_eq!(error.kind(), kind, "the reason for the refusal: {error:?}");
         }
-        other => panic!("the record must be refused ({kind:?}), but came to {other:?}"),
+        other => panic!("the record must be refused ({kind:?}), but the outcome is {other:?}"),
     }
 }

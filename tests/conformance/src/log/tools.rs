@@ -17,7 +17,10 @@ pub(super) const P2: Partition = Partition::new(2);
 /// A new log of the default setup.
 pub(super) async fn new_log(factory: &dyn LogFactory) -> Arc<dyn Log> {
     let setup = LogSetup::default();
-    let log = expect(soon(factory.create(setup), "the factory made no log").await, "create a log");
+    let log = expect(
+        soon(factory.create(setup), "the factory did not create a log").await,
+        "create a log",
+    );
     let got = log.info().partitions.get();
     assert_eq!(got, setup.partitions, "the factory must make a log of the partitions asked for");
     log
@@ -49,8 +52,8 @@ pub(super) fn numbers(records: &[Stored]) -> Vec<usize> {
 /// Appends a batch; every outcome, in order.
 pub(super) async fn outcomes(log: &dyn Log, batch: Batch) -> Vec<Outcome> {
     let count = batch.records.len();
-    let outcomes = soon(log.append(batch), "an append was never answered").await;
-    assert_eq!(outcomes.len(), count, "an append answers one outcome per record, in order");
+    let outcomes = soon(log.append(batch), "an append did not complete").await;
+    assert_eq!(outcomes.len(), count, "an append returns one outcome per record, in order");
     outcomes.into_iter().collect()
 }
 
@@ -66,7 +69,7 @@ pub(super) async fn append(
 pub(super) fn stored(outcome: Outcome) -> Receipt {
     match outcome {
         Outcome::Stored(receipt) => receipt,
-        other => panic!("a plain record must be stored, but the log answered {other:?}"),
+        other => panic!("a valid record must be stored, but the outcome is {other:?}"),
     }
 }
 
@@ -77,7 +80,7 @@ pub(super) async fn read_one(
     max: Budget,
 ) -> Result<Vec<procession_core::Chunk>, Error> {
     let wants = [Want { partition, from, max }];
-    soon(log.read(&wants, Budget::MAX), "a read was never answered").await
+    soon(log.read(&wants, Budget::MAX), "a read did not complete").await
 }
 
 /// Reads on from `from` until there are `count` records, waiting for them where need be.
@@ -92,14 +95,14 @@ pub(super) async fn read_from(
         let chunks = expect(read_one(log, partition, next, Budget::MAX).await, "read");
         let before = next;
         for chunk in chunks {
-            assert_eq!(chunk.partition, partition, "a chunk of a partition nobody asked for");
+            assert_eq!(chunk.partition, partition, "a chunk of a partition that was not requested");
             next = chunk.next;
             records.extend(chunk.records);
         }
         if next == before && records.len() < count {
             let lost = format!(
                 "{} of {count} appended records can be read in partition {partition}, and no \
-                 change is announced: a record at the delivery level must become readable",
+                 change is signalled: a record at the delivery level must become readable",
                 records.len()
             );
             seen = expect(soon(log.changed(seen), &lost).await, "wait for a change");
@@ -115,11 +118,11 @@ pub(super) async fn read_all(log: &dyn Log, partition: Partition, count: usize) 
 }
 
 pub(super) async fn ends(log: &dyn Log, at: Position) -> Vec<Offset> {
-    let ends = expect(soon(log.ends(at), "`ends` was never answered").await, "ask for the ends");
+    let ends = expect(soon(log.ends(at), "`ends` did not complete").await, "ask for the ends");
     assert_eq!(
         ends.len(),
         log.info().partitions.get() as usize,
-        "`ends` answers one offset per partition"
+        "`ends` returns one offset per partition"
     );
     ends
 }

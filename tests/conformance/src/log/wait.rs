@@ -13,8 +13,8 @@ use super::LogFactory;
 use super::tools::*;
 use crate::patience::soon;
 
-/// A change is announced to every waiter and to the waker polled last; a change between the look
-/// and the wait is not lost; appends from another thread race with the wait two hundred times.
+/// A change wakes every waiter, through the waker of its latest poll. A change between reading and
+/// waiting is not lost, including in 200 races with appends from another thread.
 ///
 /// # Panics
 /// If the log breaks the contract.
@@ -50,7 +50,7 @@ async fn appended_and_read(log: &dyn Log, n: usize) {
 async fn a_change_before_the_wait_is_seen(log: &dyn Log) {
     let seen = settled(log);
     appended_and_read(log, 0).await;
-    let lost = "something became readable after `seen` and before the call, yet `changed(seen)` \
+    let lost = "something became readable after `seen` and before the call, but `changed(seen)` \
                 waits: it \"resolves at once if anything became readable since `seen`\"";
     changed(log, seen, lost).await;
     changed(log, seen, lost).await;
@@ -126,8 +126,8 @@ async fn appends_race_with_waits(log: &Arc<dyn Log>) {
                 next = chunk.next;
                 break;
             }
-            let lost = "an append on another thread is never announced to a waiter that had looked \
-                        just before: looking and registering must be one step";
+            let lost = "an append on another thread did not wake a waiter that had checked \
+                        just before: checking and registering must be atomic";
             seen = changed(&**log, seen, lost).await;
         }
     }

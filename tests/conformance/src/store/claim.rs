@@ -8,7 +8,7 @@ use procession_core::{Epoch, ErrorKind, Offset};
 use super::StoreFactory;
 use super::tools::*;
 
-/// Without a start, a claim of a new key answers `None` and stores nothing.
+/// Claiming a new key without a start returns `None` and stores nothing.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -21,15 +21,15 @@ pub async fn a_new_key_needs_a_start(factory: &dyn StoreFactory) {
         let claimed = try_claim(&*store, &key, floor, None).await;
         assert_eq!(claimed, None, "a new key has no progress, and no start was given");
     }
-    assert_eq!(list(&*store).await, [], "a claim that answered `None` stores nothing");
+    assert_eq!(list(&*store).await, [], "a claim that returned `None` stores nothing");
     let (epoch, _) = claim(&*store, &key, 0).await;
     assert!(
         epoch < self::epoch(floor),
-        "a claim that answered `None` stores nothing, not even its floor; got epoch {epoch}"
+        "a claim that returned `None` stores nothing, not even its floor; got epoch {epoch}"
     );
 }
 
-/// The first start is kept; those of later claims are ignored.
+/// The first start is stored. The starts of later claims are ignored.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -45,7 +45,7 @@ pub async fn the_start_of_a_new_key_is_kept(factory: &dyn StoreFactory) {
     }
 }
 
-/// Every claim answers an epoch above all earlier ones, and at least the floor.
+/// Every claim returns an epoch that is above all earlier ones and at least the floor.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -65,7 +65,7 @@ pub async fn every_claim_raises_the_epoch(factory: &dyn StoreFactory) {
     }
 }
 
-/// A hundred claims from four threads: no two get the same epoch.
+/// A hundred claims from four threads all get different epochs.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -91,7 +91,7 @@ pub async fn concurrent_claims_get_different_epochs(factory: &dyn StoreFactory) 
     assert_eq!(epochs.len(), 100, "two members were given the same epoch: neither is fenced");
 }
 
-/// Above the last epoch a claim fails; it never wraps around.
+/// A claim after the last epoch fails instead of wrapping around.
 ///
 /// # Panics
 /// If the store breaks the contract.

@@ -7,7 +7,7 @@ use super::tools::*;
 use crate::declared;
 use crate::patience::soon;
 
-/// Progress comes back byte for byte: ranges and marks too.
+/// A claim returns the committed progress unchanged, including ranges and marks.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -28,8 +28,8 @@ pub async fn a_claim_returns_what_was_committed(factory: &dyn StoreFactory) {
     }
 }
 
-/// After a newer claim, a commit under the older epoch is refused with the newer one, and changes
-/// nothing.
+/// After a newer claim, a commit under the older epoch returns `Fenced` with the newer epoch and
+/// changes nothing.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -39,12 +39,12 @@ pub async fn an_older_epoch_is_fenced(factory: &dyn StoreFactory) {
     let (old, _) = claim(&*store, &key, 0).await;
     done(&commit_one(&*store, &key, old, &at(5)).await);
     let (new, progress) = claim(&*store, &key, 0).await;
-    assert_eq!(progress, at(5), "the new owner goes on where the old one committed");
+    assert_eq!(progress, at(5), "the new owner resumes from the old owner's commit");
     for committed in [Some(at(5)), Some(rich(7)), None] {
         match commit_one(&*store, &key, old, &at(99)).await {
             Committed::Fenced(by) => assert_eq!(by, new, "it was fenced by the newest epoch"),
             other => panic!(
-                "epoch {old} was superseded by {new}, yet its commit came to {other:?}: a member \
+                "epoch {old} was superseded by {new}, but its commit returned {other:?}: a member \
                  that lost the partition would move the progress"
             ),
         }
@@ -56,8 +56,7 @@ pub async fn an_older_epoch_is_fenced(factory: &dyn StoreFactory) {
     assert_eq!(progress, rich(7), "a fenced commit changes nothing");
 }
 
-/// A commit for a key that nobody claimed, or that was forgotten, answers `Unknown` with
-/// `NotFound`, and stores nothing.
+/// A commit for an unclaimed or forgotten key returns `Unknown` with `NotFound` and stores nothing.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -73,7 +72,7 @@ pub async fn a_commit_without_a_claim_is_refused(factory: &dyn StoreFactory) {
         match commit_one(&*store, key, epoch, &at(5)).await {
             Committed::Unknown(error) if error.kind() == ErrorKind::NotFound => {}
             other => panic!(
-                "a commit for a key {said} must answer `Unknown` with `NotFound`, got {other:?}"
+                "a commit for a key {said} must return `Unknown` with `NotFound`, got {other:?}"
             ),
         }
         assert_eq!(list(&*store).await, [], "a refused commit stores nothing");
@@ -82,7 +81,8 @@ pub async fn a_commit_without_a_claim_is_refused(factory: &dyn StoreFactory) {
     }
 }
 
-/// One batch with a good, a fenced, an unknown and another good commit: each has its own answer.
+/// Each commit of a batch gets its own result: here a valid, a fenced, an unknown and another valid
+/// one.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -110,7 +110,7 @@ pub async fn commits_of_a_batch_are_answered_one_by_one(factory: &dyn StoreFacto
     assert_eq!(commit(&*store, &[]).await.len(), 0, "an empty batch has no answers");
 }
 
-/// After a reopen, epochs, progress and the floors of forgotten keys are what they were.
+/// Epochs, progress and the epoch floors of forgotten keys survive a reopen.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -136,7 +136,7 @@ pub async fn survives_a_reopen(factory: &dyn StoreFactory) {
     let (next, progress) = claim(&*store, &kept, 0).await;
     assert!(next > new, "the epoch {new} was given before the reopen: it is never given again");
     assert_eq!(progress, rich(8), "what was committed is durable");
-    assert_eq!(claim(&*store, &fresh, 0).await.1, at(77), "a claim that answered is durable");
+    assert_eq!(claim(&*store, &fresh, 0).await.1, at(77), "a completed claim is durable");
     let (again, _) = claim(&*store, &forgotten, 0).await;
     assert!(again > floor, "the epoch of a forgotten key stays as a floor");
 }

@@ -54,7 +54,7 @@ pub async fn lists_every_key_once(factory: &dyn StoreFactory) {
     assert_eq!(list(&*store).await, keys, "every key that has progress, once");
 }
 
-/// Whoever asks for one subscription in some logs gets what it has progress in there, and nothing of
+/// Listing one subscription in given logs returns its keys with progress there, and no key of
 /// another subscription.
 ///
 /// # Panics
@@ -73,8 +73,8 @@ pub async fn lists_the_keys_of_one_subscription(factory: &dyn StoreFactory) {
     assert_eq!(list_of(&*store, "a", &logs).await, left, "a forgotten key is not listed");
 }
 
-/// A forgotten key is not listed and needs a start again; its epochs go on above the old ones, so
-/// that members of before stay fenced.
+/// A forgotten key is not listed and needs a start again. Its epochs continue above the old ones,
+/// so earlier members stay fenced.
 ///
 /// # Panics
 /// If the store breaks the contract.
@@ -103,7 +103,7 @@ pub async fn a_forgotten_key_is_new_again_but_never_reuses_an_epoch(factory: &dy
     let answer = commit_one(&*store, &gone, last, &at(99)).await;
     assert!(
         matches!(answer, Committed::Fenced(by) if by == newest),
-        "a member from before the forgetting is fenced by {newest}, got {answer:?}"
+        "a member from before `forget` must be fenced by {newest}, got {answer:?}"
     );
     forget(&*store, &key("unknown", 9, 9)).await;
     assert_eq!(claim(&*store, &stays, 0).await.1, at(5), "the other key is untouched");

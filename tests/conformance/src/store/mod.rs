@@ -1,4 +1,4 @@
-//! The checks of an [`OffsetStore`], and what they need to make one.
+//! Checks for an [`OffsetStore`], and the factory that creates stores for them.
 
 mod claim;
 mod commit;
@@ -13,19 +13,19 @@ pub use claim::*;
 pub use commit::*;
 pub use keys::*;
 
-/// Makes the stores of a backend for the checks.
+/// Creates a backend's stores for the checks.
 pub trait StoreFactory: Send + Sync {
-    /// A new, empty store.
+    /// Creates an empty store.
     ///
     /// # Errors
-    /// If the store cannot be made: the check fails.
+    /// If the store cannot be created. The check then fails.
     fn create(&self) -> BoxFuture<'_, Result<Arc<dyn OffsetStore>, Error>>;
 
-    /// The same store after a restart: `store` is the last handle the check held. `None` declares
+    /// Reopens the store, as after a restart. `store` is the check's last handle. `None` declares
     /// that it cannot be reopened.
     ///
     /// # Errors
-    /// If the store cannot be opened: the check fails.
+    /// If the store cannot be opened. The check then fails.
     fn reopen(
         &self,
         store: Arc<dyn OffsetStore>,

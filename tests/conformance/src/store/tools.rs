@@ -13,7 +13,7 @@ use super::StoreFactory;
 use crate::patience::soon;
 
 pub(super) async fn new_store(factory: &dyn StoreFactory) -> Arc<dyn OffsetStore> {
-    expect(soon(factory.create(), "the factory made no store").await, "create a store")
+    expect(soon(factory.create(), "the factory did not create a store").await, "create a store")
 }
 
 #[track_caller]
@@ -32,7 +32,7 @@ pub(super) fn key(subscription: &str, log: u128, partition: u32) -> Key {
     }
 }
 
-/// A log that nobody opens.
+/// A log that is never opened.
 pub(super) fn log_info(log: u128) -> Arc<LogInfo> {
     Arc::new(LogInfo {
         uuid: LogUuid::from_u128(log),
@@ -74,17 +74,17 @@ pub(super) async fn try_claim(
     start: Option<u64>,
 ) -> Option<(Epoch, Progress)> {
     let claim = store.claim(key, epoch(floor), start.map(Offset::new));
-    expect(soon(claim, "a claim was never answered").await, "claim")
+    expect(soon(claim, "a claim did not complete").await, "claim")
 }
 
 /// A claim that must be given.
 pub(super) async fn claim(store: &dyn OffsetStore, key: &Key, start: u64) -> (Epoch, Progress) {
     let claimed = try_claim(store, key, 1, Some(start)).await;
-    claimed.expect("a claim with a start is never answered with `None`")
+    claimed.expect("a claim with a start never returns `None`")
 }
 
 pub(super) async fn commit(store: &dyn OffsetStore, batch: &[Commit<'_>]) -> Vec<Committed> {
-    let answers = soon(store.commit(batch), "a commit was never answered").await;
+    let answers = soon(store.commit(batch), "a commit did not complete").await;
     let answers = expect(answers, "commit");
     assert_eq!(answers.len(), batch.len(), "one answer per commit, in order");
     answers
@@ -109,7 +109,7 @@ pub(super) fn done(answer: &Committed) {
 }
 
 pub(super) async fn list(store: &dyn OffsetStore) -> Vec<Key> {
-    let mut keys = expect(soon(store.list(), "a list was never answered").await, "list");
+    let mut keys = expect(soon(store.list(), "a list did not complete").await, "list");
     keys.sort();
     keys
 }
@@ -119,12 +119,12 @@ pub(super) async fn list_of(
     subscription: &str,
     logs: &[Arc<LogInfo>],
 ) -> Vec<Key> {
-    let keys = soon(store.list_of(subscription, logs), "a list was never answered").await;
+    let keys = soon(store.list_of(subscription, logs), "a list did not complete").await;
     let mut keys = expect(keys, "list the keys of a subscription");
     keys.sort();
     keys
 }
 
 pub(super) async fn forget(store: &dyn OffsetStore, key: &Key) {
-    expect(soon(store.forget(key), "a forget was never answered").await, "forget");
+    expect(soon(store.forget(key), "a forget did not complete").await, "forget");
 }

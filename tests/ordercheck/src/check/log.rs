@@ -108,7 +108,7 @@ pub(super) struct Route {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Home {
+struct PartitionUse {
     partition: i64,
     first_line: u64,
     highest: i64,
@@ -118,7 +118,7 @@ struct Home {
 pub(super) struct GroupLog {
     pub(super) name: Box<[u8]>,
     pub(super) routes: Vec<Route>,
-    homes: Vec<Home>,
+    uses: Vec<PartitionUse>,
     pub(super) sends: Sends,
     rare: Option<Box<Rare>>,
 }
@@ -239,8 +239,8 @@ impl Log {
         };
         let mut routes = state.routes.iter().rev();
         let rank = routes.find(|route| route.partition == partition).unwrap_or(last).rank;
-        let home = state.homes.iter().find(|home| home.partition == partition);
-        if state.routes.len() < 2 || home.is_none_or(|home| home.highest < offset) {
+        let used = state.uses.iter().find(|used| used.partition == partition);
+        if state.routes.len() < 2 || used.is_none_or(|used| used.highest < offset) {
             return rank;
         }
         let behind = self.partitions.get(&partition).and_then(|part| {
@@ -261,14 +261,14 @@ impl Log {
     ) -> Pos {
         let rank = self.rank(partition, offset, group);
         let pos = Pos { rank, partition, offset };
-        let GroupLog { homes, sends, .. } = &mut self.groups[group as usize];
-        let home = homes.iter_mut().find(|home| home.partition == partition);
-        let is_highest = home.as_ref().is_none_or(|home| home.highest < offset);
-        match home {
-            Some(home) => home.highest = home.highest.max(offset),
+        let GroupLog { uses, sends, .. } = &mut self.groups[group as usize];
+        let used = uses.iter_mut().find(|used| used.partition == partition);
+        let is_highest = used.as_ref().is_none_or(|used| used.highest < offset);
+        match used {
+            Some(used) => used.highest = used.highest.max(offset),
             None => {
-                homes.reserve_exact(1);
-                homes.push(Home { partition, first_line: line, highest: offset });
+                uses.reserve_exact(1);
+                uses.push(PartitionUse { partition, first_line: line, highest: offset });
             }
         }
         let sent = sends.stored(pos, seq, is_highest);
@@ -280,8 +280,8 @@ impl Log {
     pub(super) fn route(&mut self, group: &[u8], partition: i64, epoch: i64, line: u64) {
         let group = self.group(group);
         let state = &mut self.groups[group as usize];
-        let mut others = state.homes.iter().filter(|home| home.partition != partition);
-        let elsewhere = others.next().map(|home| home.first_line);
+        let mut others = state.uses.iter().filter(|used| used.partition != partition);
+        let elsewhere = others.next().map(|used| used.first_line);
         if state.routes.last().is_some_and(|last| epoch < last.rank) {
             state.rare.get_or_insert_default().falls = true;
         }

@@ -23,22 +23,22 @@ use crate::hash::Map;
 use crate::parse::{Malformed, parse_slowly};
 use crate::report::{Anomaly, Counts, Report, shown};
 
-/// Which of the optional rules to judge.
+/// The optional rules to check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// A11: how many replays one crash or handoff may cost.
+    /// A11: the maximum replays per crash or handoff.
     pub max_replay: Option<u64>,
     /// A12: no effect may be applied twice.
     pub dedup: bool,
-    /// A14: what was never begun and lies above every commit may stay.
+    /// A14: allow records that never started and are above every commit.
     pub allow_backlog: bool,
-    /// A15: nothing of a group may end well after a dead record.
+    /// A15: no record of a group may succeed after a dead-lettered one.
     pub cascade: bool,
-    /// A group is one within its partition only; A8 and A9 are not judged.
+    /// Equal keys in different partitions are different groups. Disables A8 and A9.
     pub partition_scope: bool,
 }
 
-/// Judges a history as it is read.
+/// Checks a history line by line.
 #[derive(Debug, Default)]
 pub struct Checker {
     options: Options,
@@ -69,7 +69,7 @@ struct Finished {
 }
 
 impl Checker {
-    /// A checker that has read nothing.
+    /// Creates a checker for a new history.
     pub fn new(options: Options) -> Self {
         Self { options, log: Log::new(options.partition_scope), ..Self::default() }
     }
@@ -77,7 +77,7 @@ impl Checker {
     /// Reads the next line, without its newline.
     ///
     /// # Errors
-    /// When the history is malformed here; there is no verdict then.
+    /// If the line is malformed. The history cannot be checked then.
     pub fn line(&mut self, text: &str) -> Result<(), Malformed> {
         self.line += 1;
         // Only the very last line may be blank, and that shows when another one follows.
@@ -105,7 +105,7 @@ impl Checker {
         self.event(event)
     }
 
-    /// Judges what only the whole history shows.
+    /// Checks the rules that need the whole history, and returns the report.
     pub fn finish(mut self) -> Report {
         self.judge_end();
         self.found.sort_by_key(|anomaly| (anomaly.lines.last().copied(), anomaly.code));

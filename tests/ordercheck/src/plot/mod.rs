@@ -1,4 +1,4 @@
-//! A history as a picture: one page that needs nothing else, groups as lanes over the tickets.
+//! Plots a history as a self-contained HTML page.
 
 mod collect;
 mod page;
@@ -9,17 +9,15 @@ use crate::parse::{Malformed, parse};
 use crate::report::Report;
 use collect::Collector;
 
-/// Judges a history and draws it.
+/// Checks a history and plots it.
 ///
-/// The page shows a lane for each group: what waits, runs, or waits to be tried again; vertical
-/// lines where a partition changed hands or a member crashed; and every anomaly with its text, its
-/// lines marked. It is one file without a reference to any other, and whatever the history names is
-/// text in it, never markup.
+/// The page has one lane per group, which shows waiting, running and backoff. Vertical lines mark
+/// handoffs and crashes, and each anomaly is listed with its lines marked. The page references no
+/// other file, and names from the history are escaped.
 ///
-/// Memory: what [`Checker`] needs, 24 bytes for each part of a turn, and about 40 for each stored
-/// record. The page has room for
-/// [`PARTS_MAX`] of them: beyond, groups with anomalies come first, then those with the most turns,
-/// and the page says how many it leaves out.
+/// Memory use is that of [`Checker`], plus 24 bytes per part of a turn and about 40 per stored
+/// record. A page holds [`PARTS_MAX`] parts. Beyond that it prefers groups with anomalies, then
+/// those with the most turns, and states how many it omits.
 ///
 /// ```
 /// use procession_ordercheck::{Options, Plot};
@@ -40,11 +38,11 @@ pub struct Plot {
     line: u64,
 }
 
-/// Parts of turns (waiting, running, backing off) that one page has room for; see [`Plot`].
+/// The maximum parts of turns (waiting, running, backing off) on one page; see [`Plot`].
 pub const PARTS_MAX: usize = 1_500_000;
 
 impl Plot {
-    /// A page that has read nothing.
+    /// Creates an empty plot.
     pub fn new(options: Options) -> Self {
         Self { checker: Checker::new(options), collector: Collector::default(), line: 0 }
     }
@@ -52,7 +50,7 @@ impl Plot {
     /// Reads the next line, without its newline.
     ///
     /// # Errors
-    /// When the history is malformed here; there is no page then.
+    /// If the line is malformed. The history cannot be plotted then.
     pub fn line(&mut self, text: &str) -> Result<(), Malformed> {
         self.checker.line(text)?;
         self.line += 1;
@@ -63,7 +61,7 @@ impl Plot {
         Ok(())
     }
 
-    /// The verdict, and the page of that title.
+    /// Returns the report and the HTML page, with this title.
     pub fn finish(self, title: &str) -> (Report, String) {
         let report = self.checker.finish();
         let page = page::page(title, &report, self.collector);

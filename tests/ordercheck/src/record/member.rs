@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::{Recorder, State};
 use crate::event::{Applied, Committed, Event, Owner, Place};
 
-/// A member of a run that is recorded. Clones are the same member.
+/// A member of a recorded run. Clones are the same member.
 ///
-/// With the feature `observer` it is an observer of procession: hand it to a consumer's builder.
+/// With the feature `observer`, pass it to a consumer's builder as the observer.
 ///
 /// ```
 /// use procession_ordercheck::Recorder;
@@ -17,7 +17,7 @@ use crate::event::{Applied, Committed, Event, Owner, Place};
 /// let member = recorder.member("m1");
 /// member.pause();
 /// member.crash();
-/// member.resume(); // its life is over: not written
+/// member.resume(); // not written after a crash
 /// assert_eq!(
 ///     recorder.lines(),
 ///     "{\"t\":1,\"e\":\"pause\",\"m\":\"m1\"}\n{\"t\":2,\"e\":\"crash\",\"m\":\"m1\"}\n",
@@ -36,18 +36,18 @@ impl Member {
         Self { recorder, name: name.into(), gone: Arc::default() }
     }
 
-    /// What the history calls it.
+    /// The member's name in the history.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Writes an event of this member, unless its life is over. The ticket, if it was written.
+    /// Writes an event and returns its ticket, or `None` if the member has crashed.
     pub fn write(&self, event: &Event) -> Option<i64> {
         self.alive(|state| state.write(event))
     }
 
-    /// Writes `crash`: its open turns are over. Whatever it or a clone of it does from now on
-    /// belongs to a life that is over, and is not written.
+    /// Writes `crash`, which ends the member's open turns. Later events of this member and its
+    /// clones are not written.
     pub fn crash(&self) {
         self.alive(|state| {
             state.write(&Event::Crash { member: self.name().to_owned() });
@@ -55,23 +55,23 @@ impl Member {
         });
     }
 
-    /// Writes `pause`: it stands still, and its open turns stay open.
+    /// Writes `pause`. The member's open turns stay open.
     pub fn pause(&self) {
         self.write(&Event::Pause { member: self.name().to_owned() });
     }
 
-    /// Writes `resume`: it goes on.
+    /// Writes `resume`.
     pub fn resume(&self) {
         self.write(&Event::Resume { member: self.name().to_owned() });
     }
 
-    /// Writes that it owns a partition from an epoch on, with the [ticket](Recorder::ticket) before
-    /// the store was asked for it.
+    /// Writes that the member owns a partition from `epoch` on. `asked` is the
+    /// [ticket](Recorder::ticket) taken before the request to the store.
     ///
-    /// A claim and the line that tells of it are not one step. Where a newer claim's line was written
-    /// in between, the older claim may well have come first: it is left out then, and whatever the
-    /// member does under it counts as a zombie's. Where the newer claim's line stood there before
-    /// the store was asked, this one should not have been granted, and is written.
+    /// A claim and its line are not atomic. If a newer claim was written after `asked`, this one
+    /// may still have come first: it is omitted, and the member's turns under it count as zombies.
+    /// If the newer claim was written before `asked`, this one should have been refused, and is
+    /// written.
     pub fn own(&self, sub: &str, partition: i64, epoch: i64, asked: i64) {
         self.alive(|state| {
             if !state.raced(sub, partition, epoch, asked) {
@@ -81,10 +81,9 @@ impl Member {
         });
     }
 
-    /// Writes the answer to a commit, with the [ticket](Recorder::ticket) before it was asked for.
+    /// Writes the result of a commit, with the [ticket](Recorder::ticket) taken before the request.
     ///
-    /// Where a newer claim's line was written in between, an `ok` may be older than it: it is written
-    /// as `unknown` then.
+    /// If a newer claim was written in between, an `ok` may predate it and is written as `unknown`.
     pub fn commit(
         &self,
         (sub, partition, epoch): (&str, i64, i64),
@@ -101,8 +100,8 @@ impl Member {
         });
     }
 
-    /// Writes what a sink did with the effect of a record, under an epoch. Call it inside the sink,
-    /// where the order of effects is decided.
+    /// Writes what a sink did with a record's effect under `epoch`. Call it inside the sink, where
+    /// the order of effects is decided.
     pub fn effect(&self, place: Place, seq: Option<i64>, epoch: i64, result: Applied) {
         self.write(&Event::Effect { place, seq, owner: self.owner(epoch), result });
     }

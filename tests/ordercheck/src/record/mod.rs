@@ -20,24 +20,23 @@ use self::pen::Pen;
 use self::sends::Sends;
 use crate::event::{Event, Group};
 
-/// Writes the history of a run while it runs.
+/// Records the history of a run.
 ///
-/// Clones share one history. A failing recorder never stops the run it records: its first error is
-/// kept, nothing more is written, and [`flush`](Self::flush) tells.
+/// Clones share one history. A write error never stops the run: the recorder keeps the first error,
+/// writes nothing more, and returns it from [`flush`](Self::flush).
 ///
 /// # Ordering
-/// An event gets its ticket and its place in the history under one lock. So where one call returns
-/// before another starts, their lines stand in that order, whatever threads they come from.
+/// Each event gets its *ticket* (sequence number) and is written under one lock. If one call
+/// returns before another starts, their lines are in that order, on any threads.
 ///
 /// # Durability
-/// Lines are held back, up to 64 KiB, until there are enough of them: dropping the last clone
-/// writes them, killing the process loses them. [`unbuffered`](Self::unbuffered) loses none to a
-/// kill; nothing here is synced.
+/// Up to 64 KiB of lines are buffered. Dropping the last clone writes them; killing the process
+/// loses them, unless the recorder is [`unbuffered`](Self::unbuffered). Nothing is synced to disk.
 ///
 /// # Cost
-/// About a microsecond an event, under one lock that all members share. Memory: some bytes for each
-/// gap in a partition's stored offsets, 16 for each handoff, and an entry for each group that an
-/// observed producer sends to; [`in_memory`](Self::in_memory) also keeps every line.
+/// About a microsecond per event, under one lock that all members share. Memory: a few bytes per
+/// gap in a partition's stored offsets, 16 per handoff, and one entry per group that an observed
+/// producer sends to. [`in_memory`](Self::in_memory) also keeps every line.
 ///
 /// ```
 /// use procession_ordercheck::{Checker, Event, Options, Owner, Place, Recorder, Verdict};
@@ -100,7 +99,7 @@ impl State {
 }
 
 impl Recorder {
-    /// Starts a history in a file, in place of what the file holds.
+    /// Starts a history in a file, replacing its contents.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -108,15 +107,15 @@ impl Recorder {
         Ok(Self::to(File::create(path)?))
     }
 
-    /// Goes on with the history in a file, or starts one if there is none.
+    /// Continues the history in a file, or starts one if the file does not exist.
     ///
-    /// What a killed process left of its last line is cut. Tickets go on above the last one, and
-    /// events that were written are known. The records that an observed producer sends get numbers
-    /// from the next million on: those of records that were on their way when the history was cut
-    /// off are used by nobody else. Several logs must come into sight in the same order as before.
+    /// A partial last line from a killed process is truncated. Tickets continue after the last one,
+    /// and events already in the file are remembered. Record numbers continue at the next million,
+    /// so that those of sends in flight at the kill are not reused. Several logs must first appear
+    /// in the same order as before.
     ///
     /// # Errors
-    /// If the file cannot be read or written, or if one of its whole lines is malformed.
+    /// If the file cannot be read or written, or a complete line in it is malformed.
     pub fn append_to(path: impl AsRef<Path>) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
@@ -126,7 +125,7 @@ impl Recorder {
         Ok(Self::new(pen, resumed.known, first))
     }
 
-    /// Starts a history that goes to a writer.
+    /// Starts a history that is written to `writer`.
     pub fn to(writer: impl Write + Send + 'static) -> Self {
         Self::fresh(Pen::new(Some(Box::new(writer)), 0))
     }
@@ -143,67 +142,66 @@ impl Recorder {
         self
     }
 
-    /// Takes tickets from a clock that recorders of other processes go by too, so that their
-    /// histories can be merged by ticket into one: the monotonic clock of a machine is one. A ticket
-    /// is still above the one before.
+    /// Takes tickets from a clock shared with recorders in other processes, such as the machine's
+    /// monotonic clock, so that their histories can be merged by ticket. Tickets still strictly
+    /// increase.
     ///
-    /// Which of two claims came first can only be said of the merged history then. So the lines `own`
-    /// and `commit` have one more field, `asked`: the ticket before the store was asked for it.
+    /// Only the merged history shows which of two claims came first. The `own` and `commit` lines
+    /// therefore get the field `asked`: the ticket before the request to the store.
     #[must_use]
     pub fn by_clock(self, now: fn() -> i64) -> Self {
         self.state().pen.clock = Some(now);
         self
     }
 
-    /// Writes an event, with the next ticket, which comes back. The first is 1.
+    /// Writes an event and returns its ticket. The first is 1.
     pub fn write(&self, event: &Event) -> i64 {
         self.state().write(event)
     }
 
-    /// Writes that the log holds a record, unless this recorder or the history it goes on with has
-    /// said so before: every reader of the log may call it.
+    /// Writes a `stored` event, unless the history already has it. Every reader of the log may call
+    /// this.
     pub fn stored(&self, partition: i64, offset: i64, group: Group, seq: Option<i64>) {
         self.state().stored(partition, offset, group, seq);
     }
 
-    /// Appends a record of a group: calls `append` once, with the number of the record in the group,
-    /// counted from 0 in the order of these calls. It is the `seq` of its `send` and `stored`.
+    /// Calls `append` once with the group's next record number, counted from 0. The number is the
+    /// `seq` of the record's `send` and `stored` events.
     ///
-    /// The group is locked while `append` runs: two records of one group are never inside this call
-    /// at one time, and so their numbers are in the order in which they were asked for. `append`
-    /// must not come back here.
+    /// The group is locked while `append` runs, so numbers follow the order of the appends.
+    /// `append` must not call this method.
     pub fn number(&self, group: Group, append: impl FnOnce(u64)) {
         self.0.sends.number(group, append);
     }
 
-    /// The last ticket given: a mark to take before something whose answer takes a while (a claim, a
-    /// commit) is asked of a store. See [`Member::own`].
+    /// The last ticket issued. Take it before sending a claim or a commit to a store; see
+    /// [`Member::own`].
     pub fn ticket(&self) -> i64 {
         self.state().pen.now()
     }
 
-    /// Writes `finish`: the run is over and should have drained.
+    /// Writes `finish`: the run is over, and every record should be terminal.
     pub fn finish(&self) {
         self.write(&Event::Finish);
     }
 
-    /// A member of the run, of this name.
+    /// Creates a member with this name.
     ///
-    /// The name is that of one life: a member that crashes comes back under another one, or under
-    /// the same one by another call of this.
+    /// A [`Member`] records until it crashes. After a restart, create another, with the same or a
+    /// new name.
     pub fn member(&self, name: impl Into<String>) -> Member {
         Member::new(self.clone(), name.into())
     }
 
-    /// The lines so far, of a history [in memory](Self::in_memory); nothing of any other.
+    /// The lines so far, if the history is [in memory](Self::in_memory). Otherwise empty.
     pub fn lines(&self) -> String {
         String::from_utf8_lossy(self.state().pen.lines()).into_owned()
     }
 
-    /// Writes out what is held back. Not a sync.
+    /// Writes the buffered lines, without syncing.
     ///
     /// # Errors
-    /// The first error that any write has met, every time it is asked.
+    /// The first write error, on every call after it occurred.
     pub fn flush(&self) -> io::Result<()> {
         self.state().pen.flush()
     }

@@ -46,8 +46,8 @@ impl Observer for Member {
     }
 }
 
-/// For producers, which have no name in a history. A consumer is observed by a [`Member`]: what
-/// only a member can tell is not written here.
+/// Observes producers, which have no name in a history. Use a [`Member`] for a consumer: a
+/// `Recorder` ignores member events.
 impl Observer for Recorder {
     fn observe(&self, event: &Observed<'_>) {
         self.state().shared(event);

@@ -68,7 +68,7 @@ pub(super) struct Route {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Home {
+struct PartitionUse {
     partition: i64,
     first_line: u64,
     highest: i64,
@@ -78,7 +78,7 @@ struct Home {
 pub(super) struct GroupLog {
     pub(super) name: Vec<u8>,
     pub(super) routes: Vec<Route>,
-    homes: Vec<Home>,
+    uses: Vec<PartitionUse>,
     pub(super) barriers: BTreeSet<i64>,
     /// The lines of the sends that went well, failed, and the seqs of neither.
     pub(super) sent: BTreeMap<i64, u64>,
@@ -138,8 +138,8 @@ impl Log {
         };
         let mut routes = state.routes.iter().rev();
         let rank = routes.find(|route| route.partition == partition).unwrap_or(last).rank;
-        let home = state.homes.iter().find(|home| home.partition == partition);
-        if state.routes.len() < 2 || home.is_none_or(|home| home.highest < offset) {
+        let used = state.uses.iter().find(|used| used.partition == partition);
+        if state.routes.len() < 2 || used.is_none_or(|used| used.highest < offset) {
             return rank;
         }
         let behind = self.partitions.get(&partition).and_then(|part| {
@@ -161,10 +161,10 @@ impl Log {
         let part = self.partitions.entry(partition).or_default();
         let seq = seq.map(|seq| (seq, line));
         part.records.insert(offset, Record { group, seq, line, rank });
-        let homes = &mut self.groups[group as usize].homes;
-        match homes.iter_mut().find(|home| home.partition == partition) {
-            Some(home) => home.highest = home.highest.max(offset),
-            None => homes.push(Home { partition, first_line: line, highest: offset }),
+        let uses = &mut self.groups[group as usize].uses;
+        match uses.iter_mut().find(|used| used.partition == partition) {
+            Some(used) => used.highest = used.highest.max(offset),
+            None => uses.push(PartitionUse { partition, first_line: line, highest: offset }),
         }
         Pos { rank, partition, offset }
     }
@@ -172,8 +172,8 @@ impl Log {
     pub(super) fn route(&mut self, group: &[u8], partition: i64, epoch: i64, line: u64) {
         let group = self.group(group);
         let state = &mut self.groups[group as usize];
-        let mut others = state.homes.iter().filter(|home| home.partition != partition);
-        let elsewhere = others.next().map(|home| home.first_line);
+        let mut others = state.uses.iter().filter(|used| used.partition != partition);
+        let elsewhere = others.next().map(|used| used.first_line);
         state.routes.push(Route { partition, rank: epoch, line, elsewhere });
     }
 

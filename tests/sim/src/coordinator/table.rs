@@ -20,7 +20,7 @@ pub(super) struct MemberId(u32);
 #[derive(Debug, Default)]
 pub(super) struct Table {
     members: BTreeMap<MemberId, Row>,
-    places: Vec<Place>,
+    places: Vec<Ownership>,
     rotation: usize,
     last: u32,
 }
@@ -38,7 +38,7 @@ struct Row {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum Ownership {
     Free,
     Held(MemberId),
     Moving(MemberId),
@@ -66,7 +66,7 @@ fn id(place: usize) -> PartitionId {
 
 impl Table {
     pub(super) fn new(partitions: u32) -> Self {
-        Self { places: vec![Place::Free; partitions as usize], ..Self::default() }
+        Self { places: vec![Ownership::Free; partitions as usize], ..Self::default() }
     }
 
     pub(super) fn join(&mut self, name: Arc<str>, now: Duration) -> MemberId {
@@ -100,8 +100,8 @@ impl Table {
     /// The member has drained the partition and let go of it.
     pub(super) fn released(&mut self, member: MemberId, partition: PartitionId) {
         let place = &mut self.places[partition.partition.get() as usize];
-        if *place == Place::Moving(member) {
-            *place = Place::Free;
+        if *place == Ownership::Moving(member) {
+            *place = Ownership::Free;
         }
     }
 
@@ -134,12 +134,12 @@ impl Table {
         for at in 0..self.places.len() {
             let meant = live[(at + self.rotation) % live.len()];
             match self.places[at] {
-                Place::Free => {
-                    self.places[at] = Place::Held(meant);
+                Ownership::Free => {
+                    self.places[at] = Ownership::Held(meant);
                     self.post(meant, Mail::Assigned(id(at)));
                 }
-                Place::Held(owner) if owner != meant => {
-                    self.places[at] = Place::Moving(owner);
+                Ownership::Held(owner) if owner != meant => {
+                    self.places[at] = Ownership::Moving(owner);
                     self.post(owner, Mail::Revoked(id(at)));
                 }
                 _ => {}
@@ -152,7 +152,7 @@ impl Table {
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.places.iter().all(|place| matches!(place, Place::Held(_)))
+        self.places.iter().all(|place| matches!(place, Ownership::Held(_)))
             && self.members.values().all(|row| row.expired || row.mail.is_empty())
     }
 
@@ -178,8 +178,8 @@ impl Table {
     fn free(&mut self, member: MemberId) -> Vec<PartitionId> {
         let mut freed = Vec::new();
         for (at, place) in self.places.iter_mut().enumerate() {
-            if matches!(*place, Place::Held(m) | Place::Moving(m) if m == member) {
-                *place = Place::Free;
+            if matches!(*place, Ownership::Held(m) | Ownership::Moving(m) if m == member) {
+                *place = Ownership::Free;
                 freed.push(id(at));
             }
         }

@@ -25,16 +25,16 @@ use crate::scheduler::Life;
 use crate::work::Work;
 use crate::world::World;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// As it was planned.
+    /// The plan.
     pub plan: Plan,
-    /// What happened, in the words of the history checker.
+    /// The history, in the format of `ordercheck`.
     pub history: String,
-    /// What it went through.
+    /// The event counts.
     pub coverage: Coverage,
-    /// What was wrong, if anything was.
+    /// The failure, if any.
     pub failure: Option<Failure>,
 }
 

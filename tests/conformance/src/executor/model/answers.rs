@@ -27,7 +27,7 @@ impl Model {
     pub(in crate::executor) fn idle(&self, until: Option<Instant>, now: Instant) -> Verified {
         ensure!(
             until.is_none_or(|until| until > now),
-            "idle until a moment that has come: it spins"
+            "idle until an instant in the past, so the caller would spin"
         );
         if !self.strict && !self.open.is_empty() {
             return Ok(());
@@ -41,7 +41,7 @@ impl Model {
             }
             let back_off = self.back_offs.get(&scope).filter(|back_off| back_off.at_last > now);
             let Some(BackOff { at_last, .. }) = back_off else {
-                ensure!(!self.strict, "{scope} can start at {offset}, yet the executor is idle");
+                ensure!(!self.strict, "{scope} can start at {offset}, but the executor is idle");
                 continue;
             };
             if first.as_ref().is_none_or(|(at, _)| at_last < at) {
@@ -51,7 +51,7 @@ impl Model {
         let Some((at, scope)) = first else { return Ok(()) };
         ensure!(
             until.is_some_and(|until| until <= at),
-            "{scope} backs off for {:?}, yet the executor is idle until {:?} from now",
+            "{scope} backs off for {:?}, but the executor is idle until {:?} from now",
             at - now,
             until.map(|until| until - now)
         );
@@ -66,19 +66,19 @@ impl Model {
     ) -> Verified {
         let lane = &self.partitions[&claim.partition];
         let Some(live) = self.live(claim) else {
-            ensure!(progress.is_none(), "{claim} is stale, yet it has progress");
+            ensure!(progress.is_none(), "{claim} is stale, but it has progress");
             return Ok(());
         };
         let Some(progress) = progress else {
             ensure!(
                 !live.uncommitted,
-                "records of {claim} became terminal, yet it has no progress"
+                "records of {claim} became terminal, but it has no progress"
             );
             return Ok(());
         };
         ensure!(
             live.uncommitted || live.moved,
-            "nothing of {claim} is new since the last commit, yet it has progress {progress:?}"
+            "nothing of {claim} is new since the last commit, but it has progress {progress:?}"
         );
         ensure!(progress.next >= lane.durable.next, "progress fell below {:?}", lane.durable);
         let read = live.next.max(lane.durable.end());
@@ -88,14 +88,14 @@ impl Model {
         let above = lane.log.iter().map(|stored| stored.offset).find(|o| *o >= progress.next);
         ensure!(
             live.draining || above.is_none_or(|o| o >= live.next || !is_terminal(o)),
-            "{above:?} of {claim} is terminal and all below it too, yet reading would go on at {}",
+            "{above:?} of {claim} is terminal and all below it too, but reading would continue at {}",
             progress.next
         );
         for stored in &lane.log {
             let offset = stored.offset;
             ensure!(
                 progress.covers(offset) == is_terminal(offset),
-                "{offset} of {claim} is {}terminal, yet {progress:?}",
+                "{offset} of {claim} is {}terminal, but {progress:?}",
                 if is_terminal(offset) { "" } else { "not " }
             );
         }
@@ -125,17 +125,17 @@ impl Model {
         ensure!(
             (least.records..=most.records).contains(&load.held.records)
                 && load.held.bytes <= most.bytes,
-            "{most:?} was admitted and is not terminal, the executor says {load:?}"
+            "{most:?} was admitted and is not terminal, but the executor reports {load:?}"
         );
         let heads = self.heads();
         ensure!(
             load.groups >= heads.len(),
-            "{} groups have records, the executor says {load:?}",
+            "{} groups have records, but the executor reports {load:?}",
             heads.len()
         );
         ensure!(
             load.groups <= heads.len() + self.open.len() || !self.partitions_rest(),
-            "{} groups have records and {} turns are open, the executor says {load:?}",
+            "{} groups have records and {} turns are open, but the executor reports {load:?}",
             heads.len(),
             self.open.len()
         );
@@ -159,7 +159,7 @@ impl Model {
         let open = self.open.values().find(|open| open.scope == *scope);
         let Some(head) = records.first() else {
             let left = open.is_some() || self.holds.contains_key(scope);
-            ensure!(explain.is_none() || left, "nothing of {scope} is here, yet {explain:?}");
+            ensure!(explain.is_none() || left, "nothing of {scope} is here, but {explain:?}");
             return Ok(());
         };
         let Some(explain) = explain else {
@@ -190,7 +190,7 @@ impl Model {
             _ => true,
         };
         ensure!(is_right, "{scope}: {explain:?}; open {open:?}, {:?}, {back_off:?}", self.holds);
-        ensure!(explain.since <= now, "{scope} waits since a moment to come: {explain:?}");
+        ensure!(explain.since <= now, "{scope} waits since an instant in the future: {explain:?}");
         Ok(())
     }
 }

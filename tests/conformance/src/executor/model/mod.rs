@@ -166,9 +166,9 @@ impl Model {
         ensure!(!turn.records().is_empty(), "a turn without records");
         let scope = scope_of(claim, turn.record());
         let Some(live) = self.live(claim) else {
-            return Err(format!("{claim} is not owned any more, yet a turn of it starts"));
+            return Err(format!("{claim} is not owned any more, but a turn of it starts"));
         };
-        ensure!(!live.draining, "{claim} is draining, yet a turn of it starts");
+        ensure!(!live.draining, "{claim} is draining, but a turn of it starts");
         let overlapping = self.open.values().find(|open| open.scope == scope);
         ensure!(
             overlapping.is_none(),
@@ -178,19 +178,19 @@ impl Model {
         ensure!(!self.open.contains_key(&turn.id()), "{:?} names two open turns", turn.id());
         let alone = live.diverted.contains(&turn.offset());
         match self.holds.get(&scope) {
-            Some(Hold::Blocked) => return Err(format!("{scope} is blocked, yet its head starts")),
+            Some(Hold::Blocked) => return Err(format!("{scope} is blocked, but its head starts")),
             hold => ensure!(
                 divert == (hold.is_some() || alone),
-                "{scope} is held as {hold:?}, a verdict told {} to move its head: it is to be {}",
-                if alone { "once" } else { "never" },
-                if divert { "run, not moved" } else { "moved, not run" }
+                "{scope} is held as {hold:?}, its head {} a `Divert` verdict: it must be {}",
+                if alone { "had" } else { "never had" },
+                if divert { "run, not diverted" } else { "diverted, not run" }
             ),
         }
-        ensure!(!alone || turn.records().len() == 1, "only the head of {scope} is to be moved");
+        ensure!(!alone || turn.records().len() == 1, "only the head of {scope} is to be diverted");
         if let Some(back_off) = self.back_offs.get(&scope) {
             ensure!(
                 now >= back_off.not_before,
-                "{scope} starts {:?} before its back-off ends",
+                "{scope} starts {:?} before its backoff ends",
                 back_off.not_before - now
             );
         }
@@ -236,12 +236,12 @@ impl Model {
         let drained = (live.draining && open == 0).then_some(claim);
         ensure!(
             completed.drained == drained,
-            "{open} turns of {claim} (draining: {}) are open, yet the completion says {completed:?}",
+            "{open} turns of {claim} (draining: {}) are open, but `complete` returned {completed:?}",
             live.draining
         );
         ensure!(
             completed.progressed == (verdict.terminal > 0),
-            "{} records became terminal, yet the completion says {completed:?}",
+            "{} records became terminal, but `complete` returned {completed:?}",
             verdict.terminal
         );
         let (terminal, rest) = turn.records().split_at(verdict.terminal as usize);
@@ -281,8 +281,8 @@ impl Model {
         Ok(())
     }
 
-    /// A group is held or let go. Whether that cuts a back-off short is left open, but for a record that
-    /// is to be moved away in any case.
+    /// A group is held or let go. Whether that cuts a backoff short is left open, but for a record that
+    /// is to be diverted in any case.
     pub(super) fn held(&mut self, scope: &Scope, how: Option<Hold>, now: Instant) {
         match how {
             Some(hold) => drop(self.holds.insert(scope.clone(), hold)),
@@ -311,7 +311,7 @@ impl Model {
         let live = self.live_mut(claim).expect("loads of ended claims are forgotten");
         ensure!(
             completed.progressed && completed.drained.is_none(),
-            "{offset} of {claim} is gone, which makes it terminal, yet that changed {completed:?}"
+            "{offset} of {claim} is gone, which makes it terminal, but that changed {completed:?}"
         );
         live.waiting.remove(&offset);
         live.attempts.remove(&offset);
@@ -332,7 +332,7 @@ impl Model {
         lane.durable = progress;
     }
 
-    /// The last moment at which a back-off ends.
+    /// The last moment at which a backoff ends.
     pub(super) fn last_back_off(&self) -> Option<Instant> {
         self.back_offs.values().map(|back_off| back_off.at_last).max()
     }

@@ -17,15 +17,15 @@ use crate::random::Random;
 mod steps;
 mod trace;
 
-/// Random steps (chunks, turns, verdicts, holds, commits, drains, fences, returns, late and stale
-/// answers) beside a naive model, which says of each whether it was right. From time to time
-/// everything is let go, and must come to its end.
+/// Runs random steps (chunks, turns, verdicts, holds, commits, drains, fences, reassignments, late
+/// and stale calls) and checks each against a simple model. At intervals it releases all holds and
+/// checks that every record finishes.
 ///
-/// 20,000 steps by default; `PROCESSION_STEPS` asks for more. The seed is printed;
-/// `PROCESSION_SEED` replays it.
+/// Takes 20,000 steps, or `PROCESSION_STEPS`. It prints its seed; set `PROCESSION_SEED` to replay
+/// it.
 ///
 /// # Panics
-/// If the executor breaks the contract, with the last steps that led there.
+/// If the executor breaks the contract, printing the last steps.
 pub fn agrees_with_the_model(factory: Factory<'_>) {
     let env = |name: &str| {
         std::env::var(name).ok().map(|value| {
@@ -50,7 +50,7 @@ pub fn agrees_with_the_model(factory: Factory<'_>) {
     }
     eprintln!("agrees_with_the_model: {seen:?}");
     let met = seen.run > 0 && seen.retried > 0 && seen.diverted > 0;
-    assert!(steps < 2_000 || met, "the walk met nothing: {seen:?}");
+    assert!(steps < 2_000 || met, "the random steps missed some cases: {seen:?}");
 }
 
 struct Walk<'a> {
@@ -134,7 +134,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Everything is let go and ends well: then everything that was admitted must be terminal.
+    /// Everything is released and ends well: then everything that was admitted must be terminal.
     fn settle(&mut self) {
         self.trace.add(format_args!("settle"));
         let draining: Vec<_> = self
@@ -178,7 +178,7 @@ impl<'a> Walk<'a> {
         for (claim, waiting) in claims {
             assert!(
                 waiting.is_empty(),
-                "nothing runs, waits or is loaded any more, yet {waiting:?} of {claim} never ran \
+                "nothing runs, waits or is loaded any more, but {waiting:?} of {claim} never ran \
                  (PROCESSION_SEED={})",
                 self.trace.seed
             );
@@ -190,7 +190,7 @@ impl<'a> Walk<'a> {
         for live in self.model.partitions.values().filter_map(|lane| lane.live.as_ref()) {
             assert!(
                 !live.window.minus(live.delivered).is_spent(),
-                "nothing is held, yet {} may deliver nothing: {:?} of {:?} (PROCESSION_SEED={})",
+                "nothing is held, but {} may deliver nothing: {:?} of {:?} (PROCESSION_SEED={})",
                 live.claim,
                 live.delivered,
                 live.window,

@@ -37,14 +37,14 @@ impl Walk<'_> {
             let Some(live) = live else { continue };
             assert!(
                 window.records >= live.window.records && window.bytes >= live.window.bytes,
-                "the window of {claim} fell from {:?} to {window:?}: totals only grow \
+                "the window of {claim} shrank from {:?} to {window:?}: totals only grow \
                  (PROCESSION_SEED={})",
                 live.window,
                 self.trace.seed
             );
             live.window = window;
         }
-        panic!("`credit` answers for ever (PROCESSION_SEED={})", self.trace.seed);
+        panic!("`credit` never returns `None` (PROCESSION_SEED={})", self.trace.seed);
     }
 
     /// Reads up to four records, as far as the window allows, and a gap behind them.
@@ -197,7 +197,7 @@ impl Walk<'_> {
         self.was_idle = false;
     }
 
-    /// A held group is let go, or another is held: few at a time, or nothing moves.
+    /// A held group is released, or another is held: few at a time, or nothing moves.
     pub(super) fn hold(&mut self) {
         let held = self.model.holds.len() as u64;
         if held > self.random.below(4) {
