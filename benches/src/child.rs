@@ -47,19 +47,6 @@ pub(crate) fn run(args: Args) -> Result<()> {
     }
 }
 
-/// The arguments of [`Task::Fill`].
-pub(crate) fn fill(
-    path: &str,
-    records: u64,
-    payload: u32,
-    groups: u32,
-    partitions: u32,
-) -> Vec<String> {
-    let numbers = [records, payload.into(), groups.into(), partitions.into()];
-    let numbers = numbers.iter().map(ToString::to_string);
-    ["child", "fill", path].into_iter().map(str::to_owned).chain(numbers).collect()
-}
-
 /// Sends that have no receipt yet.
 const IN_FLIGHT: usize = 256;
 

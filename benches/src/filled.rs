@@ -139,6 +139,19 @@ fn used_bytes(path: &Path) -> Result<u64> {
     Ok(0)
 }
 
+/// The arguments of `child fill`, which fills a log in a separate process.
+pub(crate) fn child_args(
+    path: &str,
+    records: u64,
+    payload: u32,
+    groups: u32,
+    partitions: u32,
+) -> Vec<String> {
+    let numbers = [records, payload.into(), groups.into(), partitions.into()];
+    let numbers = numbers.iter().map(ToString::to_string);
+    ["child", "fill", path].into_iter().map(str::to_owned).chain(numbers).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

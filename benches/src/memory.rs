@@ -21,7 +21,7 @@ use procession::{
 
 use crate::cache::Cache;
 use crate::report::choose;
-use crate::{child, filled, keys, process};
+use crate::{filled, keys, process};
 
 /// Takes the resident memory of a process that does one thing.
 ///
@@ -84,7 +84,7 @@ fn waiting(args: &Args, folder: &Path) -> Result<()> {
     let path = folder.join("log");
     let path = path.to_str().context("a folder whose name is UTF-8")?;
     let groups = args.groups;
-    process::output(&child::fill(path, groups.into(), args.payload, 0, args.partitions))?;
+    process::output(&filled::child_args(path, groups.into(), args.payload, 0, args.partitions))?;
     let more = [path.to_owned(), groups.to_string(), args.payload.to_string()];
     line("waiting", &process::output(&arguments("waiting", &more))?)
 }
@@ -94,7 +94,7 @@ fn parked(args: &Args, folder: &Path) -> Result<()> {
     let path = folder.join("log");
     let path = path.to_str().context("a folder whose name is UTF-8")?;
     let groups = (args.groups / 10).max(1);
-    process::output(&child::fill(path, groups.into(), args.payload, 0, args.partitions))?;
+    process::output(&filled::child_args(path, groups.into(), args.payload, 0, args.partitions))?;
     for name in ["parking", "parked"] {
         line(
             name,
@@ -109,7 +109,13 @@ fn consume(args: &Args, folder: &Path) -> Result<()> {
     let text = path.to_str().context("a folder whose name is UTF-8")?;
     let frame = filled::FRAME_HEADER + keys::NAME_BYTES as u64 + u64::from(LONG_PAYLOAD);
     let records = (args.log_gb * 1e9) as u64 / frame;
-    process::output(&child::fill(text, records, LONG_PAYLOAD, LONG_GROUPS, args.partitions))?;
+    process::output(&filled::child_args(
+        text,
+        records,
+        LONG_PAYLOAD,
+        LONG_GROUPS,
+        args.partitions,
+    ))?;
     Cache::Cold.prepare(&path)?;
     let more = [text.to_owned(), records.to_string()];
     line("consume", &process::output(&arguments("consume", &more))?)

@@ -14,7 +14,7 @@ use procession::{FileLog, RecoveryReport};
 
 use crate::cache::Cache;
 use crate::report::{Bar, median};
-use crate::{child, filled, keys, process};
+use crate::{filled, keys, process};
 
 /// Opens logs of several sizes, closed in order or left by a killed process.
 ///
@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let text = path.to_str().context("a folder whose name is UTF-8")?;
         let frame = filled::FRAME_HEADER + keys::NAME_BYTES as u64 + u64::from(args.payload);
         let records = (size_gb * 1e9) as u64 / frame;
-        let fill = child::fill(text, records, args.payload, args.groups, args.partitions);
+        let fill = filled::child_args(text, records, args.payload, args.groups, args.partitions);
         process::output(&fill)?;
         for killed in [false, true] {
             for cache in [Cache::Warm, Cache::Cold] {
