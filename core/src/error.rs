@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::types::{GroupKey, Offset, PartitionId};
+use crate::ids::{GroupKey, Offset, PartitionId};
 
 type BoxError = Box<dyn StdError + Send + Sync>;
 

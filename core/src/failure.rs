@@ -71,7 +71,7 @@ pub struct Failure {
     after: Option<Duration>,
     done: u32,
     /// Whether it says itself of which class it is; else `classify` may.
-    judged: bool,
+    classified: bool,
 }
 
 impl Failure {
@@ -91,7 +91,7 @@ impl Failure {
     }
 
     fn new(class: Class, error: BoxError) -> Self {
-        Self { class, error, after: None, done: 0, judged: true }
+        Self { class, error, after: None, done: 0, classified: true }
     }
 
     /// The first `records` of the turn are done; it is the next one that failed. For turns of
@@ -148,33 +148,33 @@ impl Failure {
         Self::transient(format!("the handler panicked: {}", panic_message(payload)))
     }
 
-    /// The error of a handler that was given `handed` records of a turn, behind the first `before`,
+    /// The error of a handler that was given `given` records of a turn, behind the first `before`,
     /// which are done: its count is of those alone. Its class is not judged yet, unless it says so.
-    pub(crate) fn within(error: impl Into<BoxError>, before: u32, handed: u32) -> Self {
-        let mut failure = Self::carried(error.into());
+    pub(crate) fn within(error: impl Into<BoxError>, before: u32, given: u32) -> Self {
+        let mut failure = Self::from_error(error.into());
         // A failure never finishes the record that failed.
-        failure.done = before + failure.done.min(handed.saturating_sub(1));
+        failure.done = before + failure.done.min(given.saturating_sub(1));
         failure
     }
 
     /// What a handler's error is: itself if it is one, else what `classify` says of it.
     pub(crate) fn of(error: BoxError, classify: Option<&Classify>) -> Self {
-        let mut failure = Self::carried(error);
-        if let (false, Some(classify)) = (failure.judged, classify) {
+        let mut failure = Self::from_error(error);
+        if let (false, Some(classify)) = (failure.classified, classify) {
             failure.class = classify(&*failure.error);
         }
         failure
     }
 
     /// The failure that the error is, or has among its causes; else one that nobody has judged.
-    fn carried(error: BoxError) -> Self {
+    fn from_error(error: BoxError) -> Self {
         match error.downcast::<Self>() {
             Ok(failure) => *failure,
             Err(error) => match Metadata::find(&*error) {
-                Some(Metadata { class, after, done, judged }) => {
-                    Self { class, error, after, done, judged }
+                Some(Metadata { class, after, done, classified }) => {
+                    Self { class, error, after, done, classified }
                 }
-                None => Self { judged: false, ..Self::transient(error) },
+                None => Self { classified: false, ..Self::transient(error) },
             },
         }
     }
@@ -186,7 +186,7 @@ impl Failure {
 #[cfg(feature = "anyhow")]
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
-        Self::carried(error.reallocate_into_boxed_dyn_error_without_backtrace())
+        Self::from_error(error.reallocate_into_boxed_dyn_error_without_backtrace())
     }
 }
 
@@ -196,7 +196,7 @@ struct Metadata {
     class: Class,
     after: Option<Duration>,
     done: u32,
-    judged: bool,
+    classified: bool,
 }
 
 thread_local! {
@@ -248,8 +248,8 @@ impl fmt::Debug for Failure {
 
 impl StdError for Failure {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        let Self { class, after, done, judged, .. } = *self;
-        VISITED.set(Some(Metadata { class, after, done, judged }));
+        let Self { class, after, done, classified, .. } = *self;
+        VISITED.set(Some(Metadata { class, after, done, classified }));
         Some(&*self.error)
     }
 }

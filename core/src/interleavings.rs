@@ -1,9 +1,8 @@
-//! Interleavings of threads, searched by shuttle: how each search runs, and what the tests share.
+//! The runner and fixtures of the shuttle tests, which search thread interleavings.
 //!
-//! They are built and run by `scripts/interleavings` alone, since locks and atomics come from
-//! shuttle then (`crate::sync`). What lies in `futures` (`AtomicWaker`, `Shared`) shuttle does not
-//! see: each of its steps counts as one. It has tests of its own; what it is used for is tested here
-//! by tasks that sleep until their waker is called, so that a lost wake-up is a deadlock, which
+//! Only `scripts/interleavings` builds them, because `crate::sync` must use shuttle's locks and
+//! atomics. Shuttle does not see inside `futures` (`AtomicWaker`, `Shared`), so each such operation
+//! is one step. The tasks here sleep until they are woken, so a lost wake-up is a deadlock, which
 //! shuttle reports.
 
 use std::collections::VecDeque;
@@ -26,11 +25,11 @@ use crate::{
     Position, RoutingEpoch, Runtime, SipRouter, Timer, Version, Want,
 };
 
-/// Runs `test` under very many schedules: half of them chosen at random, half by PCT, which finds
-/// what needs a few changes of thread at the right moments. Prints the schedule that fails.
+/// Runs `test` under many schedules and prints the one that fails. Half are random. Half come from
+/// PCT, which finds bugs that need a few well-placed context switches.
 ///
-/// `PROCESSION_SCHEDULES` scales the number (100: as it stands, 1,000: ten times as many);
-/// `SHUTTLE_RANDOM_SEED` repeats the seed that is printed.
+/// `PROCESSION_SCHEDULES` scales their number in percent (default 100). `SHUTTLE_RANDOM_SEED`
+/// repeats a printed seed.
 pub(crate) fn explore(schedules: usize, test: fn()) {
     let percent = std::env::var("PROCESSION_SCHEDULES");
     let percent = percent.map_or(100, |text| text.parse().expect("a number of per cent"));
@@ -45,7 +44,7 @@ fn run(scheduler: impl Scheduler + 'static, test: fn()) {
     let mut config = Config::new();
     config.stack_size = 512 << 10;
     config.silence_warnings = true;
-    // The first panic is the one to see.
+    // Report the first panic, not those that follow from it.
     config.ungraceful_shutdown_config.immediately_return_on_panic = true;
     Runner::new(scheduler, config).run(test);
 }
@@ -83,7 +82,7 @@ impl Runtime for Still {
     }
 }
 
-/// A log of two partitions in which nothing can be read. What is appended waits in `taken`.
+/// A log with two partitions and nothing to read. Appended batches collect in `taken`.
 pub(crate) struct Quiet {
     info: Arc<LogInfo>,
     pub(crate) taken: Mutex<VecDeque<Batch>>,
@@ -137,8 +136,8 @@ impl Log for Quiet {
     }
 }
 
-/// Goal: no wake-up is lost between the look at the counter and the wait. Method: two waiters wait
-/// for a flag that a third thread sets before it notifies; who sleeps through it deadlocks.
+/// Two waiters wait for a flag that a third thread sets before it notifies. A lost wake-up shows as
+/// a deadlock.
 #[test]
 fn a_change_between_the_look_and_the_wait_wakes_every_waiter() {
     explore(5_000, || {

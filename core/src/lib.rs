@@ -10,6 +10,7 @@ mod dead_letter;
 mod error;
 mod executor;
 mod failure;
+mod ids;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
 mod log;
@@ -37,8 +38,8 @@ pub use executor::{
 };
 pub use failure::{BoxError, Class, Failure};
 pub use log::{
-    Appending, Batch, Chunk, CleanupPolicy, Durability, Log, LogInfo, Outcome, Position, Receipt,
-    Receipts, Version, Want,
+    Appending, Batch, Chunk, CleanupPolicy, Durability, Enlisted, Log, LogInfo, Outcome, Position,
+    Receipt, Receipts, Stamp, Version, Want,
 };
 pub use membership::{
     Drain, Drained, Event, Inlet, LocalMembership, Membership, OutOfRange, Seat, Subscription,
@@ -46,9 +47,7 @@ pub use membership::{
 pub use observe::{
     Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, SendEnd, Spot, TurnEnd,
 };
-pub use producer::{
-    Enlisted, IdentityBuilder, Producer, ProducerBuilder, SendError, Sending, Stamp,
-};
+pub use producer::{IdentityBuilder, Producer, ProducerBuilder, SendError, Sending};
 pub use router::{Router, RouterId, SipRouter, router};
 pub use runtime::{Bare, BoxFuture, Runtime, Timer};
 pub use store::{Commit, Committed, Fence, Key, OffsetStore};

@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::Error;
-use crate::producer::{Enlisted, Stamp};
 use crate::router::Router;
 use crate::types::{
-    Budget, LogUuid, Offset, OneOrMany, Partition, Permit, Record, RoutingEpoch, Sequence, Stored,
-    Timestamp,
+    Budget, Epoch, LogUuid, Offset, OneOrMany, Partition, Permit, ProducerId, Record, RoutingEpoch,
+    Sequence, Stored, Timestamp,
 };
+use crate::{Error, ErrorKind};
 
 /// A named set of partitions to which records are appended, and from which they are read by
 /// offset.
@@ -77,7 +76,7 @@ use crate::types::{
 /// - `reading_below_the_earliest_is_trimmed`: where the factory can trim
 ///
 /// A level that a log cannot reach is refused with
-/// [`Unsupported`](crate::ErrorKind::Unsupported), never answered with a lower one; a record
+/// [`Unsupported`](ErrorKind::Unsupported), never answered with a lower one; a record
 /// without a timestamp gets the log's time.
 #[async_trait]
 pub trait Log: Send + Sync {
@@ -105,10 +104,10 @@ pub trait Log: Send + Sync {
     /// removed between others, reading goes on behind the gap.
     ///
     /// # Errors
-    /// [`Trimmed`](crate::ErrorKind::Trimmed) below the earliest offset,
-    /// [`NotYetWritten`](crate::ErrorKind::NotYetWritten) above the end,
-    /// [`NotFound`](crate::ErrorKind::NotFound) for a partition that does not exist,
-    /// [`Corrupt`](crate::ErrorKind::Corrupt) for bytes that fail their checksum.
+    /// [`Trimmed`](ErrorKind::Trimmed) below the earliest offset,
+    /// [`NotYetWritten`](ErrorKind::NotYetWritten) above the end,
+    /// [`NotFound`](ErrorKind::NotFound) for a partition that does not exist,
+    /// [`Corrupt`](ErrorKind::Corrupt) for bytes that fail their checksum.
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error>;
 
     /// One offset per partition, by partition number.
@@ -131,11 +130,11 @@ pub trait Log: Send + Sync {
     /// logs that [`absorb`](LogInfo::absorbs) repeats can; the others refuse, as this default does.
     ///
     /// # Errors
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) where repeats are not absorbed,
-    /// [`Full`](crate::ErrorKind::Full) if it knows as many producers as it can.
+    /// [`Unsupported`](ErrorKind::Unsupported) where repeats are not absorbed,
+    /// [`Full`](ErrorKind::Full) if it knows as many producers as it can.
     async fn enlist(&self, name: &str) -> Result<Enlisted, Error> {
         let operation = format!("enlist producer \"{name}\" in log \"{}\"", self.info().name);
-        Err(Error::new(crate::ErrorKind::Unsupported, operation)
+        Err(Error::new(ErrorKind::Unsupported, operation)
             .with_hint("this log does not absorb repeats (`LogInfo::absorbs`)"))
     }
 
@@ -143,7 +142,7 @@ pub trait Log: Send + Sync {
     /// with [`Version::NEVER`].
     ///
     /// # Errors
-    /// [`Closed`](crate::ErrorKind::Closed) or [`Poisoned`](crate::ErrorKind::Poisoned) when
+    /// [`Closed`](ErrorKind::Closed) or [`Poisoned`](ErrorKind::Poisoned) when
     /// nothing more will come.
     async fn changed(&self, seen: Version) -> Result<Version, Error>;
 }
@@ -271,6 +270,53 @@ impl Batch {
     pub fn many(records: impl IntoIterator<Item = (Partition, Record)>) -> Self {
         let records = records.into_iter().collect();
         Self { records, durability: None, stamp: None, permit: None }
+    }
+}
+
+/// Who sent a batch, and the numbers of its records. A log whose
+/// [`absorbs`](crate::LogInfo::absorbs) is set stores each number of a producer once; others refuse
+/// a batch that has one with [`Unsupported`](ErrorKind::Unsupported).
+///
+/// The numbers of a producer count its records from 0, over all its lives: an epoch fences the
+/// lives before it, the numbers go on. For the record with number *n*, where *next* is the lowest
+/// number that is not stored:
+///
+/// | | |
+/// |---|---|
+/// | *n* = *next* | it is stored |
+/// | *n* < *next* | absorbed: answered with the receipt of the first time. With other bytes than then: refused, [`Mismatch`](ErrorKind::Mismatch). Too long ago to remember: refused, [`Repeated`](ErrorKind::Repeated) |
+/// | *n* > *next* | a gap: refused, [`NotYetWritten`](ErrorKind::NotYetWritten) |
+/// | older epoch | refused, [`Fenced`](ErrorKind::Fenced) |
+///
+/// What is refused comes back, as always.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// Who.
+    pub producer: ProducerId,
+    /// In which of its lives.
+    pub epoch: Epoch,
+    /// The number of the batch's first record (its *base sequence*); the others follow. `None`: the
+    /// log takes the next numbers, see [`Appending::base`](crate::Appending::base).
+    pub base: Option<u64>,
+}
+
+/// What a log knows of a producer that has just enlisted; see [`Log::enlist`](crate::Log::enlist).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Enlisted {
+    /// The number that the log gave to its name.
+    pub producer: ProducerId,
+    /// This life.
+    pub epoch: Epoch,
+    /// The number of its next record: all below are stored.
+    pub next: u64,
+}
+
+impl Enlisted {
+    /// For backends.
+    #[must_use]
+    pub const fn new(producer: ProducerId, epoch: Epoch, next: u64) -> Self {
+        Self { producer, epoch, next }
     }
 }
 

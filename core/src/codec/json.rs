@@ -98,7 +98,7 @@ impl<T> Json<T> {
         self
     }
 
-    fn bring_up(&self, mut value: Value, written: u32) -> Result<Value, BoxError> {
+    fn apply_upgrades(&self, mut value: Value, written: u32) -> Result<Value, BoxError> {
         for from in written..self.version {
             let Some(step) = self.upgrades.get(&from) else {
                 return Err(format!("there is no upgrade from schema version {from}").into());
@@ -134,7 +134,7 @@ impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
             return Ok(serde_json::from_slice(payload)?);
         }
         let old: Value = serde_json::from_slice(payload)?;
-        let value = if old.is_null() { old } else { self.bring_up(old, version)? };
+        let value = if old.is_null() { old } else { self.apply_upgrades(old, version)? };
         Ok(serde_json::from_value(value)?)
     }
 }

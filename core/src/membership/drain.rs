@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use crate::membership::Drained;
 use crate::runtime::Timer;
-use crate::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use crate::types::PartitionId;
+use crate::sync::{Condvar, Mutex, MutexGuard, ignore_poison, lock};
+use crate::types::{Claim, PartitionId, Progress};
 
 /// A planned handoff in progress: resolves when the last open turn of each partition has ended,
 /// or at the deadline.
@@ -23,12 +22,26 @@ use crate::types::PartitionId;
 #[must_use = "whoever drains must commit what it yields"]
 pub struct Drain {
     state: Arc<DrainState>,
-    home: Arc<dyn DrainSource>,
+    source: Arc<dyn DrainSource>,
     deadline: Instant,
     timer: Box<dyn Timer>,
     /// Goes on waiting behind the deadline.
-    patient: bool,
+    waits_past_deadline: bool,
     expired: bool,
+}
+
+/// A partition that was drained, or whose deadline has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Drained {
+    /// Which partition.
+    pub partition: PartitionId,
+    /// The claim that ends; `None` if there was none.
+    pub claim: Option<Claim>,
+    /// What is finished and not yet durable.
+    pub progress: Option<Progress>,
+    /// Turns still open: blocked inside a poll, or deliveries that the user holds. They are zombies
+    /// once somebody else has claimed the partition.
+    pub open: usize,
 }
 
 /// What a drain asks of the engine that runs the turns.
@@ -84,20 +97,18 @@ impl DrainState {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing panics while it is held; were it so, the lists would still be whole.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 }
 
 impl Drain {
     pub(crate) fn new(
         state: Arc<DrainState>,
-        home: Arc<dyn DrainSource>,
+        source: Arc<dyn DrainSource>,
         deadline: Instant,
         timer: Box<dyn Timer>,
     ) -> Self {
-        let (patient, expired) = (false, false);
-        Self { state, home, deadline, timer, patient, expired }
+        Self { state, source, deadline, timer, waits_past_deadline: false, expired: false }
     }
 
     /// Blocks the thread until the drain is over. For callbacks of C libraries; in async code,
@@ -110,12 +121,7 @@ impl Drain {
             if left.is_zero() {
                 break;
             }
-            inner = self
-                .state
-                .ended
-                .wait_timeout(inner, left)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            inner = ignore_poison(self.state.ended.wait_timeout(inner, left)).0;
         }
         drop(inner);
         self.finish()
@@ -124,7 +130,7 @@ impl Drain {
     /// Goes on behind the deadline until the last turn has ended. What can be dropped is dropped at
     /// the deadline; what blocks its thread, or is held by the user, is waited for.
     pub const fn until_ended(mut self) -> Self {
-        self.patient = true;
+        self.waits_past_deadline = true;
         self
     }
 
@@ -133,7 +139,7 @@ impl Drain {
         self.expired = true;
         let pending = self.state.lock().pending.clone();
         for partition in pending {
-            let drained = self.home.expire(partition);
+            let drained = self.source.expire(partition);
             if drained.open == 0 {
                 self.state.report(drained);
             }
@@ -143,7 +149,7 @@ impl Drain {
     fn finish(&self) -> Vec<Drained> {
         let late = std::mem::take(&mut self.state.lock().pending);
         let expired: Vec<Drained> =
-            late.into_iter().map(|partition| self.home.expire(partition)).collect();
+            late.into_iter().map(|partition| self.source.expire(partition)).collect();
         let mut drained = std::mem::take(&mut self.state.lock().drained);
         drained.extend(expired);
         drained
@@ -165,11 +171,11 @@ impl Future for Drain {
             return Poll::Ready(self.finish());
         }
         let deadline = self.deadline;
-        let over = self.patient && self.home.is_over();
+        let over = self.waits_past_deadline && self.source.is_over();
         if self.expired || !over && self.timer.poll_at(deadline, cx).is_pending() {
             return Poll::Pending;
         }
-        if !self.patient {
+        if !self.waits_past_deadline {
             return Poll::Ready(self.finish());
         }
         self.expire();

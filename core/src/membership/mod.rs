@@ -15,7 +15,7 @@ use crate::types::{Budget, Claim, Offset, PartitionId, Progress};
 mod drain;
 mod local;
 
-pub use drain::Drain;
+pub use drain::{Drain, Drained};
 pub(crate) use drain::{DrainSource, DrainState};
 pub use local::LocalMembership;
 
@@ -211,18 +211,4 @@ pub enum Event {
     Live,
     /// The membership is over.
     Failed(Error),
-}
-
-/// A partition that was drained, or whose deadline has come.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Drained {
-    /// Which partition.
-    pub partition: PartitionId,
-    /// The claim that ends; `None` if there was none.
-    pub claim: Option<Claim>,
-    /// What is finished and not yet durable.
-    pub progress: Option<Progress>,
-    /// Turns still open: blocked inside a poll, or deliveries that the user holds. They are zombies
-    /// once somebody else has claimed the partition.
-    pub open: usize,
 }

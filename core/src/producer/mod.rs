@@ -1,15 +1,17 @@
 //! Sending records into a log.
 
+mod error;
 mod identity;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
 #[cfg(feature = "record")]
 mod observed;
+mod queue;
 mod sending;
-mod stock;
 
-pub use identity::{Enlisted, IdentityBuilder, Stamp};
-pub use sending::{SendError, Sending};
+pub use error::SendError;
+pub use identity::IdentityBuilder;
+pub use sending::Sending;
 
 use std::fmt;
 use std::future::Future;
@@ -17,13 +19,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::SystemTime;
 
-use crate::log::{Batch, Durability, Log};
+use crate::log::{Batch, Durability, Enlisted, Log, Stamp};
 #[cfg(feature = "record")]
 use crate::observe::Observing;
 use crate::router::Router;
 use crate::types::{OneOrMany, Partition, Record, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
-use stock::Stock;
+use queue::SendQueue;
 
 /// Sends records. Cheap to clone; clones share one bound of bytes in flight.
 ///
@@ -55,10 +57,10 @@ pub struct Producer {
 struct Shared {
     /// Asked at every send: partitions may be added.
     log: Arc<dyn Log>,
-    stock: Arc<Stock>,
+    queue: Arc<SendQueue>,
     absent_key: AbsentKey,
     durability: Option<Durability>,
-    spread: AtomicU32,
+    next_spread: AtomicU32,
     enlisted: Option<Enlisted>,
     #[cfg(feature = "record")]
     observing: Observing,
@@ -144,14 +146,14 @@ impl ProducerBuilder {
 
     fn build_with(self, enlisted: Option<Enlisted>) -> Producer {
         let Self { log, absent_key, durability, bytes_max, .. } = self;
-        let stock = Stock::new(Arc::clone(&log), bytes_max);
-        let spread = AtomicU32::new(0);
+        let queue = SendQueue::new(Arc::clone(&log), bytes_max);
+        let next_spread = AtomicU32::new(0);
         let shared = Shared {
             log,
-            stock,
+            queue,
             absent_key,
             durability,
-            spread,
+            next_spread,
             enlisted,
             #[cfg(feature = "record")]
             observing: self.observing,
@@ -210,8 +212,8 @@ impl Producer {
         match self.shared.enlisted {
             Some(_) => self.send_numbered(record, Some(number)),
             None => {
-                let error = identity::without_identity(&self.shared.log.info().name);
-                Sending::refused(SendError::refused(record, error))
+                let error = identity::missing_identity(&self.shared.log.info().name);
+                Sending::refused(record, error)
             }
         }
     }
@@ -229,7 +231,7 @@ impl Producer {
         };
         let partition = match self.partition(&record) {
             Ok(partition) => partition,
-            Err(error) => return Sending::refused(SendError::refused(record, error)),
+            Err(error) => return Sending::refused(record, error),
         };
         #[cfg(feature = "record")]
         if let (Some(observer), Some(key), None) = (self.shared.observing.get(), record.key(), base)
@@ -246,7 +248,34 @@ impl Producer {
         let stamp =
             self.shared.enlisted.map(|e| Stamp { producer: e.producer, epoch: e.epoch, base });
         let batch = Batch { records, durability: self.shared.durability, stamp, permit: None };
-        self.shared.stock.send(batch, bytes)
+        Sending::new(self.shared.queue.submit(batch, bytes))
+    }
+
+    /// Sends the record with the number that the observer assigns, and reports its outcome.
+    #[cfg(feature = "record")]
+    fn send_observed(
+        &self,
+        observer: &dyn crate::Observer,
+        group: &crate::GroupKey,
+        partition: Partition,
+        record: &Record,
+    ) -> Sending {
+        let (info, mut sending) = (self.shared.log.info(), None);
+        observer.send(info.uuid, group, &mut |number| {
+            if sending.is_none() {
+                let numbered = record.clone().with_header(crate::NUMBER_HEADER, number.to_string());
+                let (observing, record) = (self.shared.observing.clone(), record.clone());
+                let send =
+                    observed::ObservedSend::new(observing, info.uuid, partition, record, number);
+                sending = Some(self.append(partition, numbered, None).observed(send));
+            }
+        });
+        sending.unwrap_or_else(|| {
+            let error =
+                Error::new(ErrorKind::Unsupported, format!("send to log \"{}\"", info.name))
+                    .with_hint("the observer did not call `append`; see `Observer::send`");
+            Sending::refused(record.clone(), error)
+        })
     }
 
     /// Resolves once nothing that was sent through this producer or a clone is in flight: every
@@ -256,8 +285,8 @@ impl Producer {
     /// # Cancel safety
     /// Dropping the future stops the waiting, nothing else.
     pub fn flush(&self) -> impl Future<Output = ()> + Send + use<> {
-        let stock = Arc::clone(&self.shared.stock);
-        async move { stock.settled().await }
+        let queue = Arc::clone(&self.shared.queue);
+        async move { queue.idle().await }
     }
 
     fn partition(&self, record: &Record) -> Result<Partition, Error> {
@@ -268,8 +297,8 @@ impl Producer {
             (Some(key), _) => Ok(Partition::new(info.router.route(key.as_ref(), count))),
             (None, AbsentKey::Serial) => Ok(Partition::new(info.router.route(b"", count))),
             (None, AbsentKey::Spread) => {
-                let turn = self.shared.spread.fetch_add(1, Ordering::Relaxed);
-                Ok(Partition::new(turn % count.get()))
+                let next = self.shared.next_spread.fetch_add(1, Ordering::Relaxed);
+                Ok(Partition::new(next % count.get()))
             }
             (None, AbsentKey::Reject) => {
                 let operation = format!("send to log \"{}\"", info.name);

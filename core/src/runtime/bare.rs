@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Instant, SystemTime};
 
 use super::{BoxFuture, Runtime, Timer};
+use crate::sync::ignore_poison;
 
 /// A [`Runtime`] of nothing but `std`: each spawned future gets a thread, and all timers of the
 /// process share one timer thread, which starts at the first wait and sleeps until the next timer
@@ -23,26 +24,26 @@ pub struct Bare;
 /// Polls a future to its end on this thread, asleep in between. Unlike that of `futures` it may be
 /// nested: what runs in it may wait for other futures in the same way.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let parked = Arc::new(Parked { thread: thread::current(), woken: AtomicBool::new(false) });
-    let waker = Waker::from(Arc::clone(&parked));
+    let signal = Arc::new(ThreadWaker { thread: thread::current(), woken: AtomicBool::new(false) });
+    let waker = Waker::from(Arc::clone(&signal));
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return value;
         }
         // What is nested may have used up the token of a wake-up of ours, but not the flag.
-        while !parked.woken.swap(false, Ordering::SeqCst) {
+        while !signal.woken.swap(false, Ordering::SeqCst) {
             thread::park();
         }
     }
 }
 
-struct Parked {
+struct ThreadWaker {
     thread: Thread,
     woken: AtomicBool,
 }
 
-impl Wake for Parked {
+impl Wake for ThreadWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -87,8 +88,8 @@ impl Timer for BareTimer {
             self.disarm();
             return Poll::Ready(());
         }
-        let clock = clock();
-        let mut alarms = clock.lock();
+        let timers = timer_thread();
+        let mut alarms = timers.lock();
         if let Some(id) = self.armed.take() {
             if id.0 == at
                 && let Some(waker) = alarms.waiting.get_mut(&id)
@@ -99,13 +100,13 @@ impl Timer for BareTimer {
             }
             alarms.waiting.remove(&id);
         }
-        alarms.last += 1;
-        let id = (at, alarms.last);
+        alarms.last_id += 1;
+        let id = (at, alarms.last_id);
         alarms.waiting.insert(id, cx.waker().clone());
         self.armed = Some(id);
         if alarms.waiting.first_key_value().is_some_and(|(first, _)| *first == id) {
             drop(alarms);
-            clock.sooner.notify_one();
+            timers.earliest_changed.notify_one();
         }
         Poll::Pending
     }
@@ -114,7 +115,7 @@ impl Timer for BareTimer {
 impl BareTimer {
     fn disarm(&mut self) {
         if let Some(id) = self.armed.take() {
-            clock().lock().waiting.remove(&id);
+            timer_thread().lock().waiting.remove(&id);
         }
     }
 }
@@ -129,19 +130,18 @@ impl Drop for BareTimer {
 #[derive(Default)]
 struct Alarms {
     waiting: BTreeMap<AlarmId, Waker>,
-    last: u64,
+    last_id: u64,
 }
 
 #[derive(Default)]
-struct Clock {
+struct TimerThread {
     alarms: Mutex<Alarms>,
-    sooner: Condvar,
+    earliest_changed: Condvar,
 }
 
-impl Clock {
+impl TimerThread {
     fn lock(&self) -> MutexGuard<'_, Alarms> {
-        // Wakers are called outside the lock, so nothing of ours can poison it half-way.
-        self.alarms.lock().unwrap_or_else(PoisonError::into_inner)
+        ignore_poison(self.alarms.lock())
     }
 
     fn run(&self) -> ! {
@@ -162,26 +162,26 @@ impl Clock {
                 continue;
             }
             alarms = match alarms.waiting.first_key_value() {
-                None => self.sooner.wait(alarms).unwrap_or_else(PoisonError::into_inner),
+                None => ignore_poison(self.earliest_changed.wait(alarms)),
                 Some((first, _)) => {
                     let left = first.0.saturating_duration_since(now);
-                    self.sooner.wait_timeout(alarms, left).unwrap_or_else(PoisonError::into_inner).0
+                    ignore_poison(self.earliest_changed.wait_timeout(alarms, left)).0
                 }
             };
         }
     }
 }
 
-fn clock() -> &'static Arc<Clock> {
-    static CLOCK: OnceLock<Arc<Clock>> = OnceLock::new();
-    CLOCK.get_or_init(|| {
-        let clock = Arc::<Clock>::default();
-        let run = Arc::clone(&clock);
+fn timer_thread() -> &'static Arc<TimerThread> {
+    static TIMER_THREAD: OnceLock<Arc<TimerThread>> = OnceLock::new();
+    TIMER_THREAD.get_or_init(|| {
+        let timers = Arc::<TimerThread>::default();
+        let run = Arc::clone(&timers);
         thread::Builder::new()
             .name("procession-timer".to_owned())
             .spawn(move || run.run())
             .expect("the system gives a timer thread");
-        clock
+        timers
     })
 }
 
@@ -223,8 +223,8 @@ mod tests {
         let waker = futures::task::noop_waker();
         assert!(timer.poll_at(far, &mut Context::from_waker(&waker)).is_pending());
         let id = timer.armed.expect("armed");
-        assert!(clock().lock().waiting.contains_key(&id));
+        assert!(timer_thread().lock().waiting.contains_key(&id));
         drop(timer);
-        assert!(!clock().lock().waiting.contains_key(&id));
+        assert!(!timer_thread().lock().waiting.contains_key(&id));
     }
 }

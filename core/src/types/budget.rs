@@ -59,21 +59,21 @@ pub trait Credit: Send + Sync {
 /// Bytes taken from a bounded stock; dropping it gives them back.
 #[must_use = "dropping a permit gives its bytes back at once"]
 pub struct Permit {
-    home: Arc<dyn Credit>,
+    source: Arc<dyn Credit>,
     bytes: u64,
 }
 
 impl Permit {
     /// A permit for bytes that were already taken from `home`.
-    pub fn new(home: Arc<dyn Credit>, bytes: u64) -> Self {
-        Self { home, bytes }
+    pub fn new(source: Arc<dyn Credit>, bytes: u64) -> Self {
+        Self { source, bytes }
     }
 
     /// Takes over the bytes of `other` if both come from one home; otherwise hands it back. Logs
     /// that hold many batches of one producer keep one permit instead of one a batch.
     #[must_use = "a permit of another home comes back"]
     pub fn merge(&mut self, mut other: Self) -> Option<Self> {
-        if !Arc::ptr_eq(&self.home, &other.home) {
+        if !Arc::ptr_eq(&self.source, &other.source) {
             return Some(other);
         }
         self.bytes += std::mem::take(&mut other.bytes);
@@ -84,7 +84,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.home.give_back(self.bytes);
+            self.source.give_back(self.bytes);
         }
     }
 }

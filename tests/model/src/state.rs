@@ -44,7 +44,7 @@ pub struct Place {
     pub drained: u16,
 }
 
-/// As `membership/local/roll.rs` has it.
+/// As `membership/local/table.rs` has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Owner {
     /// Nobody.

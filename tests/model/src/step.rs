@@ -13,7 +13,7 @@ pub enum Step {
         /// Whose it should be.
         to: u8,
     },
-    /// Its target takes it up: has it given, or starts the drain of who has it (`Roll::take_up`).
+    /// Its target takes it up: has it given, or starts the drain of who has it (`AssignmentTable::start_work`).
     TakeUp(u8),
     /// A member is told the first thing in its inbox (`Inlet::event`).
     Told(u8),

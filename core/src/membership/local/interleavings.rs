@@ -1,4 +1,4 @@
-//! Members that come and go on threads of their own, at every moment.
+//! Shuttle tests for members that join and leave on separate threads.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::types::PartitionId;
 use crate::{Drain, Error, Event, Inlet, LocalMembership, Membership, Subscription};
 
-/// A drain of nothing.
+/// A drain that is already complete.
 fn settled_drain() -> Drain {
     struct NoTurns;
     impl DrainSource for NoTurns {
@@ -33,16 +33,16 @@ fn settled_drain() -> Drain {
     Drain::new(DrainState::new(Vec::new()), Arc::new(NoTurns), still.now(), still.timer())
 }
 
-/// Who was told that a partition is his, and not yet that it is lost.
+/// The owner of each partition, according to the events that the members received.
 #[derive(Default)]
 struct Board {
     owners: Mutex<Vec<(PartitionId, &'static str)>>,
-    /// Two members had one each.
+    /// Set once each of the two members owns a partition.
     shared: AtomicBool,
     changed: Signal,
 }
 
-/// A member without turns: it gives up what it is asked for at once.
+/// A member without turns, which releases partitions at once.
 struct Member {
     name: &'static str,
     board: Arc<Board>,
@@ -87,7 +87,7 @@ impl Inlet for Member {
     }
 }
 
-/// Takes part until each of two members has a partition, then is gone.
+/// Joins, waits until each of two members owns a partition, and leaves.
 fn member(membership: &LocalMembership, board: &Arc<Board>, name: &'static str) {
     let inlet = Arc::new(Member { name, board: Arc::clone(board) });
     let subscription = Subscription::new("s", vec![Quiet::new()]);
@@ -105,8 +105,8 @@ fn member(membership: &LocalMembership, board: &Arc<Board>, name: &'static str) 
     });
 }
 
-/// Goal: a partition that is handed out, and on its way to a member, is nobody else's yet. Method:
-/// two members join and share two partitions, each on its thread; the board refuses a second owner.
+/// Two members join on separate threads and share two partitions. The board panics if a partition
+/// is assigned to a second owner.
 #[test]
 fn a_partition_is_told_to_one_member_at_a_time_on_any_schedule() {
     explore(4_000, || {

@@ -1,96 +1,70 @@
 //! Membership for members inside one process, over any log.
 //!
-//! ```text
-//!  plan.rs   who should own what: a pure function
-//!  roll.rs   who owns what now, and what is on its way: a state machine
-//!  seat.rs   one member: takes over what is its own, reads what it owns
-//! ```
+//! | Module | Job |
+//! |---|---|
+//! | `assignor` | Computes a sticky, balanced assignment; a pure function |
+//! | `table` | Tracks owners and handoffs of one subscription; a state machine |
+//! | `registry` | Shares the tables between members |
+//! | `member` | One member's callbacks and fetch positions |
+//! | `fetch` | The read loop |
+//! | `seat` | Drives one member's rebalancing and reads |
 
+mod assignor;
+mod fetch;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
-mod plan;
-mod roll;
+mod member;
+mod registry;
 mod seat;
+mod table;
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use self::roll::Roll;
+use self::registry::Registry;
 use self::seat::LocalSeat;
 use super::{Inlet, Membership, Seat, Subscription};
 use crate::Error;
-use crate::signal::Signal;
-use crate::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Who is a member of what, inside this process. Share one per log (clones are the same).
+/// A [`Membership`] for consumers in one process. Share one per log; clones share their state.
 ///
-/// Any number of members may join a subscription. Each owns its share of the partitions, as equal
-/// as it can be, and no more of them move than must: a member that joins takes over its share, one
-/// partition never has two owners, and what a member leaves goes to the others.
+/// Any number of members may join a subscription. Partitions are spread evenly, a partition never
+/// has two owners, and a rebalance moves as few partitions as possible.
 ///
 /// # Ordering
-/// A partition that moves goes by way of revoking → its turns end (at the deadline they are dropped
-/// at their await points) → commit → release → claim by the next owner. Turns of other partitions
-/// run on meanwhile. A turn that cannot be dropped (blocked inside a poll, or held as a
-/// [`Delivery`](crate::Delivery)) is waited for, however long it takes, also when its member's run
-/// is over or was dropped: so turns of one group never overlap between two members.
+/// A handoff revokes the partition, waits for its turns (cancelling them at the deadline), commits
+/// and releases it; then the next owner claims it. Turns of other partitions keep running. A turn
+/// that cannot be cancelled (blocked inside a poll, or held as a [`Delivery`](crate::Delivery)) is
+/// awaited without a time limit, even if its consumer has stopped or was dropped. So turns of one
+/// group never overlap between two members.
 ///
-/// The member that takes over does the work, and commits for the one that gives up: nobody needs to
-/// poll that one.
+/// The member that takes a partition over drives the handoff and commits for the previous owner,
+/// which does not need to be polled.
 #[derive(Clone, Default)]
 pub struct LocalMembership {
-    rolls: Arc<Rolls>,
-}
-
-/// One roll for each subscription's name.
-#[derive(Default)]
-struct Rolls {
-    by_name: Mutex<HashMap<Arc<str>, Roll>>,
-    /// Somebody joined or left, or something has arrived.
-    changed: Signal,
+    registry: Arc<Registry>,
 }
 
 impl LocalMembership {
-    /// A membership without members.
+    /// Creates a membership without members.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many members a subscription has now, those included whose run is over while a turn of
-    /// theirs still runs.
+    /// The number of members of a subscription, including stopped ones that still have a running
+    /// turn.
     #[must_use]
     pub fn members(&self, subscription: &str) -> usize {
-        self.rolls.lock().get(subscription).map_or(0, Roll::members)
-    }
-}
-
-impl Rolls {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Roll>> {
-        // What is done under it does not panic half-way.
-        self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Changes the roll of a subscription; whoever does tells the members (`changed`).
-    fn with<T>(&self, name: &Arc<str>, change: impl FnOnce(&mut Roll) -> T) -> T {
-        let mut rolls = self.lock();
-        let roll = rolls.entry(Arc::clone(name)).or_default();
-        let result = change(roll);
-        if roll.members() == 0 {
-            rolls.remove(name);
-        }
-        result
+        self.registry.members(subscription)
     }
 }
 
 impl fmt::Debug for LocalMembership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let rolls = self.rolls.lock();
-        let members = rolls.iter().map(|(name, roll)| (name, roll.members()));
-        f.debug_map().entries(members).finish()
+        self.registry.fmt(f)
     }
 }
 
@@ -101,6 +75,6 @@ impl Membership for LocalMembership {
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        Ok(Box::new(LocalSeat::new(Arc::clone(&self.rolls), subscription.clone(), inlet)))
+        Ok(Box::new(LocalSeat::new(Arc::clone(&self.registry), subscription.clone(), inlet)))
     }
 }

@@ -1,0 +1,14 @@
+//! Identifiers: group keys, offsets, partitions, epochs and record ids.
+//!
+//! [`Error`](crate::Error) carries them as context, so they import nothing from this crate.
+
+mod key;
+mod numbers;
+mod record_id;
+
+pub use key::GroupKey;
+pub use numbers::{
+    Claim, Epoch, LogId, LogUuid, Offset, Partition, PartitionId, ProducerId, RoutingEpoch,
+    Sequence, Timestamp,
+};
+pub use record_id::RecordId;

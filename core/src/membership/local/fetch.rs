@@ -1,0 +1,118 @@
+//! Reads the partitions that a member owns and delivers the records to its consumer.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use futures::future::{Either, select};
+
+use super::member::MemberHandle;
+use crate::log::{Log, Position, Version, Want};
+use crate::membership::OutOfRange;
+use crate::signal::Seen;
+use crate::types::{Budget, Claim, LogId, Offset};
+use crate::{Error, ErrorKind};
+
+/// The limit of one read, which bounds the memory that it takes on top of the consumer's budget.
+const READ_MAX: Budget = Budget::new(4096, 1 << 20);
+/// The limit of the first read after a claim. It is small so that turns resume soon after a handoff.
+const FIRST_READ_MAX: Budget = Budget::new(64, 64 << 10);
+
+/// Reads one log while there is credit and data, and otherwise waits for them. Returns only on
+/// error.
+///
+/// Partitions that got nothing from one read are requested alone in the next. Otherwise a log
+/// could serve one lagging partition indefinitely and starve the others.
+pub(super) async fn fetch(
+    member: &MemberHandle,
+    id: LogId,
+    log: &dyn Log,
+    out_of_range: OutOfRange,
+) -> Error {
+    let (mut version, mut seen) = (Version::NEVER, Seen::default());
+    let mut unserved = BTreeMap::new();
+    loop {
+        member.ready().await;
+        let mut wants = member.wants(id);
+        if wants.is_empty() {
+            member.positions_changed(&mut seen).await;
+            continue;
+        }
+        let is_unserved =
+            |(claim, want): &(Claim, Want)| unserved.get(&want.partition) == Some(claim);
+        let only_unserved = wants.iter().any(is_unserved);
+        if only_unserved {
+            wants.retain(is_unserved);
+        }
+        let mut max = READ_MAX;
+        let fresh = wants.iter().any(|(claim, _)| member.is_fresh(*claim));
+        if fresh {
+            wants.retain(|(claim, _)| member.is_fresh(*claim));
+            max = FIRST_READ_MAX;
+        }
+        member.mark_requested(&wants);
+        let request: Vec<Want> = wants.iter().map(|(_, want)| *want).collect();
+        let chunks = match log.read(&request, max).await {
+            Ok(chunks) => chunks,
+            Err(error) if error.kind() == ErrorKind::Trimmed => {
+                match skip_trimmed(member, out_of_range, log, &wants, error).await {
+                    Ok(()) => continue,
+                    Err(error) => return error,
+                }
+            }
+            Err(error) => return error,
+        };
+        let mut advanced = false;
+        unserved = wants.iter().map(|(claim, want)| (want.partition, *claim)).collect();
+        for chunk in chunks {
+            if let Some(claim) = unserved.remove(&chunk.partition) {
+                advanced |= member.deliver(claim, chunk);
+            }
+        }
+        if !advanced {
+            unserved.clear();
+        }
+        // Partitions that were left out of this read may have records, so do not wait.
+        if advanced || only_unserved || fresh {
+            continue;
+        }
+        let log_changed = log.changed(version);
+        let positions_changed = pin!(member.positions_changed(&mut seen));
+        match select(log_changed, positions_changed).await {
+            Either::Left((Ok(newer), _)) => version = newer,
+            Either::Left((Err(error), _)) => return error,
+            Either::Right(((), _)) => {}
+        }
+    }
+}
+
+/// Applies `out_of_range` to the partitions whose position was deleted by retention.
+async fn skip_trimmed(
+    member: &MemberHandle,
+    out_of_range: OutOfRange,
+    log: &dyn Log,
+    wants: &[(Claim, Want)],
+    error: Error,
+) -> Result<(), Error> {
+    let to = match out_of_range {
+        OutOfRange::Fail => {
+            return Err(error.with_hint(
+                "records were removed before this subscription had handled them; to go on \
+                     without them, choose with `out_of_range`",
+            ));
+        }
+        OutOfRange::Earliest => Position::Earliest,
+        OutOfRange::Latest => Position::End,
+    };
+    let earliest = log.ends(Position::Earliest).await?;
+    let to = log.ends(to).await?;
+    let at = |ends: &[Offset], want: &Want| ends.get(want.partition.get() as usize).copied();
+    let mut skipped = false;
+    for (claim, want) in wants {
+        let (Some(earliest), Some(to)) = (at(&earliest, want), at(&to, want)) else { continue };
+        if want.from < earliest {
+            skipped = true;
+            member.skip(*claim, want.from, to);
+        }
+    }
+    if skipped { Ok(()) } else { Err(error) }
+}

@@ -1,0 +1,165 @@
+//! One member's callbacks and fetch positions.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join;
+
+use super::table::LogPartition;
+use crate::log::{Chunk, Want};
+use crate::membership::{Event, Inlet};
+use crate::signal::{Seen, Signal};
+use crate::sync::{Mutex, lock};
+use crate::types::{Budget, Claim, LogId, LogUuid, Offset, PartitionId};
+
+/// Used by the member's own seat, and by other members that take partitions over from it.
+pub(super) struct MemberHandle {
+    inlet: Arc<dyn Inlet>,
+    /// Indexed by [`LogId`].
+    logs: Vec<LogUuid>,
+    positions: Mutex<HashMap<PartitionId, FetchPosition>>,
+    positions_changed: Signal,
+}
+
+struct FetchPosition {
+    claim: Claim,
+    /// `None` until the claim is started.
+    next: Option<Offset>,
+    /// The total that may be delivered under this claim.
+    window: Budget,
+    delivered: Budget,
+    /// No read was issued under this claim yet.
+    fresh: bool,
+}
+
+impl MemberHandle {
+    pub(super) fn new(inlet: Arc<dyn Inlet>, logs: Vec<LogUuid>) -> Self {
+        Self { inlet, logs, positions: Mutex::default(), positions_changed: Signal::default() }
+    }
+
+    /// Notifies the consumer that it owns these partitions.
+    pub(super) fn assign(&self, partitions: &[LogPartition]) {
+        self.inlet.event(Event::Assigned(self.partition_ids(partitions)));
+    }
+
+    /// Drains the partitions, commits their progress and releases them.
+    pub(super) async fn revoke(&self, partitions: &[LogPartition]) {
+        let partitions = self.partition_ids(partitions);
+        let drain = self.inlet.revoking(&partitions, Duration::MAX).until_ended();
+        // The drain waits for claims in flight, and `settle` completes them, so poll both together.
+        // The member that owns the progress reports store errors.
+        let _ = join(drain, self.inlet.settle(&partitions)).await;
+        let _ = self.inlet.settle(&partitions).await;
+        lock(&self.positions).retain(|partition, _| !partitions.contains(partition));
+        self.inlet.event(Event::Lost(partitions));
+    }
+
+    /// Sets the offset from which a claim is read.
+    pub(super) fn start(&self, claim: Claim, from: Offset) {
+        self.update(claim, |position| position.next = Some(from));
+    }
+
+    /// Raises the total that may be delivered under a claim.
+    pub(super) fn credit(&self, claim: Claim, total: Budget) {
+        self.update(claim, |FetchPosition { window, .. }| {
+            window.records = window.records.max(total.records);
+            window.bytes = window.bytes.max(total.bytes);
+        });
+    }
+
+    /// Waits until a claim is started or credited.
+    pub(super) async fn positions_changed(&self, seen: &mut Seen) {
+        self.positions_changed.changed(seen).await;
+    }
+
+    /// Waits until the consumer's byte budget allows another chunk.
+    pub(super) async fn ready(&self) {
+        poll_fn(|cx| self.inlet.poll_ready(cx)).await;
+    }
+
+    /// The reads that credit allows in one log, ordered by partition.
+    pub(super) fn wants(&self, log: LogId) -> Vec<(Claim, Want)> {
+        let positions = lock(&self.positions);
+        let mut wants: Vec<_> = positions
+            .values()
+            .filter(|position| position.claim.partition.log == log)
+            .filter_map(|position| {
+                let max = position.window.minus(position.delivered);
+                let partition = position.claim.partition.partition;
+                let want = Want { partition, from: position.next?, max };
+                (!max.is_spent()).then_some((position.claim, want))
+            })
+            .collect();
+        wants.sort_unstable_by_key(|(claim, _)| *claim);
+        wants
+    }
+
+    /// Whether no read was issued under this claim yet.
+    pub(super) fn is_fresh(&self, claim: Claim) -> bool {
+        lock(&self.positions)
+            .get(&claim.partition)
+            .is_some_and(|position| position.claim == claim && position.fresh)
+    }
+
+    pub(super) fn mark_requested(&self, wants: &[(Claim, Want)]) {
+        let mut positions = lock(&self.positions);
+        for (claim, _) in wants {
+            if let Some(position) = positions.get_mut(&claim.partition) {
+                position.fresh = false;
+            }
+        }
+    }
+
+    /// Passes a chunk to the consumer. Returns whether the fetch position advanced.
+    pub(super) fn deliver(&self, claim: Claim, chunk: Chunk) -> bool {
+        let bytes = chunk.records.iter().map(|r| r.record.size_bytes() as u64).sum();
+        let got = Budget::new(chunk.records.len() as u64, bytes);
+        {
+            let mut positions = lock(&self.positions);
+            let Some(position) = positions.get_mut(&claim.partition) else { return false };
+            let at = position.next.filter(|_| position.claim == claim);
+            let Some(at) = at else { return false };
+            if chunk.records.is_empty() && chunk.next <= at {
+                return false;
+            }
+            position.next = Some(chunk.next);
+            position.delivered = position.delivered.plus(got);
+        }
+        self.inlet.event(Event::Records(claim, chunk));
+        true
+    }
+
+    /// Reports that `from..to` is skipped, and moves the fetch position to `to`.
+    pub(super) fn skip(&self, claim: Claim, from: Offset, to: Offset) {
+        self.inlet.event(Event::Skipped { claim, from, to });
+        let partition = claim.partition.partition;
+        self.deliver(claim, Chunk { partition, records: Vec::new(), next: to });
+    }
+
+    /// Changes the position of a claim. A newer epoch resets the position; an older one is ignored.
+    fn update(&self, claim: Claim, change: impl FnOnce(&mut FetchPosition)) {
+        let (window, delivered) = (Budget::ZERO, Budget::ZERO);
+        let new = || FetchPosition { claim, next: None, window, delivered, fresh: true };
+        let mut positions = lock(&self.positions);
+        let position = positions.entry(claim.partition).or_insert_with(new);
+        if position.claim.epoch < claim.epoch {
+            *position = new();
+        }
+        if position.claim == claim {
+            change(position);
+            drop(positions);
+            self.positions_changed.notify();
+        }
+    }
+
+    /// Translates log identities to this member's log numbers.
+    fn partition_ids(&self, partitions: &[LogPartition]) -> Vec<PartitionId> {
+        let id = |(uuid, partition): &LogPartition| {
+            let log = self.logs.iter().position(|log| log == uuid)?;
+            Some(PartitionId::new(LogId::new(log as u32), *partition))
+        };
+        partitions.iter().filter_map(id).collect()
+    }
+}

@@ -1,0 +1,53 @@
+//! The assignment tables of all subscriptions, shared by their members.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use super::member::MemberHandle;
+use super::table::AssignmentTable;
+use crate::signal::{Seen, Signal};
+use crate::sync::{Mutex, lock};
+
+pub(super) type Table = AssignmentTable<Weak<MemberHandle>>;
+
+/// One table for each subscription that has members.
+#[derive(Default)]
+pub(super) struct Registry {
+    tables: Mutex<HashMap<Arc<str>, Table>>,
+    changed: Signal,
+}
+
+impl Registry {
+    pub(super) fn members(&self, subscription: &str) -> usize {
+        lock(&self.tables).get(subscription).map_or(0, Table::members)
+    }
+
+    /// Locks a subscription's table. Call [`notify`](Self::notify) after a change that affects
+    /// other members.
+    pub(super) fn with<T>(&self, name: &Arc<str>, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut tables = lock(&self.tables);
+        let table = tables.entry(Arc::clone(name)).or_default();
+        let result = change(table);
+        if table.members() == 0 {
+            tables.remove(name);
+        }
+        result
+    }
+
+    /// Wakes all members: a member joined or left, or a partition changed its state.
+    pub(super) fn notify(&self) {
+        self.changed.notify();
+    }
+
+    pub(super) async fn changed(&self, seen: &mut Seen) {
+        self.changed.changed(seen).await;
+    }
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tables = lock(&self.tables);
+        f.debug_map().entries(tables.iter().map(|(name, table)| (name, table.members()))).finish()
+    }
+}

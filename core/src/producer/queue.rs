@@ -1,0 +1,222 @@
+//! Bounds the bytes in flight, and queues the sends that do not fit yet.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+
+use crate::log::{Appending, Batch, Log};
+use crate::signal::{Seen, Signal};
+use crate::sync::{Mutex, lock};
+use crate::types::{Credit, Permit};
+
+/// Passes batches to the log in call order, while they fit into `bytes_max`.
+pub(super) struct SendQueue {
+    permit_source: Arc<dyn Credit>,
+    log: Arc<dyn Log>,
+    bytes_max: u64,
+    state: Mutex<QueueState>,
+    idle: Signal,
+}
+
+#[derive(Default)]
+struct QueueState {
+    in_flight_bytes: u64,
+    /// In call order. Bounded by the number of live send futures: a cancelled send frees its record
+    /// at once, and its entry when half of the entries are cancelled.
+    waiting: VecDeque<Arc<QueuedSend>>,
+    cancelled: usize,
+    /// A thread is appending queued sends; a later send must not overtake them.
+    dispatching: bool,
+}
+
+/// The result of [`SendQueue::submit`].
+pub(super) enum Submitted {
+    Appending(Appending),
+    Queued(Arc<QueuedSend>),
+}
+
+impl SendQueue {
+    pub(super) fn new(log: Arc<dyn Log>, bytes_max: u64) -> Arc<Self> {
+        Arc::new_cyclic(|queue| Self {
+            permit_source: Arc::new(PermitSource(Weak::clone(queue))),
+            log,
+            bytes_max,
+            state: Mutex::default(),
+            idle: Signal::default(),
+        })
+    }
+
+    /// Appends the batch now if it fits and no earlier send is waiting; otherwise queues it.
+    pub(super) fn submit(self: &Arc<Self>, batch: Batch, bytes: u64) -> Submitted {
+        {
+            let mut state = lock(&self.state);
+            let first = state.waiting.is_empty() && !state.dispatching;
+            if !(first && self.fits(&state, bytes)) {
+                let send_state = Mutex::new(SendState::Queued(batch, None));
+                let send =
+                    Arc::new(QueuedSend { bytes, queue: Arc::clone(self), state: send_state });
+                state.waiting.push_back(Arc::clone(&send));
+                return Submitted::Queued(send);
+            }
+            state.in_flight_bytes += bytes;
+        }
+        // Append without the lock: a log may drop the permit inside `append`, which locks again.
+        // One thread's sends stay in order, because this call returns only after the append.
+        Submitted::Appending(self.append(batch, bytes))
+    }
+
+    /// Resolves when nothing is queued or in flight.
+    pub(super) async fn idle(&self) {
+        let mut seen = Seen::default();
+        while !lock(&self.state).is_idle() {
+            self.idle.changed(&mut seen).await;
+        }
+    }
+
+    fn append(&self, mut batch: Batch, bytes: u64) -> Appending {
+        batch.permit = Some(Permit::new(Arc::clone(&self.permit_source), bytes));
+        self.log.append(batch)
+    }
+
+    const fn fits(&self, state: &QueueState, bytes: u64) -> bool {
+        state.in_flight_bytes == 0 || state.in_flight_bytes.saturating_add(bytes) <= self.bytes_max
+    }
+
+    /// Appends queued sends in order while they fit. Only one thread does so at a time.
+    fn dispatch(&self) {
+        let mut state = lock(&self.state);
+        if mem::replace(&mut state.dispatching, true) {
+            return;
+        }
+        while let Some(first) = state.waiting.front() {
+            if !first.is_cancelled() && !self.fits(&state, first.bytes) {
+                break;
+            }
+            let Some(first) = state.waiting.pop_front() else { break };
+            let Some(batch) = first.take_batch() else {
+                state.cancelled = state.cancelled.saturating_sub(1);
+                continue;
+            };
+            state.in_flight_bytes += first.bytes;
+            drop(state);
+            first.set_appended(self.append(batch, first.bytes));
+            state = lock(&self.state);
+        }
+        state.dispatching = false;
+        let idle = state.is_idle();
+        drop(state);
+        if idle {
+            self.idle.notify();
+        }
+    }
+
+    fn on_cancelled(&self) {
+        {
+            let mut state = lock(&self.state);
+            state.cancelled += 1;
+            if state.cancelled * 2 > state.waiting.len() {
+                state.waiting.retain(|send| !send.is_cancelled());
+                state.cancelled = 0;
+            }
+        }
+        self.dispatch();
+    }
+}
+
+impl QueueState {
+    fn is_idle(&self) -> bool {
+        self.in_flight_bytes == 0 && self.waiting.is_empty()
+    }
+}
+
+/// Takes back the bytes of dropped permits. All permits of a queue share one, so that a log can merge
+/// them. The reference is weak to avoid a cycle; queued sends keep the queue alive.
+struct PermitSource(Weak<SendQueue>);
+
+impl Credit for PermitSource {
+    fn give_back(&self, bytes: u64) {
+        let Some(queue) = self.0.upgrade() else { return };
+        let has_waiters = {
+            let mut state = lock(&queue.state);
+            state.in_flight_bytes -= bytes;
+            // At zero bytes, `idle` may be waiting.
+            state.in_flight_bytes == 0 || !state.waiting.is_empty()
+        };
+        if has_waiters {
+            queue.dispatch();
+        }
+    }
+}
+
+/// A send that waits for capacity, shared by its future and the queue.
+pub(super) struct QueuedSend {
+    bytes: u64,
+    queue: Arc<SendQueue>,
+    state: Mutex<SendState>,
+}
+
+enum SendState {
+    /// The thread that frees capacity will append it.
+    Queued(Batch, Option<Waker>),
+    /// A thread is inside `Log::append` with it.
+    Dispatching(Option<Waker>),
+    Appended(Appending),
+    /// The future was dropped, or has taken the `Appending`.
+    Cancelled,
+}
+
+impl QueuedSend {
+    /// Ready once the batch was passed to the log.
+    pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<Appending> {
+        let mut state = lock(&self.state);
+        if let SendState::Queued(_, waker) | SendState::Dispatching(waker) = &mut *state {
+            *waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        match mem::replace(&mut *state, SendState::Cancelled) {
+            SendState::Appended(appending) => Poll::Ready(appending),
+            _ => Poll::Pending,
+        }
+    }
+
+    /// Drops the batch if it is still queued.
+    pub(super) fn cancel(&self) {
+        let before = mem::replace(&mut *lock(&self.state), SendState::Cancelled);
+        if let SendState::Queued(batch, _) = before {
+            drop(batch);
+            self.queue.on_cancelled();
+        }
+    }
+
+    fn is_cancelled(&self) -> bool {
+        matches!(*lock(&self.state), SendState::Cancelled)
+    }
+
+    /// Takes the batch to append it; `None` if the send was cancelled.
+    fn take_batch(&self) -> Option<Batch> {
+        let mut state = lock(&self.state);
+        match mem::replace(&mut *state, SendState::Cancelled) {
+            SendState::Queued(batch, waker) => {
+                *state = SendState::Dispatching(waker);
+                Some(batch)
+            }
+            other => {
+                *state = other;
+                None
+            }
+        }
+    }
+
+    fn set_appended(&self, appending: Appending) {
+        let mut state = lock(&self.state);
+        // If the future was dropped meanwhile, the record is sent and its outcome is discarded.
+        let SendState::Dispatching(waker) = &mut *state else { return };
+        let waker = waker.take();
+        *state = SendState::Appended(appending);
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
