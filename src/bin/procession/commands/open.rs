@@ -75,7 +75,7 @@ pub(super) async fn select(
                 &format!("; for its {}, run `procession {other} list`", kind.other().plural());
         }
         (Selection::Group(_), true) => {
-            message += &format!("; run `procession {word} list` to see its groups")
+            message += &format!("; run `procession {word} list` to see its groups");
         }
         (Selection::All, true) => {}
     }
