@@ -1,11 +1,11 @@
-//! One program, and a URL that says where its log is: in a file, or in Kafka.
+//! One program that runs on a file log or on Kafka, chosen by a URL.
 //!
 //! ```sh
 //! cargo run --example either_backend -- file:target/orders.log
 //! cargo run --example either_backend --features kafka -- kafka://localhost:9092/orders
 //! ```
 //!
-//! [`open`] is all that knows the difference. What a log can do, it declares in its `LogInfo`.
+//! Only [`open`] depends on the backend. A log reports its capabilities in its `LogInfo`.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -21,11 +21,11 @@ type BoxError = Box<dyn Error + Send + Sync>;
 #[derive(Parser)]
 #[command(name = "either_backend")]
 struct Args {
-    /// `file:PATH`, or `kafka://HOST:PORT/TOPIC`; either is made if it is not there
+    /// `file:PATH` or `kafka://HOST:PORT/TOPIC`; created if it does not exist
     url: String,
 }
 
-/// The log, to send to, and a consumer of `subscription` on it.
+/// Returns the log and a consumer of `subscription` on it.
 async fn open(url: &str, subscription: &str) -> Result<(Arc<dyn Log>, ConsumerBuilder), BoxError> {
     if let Some(path) = url.strip_prefix("file:") {
         let log = FileLog::open(path).await?;
@@ -34,7 +34,7 @@ async fn open(url: &str, subscription: &str) -> Result<(Arc<dyn Log>, ConsumerBu
     if let Some((brokers, topic)) = url.strip_prefix("kafka://").and_then(|u| u.split_once('/')) {
         return open_topic(brokers, topic, subscription).await;
     }
-    Err(format!("\"{url}\" is neither file:PATH nor kafka://HOST:PORT/TOPIC").into())
+    Err(format!("unsupported URL \"{url}\"; use file:PATH or kafka://HOST:PORT/TOPIC").into())
 }
 
 #[cfg(feature = "kafka")]
@@ -43,7 +43,7 @@ async fn open_topic(
     topic: &str,
     subscription: &str,
 ) -> Result<(Arc<dyn Log>, ConsumerBuilder), BoxError> {
-    let eight = std::num::NonZeroU32::new(8).expect("eight is more than none");
+    let eight = std::num::NonZeroU32::new(8).expect("8 is not zero");
     let log = procession::KafkaLog::connect(brokers, topic).create(eight, 1).await?;
     Ok((Arc::new(log.clone()), log.subscribe(subscription)))
 }
@@ -55,13 +55,13 @@ async fn open_topic(
     _: &str,
     _: &str,
 ) -> Result<(Arc<dyn Log>, ConsumerBuilder), BoxError> {
-    Err("this build has no Kafka in it: build it with `--features kafka`".into())
+    Err("this build has no Kafka support; rebuild with `--features kafka`".into())
 }
 
 fn main() -> ExitCode {
     match block_on(run(&Args::parse().url)) {
         Ok(handled) => {
-            println!("{handled} events, each order's in the order in which they were sent.");
+            println!("{handled} events handled, in send order per order.");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -71,13 +71,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// From here on nothing knows which log it is. Says how many events were handled.
+/// Independent of the backend. Returns the number of events handled.
 async fn run(url: &str) -> Result<usize, BoxError> {
     let (log, consumer) = open(url, "shop").await?;
     let info = log.info();
     println!("{}: {} partitions; a receipt means {:?}.", info.name, info.partitions, info.delivers);
     // Delivery is at least once, so an effect needs a key by which to recognise a repeat.
-    println!("Events are known by their record id: {}-<partition>-<offset>.", info.uuid);
+    println!("Each event has a record id: {}-<partition>-<offset>.", info.uuid);
 
     let producer = Producer::new(log);
     for status in ["placed", "paid", "shipped"] {
@@ -93,7 +93,7 @@ async fn run(url: &str) -> Result<usize, BoxError> {
         .run(move |turn| {
             let seen = Arc::clone(&seen);
             async move {
-                let order = turn.group().cloned().ok_or("an event of no order")?;
+                let order = turn.group().cloned().ok_or("the event has no order key")?;
                 let status = String::from_utf8_lossy(turn.payload()).into_owned();
                 seen.lock()
                     .map_err(|_| "a handler panicked")?
@@ -108,7 +108,7 @@ async fn run(url: &str) -> Result<usize, BoxError> {
     let statuses = statuses.lock().map_err(|_| "a handler panicked")?;
     for (order, statuses) in &*statuses {
         if statuses.chunks(3).any(|life| life != ["placed", "paid", "shipped"]) {
-            return Err(format!("{order} went through {statuses:?}").into());
+            return Err(format!("{order} has unexpected statuses: {statuses:?}").into());
         }
     }
     Ok(statuses.values().map(Vec::len).sum())

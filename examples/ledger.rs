@@ -1,12 +1,13 @@
-//! A ledger: branches send deposits and withdrawals, and every account applies its own in order.
+//! A ledger: branches send deposits and withdrawals, and each account applies its transfers in
+//! order.
 //!
 //! ```sh
-//! cargo run --release --example ledger -- my-bank            # no runtime; Ctrl-C ends it cleanly
+//! cargo run --release --example ledger -- my-bank            # no runtime; Ctrl-C shuts down cleanly
 //! cargo run --release --example ledger -- my-bank --tokio    # the same on tokio's threads
 //! ```
 //!
-//! Kill it whenever you like and run it again: it goes on where it stopped. `my-bank/accounts` has a
-//! book for every account with one line per transfer: its sequence, the amount, the balance after it.
+//! You can kill it at any time; the next run resumes. `my-bank/accounts` has one file per account,
+//! with one line per transfer: its sequence, its amount and the new balance.
 
 use futures::executor::block_on;
 use futures::future::{join_all, join3};
@@ -42,7 +43,7 @@ async fn bank(dir: PathBuf, on_tokio: bool) -> Result<(), Box<dyn Error>> {
     }
     let consumer = builder.build()?;
 
-    // Ctrl-C: asks the run to end. What is finished is kept, the rest waits for the next start.
+    // Ctrl-C shuts down cleanly. Finished records are committed; the rest wait for the next run.
     let handle = consumer.handle();
     ctrlc::set_handler(move || handle.request_shutdown())?;
 
@@ -58,7 +59,7 @@ async fn bank(dir: PathBuf, on_tokio: bool) -> Result<(), Box<dyn Error>> {
     for (branch, sent) in ["north", "south", "web"].iter().zip([sent.0, sent.1, sent.2]) {
         println!("{branch}: {} transfers have a receipt", sent?);
     }
-    // A record that failed for good ends the run: the error says which, its source says why.
+    // A permanent failure stops the consumer. The error names the record, and its source the cause.
     let summary = summary
         .inspect_err(|e| eprintln!("stopped: {e}: {:?}", e.source().map(ToString::to_string)))?;
     println!("{} transfers applied, {} attempts failed", summary.turns_done, summary.turns_failed);
@@ -84,8 +85,8 @@ async fn branch(producer: &Producer, name: &str) -> Result<u32, SendError> {
     Ok(receipts)
 }
 
-/// Applies the transfer at the head of its account. It may be seen again after a crash, so the book
-/// remembers the sequence of the last transfer, on the same line as its effect.
+/// Applies an account's next transfer. A crash can redeliver it, so the account's file stores the
+/// transfer's sequence on the same line as its effect.
 fn apply(books: &Path, turn: &Turn) -> Result<(), Failure> {
     let transfer = turn.record();
     let account = turn.group().ok_or_else(|| Failure::corrupt("a transfer without an account"))?;
@@ -94,15 +95,15 @@ fn apply(books: &Path, turn: &Turn) -> Result<(), Failure> {
     let amount: i64 =
         std::str::from_utf8(amount).map_err(Failure::corrupt)?.parse().map_err(Failure::corrupt)?;
 
-    // Now and then the book is in use by somebody else: transient, tried again after a back-off.
+    // Simulates a busy file: a transient failure, retried after a backoff.
     if fastrand::u32(..50) == 0 {
-        return Err(Failure::transient("the book is in use"));
+        return Err(Failure::transient("the account's file is in use"));
     }
 
     let book = books.join(account.to_string());
     let (applied, balance) = last_line(&book).map_err(Failure::transient)?;
     if applied.is_some_and(|applied| applied >= sequence) {
-        // Done before a crash; whether it had reached the disk by then, nobody knows.
+        // Applied before a crash, but possibly not synced.
         return OpenOptions::new()
             .append(true)
             .open(&book)

@@ -1,8 +1,8 @@
-//! Several members of one subscription in a process: they share the partitions, each keeps a cache of
-//! the accounts it owns, and members come and go while the work goes on.
+//! Several members of one subscription in one process. They share the partitions, cache the
+//! accounts they own, and join and leave while records are handled.
 //!
-//! The cache is filled when a partition comes and emptied when it goes (`on_assigned`, `on_revoked`):
-//! no two members ever hold the same account, so a cached balance is never stale.
+//! `on_assigned` fills the cache and `on_revoked` clears it. No two members own an account at the
+//! same time, so a cached balance is never stale.
 //!
 //! `cargo run --example members -- --members 4`
 
@@ -16,23 +16,23 @@ use futures::future::try_join_all;
 use procession::{BoxError, Consumer, FileLog, GroupKey, Handle, PartitionId, Record, Turn};
 use procession_tokio::Tokio;
 
-/// Members that join one after the other, and leave in the same order.
+/// Run members that join one by one and leave in the same order
 #[derive(Debug, Parser)]
 struct Args {
-    /// How many
+    /// The number of members
     #[arg(long, default_value = "4")]
     members: NonZeroUsize,
-    /// Accounts
+    /// The number of accounts
     #[arg(long, default_value_t = 200)]
     accounts: usize,
-    /// Bookings of each
+    /// The number of bookings per account
     #[arg(long, default_value_t = 20)]
     bookings: usize,
 }
 
 /// Balances of the accounts that a member owns, by partition.
 type Cache = Arc<Mutex<HashMap<PartitionId, HashMap<String, i64>>>>;
-/// What is durable: the balances as a database would have them, and the bookings in them.
+/// Stands in for a database: each account's balance and number of bookings.
 type Database = Arc<Mutex<HashMap<String, (i64, u64)>>>;
 
 #[tokio::main]
@@ -109,11 +109,12 @@ fn member(log: &FileLog) -> Result<(Consumer, Cache), BoxError> {
 async fn book(cache: Cache, database: Database, turn: Turn) -> Result<(), BoxError> {
     tokio::time::sleep(Duration::from_millis(2)).await;
     let account =
-        turn.group().and_then(GroupKey::as_str).ok_or("a booking of no account")?.to_owned();
+        turn.group().and_then(GroupKey::as_str).ok_or("the booking has no account key")?.to_owned();
     let amount: i64 = std::str::from_utf8(turn.payload())?.parse()?;
     let mut cache = cache.lock().map_err(|_| "a handler panicked")?;
     let mut database = database.lock().map_err(|_| "a handler panicked")?;
-    let owned = cache.get_mut(&turn.partition()).ok_or("a turn of a partition that is not ours")?;
+    let owned =
+        cache.get_mut(&turn.partition()).ok_or("this member does not own the turn's partition")?;
     let (stored, bookings) = database.entry(account.clone()).or_default();
     let cached = owned.entry(account).or_insert(*stored);
     if cached != stored {
@@ -124,7 +125,7 @@ async fn book(cache: Cache, database: Database, turn: Turn) -> Result<(), BoxErr
     Ok(())
 }
 
-/// Lets the members leave in the order in which they came, but for the last, which ends the work.
+/// Shuts the members down in the order in which they joined. The last one finishes the work.
 async fn come_and_go(handles: &[Handle], args: &Args) -> Vec<Vec<usize>> {
     let all = (args.accounts * args.bookings) as u64;
     let mut shares = Vec::new();

@@ -1,4 +1,4 @@
-//! A producer and a consumer side by side, without any runtime: one `block_on`, one future.
+//! A producer and a consumer in one future, run by `block_on` without an async runtime.
 //!
 //! `cargo run --example no_runtime`
 
@@ -31,7 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                     return Err(format!("{order}: step {step} cannot be {state:?}"));
                 }
                 if state == "shipped" && left.fetch_sub(1, Ordering::SeqCst) == 1 {
-                    // Ends the run once this turn, and all others that run, have ended.
+                    // Shuts the consumer down once the running turns have ended.
                     stop.request_shutdown();
                 }
                 Ok(())
@@ -41,7 +41,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let produce = async {
             let producer = log.producer();
             for state in STATES {
-                // All orders at once, each record on its way before the first is synced.
+                // Send all orders at once, without waiting for the first sync.
                 let sends: Vec<_> = (0..ORDERS)
                     .map(|order| producer.send(Record::new(format!("order-{order}"), state)))
                     .collect();

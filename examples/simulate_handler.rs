@@ -1,6 +1,6 @@
-//! Is a handler right when members crash and records come again? Two bookkeepers go through the
-//! same two hundred simulated runs, with kills, power cuts and handoffs: one that adds up whatever
-//! it is given, and one that remembers what it has.
+//! Tests handlers under crashes and redelivery. Two handlers go through the same 200 simulated runs
+//! with kills, power cuts and handoffs. The *hasty* one applies every delivery; the *careful* one
+//! is idempotent.
 //!
 //! ```sh
 //! cargo run --release --example simulate_handler
@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use procession::{RecordId, Stored};
 use procession_sim::Simulation;
 
-/// What survives everything: the balances, and which records are booked.
+/// The durable state: the balances, and the records already booked.
 #[derive(Default)]
 struct Books {
     balances: BTreeMap<String, u64>,
@@ -25,7 +25,7 @@ struct Books {
 
 type Bank = Mutex<Books>;
 
-/// Every record is worth what it says; at the end each balance is the sum of its group's records.
+/// Each balance must be the sum of its group's records.
 fn balances_are_right(bank: &Bank, records: &[Stored]) -> Result<(), String> {
     let mut due: BTreeMap<String, u64> = BTreeMap::new();
     for stored in records {
@@ -67,12 +67,12 @@ fn main() -> ExitCode {
         Ok::<_, io::Error>(())
     });
     match &careful {
-        Ok(coverage) => println!("the careful one went through {} crashes", coverage.crashes),
-        Err(failed) => println!("the careful one failed: {failed}"),
+        Ok(coverage) => println!("the idempotent handler survived {} crashes", coverage.crashes),
+        Err(failed) => println!("the idempotent handler failed: {failed}"),
     }
     match &hasty {
-        Ok(_) => println!("the hasty one was not found out"),
-        Err(failed) => println!("the hasty one was found out:\n{failed}"),
+        Ok(_) => println!("the non-idempotent handler's bug was not detected"),
+        Err(failed) => println!("the non-idempotent handler's bug was detected:\n{failed}"),
     }
     let right = careful.is_ok() && hasty.is_err();
     println!(
@@ -92,6 +92,6 @@ fn amount_of(stored: &Stored) -> u64 {
 }
 
 fn lock(bank: &Bank) -> std::sync::MutexGuard<'_, Books> {
-    // A handler that panicked under it left whole books: it holds no await.
+    // No update spans an await, so the state is consistent even after a panic.
     bank.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

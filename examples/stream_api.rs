@@ -1,8 +1,7 @@
-//! The turns as a stream: a loop of your own, sixteen devices side by side, each strictly in order.
+//! Consumes turns as a stream: sixteen devices concurrently, each in order.
 //!
-//! Each reading is checked against the one before it, which is only right because no other turn of
-//! the same device runs meanwhile. One device is flaky: its readings are tried again, and nobody
-//! else waits for it.
+//! Each reading is compared with the previous one, which is safe because turns of one device never
+//! overlap. One device is flaky: its readings are retried without delaying the others.
 //!
 //! `cargo run --example stream_api`
 
@@ -30,7 +29,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .until_end()
         .stream()?;
     let handle = deliveries.handle();
-    // The request is made at the call; the stream then ends once all that is out has its verdict.
+    // The call itself requests the shutdown. The stream ends once every delivery has a verdict.
     ctrlc::set_handler({
         let handle = handle.clone();
         move || handle.request_shutdown()
@@ -48,7 +47,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let counts = handle.counts();
     let devices = state.into_inner().expect("no loop panicked").len();
     println!(
-        "{} readings of {devices} devices in order, {} turns tried again",
+        "{} readings of {devices} devices in order, {} turns retried",
         counts.records_done, counts.turns_failed
     );
     log.close().await?;
@@ -61,22 +60,25 @@ async fn produce(log: &FileLog) -> Result<(), Error> {
         let (device, reading) = (n % DEVICES, n / DEVICES);
         producer.send(Record::new(format!("device-{device:02}"), reading.to_string()))
     });
-    // The order is that of the calls to `send`; awaiting them side by side changes nothing.
+    // Records are ordered by the calls to `send`, not by when their futures are awaited.
     futures::stream::iter(sends).buffered(1000).try_for_each(|_| async { Ok(()) }).await?;
     Ok(())
 }
 
-/// A reading must be one more than the last. What lasts does not hold up other devices.
+/// Each reading must be one more than the last. A slow reading delays no other device.
 async fn check(
     state: &Mutex<HashMap<String, u64>>,
     delivery: &Delivery,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let device =
-        delivery.group().and_then(GroupKey::as_str).ok_or("a reading of no device")?.to_owned();
+    let device = delivery
+        .group()
+        .and_then(GroupKey::as_str)
+        .ok_or("the reading has no device key")?
+        .to_owned();
     let reading: u64 = std::str::from_utf8(delivery.payload())?.parse()?;
     tokio::time::sleep(Duration::from_millis(1)).await;
     if device == "device-07" && reading.is_multiple_of(10) && delivery.attempt() < 3 {
-        return Err("device-07 does not answer".into());
+        return Err("device-07 is not responding".into());
     }
     let mut state = state.lock().map_err(|_| "a loop panicked")?;
     let last = state.insert(device, reading);

@@ -1,4 +1,5 @@
-//! One record as one line: six fields between tabs, bytes in hex, `-` for what is absent.
+//! Encodes a record as one line: six tab-separated fields, with bytes in hex and `-` for an absent
+//! value.
 
 use procession::{
     Error, ErrorKind, GroupKey, Headers, Offset, Record, RoutingEpoch, Stored, Timestamp,

@@ -1,4 +1,4 @@
-//! The log: one text file a partition, and in memory where each line begins.
+//! The log: one text file per partition, with an in-memory index of line positions.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -17,8 +17,8 @@ use procession::{
 
 use crate::line;
 
-/// Declares what it cannot do: it mints no sequences, and delivers what survives the process, not
-/// a power cut.
+/// Declares its limits: it assigns no sequences, and its records survive a process crash but not a
+/// power cut.
 #[derive(Clone)]
 pub(crate) struct LinesLog {
     info: Arc<LogInfo>,
@@ -30,7 +30,7 @@ struct Files {
     version: u64,
     last_time: Timestamp,
     waiting: Vec<Waker>,
-    /// After a failed sync nobody knows what the disk holds: nothing more is written.
+    /// After a failed sync the disk's contents are unknown, so nothing more is written.
     poisoned: bool,
 }
 
@@ -57,7 +57,7 @@ impl LinesLog {
         let times = partitions.iter().filter_map(|lines| lines.starts.last());
         let last_time = times.map(|(_, time)| *time).max().unwrap_or_default();
         let info = LogInfo {
-            // A log of your own draws this at random when it is made, and keeps it in a file.
+            // A real log generates this at random when it is created, and stores it.
             uuid: LogUuid::from_u128(0x006c_696e_6573_5f6c_6f67),
             name: folder.display().to_string(),
             partitions: count,
@@ -119,7 +119,7 @@ impl Log for LinesLog {
         let mut outcomes = Vec::with_capacity(batch.records.len());
         let mut guard = self.files();
         let files = &mut *guard;
-        // A clock that was set back must not be seen in the log.
+        // Log time must not move backwards with the clock.
         files.last_time = files.last_time.max(SystemTime::now().into());
         let log_time = files.last_time;
         for (partition, record) in batch.records {
@@ -145,7 +145,7 @@ impl Log for LinesLog {
                 Error::new(kind, format!("append to \"{}\"", self.info.name)).caused_by(error)
             };
             if let Err(error) = lines.file.write_all(line.as_bytes()) {
-                // Cut what was written of it, so that the next line begins where this one did.
+                // Truncate the partial line, so that the next one starts at the same position.
                 files.poisoned = lines.file.set_len(lines.end).is_err();
                 outcomes.push(Outcome::Refused(record, failed(ErrorKind::Full, error)));
                 continue;
@@ -165,7 +165,7 @@ impl Log for LinesLog {
         files.version += 1;
         let waiting = std::mem::take(&mut files.waiting);
         drop(guard);
-        // Outside the lock: both may come straight back here.
+        // Unlock first: both can call back into the log.
         waiting.into_iter().for_each(Waker::wake);
         drop(batch.permit);
         Appending::ready(outcomes.into_iter().collect::<procession::OneOrMany<_>>())

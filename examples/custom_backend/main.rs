@@ -1,6 +1,5 @@
-//! A log of your own, from outside the library: text files that people can read, one line a
-//! record. It passes the public suite (`cargo test --example custom_backend`), so consumers and
-//! producers work on it as on any other.
+//! A custom log backend that stores one line of text per record. It passes the conformance suite
+//! (`cargo test --example custom_backend`), so producers and consumers work on it unchanged.
 //!
 //! `cargo run --example custom_backend`
 

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-/// Orders whose events come twice, late or not at all, and that end in the right state.
+/// Drive orders to the correct state although their events are duplicated, late or missing
 #[derive(Debug, Parser)]
 #[command(name = "order_state_machine")]
 pub(crate) struct Args {
-    /// The folder of logs and database; kept, so that the next run goes on (default: a temporary one)
+    /// The folder for the logs and the database; reuse it to resume (default: a temporary folder)
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// How many orders
+    /// The number of orders
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub(crate) orders: u32,
-    /// Chooses what each goes through, and what happens to its events
+    /// The seed that chooses each order's events and their faults
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u32,
 }

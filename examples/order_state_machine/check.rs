@@ -1,4 +1,4 @@
-//! Judges the database against the source.
+//! Checks the database against the source.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use crate::source::{Source, State};
 use crate::store::Trouble;
 
-/// What is wrong; all zero is right. There is nothing that a crash excuses.
+/// Counts of violations. All must be zero, even after a crash.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     orders: usize,

@@ -1,15 +1,15 @@
-//! Orders that go through placed, paid, shipped and refunded, though their events come twice, late or
-//! not at all. The state in SQLite says what fits, and the type of a failure what becomes of the rest:
+//! An order state machine (placed, paid, shipped, refunded) whose events can be duplicated, late or
+//! missing. The handler compares each event with the order's state in SQLite:
 //!
 //! ```text
-//!  it fits                the next state, its effect and "done", in one transaction
-//!  known already          "done"
-//!  one before it is gone  Failure::permanent: waiting will not help, so its order is parked
-//!  the database is busy   Failure::transient: tried again in place, and its order waits for it
+//!  valid transition      new state, effect and progress are committed in one transaction
+//!  duplicate or stale    only progress is committed
+//!  predecessor missing   Failure::permanent: a retry cannot help, so the order is parked
+//!  database busy         Failure::transient: retried in place while the order waits
 //! ```
 //!
-//! What was missing comes in a log of its own: in the log of events it would wait behind what is parked.
-//! Then the parked orders are brought back. Kill it whenever you like and run it again:
+//! The missing events arrive in a separate log, because in the main log they would wait behind the
+//! parked ones. The parked orders are then redriven. You can kill it at any time and run it again:
 //!
 //! `cargo run --release --example order_state_machine -- --dir my-orders`
 
@@ -37,7 +37,7 @@ use source::Source;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// So many parked orders are shown.
+/// The number of parked orders to print.
 const SHOWN: usize = 4;
 
 fn main() -> ExitCode {
@@ -70,7 +70,7 @@ fn in_place(args: &Args) -> Result<ExitCode, BoxError> {
     futures::executor::block_on(run(args, dir))
 }
 
-/// Three acts, each of which finds what an earlier process has done of it.
+/// Three phases. Each resumes from the progress of an earlier process.
 async fn run(args: &Args, dir: &Path) -> Result<ExitCode, BoxError> {
     let interrupt = Interrupt::on_ctrl_c()?;
     let source = Source::new(args.orders, args.seed);
@@ -79,18 +79,18 @@ async fn run(args: &Args, dir: &Path) -> Result<ExitCode, BoxError> {
 
     println!("{}", shop::HEADINGS);
     source::append(&shop.events, &source.events).await?;
-    shop.handle("what came").await?;
+    shop.handle("received events").await?;
     let parked = letters.list().await?;
     if !interrupt.is_set() {
         source::append(&shop.missing, &source.missing).await?;
-        shop.handle("what was missing").await?;
+        shop.handle("missing events").await?;
     }
     if !interrupt.is_set() {
         letters.redrive_all().await?;
-        shop.handle("what was parked, again").await?;
+        shop.handle("redriven events").await?;
     }
     if interrupt.is_set() {
-        eprintln!("interrupted: drained and committed; run it again to go on");
+        eprintln!("interrupted: drained and committed; run it again to resume");
         return Ok(ExitCode::from(130));
     }
 

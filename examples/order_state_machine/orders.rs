@@ -1,4 +1,4 @@
-//! The state of every order, and the one statement that moves it.
+//! The orders table and its state transitions.
 
 use procession::{Error, ErrorKind, Failure, Turn};
 use rusqlite::{Connection, OptionalExtension, TransactionBehavior, params};
@@ -31,7 +31,7 @@ pub(crate) fn create(connection: &mut Connection, orders: u32, seed: u32) -> Res
         Some(begun) if begun == (orders, seed) => {}
         Some((orders, seed)) => {
             let hint =
-                format!("it was begun with --orders {orders} --seed {seed}; give it the same");
+                format!("it was created with --orders {orders} --seed {seed}; use the same values");
             return Err(Error::new(ErrorKind::Mismatch, "open the shop").with_hint(hint).into());
         }
     }
@@ -56,13 +56,13 @@ pub(crate) fn apply(
     turn: &Turn,
 ) -> Result<Result<Change, Failure>, Trouble> {
     let Some((order, to)) = parse(turn) else {
-        return Ok(Err(Failure::corrupt("not an event of an order")));
+        return Ok(Err(Failure::corrupt("cannot decode the order event")));
     };
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    // Which records are new is not asked here: progress has passed one that comes back from the park log,
-    // and yet it had no effect. The state of the order knows better.
+    // The order's state, not the mark, decides whether the event is new: a redriven record is
+    // already covered by progress, although it had no effect.
     marks.mark(&tx, turn)?;
-    // Compare and set: it changes a row if the order is where this event begins, and else none.
+    // Compare and set: updates the row only if the order is in the state that this event follows.
     let changed = match to.before() {
         None => tx
             .prepare_cached(
@@ -89,7 +89,7 @@ pub(crate) fn apply(
             now => {
                 let said = match now {
                     Some(now) => format!("{to} does not follow {now}"),
-                    None => format!("{to} is of an order that was not placed"),
+                    None => format!("{to} arrived for an order that was not placed"),
                 };
                 return Ok(Err(Failure::permanent(said)));
             }

@@ -1,4 +1,4 @@
-//! The consumer: its logs, its handler, and which failures are whose fault.
+//! The consumer: its logs, its handler and its failure classes.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once, PoisonError};
@@ -17,9 +17,9 @@ use crate::orders::{self, Change};
 use crate::source::{Source, progress_bar};
 use crate::store::{Desk, Marks, SqliteStore};
 
-/// A turn waits so long for the database; then its event is tried again later.
+/// How long a turn waits for the database before its event is retried.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(20);
-/// Somebody else keeps the database for longer, once so many events were handled.
+/// After this many events, a competing writer locks the database for this long.
 const DISTURBED: (u64, Duration) = (100, Duration::from_millis(100));
 
 pub(crate) struct Shop {
@@ -64,8 +64,9 @@ impl Shop {
             [Arc::new(self.events.clone()), Arc::new(self.missing.clone())];
         let (builder, marks) = self.store.subscribe("shop", &logs)?;
         let consumer = builder
-            // An event that does not fit waits, and its order with it. Whatever else fails for good stops
-            // the run, a database that stays busy too: nothing is wrong with the order then.
+            // An event that does not fit the state parks its order. Any other permanent failure
+            // stops the consumer, as does a database that stays busy, because the order is not at
+            // fault.
             .on_exhausted_of(Class::Permanent, Policy::park(self.parked.clone()))
             .concurrency(64)
             .until_end()
@@ -86,8 +87,8 @@ impl Shop {
         let parked = run.await?.records_parked;
         clerk.bar.finish_and_clear();
         let mut seen = clerk.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(somebody) = seen.somebody.take() {
-            somebody.join().map_err(|_| "somebody else panicked")??;
+        if let Some(competitor) = seen.competitor.take() {
+            competitor.join().map_err(|_| "the competing writer panicked")??;
         }
         let Seen { fitted, duplicate, stale, busy, .. } = *seen;
         println!("{what:<24} {fitted:>6} {duplicate:>9} {stale:>5} {parked:>6} {busy:>15}");
@@ -106,9 +107,9 @@ impl Shop {
 
 /// Of the lines that [`Shop::handle`] prints.
 pub(crate) const HEADINGS: &str =
-    "                         fitted duplicate stale parked busy, and again";
+    "                         fitted duplicate stale parked busy (retried)";
 
-/// Told once in a process: who wants to kill it in the middle waits for this.
+/// Prints once per process, for scripts that kill it in the middle of a run.
 static BEGUN: Once = Once::new();
 
 /// The handler: one event is one transaction.
@@ -128,7 +129,7 @@ struct Seen {
     stale: u64,
     /// Attempts that found the database busy.
     busy: u64,
-    somebody: Option<JoinHandle<rusqlite::Result<()>>>,
+    competitor: Option<JoinHandle<rusqlite::Result<()>>>,
 }
 
 impl Clerk {
@@ -139,7 +140,7 @@ impl Clerk {
         let result = self.desk.call(operation, job).await;
         BEGUN.call_once(|| eprintln!("first event"));
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        // Busy, full, fenced: not the fault of the event, so it is tried again.
+        // Busy, full or fenced: the event is not at fault, so retry it.
         let change = result.map_err(|error| {
             seen.busy += 1;
             Failure::transient(error)
@@ -149,16 +150,16 @@ impl Clerk {
             Change::Duplicate => &mut seen.duplicate,
             Change::Stale => &mut seen.stale,
         } += 1;
-        if seen.fitted == DISTURBED.0 && seen.somebody.is_none() {
+        if seen.fitted == DISTURBED.0 && seen.competitor.is_none() {
             let database = self.database.clone();
-            seen.somebody = Some(thread::spawn(move || disturb(&database)));
+            seen.competitor = Some(thread::spawn(move || disturb(&database)));
         }
         self.bar.inc(1);
         Ok(())
     }
 }
 
-/// Somebody else writes into the database, and takes their time.
+/// A slow competing writer.
 fn disturb(database: &Path) -> rusqlite::Result<()> {
     let mut connection = Connection::open(database)?;
     connection.busy_timeout(Duration::from_secs(30))?;

@@ -1,5 +1,5 @@
-//! The truth that anybody can compute again, and the events as they come: some twice, some late, some
-//! not at all.
+//! Generates each order's true history from a seed, and delivers its events duplicated, late or not
+//! at all.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The first half: rows into the log, none twice, wherever the last run stopped.
+//! Appends the rows that the log does not have yet.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use procession::{Budget, FileLog, Log, Partition, Position, Record, Stored, Want
 use crate::BoxError;
 use crate::data::{Data, Row};
 
-/// Sends on their way at a time.
+/// The maximum sends in flight.
 const IN_FLIGHT: usize = 1024;
 /// The header that holds the number of a record's row in the file.
 const ROW: &str = "row";
@@ -87,7 +87,7 @@ fn is_of(data: &Data, stored: &Stored) -> Result<(), BoxError> {
     let key = stored.record.key().cloned().unwrap_or_default();
     Err(format!(
         "the log holds a record of \"{key}\" that is not in the data at its row: \
-         it was filled from another file; give it the same --data and --key, or another --dir"
+         it was filled from another file; use the same --data and --key, or another --dir"
     )
     .into())
 }

@@ -1,4 +1,4 @@
-//! The command line, and the places it names.
+//! Command-line arguments and file paths.
 
 use std::future::Future;
 use std::num::NonZeroUsize;
@@ -14,41 +14,41 @@ use tempfile::TempDir;
 
 use crate::{BoxError, data};
 
-/// Sends the events of a CSV file through a durable group queue and checks what came out.
+/// Send the events of a CSV file through a file log, consume them, and verify the output
 #[derive(Debug, Parser)]
 #[command(name = "permits")]
 pub(crate) struct Args {
-    /// Events in true order, with a header `case,activity,resource,timestamp`
+    /// The events in order, with the header `case,activity,resource,timestamp`
     #[arg(long, value_name = "FILE.csv")]
     data: Option<PathBuf>,
-    /// The column whose value is the group
+    /// The column to use as the key
     #[arg(long, value_name = "COLUMN", default_value = "case")]
     pub(crate) key: String,
-    /// The folder of the log; kept, so that the next run goes on (default: a temporary one)
+    /// The log's folder; reuse it to resume (default: a temporary folder)
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// One line per effect is appended here (default: beside the log)
+    /// The file to append one line per handled event to (default: next to the log)
     #[arg(long, value_name = "FILE.csv")]
     out: Option<PathBuf>,
     /// Asynchronous work per event, in milliseconds
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) work_ms: u64,
-    /// How turns are taken: one at a time, as a stream, or several events of a case together
+    /// The consumer API to use
     #[arg(long, value_enum, default_value_t = Api::Handler)]
     pub(crate) api: Api,
-    /// Members of the subscription, all in this process
+    /// The number of members, all in this process
     #[arg(long, value_name = "N", default_value = "1")]
     members: NonZeroUsize,
-    /// Turns at a time, of each member
+    /// The maximum concurrent turns per member
     #[arg(long, value_name = "N", default_value = "64")]
     concurrency: NonZeroUsize,
-    /// Partitions of the log (default: 8 for a new one, what it has for an old one)
+    /// The number of partitions (default: 8, or that of an existing log)
     #[arg(long, value_name = "N")]
     pub(crate) partitions: Option<u32>,
-    /// Progress is committed this often, in milliseconds
+    /// The commit interval, in milliseconds
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) commit_ms: u64,
-    /// What polls the futures
+    /// The async runtime
     #[arg(long, value_enum, default_value_t = RuntimeName::None)]
     pub(crate) runtime: RuntimeName,
 }
@@ -67,16 +67,16 @@ impl Args {
     }
 }
 
-/// Where everything lies. The temporary folder, if there is one, goes with it.
+/// The paths of a run. Dropping this deletes the temporary folder, if any.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct Paths {
     pub(crate) data: PathBuf,
     pub(crate) log: PathBuf,
     pub(crate) out: PathBuf,
     _temporary: Option<TempDir>,
 }
 
-impl Places {
+impl Paths {
     pub(crate) fn of(args: &Args) -> Result<Self, BoxError> {
         let data = args.data.clone().unwrap_or_else(data::shipped);
         let temporary = match &args.dir {

@@ -1,12 +1,12 @@
-//! Judges the output against the data.
+//! Checks the output against the data.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use crate::data::Data;
 
-/// What is wrong with the output; all zero is right, but for `duplicated`, which at-least-once
-/// allows after a crash.
+/// Counts of violations. All must be zero except `duplicated`, which at-least-once delivery allows
+/// after a crash.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     /// Events of the data that are not in the output.

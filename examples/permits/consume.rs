@@ -1,4 +1,4 @@
-//! The second half: every event handled in the order of its case, cases side by side.
+//! Handles the events in order per case and concurrently across cases.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -145,7 +145,7 @@ impl Work {
         Ok(())
     }
 
-    /// Says once that there is progress on the disk: a kill from here on finds it.
+    /// Prints once when progress is first durable, for scripts that kill the process.
     fn announce(&self) {
         let committed = || self.handles.iter().any(|handle| handle.counts().commits > 0);
         if !self.announced.load(Ordering::Relaxed) && committed() {

@@ -57,11 +57,11 @@ pub(crate) fn shipped() -> PathBuf {
 pub(crate) fn read(path: &Path, key: &str) -> Result<Data, BoxError> {
     let name = path.display();
     let mut reader =
-        csv::Reader::from_path(path).map_err(|error| format!("read {name}: {error}"))?;
-    let header = reader.headers().map_err(|error| format!("read {name}: {error}"))?.clone();
+        csv::Reader::from_path(path).map_err(|error| format!("cannot read {name}: {error}"))?;
+    let header = reader.headers().map_err(|error| format!("cannot read {name}: {error}"))?.clone();
     let column = |wanted: &str| {
         header.iter().position(|column| column == wanted).ok_or_else(|| {
-            format!("read {name}: line 1: no column \"{wanted}\" in \"{}\"", line(&header))
+            format!("cannot read {name}: line 1: no column \"{wanted}\" in \"{}\"", line(&header))
         })
     };
     let [case, activity, resource, timestamp] =
@@ -72,7 +72,7 @@ pub(crate) fn read(path: &Path, key: &str) -> Result<Data, BoxError> {
             Ok(record) => record,
             Err(error) => {
                 let at = error.position().map_or(0, csv::Position::line);
-                data.problem = Some(format!("read {name}: line {at}: {error}"));
+                data.problem = Some(format!("cannot read {name}: line {at}: {error}"));
                 break;
             }
         };

@@ -1,5 +1,6 @@
-//! Real permit events through a durable group queue: each case strictly in order, cases side by
-//! side. Kill it whenever you like and run it again with the same `--dir`, `--data` and `--out`.
+//! Sends real permit events through a file log and handles them in order per case, concurrently
+//! across cases. You can kill it at any time and resume with the same `--dir`, `--data` and
+//! `--out`.
 //!
 //! `cargo run --release --example permits -- --help`
 
@@ -16,7 +17,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use procession::FileLog;
 
-use args::{Args, Places};
+use args::{Args, Paths};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -32,11 +33,11 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<ExitCode, BoxError> {
-    let places = Places::of(args)?;
-    let data = data::read(&places.data, &args.key)?;
-    let mut out = output::Output::open(&places.out)?;
+    let paths = Paths::of(args)?;
+    let data = data::read(&paths.data, &args.key)?;
+    let mut out = output::Output::open(&paths.out)?;
     let consumed = args.runtime.block_on(async {
-        let log = open(args, &places).await?;
+        let log = open(args, &paths).await?;
         let appended = append::missing_rows(&log, &data).await?;
         if let Some(problem) = &data.problem {
             // What came before the bad line is in the log and stays there.
@@ -50,7 +51,7 @@ fn run(args: &Args) -> Result<ExitCode, BoxError> {
     })?;
     if consumed.interrupted {
         eprintln!(
-            "interrupted: drained and committed, {} turns still open; run it again to go on",
+            "interrupted: drained and committed, {} turns still open; run it again to resume",
             consumed.open
         );
         return Ok(ExitCode::from(130));
@@ -60,8 +61,8 @@ fn run(args: &Args) -> Result<ExitCode, BoxError> {
     Ok(if verdict.holds() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn open(args: &Args, places: &Places) -> Result<FileLog, BoxError> {
-    let mut options = FileLog::open(&places.log);
+async fn open(args: &Args, paths: &Paths) -> Result<FileLog, BoxError> {
+    let mut options = FileLog::open(&paths.log);
     if let Some(partitions) = args.partitions {
         options = options.partitions(partitions);
     }
@@ -83,7 +84,7 @@ fn report(args: &Args, data: &data::Data, run: &consume::Consumed, verdict: &che
         run.elapsed.as_secs_f64(),
         run.busy.as_secs_f64()
     );
-    println!("In the output, every case against the file: {verdict}.");
+    println!("Output compared with the input, case by case: {verdict}.");
     println!(
         "records={} groups={} lost={} duplicated={} reordered={} elapsed_s={:.3} \
          records_per_s={rate:.0} speedup={speedup:.2} ideal_speedup={ideal:.2}",

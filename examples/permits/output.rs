@@ -18,7 +18,8 @@ pub(crate) struct Output {
 impl Output {
     /// Opens or makes the file; a last line that a crash tore is cut off.
     pub(crate) fn open(path: &Path) -> Result<Self, BoxError> {
-        let context = |error: io::Error| format!("open the output {}: {error}", path.display());
+        let context =
+            |error: io::Error| format!("cannot open the output {}: {error}", path.display());
         let file =
             OpenOptions::new().read(true).append(true).create(true).open(path).map_err(context)?;
         let whole = length_of_whole_lines(&file).map_err(context)?;
@@ -39,7 +40,7 @@ impl Output {
             .from_reader(BufReader::new(&self.file));
         let lines: Result<_, _> = reader.records().map(|fields| Ok(line(&fields?))).collect();
         lines.map_err(|error: csv::Error| {
-            format!("read the output {}: {error}", self.path.display()).into()
+            format!("cannot read the output {}: {error}", self.path.display()).into()
         })
     }
 }

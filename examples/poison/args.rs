@@ -1,4 +1,4 @@
-//! The command line, and the places it names.
+//! Command-line arguments and file paths.
 
 use std::fmt;
 use std::fs;
@@ -12,45 +12,45 @@ use tempfile::TempDir;
 
 use crate::{BoxError, data};
 
-/// Permit events of which some fail for good, and what a policy makes of them.
+/// Show how each failure policy treats permit events that fail permanently
 #[derive(Debug, Parser)]
 #[command(name = "poison")]
 pub(crate) struct Args {
-    /// What becomes of an event that fails for good, and of its case
+    /// The policy for an event that fails permanently
     #[arg(long, value_enum, default_value_t = PolicyName::Park)]
     pub(crate) policy: PolicyName,
-    /// The share of events that the handler refuses for good
+    /// The fraction of events that fail permanently, from 0 to 1
     #[arg(long, value_name = "SHARE", default_value_t = 0.01, value_parser = share)]
     pub(crate) rate: f64,
-    /// Chooses which
+    /// The seed that chooses the failing events
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
-    /// Events in true order, with a header `case,activity,resource,timestamp`
+    /// The events in order, with the header `case,activity,resource,timestamp`
     #[arg(long, value_name = "FILE.csv")]
     data: Option<PathBuf>,
-    /// The folder of the logs; kept, so that the next run goes on (default: a temporary one)
+    /// The logs' folder; reuse it to resume (default: a temporary folder)
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// One line per effect is appended here (default: in the folder of the logs)
+    /// The file to append one line per handled event to (default: in the logs' folder)
     #[arg(long, value_name = "FILE.csv")]
     out: Option<PathBuf>,
-    /// Mends the handler, and brings back what waits
+    /// Run with a fixed handler and redrive the failed events
     #[arg(long)]
     pub(crate) redrive: bool,
     /// Asynchronous work per event, in milliseconds
     #[arg(long, value_name = "N", default_value_t = 1)]
     work_ms: u64,
-    /// Turns at a time
+    /// The maximum concurrent turns
     #[arg(long, value_name = "N", default_value = "64")]
     concurrency: NonZeroUsize,
-    /// How often the others are timed with and without bad events; 0 leaves it out
+    /// How many pairs of runs time the healthy cases with and without failures; 0 skips this
     #[arg(long, value_name = "PAIRS", default_value_t = 5)]
     pub(crate) measure: usize,
 }
 
 fn share(text: &str) -> Result<f64, String> {
     let share: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    if (0.0..=1.0).contains(&share) { Ok(share) } else { Err("not between 0 and 1".to_owned()) }
+    if (0.0..=1.0).contains(&share) { Ok(share) } else { Err("must be between 0 and 1".to_owned()) }
 }
 
 impl Args {
@@ -71,15 +71,15 @@ impl Args {
 /// The policies that let a run go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum PolicyName {
-    /// The event is gone, its case goes on
+    /// Drop the event; its case continues
     Skip,
-    /// Its case waits in the log until the next run
+    /// Hold its case in the log until the next run
     Block,
-    /// The event moves to a log of its own, its case goes on
+    /// Move the event to a dead-letter log; its case continues
     DeadLetter,
-    /// The later events of its case follow it there
+    /// Move the event and the rest of its case to a dead-letter log
     Cascade,
-    /// Its case waits there, in order
+    /// Move the event and the rest of its case to a park log, for a redrive in order
     Park,
 }
 
@@ -113,16 +113,16 @@ impl fmt::Display for PolicyName {
     }
 }
 
-/// Where everything lies. The temporary folder, if there is one, goes with it.
+/// The paths of a run. Dropping this deletes the temporary folder, if any.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct Paths {
     pub(crate) data: PathBuf,
     pub(crate) dir: PathBuf,
     pub(crate) out: PathBuf,
     _temporary: Option<TempDir>,
 }
 
-impl Places {
+impl Paths {
     pub(crate) fn of(args: &Args) -> Result<Self, BoxError> {
         let (dir, temporary) = match &args.dir {
             Some(dir) => (dir.clone(), None),
@@ -131,7 +131,8 @@ impl Places {
                 (temporary.path().to_owned(), Some(temporary))
             }
         };
-        fs::create_dir_all(&dir).map_err(|error| format!("make {}: {error}", dir.display()))?;
+        fs::create_dir_all(&dir)
+            .map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
         begin_or_go_on(&dir, args)?;
         let data = args.data.clone().unwrap_or_else(data::shipped);
         let out = args.out.clone().unwrap_or_else(|| dir.join("out.csv"));
@@ -139,7 +140,8 @@ impl Places {
     }
 }
 
-/// A folder is of one policy and one choice of bad events: else nobody could say what should be there.
+/// The expected output depends on the policy and the failing events, so a folder keeps its
+/// settings.
 fn begin_or_go_on(dir: &Path, args: &Args) -> Result<(), BoxError> {
     let Args { policy, rate, seed, .. } = args;
     let own = format!("--policy {policy} --rate {rate} --seed {seed}");
@@ -148,14 +150,15 @@ fn begin_or_go_on(dir: &Path, args: &Args) -> Result<(), BoxError> {
         Ok(begun) if begun == own => Ok(()),
         Ok(begun) => {
             let dir = dir.display();
-            Err(format!("{dir} was begun with {begun}; give it the same, or another --dir").into())
+            Err(format!("{dir} was created with {begun}; use the same values, or another --dir")
+                .into())
         }
         Err(_) => {
             // Whole or not there, wherever a kill comes.
             let new = dir.join("begun-with.new");
             fs::write(&new, own)
                 .and_then(|()| fs::rename(&new, &path))
-                .map_err(|error| format!("write {}: {error}", path.display()).into())
+                .map_err(|error| format!("cannot write {}: {error}", path.display()).into())
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Judges where every event is, against the data.
+//! Checks the location of every event against the data.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,7 +14,7 @@ use crate::poison::Poison;
 pub(crate) struct Found {
     /// The effects, in their order.
     pub(crate) lines: Vec<String>,
-    /// What the policy has moved away, and nobody has brought back.
+    /// The events that the policy moved to its log and that were not redriven.
     pub(crate) letters: Vec<Placed>,
     /// How many records of the log the subscription has not finished.
     pub(crate) unfinished: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Tally {
     pub(crate) handled: usize,
     /// Passed over by the policy that does so.
     pub(crate) skipped: usize,
-    /// In the log of letters.
+    /// In the dead-letter or park log.
     pub(crate) moved: usize,
     /// Still in the log of events: from the bad one on, behind a block.
     pub(crate) blocked: usize,
@@ -115,8 +115,8 @@ pub(crate) fn check(data: &Data, poison: &Poison, policy: PolicyName, found: &Fo
     verdict
 }
 
-/// How many events ran though one that comes first had not. Events that the policy leaves behind are in
-/// nobody's way, and have an order among themselves.
+/// How many events overtook an earlier one. Events that the policy leaves behind block no others,
+/// but are ordered among themselves.
 fn overtakings(events: usize, done: &[usize], is_late: impl Fn(usize) -> bool) -> usize {
     let of_kind = |late: bool| {
         let mut expected = (0..events).filter(|index| is_late(*index) == late);

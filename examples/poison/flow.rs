@@ -1,4 +1,4 @@
-//! One run: every event handled in the order of its case, cases side by side, and some refused.
+//! One run: handles the events in order per case, and fails the chosen ones.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, Once, PoisonError};
@@ -54,7 +54,7 @@ pub(crate) async fn run(
     Ok(Ran { summary, others })
 }
 
-/// Told once in a process: who wants to kill it in the middle waits for this.
+/// Prints once per process, for scripts that kill it in the middle of a run.
 static BEGUN: Once = Once::new();
 
 /// The handler.
@@ -80,7 +80,7 @@ impl Archive {
             poll_fn(|cx| timer.poll_at(until, cx)).await;
         }
         if self.poison.is_bad(row) && !self.mended {
-            // Waiting will not help: no second attempt, the policy decides at once.
+            // A permanent failure is not retried: the policy applies at once.
             return Err(Failure::permanent("the archive refuses this event"));
         }
         self.out.append(event).map_err(Failure::transient)?;

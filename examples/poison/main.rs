@@ -1,12 +1,12 @@
-//! Real permit events of which some fail for good: what each policy makes of them, of their cases, and
-//! of all the others. Kill it whenever you like and run it again with the same `--dir`.
+//! Shows how each failure policy treats permanently failing events, their cases and all other
+//! cases, on real permit data. You can kill it at any time and resume with the same `--dir`.
 //!
 //! ```sh
 //! cargo run --release --example poison -- --policy park --dir my-permits --out my-effects.csv
 //! cargo run --release --example poison -- --policy park --dir my-permits --out my-effects.csv --redrive
 //! ```
 //!
-//! The second command mends the handler and brings back what waits.
+//! The second command runs with a fixed handler and redrives the parked events.
 
 #[path = "../permits/append.rs"]
 mod append;
@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use procession::{FileLog, Letters};
 
-use args::{Args, Places};
+use args::{Args, Paths};
 use check::Found;
 use interrupt::Interrupt;
 use output::Output;
@@ -38,7 +38,7 @@ use report::Report;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Whose progress it is.
+/// The subscription's name.
 const SUBSCRIPTION: &str = "archive";
 
 fn main() -> ExitCode {
@@ -59,29 +59,29 @@ fn main() -> ExitCode {
 }
 
 async fn run(args: &Args) -> Result<ExitCode, BoxError> {
-    let places = Places::of(args)?;
-    let data = data::read(&places.data, "case")?;
+    let paths = Paths::of(args)?;
+    let data = data::read(&paths.data, "case")?;
     if let Some(problem) = data.problem {
         return Err(problem.into());
     }
     let poison = Poison::pick(&data, args.rate, args.seed);
     let interrupt = Interrupt::on_ctrl_c()?;
-    let mut out = Output::open(&places.out)?;
+    let mut out = Output::open(&paths.out)?;
 
-    let log = open(&places, "events.log").await?;
+    let log = open(&paths, "events.log").await?;
     append::missing_rows(&log, &data).await?;
-    // An ordinary log, that nobody writes to but the policy.
-    let letters_log = open(&places, "letters.log").await?;
+    // An ordinary log, written only by the policy.
+    let letters_log = open(&paths, "letters.log").await?;
     let letters = Letters::new(letters_log.clone());
     if args.redrive {
-        // Only an order, and a durable one: the run below carries it out.
+        // This only stores a durable request. The run below performs the redrive.
         letters.redrive_all().await?;
     }
 
     let consumer = log.subscribe(SUBSCRIPTION).on_exhausted(args.policy.into_log(&letters_log));
     let ran = flow::run(args, consumer, &poison, args.redrive, out.writer()?, &interrupt).await?;
     if interrupt.is_set() {
-        eprintln!("interrupted: drained and committed; run it again to go on");
+        eprintln!("interrupted: drained and committed; run it again to resume");
         return Ok(ExitCode::from(130));
     }
 
@@ -110,7 +110,7 @@ async fn run(args: &Args) -> Result<ExitCode, BoxError> {
     Ok(if held { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn open(places: &Places, name: &str) -> Result<FileLog, BoxError> {
+async fn open(paths: &Paths, name: &str) -> Result<FileLog, BoxError> {
     // Small segments: the example does not need 128 MiB of disk for each.
-    Ok(FileLog::open(places.dir.join(name)).segment_bytes(8 << 20).await?)
+    Ok(FileLog::open(paths.dir.join(name)).segment_bytes(8 << 20).await?)
 }

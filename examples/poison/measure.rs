@@ -1,4 +1,4 @@
-//! What the bad events cost the others.
+//! Measures how much failing events slow down the other cases.
 
 use procession::FileLog;
 

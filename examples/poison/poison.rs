@@ -1,11 +1,11 @@
-//! Which events are bad.
+//! Chooses the failing events.
 
 use std::sync::Arc;
 
 use crate::data::Data;
 
-/// The events that the handler refuses for good. The same seed chooses the same ones, also in a file
-/// that has grown. Cheap to clone.
+/// The events that fail permanently. The same seed chooses the same ones, even after the file has
+/// grown. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Poison {
     /// By row.

@@ -1,4 +1,4 @@
-//! What a person needs to believe it.
+//! Prints the result of a run.
 
 use std::fmt;
 
@@ -44,13 +44,13 @@ impl fmt::Display for Report<'_> {
             let all = bad.handled == bad.events && others.handled == others.events;
             let now = match args.policy {
                 _ if self.in_file_order => "has every event of every case, in file order",
-                PolicyName::Skip => "misses what was skipped: that does not come back",
+                PolicyName::Skip => "lacks the skipped events, which cannot be redriven",
                 PolicyName::DeadLetter if all => {
-                    "has every event; what was dead stands behind those that went on without it"
+                    "has every event; redriven dead letters come after the later events of their case"
                 }
-                _ => "is not what it should be",
+                _ => "is wrong",
             };
-            writeln!(f, "\n{redriven} events came back. The output {now}.")?;
+            writeln!(f, "\n{redriven} events were redriven. The output {now}.")?;
         }
         let moved = bad.moved + others.moved;
         let (dead, parked) = if args.policy == PolicyName::Park { (0, moved) } else { (moved, 0) };

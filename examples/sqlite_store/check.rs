@@ -1,4 +1,4 @@
-//! Judges the database against the source.
+//! Checks the database against the source.
 
 use std::collections::HashMap;
 

@@ -1,12 +1,13 @@
-//! Progress in the application's own database: the effect of a record and "done" are one SQLite
-//! transaction, so every transfer changes its balance once, whenever the process is killed.
+//! Stores progress in the application's database. A record's effect and its progress are one SQLite
+//! transaction, so each transfer is applied exactly once, even if the process is killed.
 //!
 //! ```sh
-//! cargo run --release --example sqlite_store -- --dir my-bank --kill-after 50     # again and again
-//! cargo run --release --example sqlite_store -- --dir my-bank                     # goes on, checks
+//! cargo run --release --example sqlite_store -- --dir my-bank --kill-after 50     # repeat at will
+//! cargo run --release --example sqlite_store -- --dir my-bank                     # resume and verify
 //! ```
 //!
-//! `store/` is the part to take along: an `OffsetStore` and `Fence` over `rusqlite`, and the marks.
+//! Copy `store/` into your application. It has an `OffsetStore` and a `Fence` for `rusqlite`, and
+//! `Marks`, which records finished offsets in the handler's transaction.
 
 mod args;
 mod bank;

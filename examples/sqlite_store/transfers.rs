@@ -1,4 +1,4 @@
-//! The source: transfers that anybody can compute again, and the log that is filled with them.
+//! Generates reproducible transfers and appends them to the log.
 
 use std::collections::VecDeque;
 
@@ -29,7 +29,7 @@ pub(crate) async fn append_missing(
 ) -> Result<(), BoxError> {
     let held = held(log, accounts).await?;
     if held > records {
-        return Err(format!("the log holds {held} records, give it --records {held}").into());
+        return Err(format!("the log holds {held} records; pass --records {held}").into());
     }
     let bar = progress_bar("append", records);
     bar.set_position(held);
@@ -69,7 +69,9 @@ async fn held(log: &FileLog, accounts: u64) -> Result<u64, BoxError> {
         }
         for chunk in log.read(&wants, Budget::new(100_000, 8 << 20)).await? {
             if !chunk.records.iter().all(|stored| is_of(stored, accounts)) {
-                return Err("the log was filled with another --groups; give it the same".into());
+                return Err(
+                    "the log was filled with a different --groups; use the same value".into()
+                );
             }
             held += chunk.records.len() as u64;
             wants

@@ -9,45 +9,44 @@ use procession::{
     AbsentKey, ConsumerBuilder, KafkaLog, KafkaOptions, Protocol, Slots, SlotsOptions,
 };
 
-/// Reads a Kafka topic in order per key, keys side by side, and appends one line per record to a file.
+/// Consume a Kafka topic in order per key and concurrently across keys, writing one line per record
 ///
-/// The topic may have been filled by any client. A line is `key,partition,offset,value`; a key or value
-/// that is absent is an empty field (`""` is one that is there, and empty), one that is not UTF-8 has `\xff`
-/// for each byte that is not. Records
-/// without a key are in order per partition.
+/// Any client may have produced the topic. Each line is `key,partition,offset,value`. An absent key
+/// or value is an empty field, and an empty one is `""`. Bytes that are not UTF-8 are written like
+/// `\xff`. Records without a key are ordered per partition.
 #[derive(Debug, Parser)]
 #[command(name = "wrap_topic")]
 pub(crate) struct Args {
-    /// Brokers, with commas between them
+    /// Comma-separated bootstrap brokers
     #[arg(long, value_name = "HOST:PORT")]
     brokers: String,
     /// The topic; it must exist
     #[arg(long, value_name = "NAME")]
     topic: String,
-    /// Who reads: the name of the Kafka group. A new one begins at the earliest record
+    /// The Kafka consumer group. A new group starts at the earliest record
     #[arg(long, value_name = "NAME")]
     pub(crate) subscription: String,
-    /// One line per effect is appended here; each process needs a file of its own
+    /// The file to append to; each process needs its own
     #[arg(long, value_name = "FILE.csv")]
     pub(crate) out: PathBuf,
-    /// Turns at a time
+    /// The maximum concurrent turns
     #[arg(long, value_name = "N", default_value = "64")]
     concurrency: NonZeroU32,
     /// Asynchronous work per record, in milliseconds
     #[arg(long, value_name = "N", default_value_t = 0)]
     work_ms: u64,
-    /// Leave once everything is finished that the topic had at the start, in the partitions of this member.
-    /// One that has none, since there are more members than partitions, stays until it gets some
+    /// Exit after the records that this member's partitions had at the start. A member without
+    /// partitions waits until it is assigned some
     #[arg(long)]
     until_end: bool,
-    /// A chain for each key, or a fixed number of serial slots that keys share
+    /// One queue per key, or a fixed number of serial slots that keys share
     #[arg(long, value_enum, default_value_t = Executor::Chains)]
     executor: Executor,
-    /// How members agree on their partitions; all members of a subscription need the same
+    /// The rebalance protocol; all members of a subscription must use the same
     #[arg(long, value_enum, default_value_t = ProtocolName::Cooperative)]
     protocol: ProtocolName,
-    /// A property of librdkafka, such as client.rack=a; may be given several times. For TLS, as in
-    /// security.protocol=ssl, the program must be built with --features kafka-ssl,slots,tokio
+    /// A librdkafka property, such as client.rack=a; repeatable. TLS (security.protocol=ssl) needs
+    /// a build with --features kafka-ssl,slots,tokio
     #[arg(long, value_name = "K=V", value_parser = property)]
     set: Vec<(String, String)>,
 }
@@ -61,11 +60,11 @@ enum Executor {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum ProtocolName {
-    /// Everything is given up at each change, as Kafka's clients did for long
+    /// Revoke all partitions at every rebalance
     Eager,
-    /// Only what moves is given up
+    /// Revoke only the partitions that move
     Cooperative,
-    /// The broker decides; from Kafka 4.0 on
+    /// Broker-side assignment; needs Kafka 4.0 or later
     Consumer,
 }
 
@@ -111,6 +110,6 @@ impl Args {
 }
 
 fn property(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or("it must be NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }

@@ -1,12 +1,13 @@
-//! An existing Kafka topic, handled in order per key and with more parallelism than it has partitions.
-//! Start it as often as there are partitions, each with an `--out` of its own, kill it whenever you like, and start it again.
+//! Consumes an existing Kafka topic in order per key, with more concurrency than partitions. Run up
+//! to one process per partition, each with its own `--out`. You can kill and restart them at any
+//! time.
 //!
 //! ```sh
 //! cargo run --release --features kafka,slots,tokio --example wrap_topic -- \
 //!     --brokers localhost:9092 --topic orders --subscription audit --out audit.csv --until-end
 //! ```
 //!
-//! With TLS, which takes the OpenSSL of the system:
+//! With TLS, which uses the system's OpenSSL:
 //!
 //! ```sh
 //! cargo run --release --features kafka-ssl,slots,tokio --example wrap_topic -- \
@@ -105,7 +106,7 @@ fn shut_down_on_ctrl_c(handle: Handle) -> Result<(), BoxError> {
             handle.request_shutdown();
             asked.get_or_init(Instant::now);
         }
-        // Some senders tell the process and its whole group: that is one press.
+        // Some programs signal both the process and its process group. Count that as one press.
         Some(before) if before < Duration::from_millis(500) => {}
         Some(_) => std::process::exit(130),
     })?;

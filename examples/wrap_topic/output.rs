@@ -6,9 +6,8 @@ use std::path::Path;
 
 use crate::BoxError;
 
-/// Appends lines. What was appended is with the operating system: it survives the end of this
-/// process, also by kill -9, and not a power cut. For that, call `sync_data` before the handler
-/// returns, best once for many records.
+/// Appends lines. They survive a process crash but not a power cut. For that, call `sync_data`
+/// before the handler returns, preferably once for many records.
 #[derive(Debug)]
 pub(crate) struct Output {
     file: File,
@@ -22,12 +21,14 @@ impl Output {
     /// Opens or makes the file; a last line that a crash tore is cut off. Its record has no committed
     /// progress, so it comes again.
     pub(crate) fn open(path: &Path) -> Result<Self, BoxError> {
-        let failed =
-            |error: &dyn std::fmt::Display| format!("open the output {}: {error}", path.display());
+        let failed = |error: &dyn std::fmt::Display| {
+            format!("cannot open the output {}: {error}", path.display())
+        };
         let options = OpenOptions::new().read(true).append(true).create(true).open(path);
         let file = options.map_err(|error| failed(&error))?;
         // Two processes would cut each other's lines. The lock ends with the process.
-        file.try_lock().map_err(|error| failed(&format!("{error}; each process needs its own")))?;
+        file.try_lock()
+            .map_err(|error| failed(&format!("{error}; each process needs its own --out")))?;
         let whole = length_of_whole_lines(&file).map_err(|error| failed(&error))?;
         Ok(Self { file, whole, torn: true })
     }

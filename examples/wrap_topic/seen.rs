@@ -1,4 +1,4 @@
-//! What this process has seen, to judge its own order.
+//! Checks the order of the records that this process handled.
 
 use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};

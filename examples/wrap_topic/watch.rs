@@ -1,4 +1,4 @@
-//! What a person sees while it runs: a bar, or a line now and then where there is no terminal.
+//! Shows progress: a bar on a terminal, periodic lines otherwise.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The handler: the place for your own effect.
+//! The handler. Put your own effect here.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -12,7 +12,7 @@ use crate::seen::{Counts, Seen};
 
 #[derive(Debug)]
 pub(crate) struct Work {
-    /// So long each record waits for something else: a database, a request.
+    /// The simulated wait per record, as for a database or a request.
     pause: Duration,
     /// Together, so that effects are judged in the order in which they stand in the file.
     effects: Mutex<(Output, Seen)>,

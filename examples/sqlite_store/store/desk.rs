@@ -1,4 +1,4 @@
-//! A connection on a thread of its own.
+//! Runs a SQLite connection on its own thread.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,9 +11,8 @@ use rusqlite::Connection;
 
 use super::errors::Trouble;
 
-/// Jobs that wait at most, beyond the one that runs; more are refused as
-/// [`Unavailable`](ErrorKind::Unavailable). A consumer has one commit, its claims and its turns
-/// waiting: 256 at a time, unless it is told otherwise.
+/// The maximum queued jobs; more are refused with [`Unavailable`](ErrorKind::Unavailable). A
+/// consumer queues one commit, its claims and its turns (256 by default).
 const JOBS_MAX: usize = 1_024;
 
 type Job = Box<dyn FnOnce(&mut Connection) + Send>;
@@ -21,10 +20,9 @@ type Job = Box<dyn FnOnce(&mut Connection) + Send>;
 /// Runs jobs on a connection, one after the other, on a thread of its own. Cheap to clone; the last
 /// clone to go waits for the job that runs, and closes the connection.
 ///
-/// SQLite answers by blocking: for an fsync, or for as long as another connection has the lock. Done
-/// inside a future, that would hold up every turn polled on the same thread, and could wait for
-/// itself: a commit of the store for the lock of a handler, which needs this very thread to be polled
-/// to its end. Here neither waits for the other's future.
+/// SQLite blocks during an fsync and while another connection has the lock. Inside a future, that
+/// would stall every turn on the thread, and could deadlock: a commit would wait for the lock of a
+/// handler that needs the same thread to finish.
 #[derive(Clone)]
 pub(crate) struct Desk(Arc<Inner>);
 
@@ -48,7 +46,7 @@ impl Desk {
         let own_path = path.to_path_buf();
         let work = move || match open(&own_path) {
             Ok(connection) => {
-                // Whoever opened it may have gone away meanwhile; then there are no jobs.
+                // If the caller has gone, there are no jobs.
                 drop(opened.send(Ok(())));
                 serve(connection, &waiting);
             }
@@ -58,7 +56,7 @@ impl Desk {
         let thread = thread.map_err(|cause| {
             Error::new(ErrorKind::Unavailable, "open a database")
                 .at_path(path)
-                .with_hint(format!("no thread could be started ({cause})"))
+                .with_hint(format!("cannot start a thread: {cause}"))
                 .caused_by(cause)
         })?;
         let desk =
@@ -85,7 +83,7 @@ impl Desk {
         job: impl FnOnce(&mut Connection) -> Result<T, Trouble> + Send + 'static,
     ) -> Result<T, Error> {
         let (answer, wait) = oneshot::channel();
-        // Nobody need be there for the answer.
+        // The caller may have stopped waiting.
         let job: Job = Box::new(move |connection| drop(answer.send(job(connection))));
         let jobs = self.0.jobs.as_ref().expect("taken in `drop` alone");
         match jobs.try_send(job) {
@@ -94,7 +92,9 @@ impl Desk {
             Err(TrySendError::Full(_)) => {
                 return Err(Error::new(ErrorKind::Unavailable, operation)
                     .at_path(self.path())
-                    .with_hint(format!("{JOBS_MAX} calls wait for this connection already")));
+                    .with_hint(format!(
+                        "{JOBS_MAX} calls are already queued for this connection; retry later"
+                    )));
             }
         }
         match wait.await {
@@ -123,7 +123,7 @@ impl Drop for Inner {
             // A job may own the last clone.
             && thread.thread().id() != thread::current().id()
         {
-            // A panic was printed, and told to whoever waited.
+            // A panic has already been printed and reported to the waiting callers.
             let _ = thread.join();
         }
     }

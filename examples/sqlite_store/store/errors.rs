@@ -1,4 +1,4 @@
-//! What SQLite said, as the library's error: a kind for the program, a sentence for 3 a.m.
+//! Converts SQLite errors into the library's `Error`, with a kind and a hint.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -52,7 +52,7 @@ fn judge(error: &rusqlite::Error) -> (ErrorKind, &'static str) {
         // Not `Locked`: that would end a run at its next commit. This passes, and is tried again.
         Some((ErrorCode::DatabaseBusy, rusqlite::ffi::SQLITE_BUSY_SNAPSHOT)) => (
             ErrorKind::Unavailable,
-            "others wrote since this transaction first read; begin it as IMMEDIATE",
+            "another connection wrote after this transaction's first read; begin it as IMMEDIATE",
         ),
         Some((ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked, _)) => (
             ErrorKind::Unavailable,
@@ -60,7 +60,7 @@ fn judge(error: &rusqlite::Error) -> (ErrorKind, &'static str) {
              for a transaction that was left open",
         ),
         Some((ErrorCode::DiskFull, _)) => {
-            (ErrorKind::Full, "no room for the database; free some space and it goes on")
+            (ErrorKind::Full, "the database or its disk is full; free some space to continue")
         }
         Some((
             ErrorCode::ReadOnly
@@ -73,18 +73,20 @@ fn judge(error: &rusqlite::Error) -> (ErrorKind, &'static str) {
         ),
         Some((ErrorCode::CannotOpen, _)) => (
             ErrorKind::NotFound,
-            "the file cannot be opened; the folder above must exist and be yours",
+            "the file cannot be opened; its parent folder must exist and be writable",
         ),
         Some((ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase, _)) => (
             ErrorKind::Corrupt,
-            "this is not a sound SQLite file; keep a copy, run `PRAGMA integrity_check`, restore a \
+            "this is not a valid SQLite file; keep a copy, run `PRAGMA integrity_check`, restore a \
              backup",
         ),
         // A failed sync of a commit: the next one writes the same pages again.
         Some((ErrorCode::SystemIoFailure, _)) => {
-            (ErrorKind::Unknown, "the disk failed; it may or may not be stored")
+            (ErrorKind::Unknown, "disk I/O error; the write may or may not be stored")
         }
-        Some((ErrorCode::TooBig, _)) => (ErrorKind::TooLarge, "SQLite takes no value so large"),
+        Some((ErrorCode::TooBig, _)) => {
+            (ErrorKind::TooLarge, "the value exceeds SQLite's size limit")
+        }
         _ => (ErrorKind::Unsupported, "SQLite refused the statement"),
     }
 }

@@ -1,4 +1,4 @@
-//! Marks and progress as one: pure.
+//! Merges marks into progress, without I/O.
 
 use procession::{Offset, Progress, Ranges};
 

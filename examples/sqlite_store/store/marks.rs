@@ -1,4 +1,4 @@
-//! "Done", in the transaction of the effect.
+//! Marks records as finished, in the same transaction as their effect.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ pub(crate) struct Marks {
 }
 
 impl Marks {
-    /// Marks every record of the turn as finished, and answers those that were not finished
-    /// before: run the effects of these, in order, in the same transaction, and of no others.
+    /// Marks every record of the turn as finished, and returns those that were not finished before.
+    /// Apply the effects of exactly these, in order, in the same transaction.
     ///
-    /// What is marked and committed never runs again under a later claim, whether its progress was
-    /// committed or not. Under this claim it may come again, when the handler fails *after* its
-    /// transaction was committed; then it is not in the answer.
+    /// A committed mark keeps its record from running under a later claim, even if its progress was
+    /// not committed. If the handler fails *after* its transaction commits, the record is retried
+    /// under this claim, but is not returned again.
     ///
     /// ```ignore
     /// let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
@@ -38,18 +38,19 @@ impl Marks {
     /// holds for a deferred transaction too: if a claim comes between its first read and its first
     /// write, the write fails. But then it has waited for nothing, so begin it as `IMMEDIATE`.
     ///
-    /// # Letters
-    /// Progress passed a record when it went to a dead-letter or park log, so one that
-    /// [comes back](Turn::is_redriven) has a mark of another kind, which stays.
+    /// # Redrive
+    /// Progress already covers a dead-lettered or parked record, so a [redriven](Turn::is_redriven)
+    /// one gets a separate, permanent mark.
     ///
     /// # Durability
     /// That of the transaction. A mark is one small row until the next commit folds it in; there are
     /// as many as records end in one commit interval.
     ///
     /// # Errors
-    /// - [`Fenced`](ErrorKind::Fenced): a newer epoch owns the partition. Let the transaction go.
+    /// - [`Fenced`](ErrorKind::Fenced): a newer epoch owns the partition. Roll the transaction
+    ///   back.
     /// - [`NotFound`](ErrorKind::NotFound): the partition was not claimed in this database, or was
-    ///   forgotten. Its marks would never be folded in, and grow for ever.
+    ///   forgotten. Its marks would never be merged into progress, and would grow without limit.
     /// - [`Unavailable`](ErrorKind::Unavailable): the database is locked.
     pub(crate) fn mark<'t>(
         &self,
@@ -66,7 +67,7 @@ impl Marks {
             error.in_partition(partition).at_offset(turn.offset())
         };
         let log = self.logs.get(partition.log.get() as usize).ok_or_else(|| {
-            let hint = "the turn is of a log that this subscription does not read";
+            let hint = "the turn belongs to a log that this subscription does not read";
             at(Error::new(ErrorKind::Config, operation()).with_hint(hint).into())
         })?;
         let key = Key {
@@ -92,7 +93,8 @@ impl Marks {
             return Err(tables::unclaimed(operation, epoch).into());
         };
         if epoch < entry.epoch {
-            let hint = format!("epoch {} has claimed it, this turn is of {epoch}", entry.epoch);
+            let hint =
+                format!("epoch {} has claimed it, but this turn has epoch {epoch}", entry.epoch);
             return Err(Error::new(ErrorKind::Fenced, operation).with_hint(hint).into());
         }
         if epoch > entry.epoch {

@@ -1,5 +1,5 @@
-//! An offset store in the application's own SQLite database, so that an effect and "done" are one
-//! transaction. Take the folder as it is: it needs nothing of the program around it.
+//! An offset store in the application's SQLite database, so that an effect and its progress are one
+//! transaction. This folder is self-contained and can be copied.
 //!
 //! ```text
 //!  turn ──> BEGIN IMMEDIATE; mark; effect; COMMIT          the handler, on a connection of its own
@@ -29,27 +29,28 @@ pub(crate) use desk::Desk;
 pub(crate) use errors::Trouble;
 pub(crate) use marks::Marks;
 
-/// How long a statement waits for another connection's lock unless told otherwise; then it fails
-/// as [`Unavailable`](ErrorKind::Unavailable), and a commit is tried again by the consumer.
+/// The default busy timeout. A statement that exceeds it fails with
+/// [`Unavailable`](ErrorKind::Unavailable), and the consumer retries a commit.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Epochs, progress and marks of any number of subscriptions and logs, side by side, in tables
 /// that begin with `procession_`. Cheap to clone; clones share one connection and its thread.
 ///
 /// # Durability
-/// WAL with `synchronous=FULL`: a claim or a commit that answered survives a power cut. Let the
-/// handlers' connections be `FULL` as well, as [`connect`](Self::connect) makes them. `NORMAL`
-/// would leave their effects to the next sync of the same file; after a sync that *failed*, nobody
-/// knows whether the effects before it are on the disk, and a later commit would say they are.
+/// WAL with `synchronous=FULL`: a completed claim or commit survives a power cut. Use `FULL` for
+/// the handlers' connections too, as [`connect`](Self::connect) does. With `NORMAL`, their effects
+/// wait for the next sync; if that fails, a later commit could cover effects that never reached the
+/// disk.
 ///
-/// # Two connections, two processes
-/// One connection writes at a time, others wait for it up to the busy timeout; readers never wait,
-/// nor does anybody for them. There is one lock, and every transaction here takes it before anything
-/// else, so none can wait for a second one: no deadlock. A `Transaction` cannot be held over an
-/// `await` in a handler that is `Send`, so no turn keeps the lock while it is not polled. Other
-/// processes on the same machine may read and write the database; if two consume one subscription,
-/// the later claim fences the earlier one, in the store and in its effects. WAL needs shared memory:
-/// not on a network file system.
+/// # Concurrency
+/// One connection writes at a time, and other writers wait up to the busy timeout. Readers neither
+/// wait nor block. Every transaction here takes the single write lock first, so there is no
+/// deadlock. A `Send` handler cannot hold a `Transaction` across an `await`, so no suspended turn
+/// holds the lock.
+///
+/// Other processes on the same machine may use the database. If two consume one subscription, the
+/// later claim fences the earlier one's commits and effects. WAL needs shared memory, so network
+/// file systems are not supported.
 #[derive(Clone)]
 pub(crate) struct SqliteStore {
     desk: Desk,
@@ -57,12 +58,12 @@ pub(crate) struct SqliteStore {
 }
 
 impl SqliteStore {
-    /// Opens the database, or makes it; the folder above must exist. What else it holds is left
-    /// alone, except that its journal becomes a WAL, for good.
+    /// Opens or creates the database. Its parent folder must exist. Existing tables are left alone,
+    /// but the journal mode changes to WAL permanently.
     ///
     /// # Errors
     /// - [`NotFound`](ErrorKind::NotFound): it cannot be opened or made there
-    /// - [`Corrupt`](ErrorKind::Corrupt): it is not a sound SQLite file
+    /// - [`Corrupt`](ErrorKind::Corrupt): it is not a valid SQLite file
     /// - [`Version`](ErrorKind::Version): a newer version made its tables
     /// - [`Denied`](ErrorKind::Denied): it is read-only
     /// - [`Full`](ErrorKind::Full): there is no room for the tables
@@ -225,6 +226,8 @@ fn use_wal(connection: &Connection) -> Result<(), Trouble> {
         return Ok(());
     }
     Err(Error::new(ErrorKind::Unsupported, "open an offset store")
-        .with_hint(format!("its journal stays \"{mode}\": the place cannot hold a WAL"))
+        .with_hint(format!(
+            "cannot enable WAL (the journal mode is \"{mode}\"); use a local file system"
+        ))
         .into())
 }

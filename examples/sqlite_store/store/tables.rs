@@ -5,11 +5,11 @@
 //!  procession_epochs    id | subscription | log | partition | epoch      outlives what is forgotten
 //!  procession_progress  key -> id | progress                             opaque, versioned bytes
 //!  procession_marks     key -> id | record_offset                        finished, not yet in progress
-//!  procession_redriven  key -> id | record_offset                        came back from a log of letters
+//!  procession_redriven  key -> id | record_offset                        redriven from a dead-letter log
 //! ```
 //!
-//! They lie beside the tables of the application, so their version is in a table of their own:
-//! `PRAGMA user_version` belongs to the application.
+//! The tables share a database with the application's, so their version has its own table: `PRAGMA
+//! user_version` belongs to the application.
 
 use procession::{
     Commit, Committed, Epoch, Error, ErrorKind, Key, LogUuid, Offset, Partition, Progress,
@@ -169,7 +169,7 @@ pub(crate) fn list(tx: &Transaction<'_>, subscription: Option<&str>) -> Result<V
         let (subscription, log): (String, String) = (row.get(0)?, row.get(1)?);
         let log = u128::from_str_radix(&log, 16).map_err(|_| {
             Error::new(ErrorKind::Corrupt, "list the keys of an offset store")
-                .with_hint(format!("{log:?} is no log's number"))
+                .with_hint(format!("{log:?} is not a valid log identity"))
         })?;
         keys.push(Key {
             subscription: subscription.into(),
@@ -193,7 +193,7 @@ pub(crate) fn put_mark(tx: &Transaction<'_>, id: i64, offset: Offset) -> Result<
     put(tx, "procession_marks", id, offset)
 }
 
-/// Progress has passed the record long ago, so this row stays for good.
+/// Progress already covers the record, so this row is permanent.
 pub(crate) fn put_redriven(tx: &Transaction<'_>, id: i64, offset: Offset) -> Result<bool, Trouble> {
     put(tx, "procession_redriven", id, offset)
 }
@@ -204,7 +204,7 @@ fn put(tx: &Transaction<'_>, table: &str, id: i64, offset: Offset) -> Result<boo
     let number = number.ok_or_else(|| {
         Error::new(ErrorKind::Unsupported, "mark a record")
             .at_offset(offset)
-            .with_hint("SQL has no offsets from 2^63 - 1 on")
+            .with_hint("SQLite cannot store offsets of 2^63 - 1 or more")
     })?;
     let mut insert = tx.prepare_cached(&format!(
         "INSERT INTO {table} (key, record_offset) VALUES (?1, ?2) ON CONFLICT DO NOTHING"
@@ -267,5 +267,5 @@ fn read_epoch(number: i64) -> Option<Epoch> {
 
 fn damaged(key: &Key, what: &str) -> Error {
     Error::new(ErrorKind::Corrupt, format!("read the progress of {key}"))
-        .with_hint(format!("{what}; somebody else wrote to the table"))
+        .with_hint(format!("{what}; another program modified the table"))
 }

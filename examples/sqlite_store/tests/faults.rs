@@ -44,7 +44,7 @@ fn a_read_only_database_is_denied_with_its_path() {
 fn a_missing_folder_is_named_and_not_made() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("missing").join("bank.db");
-    told(open(&path), ErrorKind::NotFound, &path, "the folder above must exist");
+    told(open(&path), ErrorKind::NotFound, &path, "its parent folder must exist");
     assert!(!folder.path().join("missing").exists());
 }
 
@@ -54,7 +54,7 @@ fn a_corrupt_file_is_refused_with_its_path_and_left_as_it_is() {
     let path = folder.path().join("bank.db");
     let bytes = b"account,balance\naccount-1,100\n".repeat(400);
     fs::write(&path, &bytes).unwrap();
-    told(open(&path), ErrorKind::Corrupt, &path, "not a sound SQLite file");
+    told(open(&path), ErrorKind::Corrupt, &path, "not a valid SQLite file");
     assert_eq!(fs::read(&path).unwrap(), bytes);
 }
 
@@ -71,7 +71,12 @@ fn damaged_rows_are_corrupt_and_name_their_key() {
     connection.execute("UPDATE procession_epochs SET epoch = 0", []).unwrap();
     told(claim(), ErrorKind::Corrupt, &bench.path(), "an epoch outside");
     connection.execute("UPDATE procession_epochs SET log = 'no number'", []).unwrap();
-    told(block_on(bench.store.list()), ErrorKind::Corrupt, &bench.path(), "no log's number");
+    told(
+        block_on(bench.store.list()),
+        ErrorKind::Corrupt,
+        &bench.path(),
+        "not a valid log identity",
+    );
 }
 
 #[test]
