@@ -420,3 +420,15 @@ fn json_with_a_byte_order_mark_is_decoded() {
     let upgraded = Json::<u32>::version(2).upgrade(1, |old: u32| Ok(old + 1));
     assert_eq!(record.decode(&upgraded).unwrap(), 8);
 }
+
+#[test]
+fn a_typed_handler_receives_json_with_a_byte_order_mark() {
+    let (world, seen) = (Virtual::new(), RefCell::new(Vec::new()));
+    let log = filled(&world, [Record::new("key", "\u{feff}{\"number\": 7}")]);
+    let handler = typed(Json::new(), async |order: Order, _: Turn| {
+        seen.borrow_mut().push(order.number);
+        Ok::<_, Failure>(())
+    });
+    world.block_on(builder(&world, &log, &MemoryStore::new()).run_local(handler)).unwrap();
+    assert_eq!(seen.take(), [7]);
+}
