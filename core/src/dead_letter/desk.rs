@@ -1,4 +1,4 @@
-//! Letters, for people: what waits, and what becomes of it.
+//! The operator API: lists, redrives and discards dead letters.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,10 +17,21 @@ use crate::types::LetterKind;
 use crate::types::{GroupKey, Offset, Partition};
 use crate::{Error, ErrorKind};
 
-/// The letters of a dead-letter or park log: what failed for good, and what waits behind it.
+/// Inspects and manages a dead-letter or park log: the records that failed, and those held behind
+/// them.
 ///
-/// What is ordered here is written into the log, and done by the member that owns the partition from which the
-/// letters came: at once if it runs, else when it runs next. Each order is safe to repeat.
+/// Commands such as [`redrive`](Self::redrive) are appended to the log, and are as durable as its
+/// other records when the call returns. The consumer that owns the source partition carries them
+/// out: immediately if it is running, otherwise when it next starts. The call does not wait for
+/// that.
+///
+/// Reading takes up to three passes over the log. Clones share the log handle.
+///
+/// # Cancel safety
+/// Every command is safe to repeat. If its future is dropped or it fails, it may have been written
+/// for all, some or none of the source partitions.
+///
+/// # Examples
 ///
 /// ```
 /// # use procession_core::*;
@@ -29,8 +40,7 @@ use crate::{Error, ErrorKind};
 /// for waiting in letters.list().await? {
 ///     println!("{waiting}"); // "case-7": 3 parked, from offset 18 of partition 0: no such case
 /// }
-/// // The handler was mended: their records run, in order, before anything newer of the group.
-/// letters.redrive("case-7").await?;
+/// // After fixing the handler: the records run in order, before newer ones of the group.
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
@@ -38,27 +48,27 @@ pub struct Letters {
     log: Arc<dyn Log>,
 }
 
-/// A group that has letters.
+/// A group with unfinished letters, as returned by [`Letters::list`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupLetters {
-    /// Whose records they are.
+    /// The subscription, log and partition that the records came from.
     pub origin: Arc<Key>,
-    /// Which group; `None` for records without a key.
+    /// The group's key; `None` for records without a key.
     pub group: Option<GroupKey>,
-    /// What becomes of its newer records.
+    /// How its newer records are treated.
     pub kind: LetterKind,
-    /// How many letters it has.
+    /// The number of its unfinished letters.
     pub letters: u64,
-    /// Where the first of them lies in this log.
+    /// The position of its first letter in the dead-letter log.
     pub first: (Partition, Offset),
-    /// The first of them: the record that failed.
+    /// Its first letter: the record that failed.
     pub head: Letter,
-    /// It was ordered back, and no member has done that yet.
+    /// Whether a redrive was requested and has not completed yet.
     pub ordered: bool,
 }
 
-/// "case-7": 3 parked, from offset 18 of partition 0: no such case
+/// Formats one line, such as `"case-7": 3 parked, from offset 18 of partition 0: no such case`.
 impl fmt::Display for GroupLetters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.group {
@@ -78,21 +88,22 @@ impl fmt::Display for GroupLetters {
     }
 }
 
-/// A letter, and where it lies in its log.
+/// A letter with its position in the dead-letter log, as [`Letters::skip`] and
+/// [`Letters::supersede`] take it.
 pub type Placed = ((Partition, Offset), Letter);
 
 impl Letters {
-    /// The letters in this log.
+    /// Creates a handle for this dead-letter or park log. Performs no I/O.
     pub fn new(log: impl Log + 'static) -> Self {
         Self { log: Arc::new(log) }
     }
 
-    /// Every group that has letters, ordered by subscription, partition and place.
+    /// Lists the groups with unfinished letters, sorted by origin and then by position.
     ///
-    /// Reads the log twice; what it holds in memory grows with the number of groups that have letters.
+    /// Memory use grows with the number of groups, plus a few bytes for each letter.
     ///
     /// # Errors
-    /// If the log cannot be read.
+    /// Fails if the log cannot be read.
     pub async fn list(&self) -> Result<Vec<GroupLetters>, Error> {
         let mut waiting = Vec::new();
         for number in 0..self.log.info().partitions.get() {
@@ -121,20 +132,20 @@ impl Letters {
         Ok(waiting)
     }
 
-    /// The letters of one group, in order, with the payloads that they were given since. The original
-    /// payload stays in the log.
+    /// Returns a group's unfinished letters in order, with [superseded](Self::supersede) payloads
+    /// applied. The result is empty if it has none.
     ///
     /// # Errors
-    /// If the log cannot be read.
+    /// Fails if the log cannot be read.
     pub async fn show(&self, whose: impl Into<Whose>) -> Result<Vec<Placed>, Error> {
         self.find(Some(whose.into())).await
     }
 
-    /// The letters of all groups, in the order in which they lie here; each as [`show`](Self::show) gives
-    /// it. All of them are in memory then.
+    /// Returns the letters of all groups in log order, like [`show`](Self::show). Loads them all
+    /// into memory.
     ///
     /// # Errors
-    /// If the log cannot be read.
+    /// Fails if the log cannot be read.
     pub async fn show_all(&self) -> Result<Vec<Placed>, Error> {
         self.find(None).await
     }
@@ -161,65 +172,73 @@ impl Letters {
         Ok(found)
     }
 
-    /// Brings the letters of a group back: they run in order, before anything newer of their group. If
-    /// one fails for good again, it and what is behind it wait on, with their attempts. Returns how
-    /// many letters that is about.
+    /// Requests a redrive of a group, and returns the number of its letters.
     ///
-    /// An entry of the [list](Self::list) is taken at its word: nothing is read again, so that many can be
-    /// ordered back one by one, and what is not there any more is passed over.
+    /// The letters run in order, before any newer record of the group. If one fails permanently
+    /// again, it and its successors stay in the log, and its attempts add up.
+    ///
+    /// Given an entry of [`list`](Self::list), this does not read the log, so redriving many groups
+    /// one by one is cheap. It returns the entry's count, and letters that have finished since are
+    /// ignored.
     ///
     /// # Errors
-    /// [`NotFound`](ErrorKind::NotFound) if the group has no letters; else if the log fails.
+    /// Fails with [`NotFound`](ErrorKind::NotFound) if a key has no letters, or with the log's
+    /// error if it cannot be read or written.
     pub async fn redrive(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
         self.order(whose.into(), ControlRecord::Redrive).await
     }
 
-    /// Brings all letters back, each group in order. Returns how many that is.
+    /// Requests a [redrive](Self::redrive) of every group, and returns the number of letters, which
+    /// may be 0.
     ///
     /// # Errors
-    /// If the log fails.
+    /// Fails if the log cannot be read or written.
     pub async fn redrive_all(&self) -> Result<u64, Error> {
         self.order_all(&ControlRecord::Redrive(Whom::All)).await
     }
 
-    /// Throws the letters of a group away; its newer records run again. Returns how many letters.
+    /// Discards a group's letters without running them, and returns their number. Its newer records
+    /// run again.
     ///
     /// # Errors
-    /// As [`redrive`](Self::redrive).
+    /// See [`redrive`](Self::redrive).
     pub async fn discard(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
         self.order(whose.into(), ControlRecord::Discard).await
     }
 
-    /// Throws all letters away. Returns how many.
+    /// [Discards](Self::discard) the letters of every group, and returns their number, which may be
+    /// 0.
     ///
     /// # Errors
-    /// If the log fails.
+    /// Fails if the log cannot be read or written.
     pub async fn discard_all(&self) -> Result<u64, Error> {
         self.order_all(&ControlRecord::Discard(Whom::All)).await
     }
 
-    /// Lets the newer records of a group run again although its letters are still here: the end of a
-    /// [cascade](crate::Policy::Cascade) without a redrive. Returns how many letters stay.
+    /// Lets a group's newer records run while its letters stay in the log, and returns the number
+    /// of those letters. This ends a [cascade](crate::Policy::Cascade) without a redrive.
     ///
     /// # Errors
-    /// As [`redrive`](Self::redrive).
+    /// See [`redrive`](Self::redrive).
     pub async fn release(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
         self.order(whose.into(), ControlRecord::Release).await
     }
 
-    /// Leaves one letter out when its group comes back.
+    /// Marks one letter to be dropped when its group is redriven. `place` is its position in the
+    /// dead-letter log, from [`show`](Self::show).
     ///
     /// # Errors
-    /// [`NotFound`](ErrorKind::NotFound) if there is no letter at this place; else if the log fails.
+    /// Fails with [`NotFound`](ErrorKind::NotFound) if no unfinished letter is at that position, or
+    /// with the log's error if it cannot be read or written.
     pub async fn skip(&self, place: (Partition, Offset)) -> Result<(), Error> {
         self.remark(place, ControlRecord::Skip { letter: place.1 }).await
     }
 
-    /// Gives a letter another payload for when its group comes back; `None` is a tombstone. The
-    /// original stays in the log.
+    /// Replaces the payload that a letter is redriven with; `None` makes it a tombstone. The
+    /// original payload stays in the log.
     ///
     /// # Errors
-    /// As [`skip`](Self::skip).
+    /// See [`skip`](Self::skip).
     pub async fn supersede(
         &self,
         place: (Partition, Offset),
@@ -245,7 +264,9 @@ impl Letters {
             }
         }
         if letters == 0 {
-            let error = self.error(ErrorKind::NotFound).with_hint("the group has no letters here");
+            let error = self.error(ErrorKind::NotFound).with_hint(
+                "the group has no unfinished dead letters; list the log to see which groups do",
+            );
             return Err(match group {
                 Some(group) => error.in_group(group),
                 None => error,
@@ -280,13 +301,16 @@ impl Letters {
         })
         .await?;
         let Some(origin) = origin else {
-            let hint = format!("no letter waits at offset {at} of partition {partition}");
+            let hint = format!(
+                "offset {at} of partition {partition} is not an unfinished dead letter; \
+                 use its position in this log, not in the source log"
+            );
             return Err(self.error(ErrorKind::NotFound).with_hint(hint));
         };
         append_one(&*self.log, partition, note.write(&origin)).await.map(drop)
     }
 
-    /// What every lane of a partition comes to.
+    /// Builds the index of every source partition that is stored in `partition`.
     async fn lanes(&self, partition: Partition) -> Result<BTreeMap<Key, PartitionIndex>, Error> {
         let mut lanes: BTreeMap<Key, PartitionIndex> = BTreeMap::new();
         let (from, to) = self.bounds(partition).await?;
@@ -311,7 +335,7 @@ impl Letters {
         Ok(lanes)
     }
 
-    /// The letters that wait in a partition.
+    /// Visits the unfinished letters in `partition`.
     async fn letters(
         &self,
         partition: Partition,
@@ -335,11 +359,11 @@ impl Letters {
     }
 
     fn error(&self, kind: ErrorKind) -> Error {
-        Error::new(kind, format!("find letters in log \"{}\"", self.log.info().name))
+        Error::new(kind, format!("find dead letters in log \"{}\"", self.log.info().name))
     }
 }
 
-/// With what has happened to it since it was written.
+/// Applies later attempts, skips and payload replacements to a letter.
 fn as_it_is_now(lane: &PartitionIndex, at: Offset, mut letter: Letter) -> Letter {
     letter.attempts = lane.attempts(at).unwrap_or(letter.attempts);
     letter.skipped = lane.skips(at);

@@ -1,4 +1,4 @@
-//! What lies in a lane: which groups are held there, which letters are left, what is to be done.
+//! Indexes the dead letters of one source partition: held groups, unfinished letters and redrives.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -14,14 +14,15 @@ use crate::types::{Epoch, GroupKey, Offset, Oldest, Ranges};
 /// One note names so many ranges at the most, so that any log takes it.
 const RANGES_MAX: usize = 10_000;
 
-/// A group by the key of its records; `None` is that of those without one.
+/// A group's key; `None` for records without a key.
 pub(crate) type Group = Option<GroupKey>;
 
-/// The letters of one partition of one subscription in one log: a state machine without I/O.
+/// The dead letters of one partition of one subscription in one log. A state machine without I/O.
 ///
-/// Read twice: first the [notes](Self::apply), which say what is finished, then the
-/// [letters](Self::see), of which only those that are left take memory, by group. Then it
-/// [settles](Self::settle) what people have ordered.
+/// Loading takes two passes over the log. The first [applies](Self::apply) the control records,
+/// which say what is finished. The second [reads](Self::see) the letters; only unfinished ones take
+/// memory. [`settle`](Self::settle) then applies the operator commands. See [`Phase`] for a group's
+/// states.
 ///
 /// ```text
 ///  waits ──redrive──> asked ──sweep──> returning ──every letter done, and that durable──> home
@@ -31,39 +32,40 @@ pub(crate) type Group = Option<GroupKey>;
 #[derive(Clone, Debug)]
 pub(crate) struct PartitionIndex {
     pub(crate) key: Arc<Key>,
-    /// Where each member began, ascending in both.
     claims: Vec<(Offset, Epoch)>,
-    /// Done with, or a repeat of another one.
+    /// Letters that are finished or are duplicates.
     finished: Set,
     repeats: Set,
-    /// The record of the last letter that was seen, of those that count.
+    /// The source offset of the last valid letter read.
     seen: Option<Offset>,
     skips: BTreeSet<Offset>,
     payloads: BTreeMap<Offset, Option<Bytes>>,
     attempts: BTreeMap<Offset, u32>,
-    /// Orders up to here were heard when a group last failed on its way back.
+    /// For each group whose redrive failed, the last offset whose commands had been applied by
+    /// then.
     failed: HashMap<Group, Offset>,
     /// Redrives of earlier owners that extend to this dead letter and have not failed since.
     extended: HashMap<Group, Offset>,
     orders: Vec<(Offset, Whom, Order)>,
-    /// Orders that were heard while letters were on their way; of each group the last.
+    /// The last command for each target that was read while writes were in flight.
     early: HashMap<Whom, (Offset, Order)>,
     groups: HashMap<Group, Held>,
     /// Caches [`Self::oldest`]; `None` when it may have risen.
     oldest: Option<Oldest>,
-    /// Where the letter of a record lies that is not finished, by the place of that: any other one is a copy.
+    /// The offset of each unfinished letter, by source offset. Any other letter of that record is a
+    /// duplicate.
     places: BTreeMap<Offset, Offset>,
-    /// Finished or a repeat, and that is not written yet.
+    /// Finished and duplicate letters that no control record names yet.
     unwritten: Set,
     unwritten_repeats: Set,
-    /// Groups of which every letter is finished.
+    /// Redriven groups whose letters are all finished, but not yet durably.
     home: Vec<Group>,
-    /// Groups that are asked for, and those on their way.
+    /// The number of groups in [`Phase::Requested`] and in [`Phase::Redriving`].
     asked: usize,
     returning: usize,
 }
 
-/// What a person has ordered.
+/// An operator command that targets whole groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
     Redrive,
@@ -71,20 +73,20 @@ pub(crate) enum Order {
     Release,
 }
 
-/// The letters of one group.
+/// The unfinished letters of one group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Held {
     pub(crate) kind: LetterKind,
-    /// Before the one place it has no letter any more, and at the other one lies its last.
+    /// A lower bound for the offset of its first unfinished letter.
     pub(crate) first: Offset,
     last: Offset,
     pub(crate) letters: u64,
-    /// Every record below this place of its own log is dealt with, as far as letters say that hold the
-    /// group: those come in its order, so what does not is a copy.
+    /// All of its source records below this offset are handled. Only letters that hold the group
+    /// raise it: they are written in source order, so a lower one is a duplicate.
     dealt: Offset,
-    /// Where the last one lies that keeps the group: those that only follow it do not.
+    /// The last letter that holds the group because its own record failed.
     keeper: Offset,
-    /// The offset of the request that last set the phase to `Asked`.
+    /// The offset of the command that last set the phase to `Requested`.
     asked_at: Offset,
     pub(crate) phase: Phase,
 }
@@ -93,8 +95,9 @@ pub(crate) struct Held {
 pub(crate) enum Phase {
     Waits,
     Asked(Order),
-    /// On its way back, with the letters up to a place. So many of them are with the executor; whether all
-    /// were read; and what was ordered of those that have come since.
+    /// The letters up to and including `upto` are being redriven or discarded. `open` of them are
+    /// with the executor, and `read` is set once the scan has read them all. `next` is the command
+    /// for letters added since.
     Returning {
         order: Order,
         upto: Offset,
@@ -104,21 +107,21 @@ pub(crate) enum Phase {
     },
 }
 
-/// Letters that are to be read, up to a place.
+/// The offsets `from..to` of the dead-letter log that a redrive must read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RedriveScan {
     pub(crate) from: Offset,
     pub(crate) to: Offset,
 }
 
-/// What to do with a letter that a sweep has come to.
+/// What to do with a letter that a redrive scan has read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
-    /// Nothing: it waits on, or is finished, or void.
+    /// Nothing: it is not part of the redrive, or is finished or fenced.
     Pass,
-    /// Run it, perhaps with another payload.
+    /// Run it, with a replacement payload if there is one.
     Run { payload: Option<Option<Bytes>> },
-    /// It was to be thrown away, and is finished by that.
+    /// It was discarded or skipped, and is now finished.
     Dropped,
 }
 
@@ -148,9 +151,9 @@ impl PartitionIndex {
         }
     }
 
-    // ---- Reading it ------------------------------------------------------------------------
+    // ---- Loading and commands ----
 
-    /// A note at this place. Orders wait for [`settle`](Self::settle).
+    /// Applies the control record at offset `at`. Commands take effect in [`settle`](Self::settle).
     pub(crate) fn apply(&mut self, at: Offset, note: ControlRecord) {
         match note {
             ControlRecord::Claimed { epoch } => self.claimed(at, epoch),
@@ -159,7 +162,7 @@ impl PartitionIndex {
                     self.claims.push((from, epoch));
                 }
             }
-            // A newer owner has not known of it, and did as if it had never been written. So does the next.
+            // The newer owner never saw this record, so every later owner must ignore it too.
             ControlRecord::Finished { epoch, .. }
             | ControlRecord::Repeats { epoch, .. }
             | ControlRecord::Extended { epoch, .. }
@@ -190,25 +193,25 @@ impl PartitionIndex {
         }
     }
 
-    /// The highest epoch that has claimed the lane.
+    /// The highest epoch that has claimed the partition.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         self.claims.last().map(|(_, epoch)| *epoch)
     }
 
-    /// Where the last member that claimed it began.
+    /// The offset of the latest claim.
     pub(crate) fn claimed_at(&self) -> Offset {
         self.claims.last().map_or(Offset::ZERO, |(at, _)| *at)
     }
 
-    /// A member of this epoch owns the lane from here on.
+    /// Records that `epoch` owns the partition from offset `at` on.
     pub(crate) fn claimed(&mut self, at: Offset, epoch: Epoch) {
         if self.claims.last().is_none_or(|(_, last)| *last < epoch) {
             self.claims.push((at, epoch));
         }
     }
 
-    /// A letter at this place, after all notes and those before it. Says whether it counts: one that its writer
-    /// had no right to any more does not.
+    /// Loads the letter at offset `at`. Call it in log order, after applying all control records.
+    /// Returns `false` for a letter that is fenced or whose predecessor is missing.
     pub(crate) fn see(&mut self, at: Offset, letter: &Letter) -> bool {
         if self.is_void(at, letter.epoch) {
             return false;
@@ -216,7 +219,7 @@ impl PartitionIndex {
         let (group, origin) = (letter.stored.key(), letter.stored.offset);
         let is_there = |before| self.seen.is_none_or(|seen| seen == before);
         if !letter.behind.is_none_or(is_there) {
-            // The log took it and not the one before it, so both were written once more, or are yet to be.
+            // The log stored this letter but not its predecessor, so both are written again.
             if !self.finished.contains(at) {
                 self.repeat(at);
             }
@@ -231,8 +234,8 @@ impl PartitionIndex {
         true
     }
 
-    /// A letter of this record is finished. Whoever wrote it may have tried before, and not known that it
-    /// went well: that one would bring the record back behind newer ones.
+    /// Finishes an earlier copy of a finished letter. A write with an unknown outcome can leave
+    /// such a copy, and redriving it would run the record after newer ones.
     fn finish_copy(&mut self, group: &Group, origin: Offset) {
         let Some(held) = self.groups.get_mut(group) else { return };
         let Some(copy) = self.places.remove(&origin) else { return };
@@ -248,7 +251,7 @@ impl PartitionIndex {
         before.checked_sub(1).is_some_and(|last| self.claims[last].1 > epoch)
     }
 
-    /// A letter was written, and counts. `failed`: its record has, and does not only follow another one.
+    /// Adds a valid letter. `failed` is set if its own record failed, and not just a predecessor.
     pub(crate) fn add(
         &mut self,
         at: Offset,
@@ -258,8 +261,8 @@ impl PartitionIndex {
         failed: bool,
     ) {
         if !self.early.is_empty() {
-            // The others had letters when it was heard, and it was obeyed. To be released is another matter: it
-            // is about the letter that keeps the group.
+            // A deferred command has already been applied to groups that had letters then. A
+            // release is applied again, because it concerns the letter that holds the group.
             let is_new = self.groups.get(&group).is_none_or(|held| match held.phase {
                 Phase::Returning { upto, .. } => upto < at,
                 Phase::Waits | Phase::Asked(_) => false,
@@ -279,13 +282,14 @@ impl PartitionIndex {
         let held = match self.groups.get_mut(&group) {
             Some(held) => held,
             None => {
-                // Its bytes lie in a block with many letters, and a group may wait for weeks.
+                // Copy the key: it shares a buffer with many letters, and a group may wait for
+                // weeks.
                 let own = group.map(|key| GroupKey::from(key.as_ref()));
                 self.groups.entry(own).or_insert(new)
             }
         };
         if origin < held.dealt || self.places.contains_key(&origin) {
-            // Written twice, since nobody knew whether it was written.
+            // Written twice, because the outcome of the first write was unknown.
             return self.repeat(at);
         }
         self.places.insert(origin, at);
@@ -300,8 +304,8 @@ impl PartitionIndex {
         self.oldest = self.oldest.map(|oldest| oldest.with(held.first, held.kind.holds()));
     }
 
-    /// This order was heard while letters are on their way: one may lie before it, and be
-    /// [added](Self::add) after it. What is added then is to be [settled](Self::settle).
+    /// Keeps a command that was read while writes were in flight: a letter below it may be
+    /// [added](Self::add) later. Call [`settle`](Self::settle) after adding it.
     pub(crate) fn defer(&mut self, at: Offset, order: &ControlRecord) {
         let (whom, order) = match order {
             ControlRecord::Redrive(whom) => (whom, Order::Redrive),
@@ -315,13 +319,12 @@ impl PartitionIndex {
         self.early.insert(whom.clone(), (at, order));
     }
 
-    /// Nothing is on its way any more.
+    /// Drops the deferred commands once no write is in flight.
     pub(crate) fn clear_deferred(&mut self) {
         self.early.clear();
     }
 
-    /// Applies what was ordered to the groups that are here. Returns those that are kept in another way
-    /// from now on.
+    /// Applies the pending commands. Returns the groups whose hold must be recomputed.
     pub(crate) fn settle(&mut self) -> Vec<Group> {
         let mut changed = Vec::new();
         let extended = std::mem::take(&mut self.extended).into_iter();
@@ -332,7 +335,7 @@ impl PartitionIndex {
             let Self { groups, failed, asked, .. } = self;
             let mut obey = |group: &Group, held: &mut Held| {
                 if order == Order::Release {
-                    // What has failed since keeps it.
+                    // A failure after the release keeps the group held.
                     if held.keeper < at {
                         held.kind = LetterKind::Dead;
                         changed.push(group.clone());
@@ -350,8 +353,9 @@ impl PartitionIndex {
                     _ => {
                         *asked += usize::from(held.phase == Phase::Waits);
                         if !held.kind.holds() {
-                            // It went on without them. Many may come back before, and nothing newer of
-                            // it may run meanwhile.
+                            // The group continued past its dead letters. Hold it now: other groups
+                            // may be redriven first, and none of its newer records may run
+                            // meanwhile.
                             changed.push(group.clone());
                         }
                         (held.phase, held.asked_at) = (Phase::Asked(order), at);
@@ -370,13 +374,13 @@ impl PartitionIndex {
         changed
     }
 
-    // ---- What lies here --------------------------------------------------------------------
+    // ---- Queries ----
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = (&Group, &Held)> {
         self.groups.iter()
     }
 
-    /// Where the later records of the group go, if not to its handler.
+    /// How the group's newer records are diverted; `None` if they run normally.
     pub(crate) fn holds(&self, group: &Group) -> Option<LetterKind> {
         self.groups.get(group).map(|held| held.kind).filter(|kind| kind.holds())
     }
@@ -397,13 +401,13 @@ impl PartitionIndex {
         self.groups.remove(group);
     }
 
-    /// Every record of a held group below this place is dealt with: its letter is here, or it was done
-    /// before the first of them failed.
+    /// For a held group, the source offset below which every record has a letter or was finished
+    /// before the first failure.
     pub(crate) fn handled_below(&self, group: &Group) -> Option<Offset> {
         self.groups.get(group).filter(|held| held.kind.holds()).map(|held| held.dealt)
     }
 
-    /// Whether letters of the group come back, or are asked for.
+    /// Whether a redrive or discard of the group is requested or running.
     pub(crate) fn is_redriving(&self, group: &Group) -> bool {
         self.groups.get(group).is_some_and(|held| held.phase != Phase::Waits)
     }
@@ -412,14 +416,14 @@ impl PartitionIndex {
         self.groups.get(group)
     }
 
-    /// Whether this letter is here, counts, and is not to be thrown away.
+    /// Whether this letter is valid and unfinished, and its group is in the index.
     pub(crate) fn waits(&self, at: Offset, letter: &Letter) -> bool {
         !self.finished.contains(at)
             && !self.is_void(at, letter.epoch)
             && self.groups.contains_key(&letter.stored.key().cloned())
     }
 
-    /// For who only looks: what is to be thrown away counts as gone.
+    /// Removes the groups with a pending discard, for read-only views.
     pub(crate) fn drop_discarded(&mut self) {
         self.groups.retain(|_, held| held.phase != Phase::Asked(Order::Discard));
     }
@@ -428,12 +432,12 @@ impl PartitionIndex {
         self.finished.contains(at)
     }
 
-    /// Attempts that a letter had on its way back, with those before.
+    /// The letter's total attempts, including those of redrives.
     pub(crate) fn attempts(&self, at: Offset) -> Option<u32> {
         self.attempts.get(&at).copied()
     }
 
-    /// Whether this letter is left out on its way back.
+    /// Whether a redrive skips this letter.
     pub(crate) fn skips(&self, at: Offset) -> bool {
         self.skips.contains(&at)
     }
@@ -442,7 +446,7 @@ impl PartitionIndex {
         self.payloads.get(&at)
     }
 
-    /// The note after which nothing below its `from` needs to be read again.
+    /// A record that tells later owners where to start reading.
     pub(crate) fn snapshot(&self, end: Offset) -> ControlRecord {
         let from = self.groups.values().map(|held| held.first).min().unwrap_or(end);
         let below = self.claims.partition_point(|(at, _)| *at < from);
@@ -450,15 +454,15 @@ impl PartitionIndex {
         ControlRecord::Stands { from, epoch }
     }
 
-    // ---- Coming back -----------------------------------------------------------------------
+    // ---- Redrives ----
 
-    /// Whether a group is asked for, or on its way.
+    /// Whether any redrive or discard is requested or running.
     pub(crate) fn is_busy(&self) -> bool {
         self.asked + self.returning > 0
     }
 
-    /// Begins to bring back what was asked for: the letters to be read, and the groups whose own
-    /// records must wait from now on. Not while another sweep reads.
+    /// Starts the requested redrives. Returns the offsets to read, and the groups whose source
+    /// records must wait from now on. Only one scan may run at a time.
     pub(crate) fn begin_scan(&mut self) -> Option<(RedriveScan, Vec<Group>)> {
         if std::mem::take(&mut self.asked) == 0 {
             return None;
@@ -478,9 +482,9 @@ impl PartitionIndex {
         sweep.map(|sweep| (sweep, groups))
     }
 
-    /// How far the letters of the groups on their way reach. More may have been written after
-    /// [`begin`](Self::begin_scan), as long as a turn of theirs was open. What comes from now on waits for another
-    /// order: records that are groups by themselves go on failing meanwhile.
+    /// Fixes the end of the scan and returns it. Turns that were open at
+    /// [`begin_scan`](Self::begin_scan) may have added letters since. Later letters need another
+    /// command: records that are scopes of their own can keep failing during the redrive.
     pub(crate) fn scan_end(&mut self) -> Offset {
         let on_their_way = self.groups.values_mut().filter_map(|held| match &mut held.phase {
             Phase::Returning { upto, read: false, next, .. } => {
@@ -492,8 +496,9 @@ impl PartitionIndex {
         on_their_way.max().unwrap_or_default()
     }
 
-    /// Notes for the redrives that [reach](Self::scan_end) beyond their request. Without them, the next owner
-    /// would consider such a redrive complete once the older dead letters are finished.
+    /// Records for the redrives that [extend](Self::scan_end) beyond their command. Without them,
+    /// the next owner would consider such a redrive complete once the older dead letters are
+    /// finished.
     pub(crate) fn extensions(&self, epoch: Epoch) -> Vec<ControlRecord> {
         let extended = self
             .groups
@@ -507,14 +512,14 @@ impl PartitionIndex {
             .collect()
     }
 
-    /// The sweep has come to this letter.
+    /// Decides what to do with a letter that the scan has read.
     pub(crate) fn offer(&mut self, at: Offset, letter: &Letter) -> Offer {
         if self.finished.contains(at) || self.is_void(at, letter.epoch) {
             return Offer::Pass;
         }
         let (group, origin) = (letter.stored.key().cloned(), letter.stored.offset);
         let Some(held) = self.groups.get_mut(&group) else { return Offer::Pass };
-        // Sweeps for other groups come by here again.
+        // Scans for other groups read this letter again.
         let Phase::Returning { order, upto, open, read: read @ false, .. } = &mut held.phase else {
             return Offer::Pass;
         };
@@ -524,7 +529,7 @@ impl PartitionIndex {
             if *read && *open == 0 {
                 self.home.push(group);
             }
-            // Of one that is not known at all its writer will hear.
+            // An unknown letter is left alone: its writer adds it when the write completes.
             if counts.is_some_and(|counts| counts != at) {
                 self.repeat(at);
             }
@@ -536,13 +541,13 @@ impl PartitionIndex {
             return Offer::Dropped;
         }
         if letter.attempts > 0 {
-            // Those that it has from here on are added.
+            // Attempts of the redrive are added to these.
             self.attempts.entry(at).or_insert(letter.attempts);
         }
         Offer::Run { payload: self.payloads.get(&at).cloned() }
     }
 
-    /// The sweep has read everything. Letters that are not there any more, nobody waits for.
+    /// Ends the scan. Groups stop waiting for letters that the log no longer has.
     pub(crate) fn end_scan(&mut self, sweep: RedriveScan) {
         for (group, held) in &mut self.groups {
             if let Phase::Returning { open, read, upto, .. } = &mut held.phase
@@ -555,7 +560,7 @@ impl PartitionIndex {
         }
     }
 
-    /// A letter that was offered, of the record at `origin`, is finished.
+    /// Finishes an offered letter whose source offset is `origin`.
     pub(crate) fn done(&mut self, at: Offset, group: &Group, origin: Offset) {
         self.finish(at);
         self.places.remove(&origin);
@@ -587,8 +592,9 @@ impl PartitionIndex {
         self.attempts.remove(&at);
     }
 
-    /// A letter that was offered has failed for good: the group waits on, from this one. Orders were heard up
-    /// to `heard`. Returns how its later records are kept, and what is to be written.
+    /// An offered letter failed permanently, so its group waits again from this letter on. Commands
+    /// have been applied up to offset `heard`. Returns how the group's newer records are treated,
+    /// and the record to write.
     pub(crate) fn fail(
         &mut self,
         at: Offset,
@@ -604,7 +610,7 @@ impl PartitionIndex {
                 self.returning -= 1;
             }
             held.phase = Phase::Waits;
-            // What lies before it is finished.
+            // Its earlier letters are finished.
             held.first = at;
             held.kind
         });
@@ -613,14 +619,15 @@ impl PartitionIndex {
         (kind, ControlRecord::Failed { letter: at, group, attempts, heard, epoch })
     }
 
-    /// What is finished and not written yet, and the groups that can go on once it is.
+    /// Takes the control records to write, and the groups that may continue once those are durable.
     pub(crate) fn take_unwritten(&mut self) -> Option<(Vec<ControlRecord>, Vec<Group>)> {
         let epoch = self.epoch().unwrap_or(Epoch::FIRST);
         let Self { unwritten, unwritten_repeats, home, .. } = self;
         if unwritten.is_empty() && unwritten_repeats.is_empty() && home.is_empty() {
             return None;
         }
-        // Repeats first: without that note, a finished one would take the other one with it.
+        // Duplicates go first: loaded as merely finished, a duplicate would also finish its
+        // original.
         let mut notes = std::mem::take(unwritten_repeats)
             .notes(|letters| ControlRecord::Repeats { letters, epoch });
         notes.extend(
@@ -629,7 +636,8 @@ impl PartitionIndex {
         Some((notes, std::mem::take(home)))
     }
 
-    /// It could not be written. Returns the notes that say something else.
+    /// Undoes [`take_unwritten`](Self::take_unwritten) after a failed write. Returns the records of
+    /// other kinds, which the caller must write again.
     pub(crate) fn put_back(
         &mut self,
         mut notes: Vec<ControlRecord>,
@@ -648,13 +656,13 @@ impl PartitionIndex {
         notes
     }
 
-    /// That every letter of these groups is finished is durable.
+    /// Completes the redrives of these groups, whose letters are now durably finished.
     pub(crate) fn finish_redrive(&mut self, groups: &[Group]) {
         self.returning -= groups.len();
         for group in groups {
             let Some(held) = self.groups.get_mut(group) else { continue };
             match held.phase {
-                // Others have come since.
+                // Letters were added during the redrive.
                 Phase::Returning { upto, next, .. } if held.last > upto => {
                     (held.first, held.phase) =
                         (upto.after(), next.map_or(Phase::Waits, Phase::Asked));
@@ -677,14 +685,14 @@ fn oldest_of<'a>(groups: impl Iterator<Item = &'a Held>) -> Oldest {
     groups.fold(Oldest::default(), |oldest, held| oldest.with(held.first, held.kind.holds()))
 }
 
-/// The notes that mark the dead letters at these offsets as finished.
+/// The control records that mark the dead letters at these offsets as finished.
 pub(crate) fn finished_records(letters: &[Offset], epoch: Epoch) -> Vec<ControlRecord> {
     let mut set = Set::default();
     letters.iter().for_each(|at| set.add(*at, at.after()));
     set.notes(|letters| ControlRecord::Finished { letters, epoch })
 }
 
-/// Offsets, kept as ranges that neither touch nor overlap.
+/// A set of offsets, stored as disjoint, non-adjacent ranges.
 #[derive(Clone, Debug, Default)]
 struct Set(BTreeMap<Offset, Offset>);
 
@@ -713,7 +721,7 @@ impl Set {
         self.0.iter().map(|(from, to)| (*from, *to))
     }
 
-    /// As notes that any log takes.
+    /// Encodes the set as control records of bounded size.
     fn notes(&self, note: impl Fn(Ranges) -> ControlRecord) -> Vec<ControlRecord> {
         let all: Vec<_> = self.0.iter().collect();
         let notes = all.chunks(RANGES_MAX).map(|some| {

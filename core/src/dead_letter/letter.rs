@@ -1,4 +1,4 @@
-//! What is written of a record that failed for good.
+//! Encodes and decodes dead letters.
 
 use std::fmt::Write as _;
 use std::str::FromStr;
@@ -11,8 +11,8 @@ use crate::types::{
     Epoch, LogUuid, Offset, Partition, Record, RoutingEpoch, Sequence, Stored, Timestamp,
 };
 
-/// The header that says what a record in a dead-letter or park log is: a word, then `name=value`
-/// pairs. The headers before it are those that the record had.
+/// The header that marks a record in a dead-letter or park log. Its value is a kind followed by
+/// `name=value` pairs. The record's original headers come before it.
 ///
 /// ```text
 /// procession-letter        parked log=9f… partition=3 offset=18 epoch=7 attempts=8 class=permanent at=…
@@ -23,10 +23,10 @@ pub const LETTER_HEADER: &str = "procession-letter";
 pub(super) const SUBSCRIPTION_HEADER: &str = "procession-subscription";
 const ERROR_HEADER: &str = "procession-error";
 
-/// Of a chain of errors, so many bytes are kept.
+/// Longer error chains are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
 
-/// Why a record was moved.
+/// Why a record was diverted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cause {
     pub(crate) class: Class,
@@ -34,35 +34,40 @@ pub(crate) struct Cause {
     pub(crate) error: String,
 }
 
-/// A record in a dead-letter or park log: as it was, where it came from, and why it is here.
+/// A record in a dead-letter or park log, with its origin and the reason it is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Letter {
-    /// What became of its group.
+    /// How the newer records of its group are treated.
     pub kind: LetterKind,
-    /// Whose record it was: the subscription, and the partition in which it lay.
+    /// The subscription, log and partition that it came from.
     pub origin: Arc<Key>,
-    /// Under which epoch it was moved.
+    /// The epoch of the claim under which it was written.
     pub epoch: Epoch,
-    /// When, by the clock of the member that moved it.
+    /// When it was written, by the consumer's clock.
     pub at: Timestamp,
-    /// Attempts that failed; 0 for a record that only followed another one.
+    /// The number of failed attempts; 0 for a record that only followed a failed one.
     pub attempts: u32,
-    /// Of which class the last failure was; `None` for a record that only followed another one.
+    /// The class of the last failure; `None` for a record that only followed a failed one.
     pub class: Option<Class>,
-    /// The last failure and its causes, at most 4 KiB of it.
+    /// The last failure and its causes, truncated to 4 KiB.
     pub error: Option<String>,
-    /// A person wants it left out when its group comes back; only [`Letters`](super::Letters) know.
+    /// Whether a redrive will [skip](super::Letters::skip) it. Only [`Letters`](super::Letters)
+    /// sets this; [`Letter::read`] leaves it `false`.
     pub skipped: bool,
-    /// The record that was written right before it, in one go: a log may take the second and not the first, and
-    /// then this letter counts for nothing.
+    /// The source offset of its predecessor in the same batch. If the log stored this letter but
+    /// not the predecessor, this letter is ignored.
     pub(crate) behind: Option<Offset>,
-    /// The record, at its place in its own log.
+    /// The original record, with its offset in the source log.
     pub stored: Stored,
 }
 
 impl Letter {
-    /// What a record of a dead-letter or park log says; `None` if it is no letter.
+    /// Decodes a record of a dead-letter or park log.
+    ///
+    /// Returns `None` for control records, malformed letters and unrelated records. The result may
+    /// be a letter that was already redriven or discarded; [`Letters`](super::Letters) returns only
+    /// unfinished ones.
     #[must_use]
     pub fn read(stored: &Stored) -> Option<Self> {
         let (mut letter, error) = Self::open(stored, |subscription, log, partition| {
@@ -72,7 +77,7 @@ impl Letter {
         Some(letter)
     }
 
-    /// The same without the error, if it is a letter of this lane.
+    /// Decodes a letter of this source partition, without its error.
     pub(crate) fn read_of(stored: &Stored, lane: &Arc<Key>) -> Option<Self> {
         let open = Self::open(stored, |subscription, log, partition| {
             let is_here = *subscription == *lane.subscription
@@ -82,12 +87,13 @@ impl Letter {
         open.map(|(letter, _)| letter)
     }
 
-    /// The letter without its error, and that. One look at each word: a log may have millions of letters.
+    /// Returns the letter and its error separately. Parses in one pass: a log may have millions of
+    /// letters.
     fn open(
         stored: &Stored,
         origin: impl FnOnce(&str, LogUuid, Partition) -> Option<Arc<Key>>,
     ) -> Option<(Self, Option<&str>)> {
-        // What is before was the record's own, perhaps as a letter in another log.
+        // Earlier headers are the record's own. It may have been a letter in another log.
         let (before, mut headers) = stored.headers().split_at_last(LETTER_HEADER)?;
         let words = Words(text(headers.next()?.1)?);
         let kind = LetterKind::read(words.kind())?;
@@ -146,7 +152,7 @@ impl Letter {
         Some((letter, error))
     }
 
-    /// What is written of this record, perhaps [behind](Self::behind) another one.
+    /// Encodes a record as a dead letter. See [`behind`](Self::behind).
     pub(crate) fn write(
         kind: LetterKind,
         origin: &Key,
@@ -211,7 +217,7 @@ fn text(value: Option<&[u8]>) -> Option<&str> {
     std::str::from_utf8(value?).ok()
 }
 
-/// A word that says what it is, then `name=value` pairs; unknown ones are passed over.
+/// The value of [`LETTER_HEADER`]: a kind, then `name=value` pairs. Unknown names are ignored.
 pub(super) struct Words<'a>(pub(super) &'a str);
 
 impl<'a> Words<'a> {
@@ -223,7 +229,7 @@ impl<'a> Words<'a> {
         self.0.split(' ').next().unwrap_or_default()
     }
 
-    /// Names and values. They are short: looked through byte by byte, they are found soonest.
+    /// The pairs are short, so a bytewise search is fastest.
     fn pairs(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.0.split_ascii_whitespace().filter_map(|word| {
             let at = word.bytes().position(|byte| byte == b'=')?;

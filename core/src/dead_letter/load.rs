@@ -19,7 +19,7 @@ use crate::{Error, ErrorKind};
 
 /// The minimum number of offsets in the first step of a backward search. Each step doubles it.
 const TAIL_MIN: u64 = 256;
-/// Reading this many offsets again costs less than writing a note to skip them.
+/// Reading this many offsets again costs less than writing a snapshot to skip them.
 const SHORT_SCAN_MAX: u64 = 16;
 
 /// Reads one dead-letter log for the claims of a consumer. Concurrent calls share their reads.
@@ -38,14 +38,14 @@ impl Loader {
         &*self.log
     }
 
-    /// The partition that stores the lane, or that will store it.
+    /// The partition that stores the dead letters of `key`, or that will store them.
     pub(crate) async fn locate(&self, key: &Arc<Key>) -> Result<Partition, Error> {
         let log = Arc::clone(&self.log);
         let home = self.locating.submit(Arc::clone(key), |keys| locate(log, keys).boxed());
         home.await.map_err(retry_if_trimmed)
     }
 
-    /// Reads the lane up to its claim.
+    /// Loads the index from the records below its claim.
     pub(crate) async fn load(&self, request: &LoadRequest) -> Result<LoadedIndex, Error> {
         let log = Arc::clone(&self.log);
         let found = self.loading.submit(request.clone(), |requests| load(log, requests).boxed());
@@ -82,13 +82,14 @@ pub(crate) async fn resolve(
 fn retry_if_trimmed(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Trimmed => {
-            Error::new(ErrorKind::Unavailable, "load dead letters").with_hint(error.to_string())
+            let hint = format!("retention deleted records during the scan; retry ({error})");
+            Error::new(ErrorKind::Unavailable, "load dead letters").with_hint(hint)
         }
         _ => error,
     }
 }
 
-/// A lane whose claim has been written.
+/// Asks for the index of a source partition whose claim has been written.
 #[derive(Clone)]
 pub(crate) struct LoadRequest {
     pub(crate) key: Arc<Key>,
@@ -101,7 +102,7 @@ pub(crate) struct LoadRequest {
     pub(crate) control_records: Vec<ControlRecord>,
 }
 
-/// A lane as its new owner finds it.
+/// The dead-letter state that a new owner starts with.
 pub(crate) struct LoadedIndex {
     pub(crate) index: PartitionIndex,
     /// Its partition in the dead-letter log.
@@ -111,12 +112,12 @@ pub(crate) struct LoadedIndex {
     /// The claim must be repeated above this epoch, which another owner has used.
     pub(crate) conflict: Option<Epoch>,
     pub(crate) loss: Option<Loss>,
-    /// The scan was long enough to justify a new `stands` note.
+    /// The scan was long enough to justify a new snapshot.
     pub(crate) long_scan: bool,
 }
 
-/// The partition that stores each lane. A lane stays where it started when the log gains partitions, so a new
-/// lane costs a pass over the whole log.
+/// The partition that stores each key's dead letters. They stay there when the log gains
+/// partitions, so a new key costs a pass over the whole log.
 async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>, Error> {
     let (ends, starts) = (log.ends(Position::End).await?, log.ends(Position::Earliest).await?);
     let mut homes = HashMap::new();
@@ -146,7 +147,7 @@ fn key_of(stored: &Stored) -> Option<Key> {
     note.or_else(|| Some(Arc::unwrap_or_clone(Letter::read(stored)?.origin)))
 }
 
-/// Reads each lane up to its claim. The keys must be distinct.
+/// Loads each index from the records below its claim. The keys must be distinct.
 async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<LoadedIndex>, Error> {
     let homes = requests.iter().map(|request| request.partition).collect();
     let earliest = offsets_of(&*log, homes, Position::Earliest).await?;
@@ -160,7 +161,7 @@ async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<Loade
 struct Lanes {
     all: Vec<Loading>,
     by_key: HashMap<Arc<Key>, usize>,
-    /// The partitions that hold more than notes.
+    /// The partitions that hold more than control records.
     with_letters: HashSet<Partition>,
 }
 
@@ -170,7 +171,7 @@ struct Loading {
     earliest: Offset,
     /// A dead letter has the epoch of the claim: a restored store has issued it twice.
     epoch_reused: bool,
-    /// The last `stands` note: its offset, where reading starts and the epoch there.
+    /// The last snapshot: its offset, where reading starts and the epoch there.
     start: Option<(Offset, Offset, Epoch)>,
 }
 
@@ -248,13 +249,13 @@ impl Lanes {
         .await
     }
 
-    /// The lane that needs this record, if any.
+    /// The index that needs this record, if any.
     fn get(&mut self, key: &Key, partition: Partition, at: Offset) -> Option<&mut Loading> {
         let loading = &mut self.all[*self.by_key.get(key)?];
         (loading.request.partition == partition && loading.span().contains(&at)).then_some(loading)
     }
 
-    /// The offsets that cover the selected lanes.
+    /// The offsets that cover the selected indexes.
     fn spans(&self, select: impl Fn(&Loading) -> bool) -> Spans {
         let mut spans = Spans::new();
         for loading in self.all.iter().filter(|loading| select(loading)) {
@@ -300,7 +301,7 @@ struct BackwardSearch {
 }
 
 impl BackwardSearch {
-    /// The first step covers the notes of about two claims per lane.
+    /// The first step covers the control records of about two claims per key.
     fn new(unread: Spans, lanes: usize) -> Self {
         let length = TAIL_MIN.max((4 * lanes / unread.len().max(1)) as u64);
         Self { unread, length }

@@ -1,4 +1,4 @@
-//! What is written about letters, between them.
+//! Encodes and decodes the control records that are stored between dead letters.
 
 use std::fmt::Write as _;
 
@@ -9,40 +9,39 @@ use crate::store::Key;
 use crate::types::LetterKind;
 use crate::types::{Epoch, GroupKey, Headers, Offset, Ranges, Record, Stored};
 
-/// A remark about the letters of one lane. Offsets are those of letters, in the log where they lie.
+/// A change to the dead-letter state of one source partition. Offsets refer to the dead-letter log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ControlRecord {
-    /// A member owns the lane from here on: what older epochs write behind this is void.
+    /// A member owns the partition from here on. Later writes of older epochs are ignored.
     Claimed { epoch: Epoch },
-    /// Nothing below `from` matters any more; the highest claim below it had this epoch.
+    /// Loading can start at `from`. `epoch` is the highest claim below it.
     Stands { from: Offset, epoch: Epoch },
-    /// These letters are done with.
+    /// These letters were redriven, discarded or retired.
     Finished { letters: Ranges, epoch: Epoch },
-    /// These only repeat others, which count in their place.
+    /// These letters are duplicates; the other copies remain valid.
     Repeats { letters: Ranges, epoch: Epoch },
-    /// The group came back and failed again, at this letter: it waits on. Orders up to `heard` were heard by
-    /// then.
+    /// The group's redrive failed at this letter. Commands up to offset `heard` had been applied.
     Failed { letter: Offset, group: Option<GroupKey>, attempts: u32, heard: Offset, epoch: Epoch },
     /// The group's redrive extends to this dead letter, which was written after the operator's request.
     Extended { letter: Offset, group: Option<GroupKey>, epoch: Epoch },
-    /// A person wants these back in their groups, in order.
+    /// Command: run the letters again, in order.
     Redrive(Whom),
-    /// A person wants these thrown away.
+    /// Command: drop the letters.
     Discard(Whom),
-    /// A person wants their later records to run again; the letters stay.
+    /// Command: let newer records run, and keep the letters.
     Release(Whom),
-    /// A person wants this one left out when its group comes back.
+    /// Command: leave this letter out of redrives.
     Skip { letter: Offset },
-    /// A person has given this one another payload, which this note has.
+    /// Command: redrive this letter with another payload.
     Supersede { letter: Offset, payload: Option<Bytes> },
 }
 
-/// Whom an order is about.
+/// The groups that a command applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Whom {
-    /// Every group of the lane that has a letter now.
+    /// Every group of the source partition that has a letter below the command.
     All,
-    /// One group; `None` is that of the records without a key.
+    /// One group; `None` for records without a key.
     Group(Option<GroupKey>),
 }
 
@@ -86,7 +85,7 @@ impl ControlRecord {
         Record::from_parts(key, payload, headers, None)
     }
 
-    /// The note in this record, and the lane that it is about.
+    /// Decodes a control record and the source partition that it concerns.
     pub(crate) fn read(stored: &Stored) -> Option<(Key, Self)> {
         let words = Words(text_of(stored, LETTER_HEADER)?);
         if LetterKind::read(words.kind()).is_some() {
@@ -126,7 +125,7 @@ impl ControlRecord {
         Some((origin, note))
     }
 
-    /// Whether a person wrote it, and not a member.
+    /// Whether an operator wrote it, rather than a member.
     pub(crate) const fn is_command(&self) -> bool {
         match self {
             Self::Claimed { .. }
@@ -160,7 +159,7 @@ impl ControlRecord {
     }
 }
 
-/// "17-19 23-24", ascending, the ends exclusive.
+/// Parses ascending, end-exclusive ranges such as "17-19 23-24".
 fn ranges(text: &[u8]) -> Option<Ranges> {
     let mut ranges = Ranges::default();
     let mut end = Offset::ZERO;

@@ -42,7 +42,10 @@ pub(crate) async fn end_of(
     partition: Partition,
     position: Position,
 ) -> Result<Offset, Error> {
-    log.end(partition, position).await?.ok_or_else(|| failed(log, ErrorKind::NotFound))
+    log.end(partition, position).await?.ok_or_else(|| {
+        let hint = format!("partition {partition} has no offsets; check that the log still exists");
+        failed(log, ErrorKind::NotFound, "read").with_hint(hint)
+    })
 }
 
 /// Every record from `from` up to `to`, in order.
@@ -104,10 +107,11 @@ pub(crate) async fn append_one(
     match log.append(Batch::one(partition, record)).await.into_iter().next() {
         Some(Outcome::Stored(receipt)) => Ok(receipt.offset),
         Some(Outcome::Refused(_, error) | Outcome::Unknown(error)) => Err(error),
-        None => Err(failed(log, ErrorKind::Unknown)),
+        None => Err(failed(log, ErrorKind::Unknown, "append to")
+            .with_hint("the backend returned no outcome, so the record may have been stored")),
     }
 }
 
-fn failed(log: &dyn Log, kind: ErrorKind) -> Error {
-    Error::new(kind, format!("keep letters in log \"{}\"", log.info().name))
+fn failed(log: &dyn Log, kind: ErrorKind, action: &str) -> Error {
+    Error::new(kind, format!("{action} dead-letter log \"{}\"", log.info().name))
 }

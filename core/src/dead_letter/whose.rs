@@ -1,4 +1,4 @@
-//! Whose letters somebody means.
+//! Selects the letters that an operator command applies to.
 
 use std::sync::Arc;
 
@@ -7,9 +7,11 @@ use super::lane::Group;
 use crate::store::Key;
 use crate::types::{GroupKey, Partition};
 
-/// Whose letters are meant: by its key a group, in every subscription that has letters of it in this log;
-/// by an entry of the [list](super::Letters::list) the group in that one subscription. Only an entry can
-/// mean the records without a key.
+/// Selects a group's letters for the methods of [`Letters`](super::Letters).
+///
+/// - A key selects that group in every subscription and partition that has letters in the log.
+/// - An entry of [`Letters::list`](super::Letters::list) selects it in that subscription and
+///   partition only. This is the only way to select records without a key.
 ///
 /// ```
 /// # use procession_core::*;
@@ -25,7 +27,8 @@ use crate::types::{GroupKey, Partition};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Whose {
     pub(super) group: Group,
-    /// Of which lane, in which partition it lies, and how many letters it had; `None` is all lanes.
+    /// The source partition, the partition that stores its letters, and their count. `None` selects
+    /// all source partitions.
     pub(super) entry: Option<(Arc<Key>, Partition, u64)>,
 }
 

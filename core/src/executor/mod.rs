@@ -1,4 +1,4 @@
-//! The contract of an executor: the ordering semantics as a state machine.
+//! Decides which records may run: the executor contract and its default implementation.
 
 mod chains;
 mod order;
@@ -17,12 +17,12 @@ use std::time::Instant;
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, Offset, Progress};
 
-/// Decides which record may run now.
+/// Decides which records may run, and tracks which are finished.
 ///
-/// A sans-IO state machine: records and completions go in, turns and progress come out. It has no
-/// I/O, no futures, no clock and no lock of its own, so it can be driven by a model, a simulation
-/// or a callback of a C library; the consumer wraps it in one short lock. How turns are *run*
-/// (inside the caller's future, or spread over threads) is not its matter.
+/// An executor is a state machine, not an async runtime: records and verdicts go in, turns and
+/// progress come out. It has no I/O, futures, clock or lock of its own. The consumer calls it under
+/// a lock, so no method may block, and runs the turns itself. [`Chains`] is the default
+/// implementation.
 ///
 /// ```text
 ///  assign ─> admit ─> next ──> Run(turn) ──> complete(id, verdict) ──> progress ─> committed
@@ -31,12 +31,28 @@ use crate::types::{Budget, Claim, Offset, Progress};
 ///              └──────────── credit <───────────────────┘
 /// ```
 ///
-/// # Ordering
-/// A turn is handed out only when every earlier record of its [`Scope`] is terminal, and never
-/// while another turn of the scope is open: across retries, revocations and returns.
+/// # Contract
+/// A record is *terminal* once a [`Verdict`] or [`gone`](Self::gone) says so. Every implementation
+/// guarantees the following.
 ///
-/// # For implementors
-/// Each bullet is the name of a check in `procession-conformance`, `executor_suite!`:
+/// - **Order.** A turn starts only when every earlier record of its [`Scope`] is terminal, and
+///   never while another turn of that scope is open. This holds across retries, revocations and
+///   reassignments. A turn of several records has consecutive records of one scope.
+/// - **Independence.** A scope that is running, backing off or held delays no other scope, except
+///   through the bounds below.
+/// - **No loss.** [Progress](Self::progress) never covers a record that is not terminal. Records
+///   that a verdict leaves unfinished stay at the head of their scope.
+/// - **No repeats.** Records covered by the progress given to [`assign`](Self::assign) never run.
+/// - **Fencing.** A claim is *stale* once it is fenced or replaced. Calls with a stale claim or an
+///   ended [`TurnId`] change nothing. A turn that outlives its claim (a zombie) blocks its scope
+///   until it completes, and its verdict changes no progress.
+/// - **Bounds.** [`credit`](Self::credit) limits the records and bytes in memory. If progress has a
+///   size limit, it never exceeds it.
+/// - **Time.** The current time comes only from the `now` arguments.
+///
+/// # Conformance
+/// Test an implementation with `executor_suite!` from `procession-conformance`, which runs these
+/// checks:
 /// - `runs_one_group_in_order_and_never_two_turns_at_once`
 /// - `runs_groups_side_by_side`
 /// - `equal_keys_in_two_partitions_are_two_scopes`
@@ -46,83 +62,84 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// - `a_held_group_starts_no_turn_until_it_is_let_go`
 /// - `progress_never_passes_an_unfinished_record`, gaps included
 /// - `progress_is_none_until_something_new_is_finished`
-/// - `finished_records_are_not_run_again`: what `assign` was told is done
+/// - `finished_records_are_not_run_again`
 /// - `stale_claims_are_ignored`: in `admit`, `committed`, `progress`, `revoke`
 /// - `a_drain_starts_nothing_and_reports_when_it_is_done`
 /// - `a_fence_forgets_the_claim_and_its_late_verdicts_change_nothing`
 /// - `a_returning_partition_waits_for_the_old_turn_of_each_group`
-/// - `a_stale_turn_id_is_ignored`: generational ids
+/// - `a_stale_turn_id_is_ignored`
 /// - `the_window_bounds_what_is_held`: records and bytes
-/// - `a_group_over_its_share_is_loaded_again_in_order`: where bodies may be dropped
-/// - `a_record_that_is_gone_is_passed_over`: it is terminal, its group goes on
-/// - `a_turn_of_several_records_is_consecutive_and_of_one_scope`: where turns have several
+/// - `a_group_over_its_share_is_loaded_again_in_order`, if bodies can be dropped
+/// - `a_record_that_is_gone_is_passed_over`
+/// - `a_turn_of_several_records_is_consecutive_and_of_one_scope`, if turns are batched
 /// - `a_partial_verdict_keeps_the_rest_in_order`
-/// - `progress_never_outgrows_its_limit`: where it can be given one
-/// - `a_claim_says_that_its_progress_is_full`: there, too
+/// - `progress_never_outgrows_its_limit`, if it has one
+/// - `a_claim_says_that_its_progress_is_full`, likewise
 /// - `a_record_that_is_to_be_moved_comes_once_as_a_divert_and_its_group_goes_on`
 /// - `a_record_that_is_to_be_moved_runs_again_only_under_another_claim`
 /// - `explain_names_the_head_and_its_state`, its attempts and the number of records
-/// - `agrees_with_the_model`: random steps beside a naive model, the seed printed
+/// - `agrees_with_the_model`: compares random steps with a naive model, and prints the seed
 pub trait GroupExecutor: Send {
-    /// A partition is ours from `progress` on. Replaces any older claim of the partition, as
-    /// [`revoke`](Self::revoke) with [`Revoke::Fence`] would.
+    /// Starts a claim on a partition, resuming from `progress`. An older claim of the partition is
+    /// fenced, as by [`revoke`](Self::revoke) with [`Revoke::Fence`].
     fn assign(&mut self, claim: Claim, progress: &Progress, now: Instant);
 
-    /// Records have come, ascending and from where the claim's reading stands, or one body that
-    /// [`Next::Load`] asked for (an offset that is waited for is never taken as new). Records of
-    /// a stale claim and finished ones are dropped.
+    /// Adds records: either new ones, ascending from the claim's fetch position, or the answer to a
+    /// [`Next::Load`], which is never treated as new. Finished records and records of a stale claim
+    /// are dropped.
     ///
-    /// Everything below the chunk's `next` has been delivered or does not exist. So a chunk without
-    /// records that moves `next` is new [`progress`](Self::progress) once nothing below it is
-    /// unfinished: a position that only passes a gap is to be committed too.
+    /// Every offset below the chunk's `next` has been delivered or does not exist. An empty chunk
+    /// that advances `next` therefore advances [`progress`](Self::progress) too, once everything
+    /// below it is finished.
     fn admit(&mut self, claim: Claim, chunk: Chunk, now: Instant);
 
-    /// What to do now. Call it until it says [`Next::Idle`], or until there is no place to run.
+    /// Returns the next action. Call it until it returns [`Next::Idle`] or the concurrency limit is
+    /// reached.
     fn next(&mut self, now: Instant) -> Next;
 
-    /// An open turn has ended. Unknown ids are ignored.
+    /// Ends an open turn. Unknown ids are ignored.
     ///
-    /// A verdict that leaves records over (`terminal` is less than the turn has) never loses them:
-    /// they stay the head of their group, whatever `rest` says. With [`Rest::Nothing`], which ought
-    /// not to be, they run again at once, uncounted.
+    /// Records beyond `verdict.terminal` stay at the head of their group, whatever `verdict.rest`
+    /// says. With [`Rest::Nothing`], they run again immediately and no attempt is counted.
     fn complete(&mut self, id: TurnId, verdict: Verdict, now: Instant) -> Completed;
 
-    /// The record at `offset` that [`Next::Load`] asked for is not in the log any more (trimmed
-    /// since): it becomes terminal without a turn, and its group goes on at the next record.
-    /// Stale claims, and offsets that are not being loaded, are ignored; a body that comes all the
-    /// same is dropped like any old record.
+    /// Reports that the record requested by a [`Next::Load`] has been deleted from the log. It
+    /// becomes terminal without a turn, and its group continues. Stale claims and offsets that are
+    /// not being loaded are ignored. If the record arrives later, it is dropped.
     ///
-    /// Nobody ran the record: whoever calls this counts it, and says so.
+    /// The handler never saw the record, so the caller must count and report it.
     fn gone(&mut self, claim: Claim, offset: Offset, now: Instant) -> Completed;
 
-    /// Keeps a group from running, or lets it go (`None`). A running turn ends as it will.
+    /// Holds a group, or releases it with `None`. An open turn is not affected.
     ///
-    /// A hold is the group's and not its records': it works on a group of which nothing is here
-    /// yet, and lasts until it is let go, also while the group is empty, and across fences and new
-    /// claims of the partition. A [`Blocked`](Hold::Blocked) group starts nothing; a
-    /// [`Parked`](Hold::Parked) or [`Cascading`](Hold::Cascading) one comes as [`Next::Divert`], from its
-    /// head on and in order, one record a turn or several, however many a turn may run. Once let go,
-    /// the group goes on at its head.
+    /// A hold belongs to the group and lasts until it is released: while the group has no records,
+    /// and across fences and new claims. A [`Blocked`](Hold::Blocked) group starts no turn. The
+    /// records of a [`Parked`](Hold::Parked) or [`Cascading`](Hold::Cascading) group are returned
+    /// in order as [`Next::Divert`], possibly several at a time regardless of the batch size. A
+    /// released group continues at its head.
     fn hold(&mut self, scope: &Scope, how: Option<Hold>);
 
-    /// Gives a partition up. Returns how many turns of the claim are still open.
+    /// Gives up a claim. Returns the number of its turns that are still open.
     fn revoke(&mut self, claim: Claim, how: Revoke) -> usize;
 
-    /// A snapshot of what is finished, or `None` if that is no more than what was `committed`.
-    /// A drained claim answers until it is fenced.
+    /// Returns what is finished, or `None` if nothing has changed since the last
+    /// [`committed`](Self::committed) snapshot. A drained claim reports progress until it is
+    /// fenced.
     fn progress(&mut self, claim: Claim) -> Option<Progress>;
 
-    /// This snapshot is durable.
+    /// Reports that a snapshot from [`progress`](Self::progress) is durable.
     fn committed(&mut self, claim: Claim, progress: &Progress);
 
-    /// A claim whose window has moved: how much it may have delivered *in total* since it was
-    /// assigned (finished records it skipped count as delivered). Totals only grow, so an old
-    /// answer that is applied late does no harm. `None` when nothing has moved.
+    /// Returns a claim whose read window has grown, or `None` if there is none.
+    ///
+    /// The budget is the *total* that may be delivered since the claim was assigned, including
+    /// records that were dropped as already finished. Totals only grow, so applying an old one late
+    /// is harmless.
     fn credit(&mut self) -> Option<(Claim, Budget)>;
 
-    /// Whether the progress of the claim is about as long as it may be, and something waits for that,
-    /// to run or to be read. It stays so until some of the first unfinished records are terminal. Never
-    /// where progress has no limit, or for a stale claim.
+    /// Whether turns or reads of the claim are waiting because its progress is near the size limit.
+    /// This lasts until some of the oldest unfinished records are terminal. It is `false` for a
+    /// stale claim, and if progress has no limit.
     fn is_full(&self, claim: Claim) -> bool;
 
     /// Whether reading must wait in all partitions, even those whose windows are open.
@@ -134,10 +151,10 @@ pub trait GroupExecutor: Send {
         false
     }
 
-    /// Why the group is where it is; `None` if nothing of it is here.
+    /// Describes the group's current state; `None` if it has no records and no open turn.
     fn explain(&self, scope: &Scope) -> Option<Explain>;
 
-    /// Counts for gauges and for tests at rest. Cheap.
+    /// Returns the current counts. Must be cheap: it feeds gauges.
     fn load(&self) -> Load;
 
     /// The claim's part of [`Load::held`]. With `None`, the default, the consumer assumes that records
@@ -228,30 +245,30 @@ impl<E: GroupExecutor + ?Sized> GroupExecutor for Box<E> {
     }
 }
 
-/// What an executor wants done.
+/// An action that [`GroupExecutor::next`] asks the caller to perform.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Next {
-    /// Run this turn and `complete` it.
+    /// Run the handler for this turn, then call [`complete`](GroupExecutor::complete).
     Run(Turn),
-    /// Move this turn, do not run it: it is the head of a parked or cascading group, perhaps with those
-    /// right behind it, or the one record that [`Rest::Divert`] told of. `complete` says how many of them
-    /// were moved.
+    /// Write the turn's records to a dead-letter or park log instead of running them, then report
+    /// how many were written to [`complete`](GroupExecutor::complete). They are the first records
+    /// of a parked or cascading group, or the single record of a [`Rest::Divert`].
     Divert(Turn),
-    /// Read this one record again and `admit` it: its body was dropped to save memory. If it is
-    /// not there any more, say [`gone`](GroupExecutor::gone).
+    /// Read this record again and [`admit`](GroupExecutor::admit) it: its body was dropped to save
+    /// memory. If the log no longer has it, call [`gone`](GroupExecutor::gone).
     Load {
-        /// Under this claim.
+        /// The claim that needs the record.
         claim: Claim,
         /// The record's offset.
         offset: Offset,
     },
-    /// Commit this claim's progress now and say `committed`: the executor waits for it.
+    /// Commit this claim's progress now, then call [`committed`](GroupExecutor::committed). The
+    /// executor is waiting for it.
     Commit(Claim),
-    /// Nothing to run before `until`, or before something else happens.
+    /// Nothing can run until `until`, or until another call changes the state.
     Idle {
-        /// When the first group that waits for a moment (a back-off, lingering,
-        /// an interval) may run.
+        /// The earliest deadline, such as the end of a back-off, linger or group interval.
         until: Option<Instant>,
     },
 }
@@ -261,19 +278,19 @@ pub enum Next {
 pub struct Verdict {
     /// How many leading records of the turn became terminal.
     pub terminal: u32,
-    /// What happens to the rest.
+    /// What happens to the remaining records.
     pub rest: Rest,
 }
 
 impl Verdict {
-    /// Every record of a turn of `records` is terminal.
+    /// All `records` records of the turn are terminal.
     #[must_use]
     pub const fn done(records: u32) -> Self {
         Self { terminal: records, rest: Rest::Nothing }
     }
 
-    /// None is; try again then. `counted` is false for what was no attempt of the handler's
-    /// (cancelled, released).
+    /// No record is terminal; retry at `at`. `counted` is `false` if the turn does not count as an
+    /// attempt, because it was cancelled or released.
     #[must_use]
     pub const fn again(at: Instant, counted: bool) -> Self {
         Self { terminal: 0, rest: Rest::Again { at, counted } }
@@ -284,39 +301,36 @@ impl Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Rest {
-    /// There are none. If there are after all, they run again at once, and that was no attempt.
+    /// No records remain. If some do, they run again immediately and no attempt is counted.
     Nothing,
     /// They run again, in order, not before `at`.
     Again {
-        /// The earliest moment.
+        /// The earliest time of the retry.
         at: Instant,
-        /// Whether this was an attempt.
+        /// Whether the turn counts as an attempt.
         counted: bool,
     },
-    /// They stay at the head of their group, which is blocked until it is let go. That was an
-    /// attempt: the head's next turn has the next number.
+    /// They stay at the head of their group, which is [blocked](Hold::Blocked) until it is
+    /// released. The turn counts as an attempt.
     Hold,
-    /// The first of them is moved away and not run again: it comes as [`Next::Divert`], alone, with the
-    /// attempts that it had, before anything else of its group. Those behind it run then, in order.
-    /// That was an attempt.
+    /// The first of them is returned alone as a [`Next::Divert`], with its attempt count, before
+    /// anything else of its group. The others then run in order. The turn counts as an attempt.
     ///
-    /// It comes at once, whatever the group would wait for before it runs; only a
-    /// [`Blocked`](Hold::Blocked) group keeps it until it is let go. While it is not terminal it never
-    /// runs again under this claim: whatever `rest` the verdict on its divert has, it comes as a divert
-    /// again (after [`Again`](Self::Again), not before that moment). The next claim knows nothing of it,
-    /// and runs it.
+    /// The divert starts immediately, unless the group is [blocked](Hold::Blocked). The record
+    /// never runs again under this claim: if the divert leaves it unfinished, it is diverted again
+    /// (after [`Again`](Self::Again), at the given time). A later claim runs it normally.
     Divert,
 }
 
-/// Why a group is kept from running.
+/// Why a group's records do not run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Hold {
-    /// Waits for a person.
+    /// The group waits until an operator or the application releases it.
     Blocked,
-    /// Its records move to a park log.
+    /// Its records are written to a park log.
     Parked,
-    /// Its records follow a dead one to the dead-letter log.
+    /// Its records follow a failed one to the dead-letter log.
     Cascading,
 }
 
@@ -324,24 +338,23 @@ pub enum Hold {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Revoke {
-    /// Start nothing more, let running turns end; their verdicts count.
+    /// Start no new turns. Open turns finish, and their verdicts count.
     Drain,
-    /// At once: forget the claim. A turn that still runs keeps its group shut until it ends, but
-    /// its verdict changes no progress.
+    /// Drop the claim immediately. An open turn blocks its group until it ends, but its verdict
+    /// changes no progress.
     Fence,
 }
 
-/// What a completion changed, or a record that is [`gone`](GroupExecutor::gone).
+/// The effects of [`GroupExecutor::complete`] or [`GroupExecutor::gone`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Completed {
-    /// A turn can start that could not before: [`next`](GroupExecutor::next) would not be idle. An
-    /// executor may say so whenever `next` would not be idle, but never keeps it to itself: after
-    /// an idle `next`, a completion that is not `runnable` leaves it idle. A [`Next::Commit`] is no
-    /// turn: one may be wanted after whatever `progressed`.
+    /// Whether a turn can start now. It must be `true` if the call made a turn available while
+    /// [`next`](GroupExecutor::next) was idle, and may be `true` whenever one is available. A
+    /// [`Next::Commit`] is not a turn, and may follow any call that `progressed`.
     pub runnable: bool,
-    /// Progress moved.
+    /// Whether the progress changed.
     pub progressed: bool,
-    /// That was the last open turn of a draining claim.
+    /// The draining claim whose last open turn this was, if any.
     pub drained: Option<Claim>,
 }
 
@@ -357,26 +370,26 @@ pub struct Load {
     pub held: Budget,
 }
 
-/// Why a group is where it is.
+/// The current state of a group, for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Explain {
     /// The claim under which its head was read.
     pub claim: Claim,
-    /// The head: the record that everything else of the group waits for.
+    /// The offset of its first unfinished record, which all its other records wait for.
     pub head: Offset,
     /// What the head is doing.
     pub state: GroupState,
-    /// Since when.
+    /// When it entered that state.
     pub since: Instant,
-    /// Attempts of the head so far, the running one included.
+    /// The head's attempts so far, including a running one.
     pub attempts: u32,
-    /// Records of the group here, the head included.
+    /// The number of its admitted, unfinished records, including the head.
     pub records: usize,
 }
 
 impl Explain {
-    /// For executors.
+    /// Creates an explanation, for implementations of [`GroupExecutor`].
     #[must_use]
     pub const fn new(
         claim: Claim,
@@ -390,40 +403,41 @@ impl Explain {
     }
 }
 
-/// One line for a person: "backing off for 63 ms more, 1200 ms so far, attempt 2, at offset 14 of
-/// partition 0 (epoch 3), 5 records here".
+/// Formats one line, such as "backing off for another 63 ms, 1200 ms in this state, attempt 2, at
+/// offset 14 of partition 0 (epoch 3), 5 unfinished records". The wording is not stable.
 impl fmt::Display for Explain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let now = Instant::now();
         match self.state {
-            GroupState::Ready => f.write_str("waiting for a free place")?,
+            GroupState::Ready => f.write_str("waiting for a concurrency slot")?,
             GroupState::Aside => {
-                f.write_str("waiting for room in the progress of its partition")?;
+                f.write_str("waiting because the partition's progress is at its size limit")?;
             }
             GroupState::Running => f.write_str("running")?,
-            GroupState::Shut => f.write_str("waiting for a turn of an earlier claim to end")?,
+            GroupState::Shut => f.write_str("waiting for a turn from an earlier claim to end")?,
             GroupState::BackingOff { until } => {
                 let left = until.saturating_duration_since(now).as_millis();
-                write!(f, "backing off for {left} ms more")?;
+                write!(f, "backing off for another {left} ms")?;
             }
             GroupState::Lingering { until } => {
                 let left = until.saturating_duration_since(now).as_millis();
-                write!(f, "lingering for more records, {left} ms more")?;
+                write!(f, "waiting up to {left} ms to fill a batch")?;
             }
             GroupState::Paced { until } => {
                 let left = until.saturating_duration_since(now).as_millis();
-                write!(f, "keeping its interval for {left} ms more")?;
+                write!(f, "waiting {left} ms for the group interval")?;
             }
-            GroupState::Loading => f.write_str("being read again")?,
+            GroupState::Loading => f.write_str("waiting for the record to be read again")?,
             GroupState::Committing => f.write_str("waiting for a commit")?,
             GroupState::Held(Hold::Blocked) => f.write_str("blocked")?,
             GroupState::Held(Hold::Parked) => f.write_str("parked")?,
             GroupState::Held(Hold::Cascading) => f.write_str("cascading")?,
         }
         let since = now.saturating_duration_since(self.since).as_millis();
+        let s = if self.records == 1 { "" } else { "s" };
         write!(
             f,
-            ", {since} ms so far, attempt {}, at offset {} of {}, {} records here",
+            ", {since} ms in this state, attempt {}, at offset {} of {}, {} unfinished record{s}",
             self.attempts, self.head, self.claim, self.records
         )
     }
@@ -433,34 +447,33 @@ impl fmt::Display for Explain {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupState {
-    /// Waiting for a free place.
+    /// Ready to run, and waiting for a concurrency slot.
     Ready,
-    /// Waiting for room in the progress of its partition, which is as long as its store can keep.
+    /// Waiting because its partition's progress is at the store's size limit.
     Aside,
     /// Its turn is open.
     Running,
-    /// A turn of an earlier claim is still open: the group waits for it.
+    /// Waiting for a turn from an earlier claim (a zombie) to end.
     Shut,
     /// Waiting for its back-off to end.
     BackingOff {
         /// When it ends.
         until: Instant,
     },
-    /// Waiting for more records of the group, or for this moment.
+    /// Waiting for more records to fill a batch.
     Lingering {
-        /// When it starts with what there is.
+        /// When the turn starts even if the batch is not full.
         until: Instant,
     },
-    /// Waiting for the interval between two turns of the group to pass.
+    /// Waiting for the minimum interval between two turns of the group.
     Paced {
-        /// When it has passed.
+        /// When the interval ends.
         until: Instant,
     },
-    /// Waiting for its body to be read again.
+    /// Waiting for the record to be read from the log again.
     Loading,
-    /// Waiting until what ran before it in its partition is durable: the executor asked for a
-    /// [`Commit`](Next::Commit).
+    /// Waiting for a [commit](Next::Commit) of the records that ran before it in its partition.
     Committing,
-    /// Kept from running.
+    /// Blocked, parked or cascading.
     Held(Hold),
 }

@@ -1,29 +1,29 @@
-//! The declared order.
+//! The ordering modes.
 
-/// Which records wait for each other: what a scope is.
+/// Which records must be processed in order.
 ///
-/// Three modes, one code path: the mode says which lane a record's key has, and nothing else
-/// differs. The narrower the order, the more runs side by side.
+/// Records of one *scope* run one after another, and different scopes run concurrently.
 ///
-/// | order | one scope is | side by side |
+/// | Mode | One scope is | Concurrency is limited by |
 /// |---|---|---|
 /// | [`PerGroup`](Self::PerGroup) | a key in a partition | the active groups |
 /// | [`PerPartition`](Self::PerPartition) | a partition | the partitions |
 /// | [`Unordered`](Self::Unordered) | a record | the records |
 ///
-/// A *global* order is [`PerPartition`](Self::PerPartition) over a log of one partition; it costs
-/// all parallelism.
+/// For a global order, use [`PerPartition`](Self::PerPartition) on a log with one partition.
+/// Nothing then runs concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Order {
-    /// Records of one key in order, keys side by side.
+    /// Records with the same key run in order; different keys run concurrently. The default.
     #[default]
     PerGroup,
-    /// All records of a partition in order, whatever their keys, absent ones included. A turn of
-    /// several records may mix keys. Any [`Scope`](crate::Scope) of the partition names it.
+    /// All records of a partition run in order, with or without a key. A turn of several records
+    /// may mix keys. Any [`Scope`](crate::Scope) of the partition refers to the whole partition.
     PerPartition,
-    /// Each record by itself, as absent keys under [`AbsentKey::Spread`](crate::AbsentKey::Spread).
-    /// No [`Scope`](crate::Scope) names a single one, so they cannot be held or explained; letting
-    /// any scope of the partition go lets all its blocked records go.
+    /// Records run in any order, like keyless records under
+    /// [`AbsentKey::Spread`](crate::AbsentKey::Spread). No [`Scope`](crate::Scope) refers to a
+    /// single record, so records cannot be held or explained. Releasing any scope of a partition
+    /// releases all its blocked records.
     Unordered,
 }

@@ -1,4 +1,4 @@
-//! One execution of the handler.
+//! Turns, their ids and their scopes.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -8,17 +8,18 @@ use crate::types::{
     RecordId, Sequence, Stored,
 };
 
-/// What a chain is keyed by: a group inside a partition of a log. Identity is the key's bytes,
-/// never a hash. Under another declared [`Order`](crate::Order) than per group, a scope names what
-/// is said there.
+/// The unit of ordering: a group within a partition of a log. Keys are compared by their bytes,
+/// never by a hash. [`Order`](crate::Order) describes what a scope refers to in the other ordering
+/// modes.
 ///
-/// A record with an absent key has no group; its scope is the partition's absent key
-/// ([`AbsentKey::Serial`](crate::AbsentKey)) or it has none at all ([`AbsentKey::Spread`](crate::AbsentKey)).
+/// Records without a key share the scope with key `None` under
+/// [`AbsentKey::Serial`](crate::AbsentKey::Serial). Under
+/// [`AbsentKey::Spread`](crate::AbsentKey::Spread), no `Scope` refers to them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Scope {
-    /// Where.
+    /// The log and partition.
     pub partition: PartitionId,
-    /// Which group; `None` for records without a key.
+    /// The group's key; `None` for records without a key.
     pub key: Option<GroupKey>,
 }
 
@@ -38,21 +39,21 @@ impl fmt::Display for Scope {
     }
 }
 
-/// Names an open turn. Generational: the id of a turn that has ended is never mistaken for a
-/// later one.
+/// Identifies an open turn. The generation distinguishes it from earlier turns with the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TurnId {
-    /// A place in the executor, used again. Below 2^31: the consumer has higher ones of its own.
+    /// A reusable slot in the executor. Must be below 2^31: the consumer reserves higher values for
+    /// redrives.
     pub index: u32,
-    /// How often the place was used before.
+    /// How many times the slot was used before.
     pub generation: u32,
 }
 
-/// One execution of the handler for the head record of a group, or its next few.
+/// One handler invocation: the next record of a group, or its next few records.
 ///
-/// The default executor gives one record a turn unless it was told
-/// [otherwise](crate::ChainsOptions::batch), so a handler that looks at [`record`](Self::record)
-/// alone misses nothing.
+/// A turn has one record unless [batching](crate::ChainsOptions::batch) is enabled. Accessors such
+/// as [`record`](Self::record) and [`payload`](Self::payload) refer to the first record, the
+/// *head*; a batch handler uses [`records`](Self::records).
 #[derive(Clone, Debug)]
 pub struct Turn {
     id: TurnId,
@@ -63,7 +64,7 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// For executors. `records` must not be empty.
+    /// Creates a turn, for executors and tests. `records` must not be empty.
     #[must_use]
     pub const fn new(
         id: TurnId,
@@ -80,7 +81,7 @@ impl Turn {
         self.log = log;
     }
 
-    /// The same turn with its head record alone: the others run again when it has ended.
+    /// Keeps only the head record. The others run again after the turn ends.
     #[must_use]
     pub(crate) fn into_head(self) -> Self {
         match self.records {
@@ -89,25 +90,25 @@ impl Turn {
         }
     }
 
-    /// Its name while it is open.
+    /// The turn's id, unique among open turns.
     #[must_use]
     pub const fn id(&self) -> TurnId {
         self.id
     }
 
-    /// The right under which it runs.
+    /// The claim under which the turn runs.
     #[must_use]
     pub const fn claim(&self) -> Claim {
         self.claim
     }
 
-    /// Where its records come from.
+    /// The log and partition of its records.
     #[must_use]
     pub const fn partition(&self) -> PartitionId {
         self.claim.partition
     }
 
-    /// The ownership generation: hand it to a fencing sink with every effect.
+    /// The claim's epoch. Pass it with every write to a sink that fences older owners.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.claim.epoch
@@ -119,27 +120,29 @@ impl Turn {
         self.record().key()
     }
 
-    /// Which attempt this is, from 1. A turn that was cancelled or released does not count.
+    /// The attempt number, starting at 1. Cancelled and released turns are not counted.
     #[must_use]
     pub const fn attempt(&self) -> u32 {
         self.attempt.get()
     }
 
-    /// Whether its record comes back from a dead-letter or park log, for the first time or again after a
-    /// failure. Progress has passed such a record long ago: whoever asks a table of finished offsets
-    /// whether it is new is told that it is not.
+    /// Whether the record is being redriven from a dead-letter or park log, including retries of a
+    /// redrive.
+    ///
+    /// The committed progress already covers such a record, so deduplicating by committed offset
+    /// would wrongly drop it.
     #[must_use]
     pub const fn is_redriven(&self) -> bool {
         self.id.index >= Self::REDRIVEN
     }
 
-    /// Turns of what comes back have ids of their own.
+    /// The lowest [`TurnId::index`] of a redriven turn.
     pub(crate) const REDRIVEN: u32 = 1 << 31;
 
     /// The head record.
     ///
     /// # Panics
-    /// If an executor made a turn without records, which is a bug there.
+    /// Panics if the turn was created without records.
     #[must_use]
     pub fn record(&self) -> &Stored {
         &self.records.as_slice()[0]
@@ -184,14 +187,14 @@ impl Turn {
         self.record().headers()
     }
 
-    /// All its records: consecutive ones of one scope, each with its own offset. Their keys are
-    /// equal, unless the declared [`Order`](crate::Order) is per partition.
+    /// All records of the turn: consecutive records of one scope, in offset order. They have the
+    /// same key, except under [`Order::PerPartition`](crate::Order::PerPartition).
     #[must_use]
     pub const fn records(&self) -> &[Stored] {
         self.records.as_slice()
     }
 
-    /// The same records, each as a turn of its own.
+    /// Splits the turn into one turn per record.
     pub(crate) fn singly(self) -> Singly {
         let Self { id, claim, attempt, log, records } = self;
         Singly { id, claim, attempt, log, records: records.into_iter() }
@@ -213,7 +216,7 @@ impl Iterator for Singly {
 
     fn next(&mut self) -> Option<Turn> {
         let record = self.records.next()?;
-        // Only the head was ever tried before.
+        // Only the head can have earlier attempts.
         let attempt = std::mem::replace(&mut self.attempt, NonZeroU32::MIN);
         let Self { id, claim, log, .. } = *self;
         Some(Turn { id, claim, attempt, log, records: OneOrMany::One(record) })

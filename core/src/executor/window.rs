@@ -1,4 +1,4 @@
-//! Which delivered records of a claim are finished.
+//! Tracks which delivered records of a claim are finished.
 
 use std::collections::VecDeque;
 
@@ -6,21 +6,21 @@ use bytes::Bytes;
 
 use crate::types::{Offset, Progress, Ranges};
 
-/// Delivered-but-unfinished offsets of one claim.
+/// Tracks the delivered, unfinished offsets of one claim and computes its [`Progress`]. A building
+/// block for implementations of [`GroupExecutor`](crate::GroupExecutor).
 ///
-/// Only *unfinished* records take memory: they form an ordered linked list, a finished one is
-/// unlinked, and what is finished is the space between the links. One stuck record with a million
-/// finished ones behind it is two numbers.
+/// Only unfinished records take memory. They form an ordered linked list, and the finished ranges
+/// are the spaces between its nodes. One stuck record followed by a million finished ones takes one
+/// node.
 ///
 /// ```text
-///  delivered    10  11  12      15  16  17  18      20 .. 23      read on at 24
+///  delivered    10  11  12      15  16  17  18      20 .. 23      fetch position 24
 ///  unfinished   10              15              (nothing)
 ///  snapshot     next 10, done 11..15, 16..24
 /// ```
 ///
-/// A gap is nothing that could be unfinished: finished ranges that have only a gap between them
-/// are one range, and no range begins or ends because of a gap. Gaps alone make no range, so a log
-/// full of them (transaction markers) costs nothing.
+/// Offsets that do not exist, such as Kafka transaction markers, cost nothing: they never create or
+/// split a finished range.
 ///
 /// ```
 /// use procession_core::{Offset, OffsetWindow, Progress};
@@ -41,27 +41,27 @@ pub struct OffsetWindow {
     first: u32,
     last: u32,
     unfinished: u32,
-    /// The fetch position: everything delivered lies below.
+    /// The fetch position: all delivered offsets are below it.
     next: Offset,
-    /// Something finished lies between the last node and the fetch position.
+    /// Whether there is a finished record between the last node and the fetch position.
     done_above: bool,
-    /// How many finished ranges lie above the first node and below the fetch position.
+    /// The number of finished ranges between the first node and the fetch position.
     ranges: usize,
-    /// What was finished before the claim, from the fetch position on.
+    /// Ranges from the fetch position on that were finished before the claim.
     ahead: VecDeque<(Offset, Offset)>,
     marks: Bytes,
     version: u64,
 }
 
-/// What finishing a record does to the encoding of the progress, whatever else is finished by then.
+/// How finishing a record changes the number of finished ranges, whatever else finishes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// May make a range of its own.
+    /// May add a range.
     Adds,
-    /// Lengthens a range; there are as many as before.
+    /// Extends an existing range.
     Extends,
-    /// It is the first that is unfinished, or the only one between two ranges: there is less to
-    /// write down.
+    /// Adds no range and may remove one: it is the first unfinished record, or the only one between
+    /// two ranges.
     Shrinks,
 }
 
@@ -71,7 +71,7 @@ const DONE_BELOW: u32 = 1 << 31;
 #[derive(Clone, Copy, Debug)]
 struct Node {
     offset: Offset,
-    /// The previous node; the top bit says that something finished lies between it and this one.
+    /// The previous node. The top bit is set if there is a finished record between the two.
     prev_and_done: u32,
     next: u32,
 }
@@ -91,7 +91,7 @@ impl Node {
 }
 
 impl OffsetWindow {
-    /// Starts where `progress` stands; nothing is delivered yet.
+    /// Creates a window that resumes from `progress`, with nothing delivered.
     #[must_use]
     pub fn new(progress: &Progress) -> Self {
         Self {
@@ -109,12 +109,12 @@ impl OffsetWindow {
         }
     }
 
-    /// The record at `offset` is delivered: returns its slot, a small number that is used again
-    /// after [`finish`](Self::finish). `None` if it is below the fetch position, or was finished
-    /// before the claim.
+    /// Registers the record at `offset` as delivered and returns its slot, a small index that is
+    /// reused after [`finish`](Self::finish). Returns `None` if the offset is below the fetch
+    /// position or was finished before the claim.
     ///
     /// # Panics
-    /// If 2^31 - 1 records are unfinished.
+    /// Panics if 2^31 - 1 records are already unfinished.
     pub fn deliver(&mut self, offset: Offset) -> Option<u32> {
         if offset < self.next {
             return None;
@@ -138,7 +138,8 @@ impl OffsetWindow {
         Some(slot)
     }
 
-    /// Everything below `next` was delivered, or does not exist. Never goes back.
+    /// Moves the fetch position to `next`: every lower offset was delivered or does not exist. A
+    /// lower position is ignored.
     pub fn advance(&mut self, next: Offset) {
         if next <= self.next {
             return;
@@ -154,8 +155,8 @@ impl OffsetWindow {
         }
     }
 
-    /// The record in `slot` is finished. The slot must be one that [`deliver`](Self::deliver) gave
-    /// and that is not finished yet.
+    /// Marks the record in `slot` as finished. The slot must come from [`deliver`](Self::deliver)
+    /// and be unfinished; any other slot panics or corrupts the window.
     pub fn finish(&mut self, slot: u32) {
         let node = self.nodes[slot as usize];
         let (prev, next) = (node.prev(), node.next);
@@ -170,8 +171,8 @@ impl OffsetWindow {
         if node.done_below() {
             self.ranges -= 1;
         }
-        // Above the first unfinished record it joins the range above it, or becomes one; below,
-        // the watermark takes the whole range in.
+        // The first unfinished record moves the watermark past the range above it. Any other record
+        // joins that range or starts one.
         let done = prev != NIL;
         let was = match next {
             NIL => std::mem::replace(&mut self.done_above, done),
@@ -199,26 +200,26 @@ impl OffsetWindow {
         }
     }
 
-    /// Where reading goes on.
+    /// The next offset to read.
     #[must_use]
     pub const fn fetch_position(&self) -> Offset {
         self.next
     }
 
-    /// How many delivered records are unfinished.
+    /// The number of delivered records that are unfinished.
     #[must_use]
     pub const fn unfinished(&self) -> usize {
         self.unfinished as usize
     }
 
-    /// How many finished ranges a snapshot has, or one more.
+    /// The number of finished ranges in a snapshot. May be one too high.
     #[must_use]
     pub fn ranges(&self) -> usize {
         self.ranges + self.ahead.len()
     }
 
-    /// Grows whenever a record is finished or the watermark moves: two snapshots of one version
-    /// say the same of every record.
+    /// A counter that increases when a record finishes or the watermark moves. Snapshots with the
+    /// same version cover the same records.
     #[must_use]
     pub const fn version(&self) -> u64 {
         self.version
@@ -242,7 +243,7 @@ impl OffsetWindow {
         (next != NIL).then_some(next)
     }
 
-    /// What is finished, in a walk over what is not.
+    /// Returns the current progress, in time at most linear in the unfinished records and ranges.
     #[must_use]
     pub fn snapshot(&self) -> Progress {
         let next = self.watermark();
@@ -263,8 +264,8 @@ impl OffsetWindow {
         Progress { next, done, marks: self.marks.clone() }
     }
 
-    /// The slots at which finished ranges end, ascending. Searches from both ends until all are found:
-    /// they lie before a backlog, or behind records that wait, and neither is walked at every commit.
+    /// The slots at which finished ranges end, ascending. Ranges cluster at the ends of the list,
+    /// so searching from both avoids walking a backlog at every commit.
     fn range_ends(&self) -> impl Iterator<Item = u32> {
         let count = self.ranges - usize::from(self.done_above);
         let (mut low, mut high) = (Vec::new(), Vec::new());
@@ -306,13 +307,13 @@ impl OffsetWindow {
         (self.last != NIL).then_some(self.last)
     }
 
-    /// How far everything that a snapshot can name now reaches above its first number.
+    /// The distance from the watermark to the highest offset that a snapshot can contain.
     pub(super) fn span(&self) -> u64 {
         let end = self.ahead.back().map_or(self.next, |(_, to)| self.next.max(*to));
         end.get() - self.watermark().get()
     }
 
-    /// Drops what was finished beforehand and ends at or below `position`.
+    /// Drops the previously finished ranges that end at or below `position`.
     fn pass(&mut self, position: Offset) {
         while self.ahead.front().is_some_and(|(_, to)| *to <= position) {
             self.ahead.pop_front();
@@ -329,7 +330,10 @@ impl OffsetWindow {
 
     fn allot(&mut self, node: Node) -> u32 {
         if self.free == NIL {
-            assert!(self.nodes.len() < NIL as usize, "2^31 - 1 unfinished records in one claim");
+            assert!(
+                self.nodes.len() < NIL as usize,
+                "a claim cannot hold more than 2^31 - 1 records"
+            );
             self.nodes.push(node);
             return self.nodes.len() as u32 - 1;
         }

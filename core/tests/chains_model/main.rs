@@ -86,7 +86,7 @@ struct Waiting {
     offset: u64,
     attempts: u32,
     body: bool,
-    /// It is to be moved away.
+    /// It must be diverted.
     diverted: bool,
 }
 
@@ -130,7 +130,7 @@ struct World {
     /// When the executor said that there is nothing to run, if nothing was done since.
     idle_at: Option<Instant>,
     now: Instant,
-    /// The last moment that the executor was told.
+    /// The last time passed to the executor.
     told: Instant,
     logs: Vec<Vec<Stored>>,
     durable: Vec<Progress>,
@@ -313,7 +313,7 @@ impl World {
             _ if group.zombie.is_some() => GroupState::Shut,
             (_, Some(hold)) => GroupState::Held(hold),
             _ if group.loading => GroupState::Loading,
-            // Over, but nobody has asked what to do next.
+            // The deadline has passed, but `next` has not been called since.
             (
                 GroupState::BackingOff { until }
                 | GroupState::Paced { until }
@@ -339,7 +339,7 @@ impl World {
         assert!(explain.since <= self.now, "{}", self.at);
     }
 
-    /// Lets everything go and ends everything: nothing is left.
+    /// Releases every group and ends every turn, which must leave nothing.
     fn come_to_rest(&mut self) {
         self.at.push_str(", coming to rest");
         let held: Vec<Name> = self.groups.keys().cloned().collect();

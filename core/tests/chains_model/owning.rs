@@ -1,4 +1,4 @@
-//! Claims that are taken, given back and superseded; groups that are held and let go.
+//! Models assigning, revoking and replacing claims, and holding and releasing groups.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::{Name, Owned, PARTITIONS, World, Zombie, partition};
 impl World {
     pub(super) fn assign(&mut self) {
         let p = self.rng.usize(0..PARTITIONS);
-        // The executor is told the time before it fences the old claim.
+        // The executor takes the new time before it fences the old claim.
         self.told = self.now;
         if self.owned[p].is_some() {
             self.let_go(p, false);
@@ -130,7 +130,7 @@ impl World {
         }
         self.told = self.now;
         if let Some(owned) = &self.owned[p] {
-            // Nobody waits for this one.
+            // No load is pending for this offset.
             let offset = self.rng.u64(0..owned.fetch + 2);
             if !self.loads.contains(&(owned.claim, offset)) {
                 self.gone(owned.claim, offset, None);

@@ -1,4 +1,4 @@
-//! What may be committed: no more than is finished, and no longer than there is room for.
+//! Checks that progress covers only finished records and fits its size limit.
 
 use std::collections::BTreeSet;
 
@@ -102,7 +102,7 @@ impl World {
             return;
         }
         let (claim, snapshot, done) = self.snapshots.remove(0);
-        // Late answers change nothing that can be seen but how often the same is told again.
+        // Late answers only affect how often the same progress is returned.
         let last = !self.snapshots.iter().any(|(other, ..)| *other == claim);
         self.chains.committed(claim, &snapshot);
         let p = index(claim);

@@ -1,4 +1,4 @@
-//! A log that grows, is read within the credit that was told, and once more where it must be.
+//! Models a growing log that is read within the announced credit, and again for loads.
 
 use procession_core::{
     Budget, Chunk, Claim, Completed, GroupExecutor, Headers, Offset, Record, RoutingEpoch,
@@ -26,7 +26,7 @@ impl World {
         });
     }
 
-    /// A membership reads on, mostly within the credit that it was told.
+    /// Reads on, mostly within the announced credit.
     pub(super) fn admit(&mut self) {
         let p = self.rng.usize(0..PARTITIONS);
         let Some((read, claim)) = self.owned[p].as_ref().map(|owned| (owned.read, owned.claim))

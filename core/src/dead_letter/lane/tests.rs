@@ -1,4 +1,4 @@
-//! A lane in the memory of its owner, and as the next owner reads it.
+//! Tests the index as its owner maintains it and as the next owner loads it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -7,12 +7,12 @@ use super::*;
 use crate::Class;
 use crate::types::{Record, Timestamp};
 
-/// A partition of a log of letters, and what the owner of a lane in it knows.
+/// One partition of a dead-letter log, and its current owner's index.
 struct Post {
     written: Vec<Written>,
     lane: PartitionIndex,
     epoch: Epoch,
-    /// What a sweep has thrown away.
+    /// Letters that a scan discarded or skipped.
     dropped: Vec<Offset>,
 }
 
@@ -29,7 +29,7 @@ fn of(name: &str) -> Whom {
     Whom::Group(group(name))
 }
 
-/// Where the n-th record of a group lies in its log.
+/// The source offset of a group's n-th record.
 fn place(name: &str, n: u64) -> Offset {
     Offset::new(3 * n + u64::from(name.as_bytes()[0] % 3))
 }
@@ -42,13 +42,13 @@ impl Post {
         post
     }
 
-    /// Another member owns the lane from here on.
+    /// Hands the partition to a new owner.
     fn next_owner(&mut self) {
         self.epoch = self.epoch.next().unwrap();
         self.claim();
     }
 
-    /// Claims the lane and reads it, in the steps of `open_lane`.
+    /// Claims the partition and loads its index, in the same steps as the consumer.
     fn claim(&mut self) {
         let mut lane = PartitionIndex::new(Arc::new(origin()));
         let stands =
@@ -97,14 +97,14 @@ impl Post {
         }
     }
 
-    /// This record of the group is moved: after so many attempts, or behind another one (0).
+    /// Diverts a record after `attempts` failures, or behind a predecessor if that is 0.
     fn moved(&mut self, name: &str, record: u64, kind: LetterKind, attempts: u32) -> Offset {
         let at = self.moved_perhaps(name, record, kind, attempts);
         self.lane.add(at, kind, group(name), place(name, record), attempts > 0);
         at
     }
 
-    /// The same, and the owner is not told that the letter was written.
+    /// Writes the letter without adding it to the index, as after a write with an unknown outcome.
     fn moved_perhaps(
         &mut self,
         name: &str,
@@ -132,14 +132,14 @@ impl Post {
         [0, 1, 2].map(|n| self.moved(name, n, LetterKind::Parked, u32::from(n == 0)))
     }
 
-    /// A person writes this, and the owner hears it. Returns the groups that are free by that.
+    /// Writes and applies an operator command. Returns the groups whose hold changed.
     fn order(&mut self, note: ControlRecord) -> Vec<Group> {
         let at = self.note(note.clone());
         self.lane.apply(at, note);
         self.lane.settle()
     }
 
-    /// Reads what was ordered back. Returns what is to run.
+    /// Scans for the requested redrives. Returns the letters to run.
     fn sweep(&mut self) -> Vec<Offset> {
         let Some((sweep, _)) = self.lane.begin_scan() else { return Vec::new() };
         self.read(sweep)
@@ -176,7 +176,7 @@ impl Post {
         kind
     }
 
-    /// What is finished becomes durable. Returns the groups that are home.
+    /// Writes what is finished. Returns the groups whose redrive is complete.
     fn settle(&mut self) -> Vec<Group> {
         let Some((notes, home)) = self.lane.take_unwritten() else { return Vec::new() };
         for note in notes {
@@ -186,7 +186,7 @@ impl Post {
         home
     }
 
-    /// Of each group: how it is kept, how many letters it has, and which is its first record if it waits.
+    /// For each group: its kind, its letter count and, if it is idle, its first record.
     fn known(&self) -> BTreeMap<Group, (LetterKind, u64, Option<u64>)> {
         let first = |group: &Group, held: &Held| {
             let waits = |at: &Offset| match &self.written[at.get() as usize] {
@@ -206,7 +206,7 @@ impl Post {
     }
 }
 
-// ---- What counts -------------------------------------------------------------------------------
+// ---- Validity ----
 
 #[test]
 fn a_group_is_held_by_a_record_that_is_parked_and_not_by_a_dead_one() {
@@ -295,7 +295,7 @@ fn dead_letters_that_come_while_others_are_on_their_way_back_wait_for_another_or
     assert_eq!(post.sweep(), [new]);
 }
 
-/// The order may be heard before the owner knows that the log has the letter.
+/// The command may be read before the letter's write completes.
 #[test]
 fn what_is_ordered_of_letters_that_came_while_others_return_is_done_when_those_are_home() {
     for heard_before in [false, true] {
@@ -345,7 +345,7 @@ fn a_copy_that_its_writer_knew_nothing_of_does_not_come_back_behind_newer_record
     }
 }
 
-// ---- Coming back -------------------------------------------------------------------------------
+// ---- Redrives ----
 
 #[test]
 fn a_group_is_home_when_its_last_letter_is_done_and_that_is_durable() {
@@ -357,7 +357,7 @@ fn a_group_is_home_when_its_last_letter_is_done_and_that_is_durable() {
     assert_eq!(post.settle(), []);
     post.done(&[third]);
     assert!(post.lane.is_busy() && post.lane.holds(&group("a")).is_some());
-    // The log does not take it the first time.
+    // The first write fails.
     let (notes, home) = post.lane.take_unwritten().unwrap();
     assert_eq!(post.lane.put_back(notes, home), []);
     assert_eq!(post.settle(), [group("a")]);
@@ -442,7 +442,7 @@ fn nobody_waits_for_letters_that_are_not_there_any_more() {
     let [_, _, third] = post.parked("a");
     post.order(ControlRecord::Redrive(of("a")));
     let (sweep, _) = post.lane.begin_scan().unwrap();
-    // Retention was faster.
+    // Retention has deleted the letters.
     assert!(post.read(RedriveScan { from: third.after(), ..sweep }).is_empty());
     assert_eq!(post.settle(), [group("a")]);
 }
@@ -474,7 +474,7 @@ fn a_group_that_fails_again_waits_on_from_there_and_attempts_add_up() {
     assert_eq!(post.lane.attempts(second), Some(4));
 }
 
-// ---- Orders ------------------------------------------------------------------------------------
+// ---- Commands ----
 
 #[test]
 fn an_order_that_is_repeated_brings_a_group_back_once() {
@@ -488,7 +488,7 @@ fn an_order_that_is_repeated_brings_a_group_back_once() {
     post.done(&letters);
     assert_eq!(post.settle(), [group("a")]);
     assert!(!post.lane.is_busy());
-    // What is written later was not meant.
+    // The commands do not apply to later letters.
     post.moved("a", 3, LetterKind::Parked, 1);
     for _ in 0..2 {
         assert_eq!(post.sweep(), []);
@@ -529,7 +529,7 @@ fn a_released_group_is_free_until_it_fails_once_more() {
     let mut post = Post::new();
     post.moved("a", 0, LetterKind::Cascaded, 1);
     assert_eq!(post.order(ControlRecord::Release(of("a"))), [group("a")]);
-    // It was on its way when the order came, and holds nothing.
+    // This write was in flight during the release, so it does not hold the group.
     post.moved("a", 1, LetterKind::Cascaded, 0);
     for _ in 0..2 {
         assert_eq!(post.known()[&group("a")], (LetterKind::Dead, 2, Some(0)));
@@ -542,20 +542,20 @@ fn a_released_group_is_free_until_it_fails_once_more() {
     }
 }
 
-// ---- All of it ---------------------------------------------------------------------------------
+// ---- Random walks ----
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Records that fail, orders, sweeps and new owners, as they come.
+/// A random sequence of failures, commands, scans and owner changes.
 struct Walk {
     post: Post,
     random: fastrand::Rng,
     kind: LetterKind,
     /// The next record of each group.
     next: [u64; 3],
-    /// What was read and did not run yet.
+    /// Letters that were scanned and have not run yet.
     back: [VecDeque<Offset>; 3],
-    /// Records that were moved, and those that came back or were thrown away.
+    /// Diverted records, and those that were redriven or discarded.
     moved: BTreeSet<(usize, u64)>,
     gone: BTreeSet<(usize, u64)>,
 }
@@ -584,7 +584,7 @@ impl Walk {
         let together = if follows.is_some() { self.random.u64(1..4) } else { 1 };
         let records = self.next[of]..self.next[of] + together;
         if self.random.u8(..4) == 0 {
-            // The log does not say whether it has them.
+            // The outcome of the write is unknown.
             for record in records.clone() {
                 self.post.moved_perhaps(NAMES[of], record, kind, attempts);
             }
@@ -601,7 +601,7 @@ impl Walk {
         let waits = self.post.lane.group(&group(NAMES[of])).is_some_and(waits);
         self.post.order(match self.random.u8(..4) {
             0 => ControlRecord::Release(self::of(NAMES[of])),
-            // On its way it is not asked for again.
+            // A running redrive is not requested again.
             _ if !waits => return,
             1 => ControlRecord::Discard(self::of(NAMES[of])),
             _ => ControlRecord::Redrive(self::of(NAMES[of])),
@@ -651,8 +651,8 @@ impl Walk {
     }
 }
 
-/// Goal: every letter comes back in order or is thrown away, whoever owns the lane, and the next owner
-/// knows what the last one knew. Method: random walks, at whose end everything is ordered back.
+/// Every letter is redriven in order or discarded, and each owner loads the state of the previous
+/// one. Each random walk ends with a redrive of everything.
 #[test]
 fn no_letter_is_forgotten_or_overtaken_however_often_the_owner_changes() {
     for seed in 0..200 {

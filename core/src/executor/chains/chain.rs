@@ -1,4 +1,4 @@
-//! The live scopes, and how a key finds its own.
+//! Chains, and the hash table that finds them by key.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -11,59 +11,61 @@ use crate::types::{GroupKey, PartitionId};
 use super::clock::Nanos;
 use super::entries::NIL;
 
-/// One live scope: its waiting records, and what its head is doing.
+/// One active scope: its unfinished records and the state of its head.
 ///
-/// A chain without records and without an open turn is removed, unless it must remember that its
-/// group is held, or when its last turn began.
+/// A chain without records or an open turn is removed, unless it has a hold or its interval has not
+/// ended.
 #[derive(Debug)]
 pub(super) struct Chain {
     name: Name,
-    /// Since when it is in `state`.
+    /// When it entered `state`.
     pub(super) since: Nanos,
     hash: u32,
     /// The next chain of its bucket.
     beside: u32,
-    /// The partition's place among the claims.
+    /// The partition's slot in `Claims`.
     pub(super) slot: u32,
-    /// The last of its records, which leads to the first.
+    /// The last entry of its ring, which links to the first.
     pub(super) tail: u32,
     pub(super) len: u32,
-    /// Ready or aside: the neighbours in its queue. Waiting for a moment: which, in two halves. Running or
-    /// shut: `link.0` is the place of the turn. Free: `link.0` is the next free chain.
+    /// The meaning depends on the state, to keep the struct small:
+    /// - ready or aside: its neighbours in the queue;
+    /// - timed: the two halves of the deadline;
+    /// - running or shut: `link.0` is the turn's index;
+    /// - free: `link.0` is the next free chain.
     pub(super) link: (u32, u32),
-    /// Ready: its place in the order of all that became ready. Waiting for a moment: names its
-    /// alarm.
+    /// When ready, its sequence number for ageing. When timed, the id of its timer.
     pub(super) stamp: u32,
     pub(super) state: State,
     pub(super) hold: Option<Hold>,
-    /// The head does not linger: it was in a turn before, or its group was to be moved away.
+    /// The head does not linger, because it is a retry or its group was diverted.
     pub(super) eager: bool,
-    /// The scope of a single record ([`Lane::Own`](super::lane::Lane)), which no look-up finds.
+    /// The scope of a single record, which is not in the hash table.
     loose: bool,
-    /// A long name no longer shares the buffer of the first record.
+    /// A long key has been copied out of the first record's buffer.
     detached: bool,
 }
 
 /// What the head of a chain is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// There is none, or it is blocked, or its body has not been asked for.
+    /// The chain is empty or blocked.
     Waiting,
     /// In a ready queue: to be run, diverted or loaded.
     Ready,
-    /// Could run, if there were room in the progress of its partition: in the queue of its claim.
+    /// Runnable, but over the progress limit: in its claim's set-aside queue.
     Aside,
     /// Its turn is open.
     Running,
     /// A turn of a fenced claim is open.
     Shut,
-    /// Waits for its alarm; without one while it is blocked.
+    /// Waits to retry. Timed states have no timer while the chain is blocked.
     BackingOff,
-    /// The same, for more records to come, or its alarm.
+    /// Waits for more records, or for the linger to end.
     Lingering,
-    /// The same, for its interval to pass; perhaps without a record.
+    /// Waits for the group interval to end. The chain may be empty.
     Paced,
-    /// Its body was asked for.
+    /// A `Load` is pending.
     Loading,
 }
 
@@ -89,12 +91,12 @@ impl Chain {
         matches!(self.hold, Some(Hold::Blocked))
     }
 
-    /// Its records are to be moved away, whatever a verdict said.
+    /// Whether all its records are diverted, because the group is parked or cascading.
     pub(super) const fn is_diverted(&self) -> bool {
         matches!(self.hold, Some(Hold::Parked | Hold::Cascading))
     }
 
-    /// It waits for a moment, with an alarm or, while it is blocked, without.
+    /// Whether it waits for a deadline.
     pub(super) const fn is_timed(&self) -> bool {
         matches!(self.state, State::BackingOff | State::Lingering | State::Paced)
     }
@@ -117,7 +119,7 @@ impl Chain {
         }
     }
 
-    /// The moment that it waits for.
+    /// The deadline of a timed chain.
     pub(super) const fn until(&self) -> Nanos {
         (self.link.0 as u64) << 32 | self.link.1 as u64
     }
@@ -127,11 +129,11 @@ impl Chain {
     }
 }
 
-/// A key, as a chain keeps it: a short one lies in the chain itself, so that a look-up need not
-/// follow a pointer, and no buffer is shared for it.
+/// A chain's key. A short one is stored inline, so a lookup follows no pointer and no buffer is
+/// kept alive.
 #[derive(Debug)]
 enum Name {
-    /// So many bytes of these are the key, or it is absent.
+    /// The first `len` bytes are the key, unless `len` is `ABSENT`.
     Short {
         bytes: [u8; SHORT],
         len: u8,
@@ -145,7 +147,7 @@ const ABSENT: u8 = u8::MAX;
 impl Name {
     const NONE: Self = Self::Short { bytes: [0; SHORT], len: ABSENT };
 
-    /// Writes the key into its place.
+    /// Overwrites the key in place.
     #[inline]
     fn set(&mut self, key: Option<&GroupKey>) {
         if let Self::Long(_) = self {
@@ -177,10 +179,10 @@ impl Name {
     }
 }
 
-/// All chains, and the table that finds them: a list through the chains of each bucket.
+/// A slab of all chains, and a hash table with separate chaining over it.
 ///
-/// The lists run through the chains because most live for one record only: putting one in and
-/// taking it out again is two writes beside what is touched anyway.
+/// The bucket lists are intrusive because most chains live for one record: insertion and removal
+/// then cost two writes to memory that is touched anyway.
 #[derive(Debug)]
 pub(super) struct Groups {
     chains: Vec<Chain>,
@@ -188,7 +190,7 @@ pub(super) struct Groups {
     live: usize,
     /// The first chain of each bucket; a power of two of them.
     buckets: Vec<u32>,
-    /// How many chains the table finds.
+    /// The number of chains in the buckets.
     found: usize,
     hasher: SipHasher13,
 }
@@ -214,7 +216,7 @@ impl Groups {
     pub(super) fn hash(&self, id: PartitionId, key: Option<&GroupKey>) -> u32 {
         let key = self.hasher.hash(key.map_or(&[], |key| key.as_ref()));
         let place = u64::from(id.log.get()) << 32 | u64::from(id.partition.get());
-        // The key's hash is secret, so a known offset per partition gives nothing away.
+        // The key's hash is seeded, so adding a known value per partition reveals nothing.
         let hash = key.wrapping_add(place.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         (hash ^ hash >> 32) as u32
     }
@@ -232,7 +234,7 @@ impl Groups {
         None
     }
 
-    /// A new chain that [`find`](Self::find) finds; there must be none yet.
+    /// Adds a chain to the table. The key must not be present.
     pub(super) fn add(&mut self, hash: u32, slot: u32, key: Option<&GroupKey>, now: Nanos) -> u32 {
         self.found += 1;
         if self.found > self.buckets.len() / 4 * 3 {
@@ -248,7 +250,7 @@ impl Groups {
         index
     }
 
-    /// A new chain for one record that is a scope of its own.
+    /// Adds a chain for a record that is a scope of its own.
     pub(super) fn add_loose(&mut self, slot: u32, now: Nanos) -> u32 {
         let index = self.allot(slot, now);
         let chain = &mut self.chains[index as usize];
@@ -282,13 +284,13 @@ impl Groups {
         }
     }
 
-    /// Thirty-two bits of hash are enough to keep: of a million keys some hundred pairs collide,
-    /// which costs a comparison.
+    /// A 32-bit hash suffices: a million keys have about a hundred colliding pairs, each costing
+    /// one comparison.
     const fn bucket(&self, hash: u32) -> usize {
         hash as usize & (self.buckets.len() - 1)
     }
 
-    /// Twice as many buckets.
+    /// Doubles the number of buckets.
     #[cold]
     fn grow(&mut self) {
         let twice = vec![NIL; self.buckets.len() * 2];
@@ -316,7 +318,7 @@ impl Groups {
         self.live
     }
 
-    /// A place for a chain, with all but its name and what finds it by that.
+    /// Allocates a chain. The caller sets its key and hash links.
     #[inline]
     fn allot(&mut self, slot: u32, now: Nanos) -> u32 {
         self.live += 1;

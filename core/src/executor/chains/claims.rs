@@ -1,4 +1,4 @@
-//! The claims, what each holds, and how much more it may have.
+//! Tracks the claims, divides the budget among them and issues read credit.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -14,11 +14,11 @@ use crate::executor::OffsetWindow;
 const CREDIT_BATCH: Budget = Budget::new(2048, 1 << 20);
 /// Less than that is announced after this delay, so that slow groups cannot stop the reader.
 const CREDIT_DELAY: Nanos = 250_000_000;
-/// So many bytes above the shares never stop reading, however small the budget.
+/// An excess below this never stops reading, however small the budget.
 const EXCESS_BYTES_MIN: u64 = 1 << 20;
 
-/// Every partition that was ever seen, by a number that stays its own; at most as many as the
-/// logs have partitions.
+/// Gives every partition seen so far a stable index, its *slot*. Slots are never freed, so their
+/// number is bounded by the logs' partitions.
 #[derive(Debug)]
 pub(super) struct Claims {
     slots: Vec<Slot>,
@@ -28,7 +28,7 @@ pub(super) struct Claims {
     /// Claims among which the budget is shared: those that are not draining.
     sharing: u64,
     share: Budget,
-    /// Slots whose window has moved far enough to say so.
+    /// Slots with credit to announce.
     news: VecDeque<u32>,
     batch_credit: bool,
     /// Slots whose window has moved by less than a batch, and when they are announced.
@@ -51,7 +51,7 @@ pub(super) enum Excess {
 pub(super) struct Slot {
     pub(super) id: PartitionId,
     pub(super) live: Option<Live>,
-    /// Blocked chains of records that are scopes of their own: nothing names them one by one.
+    /// Blocked standalone chains. No scope refers to them, so they are released together.
     pub(super) blocked_loose: Vec<u32>,
     in_news: bool,
     deferred: bool,
@@ -62,7 +62,7 @@ pub(super) struct Slot {
 pub(super) struct Live {
     pub(super) claim: Claim,
     pub(super) window: OffsetWindow,
-    /// By the window's slots.
+    /// Indexed by the window's slots.
     pub(super) entries: Entries,
     pub(super) draining: bool,
     /// Open turns.
@@ -70,27 +70,27 @@ pub(super) struct Live {
     /// Records in open turns.
     pub(super) running: usize,
     pub(super) room: Room,
-    /// Chains that wait for room.
+    /// Chains that wait because of the progress limit.
     pub(super) aside: Queue,
     /// Chains in the ready queues.
     pub(super) ready: usize,
     /// Records that are not terminal, and the bytes of their bodies.
     pub(super) held: Budget,
-    /// What was delivered since the claim, held or not.
+    /// Everything delivered under this claim, including finished records.
     pub(super) delivered: Budget,
-    /// How many records of its share the claim may hold now, and at least.
+    /// How many records of its share the claim may currently hold, and the minimum of that.
     ahead: u64,
     ahead_min: u64,
     /// The largest window that was announced.
     announced: Budget,
-    /// Below this much returned, the window has not moved far.
+    /// While the claim has ready chains, credit is announced only once this much has been returned.
     near: Budget,
-    /// Versions of the window that are committed, or were given out to be.
+    /// The committed version of the window, and the last snapshots that were handed out.
     committed: u64,
     given: [Option<(Extent, u64)>; 4],
 }
 
-/// What tells two snapshots of one window apart: what they cover only grows.
+/// Identifies a snapshot of one window. This suffices because the covered set only grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Extent {
     next: u64,
@@ -157,7 +157,7 @@ impl Claims {
         self.get_mut(slot).live.as_mut()
     }
 
-    /// Whether the progress of a claim keeps it from going on.
+    /// Whether the size of the claim's progress is delaying it.
     pub(super) fn is_full(&self, claim: Claim) -> bool {
         let live = self.find_live(claim).and_then(|slot| self.live(slot));
         live.is_some_and(|live| live.lacks_room() || live.has_all_ranges(self.ranges_max))
@@ -208,7 +208,7 @@ impl Claims {
         total - largest >= (self.budget.bytes / 4).max(EXCESS_BYTES_MIN)
     }
 
-    /// One claim more, or one less, among which the budget is shared.
+    /// Divides the budget again after a claim joins or leaves.
     pub(super) fn share_among(&mut self, joins: bool) {
         self.sharing = if joins { self.sharing + 1 } else { self.sharing - 1 };
         let among = self.sharing.max(1);
@@ -224,9 +224,8 @@ impl Claims {
         }
     }
 
-    /// Makes it news if the window of this claim has moved far enough: by an eighth of its share,
-    /// or by anything at all when the claim has nothing ready to run, so that a few slow groups
-    /// never keep the rest from being read.
+    /// Queues credit if the claim's window has moved by an eighth of its share. If the claim has
+    /// nothing ready to run, any movement counts, so that a few slow groups cannot stop its reader.
     #[inline]
     pub(super) fn notice(&mut self, slot: u32) {
         let Slot { live: Some(live), in_news: false, .. } = &self.slots[slot as usize] else {
@@ -282,7 +281,7 @@ impl Claims {
             let Some(live) = &mut slot.live else { continue };
             let window = live.window_now(share, ranges_max);
             if window.minus(live.announced) != Budget::ZERO {
-                // A share may have shrunk since; a window never does.
+                // The share may have shrunk, but a window never does.
                 live.announced.records = live.announced.records.max(window.records);
                 live.announced.bytes = live.announced.bytes.max(window.bytes);
                 live.near = live.near_of(share);
@@ -321,18 +320,17 @@ impl Live {
         }
     }
 
-    /// What was delivered and is held no longer.
+    /// What was delivered and is no longer held.
     const fn returned(&self) -> Budget {
         self.delivered.minus(self.held)
     }
 
-    /// What the claim may hold of its share now.
+    /// The share, capped by the current read-ahead.
     fn part_of(&self, share: Budget) -> Budget {
         Budget::new(share.records.min(self.ahead), share.bytes)
     }
 
-    /// How much is returned when the window has moved by an eighth of its share, or less than that
-    /// at the end of the numbers.
+    /// The returned total at which the window has moved by an eighth of the share. Saturates.
     fn near_of(&self, share: Budget) -> Budget {
         let share = self.part_of(share);
         let eighth = Budget::new(share.records.div_ceil(8), share.bytes.div_ceil(8));
@@ -348,13 +346,12 @@ impl Live {
         batch.minus(room) == Budget::ZERO && batch.minus(moved).is_spent()
     }
 
-    /// Everything that may have been delivered by now. At the bound of the progress map it stands
-    /// still, as long as anything can make the map smaller; and while something that was delivered
-    /// waits for room in it.
+    /// The total that may be delivered so far. It stops growing while the claim drains, is at its
+    /// range limit or has chains set aside.
     fn window_now(&mut self, share: Budget, ranges_max: usize) -> Budget {
         if self.ready == 0 {
-            // All that is held waits for turns that run, or for a moment: as much again may be read to
-            // find something else.
+            // Every held record waits for a turn or a timer. Double the read-ahead to find other
+            // groups.
             self.ahead = self.held.records.saturating_mul(2).max(self.ahead_min);
         }
         let share = self.part_of(share);
@@ -364,7 +361,7 @@ impl Live {
         self.returned().plus(share)
     }
 
-    /// There are as many finished ranges as there may be, and something that can make them fewer.
+    /// Whether the range limit is reached, and unfinished records can still reduce the count.
     fn has_all_ranges(&self, ranges_max: usize) -> bool {
         self.window.ranges() >= ranges_max && self.held.records > 0
     }
@@ -383,8 +380,8 @@ impl Live {
         Some(progress)
     }
 
-    /// Only one of the last four snapshots is taken; of an older one, the answer came too late to
-    /// be worth anything.
+    /// Only the last four snapshots are recognised. Ignoring an older one costs at most a redundant
+    /// commit.
     pub(super) fn committed(&mut self, progress: &Progress) {
         let extent = Extent::of(progress);
         let given = self.given.iter().flatten().find(|(given, _)| *given == extent);

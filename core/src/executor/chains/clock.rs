@@ -1,19 +1,19 @@
-//! Time as the caller tells it, and the groups that wait for a moment.
+//! Compact timestamps and the timer heap.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
-/// Nanoseconds since the first moment the executor was told: half the size of an [`Instant`], and
-/// room for five hundred years. Earlier moments count as that first one.
+/// Nanoseconds since the first time that the executor saw; earlier times count as 0. Half the size
+/// of an [`Instant`], with a range of 500 years.
 pub(super) type Nanos = u64;
 
-/// The latest moment the caller told.
+/// Converts between [`Instant`] and [`Nanos`], and keeps the latest time seen.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
     base: Option<Instant>,
     now: Nanos,
-    /// The last moment that was told: a caller tells the same one for many steps.
+    /// Caches the last conversion: callers pass the same time to many calls.
     last: Option<(Instant, Nanos)>,
 }
 
@@ -31,7 +31,7 @@ impl Timeline {
         nanos
     }
 
-    /// For calls that tell no time.
+    /// The latest time seen, for calls without a `now` argument.
     pub(super) const fn now(&self) -> Nanos {
         self.now
     }
@@ -41,7 +41,7 @@ impl Timeline {
         at.saturating_duration_since(base).as_nanos().try_into().unwrap_or(Nanos::MAX)
     }
 
-    /// A length of time.
+    /// Converts a duration, saturating.
     pub(super) fn span(of: Duration) -> Nanos {
         of.as_nanos().try_into().unwrap_or(Nanos::MAX)
     }
@@ -51,10 +51,10 @@ impl Timeline {
     }
 }
 
-/// Chains that wait for a moment, the earliest first; at most one live alarm a chain.
+/// A min-heap of deadlines, with at most one live timer per chain.
 ///
-/// Nothing is taken out of the middle: an entry whose stamp is no longer its chain's is stale and
-/// is dropped when it surfaces, or when the stale ones are the majority.
+/// Cancellation is lazy. A timer whose stamp differs from its chain's is stale, and is dropped when
+/// it reaches the top or when stale timers are the majority.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     heap: BinaryHeap<Reverse<Alarm>>,
@@ -73,13 +73,13 @@ impl Clock {
         self.heap.push(Reverse(alarm));
     }
 
-    /// Whether there is an alarm, live or stale.
+    /// Whether there is a timer, live or stale.
     #[inline]
     pub(super) fn has_any(&self) -> bool {
         !self.heap.is_empty()
     }
 
-    /// One alarm is no longer wanted; `live` tells which still are.
+    /// Counts one timer as stale. `live` identifies the current ones.
     pub(super) fn forget_one(&mut self, live: impl Fn(&Alarm) -> bool) {
         self.stale += 1;
         if self.stale > 64 && self.stale * 2 > self.heap.len() {
@@ -88,7 +88,7 @@ impl Clock {
         }
     }
 
-    /// The earliest alarm that is live.
+    /// The earliest live timer.
     pub(super) fn peek(&mut self, live: impl Fn(&Alarm) -> bool) -> Option<Alarm> {
         loop {
             let Reverse(alarm) = *self.heap.peek()?;
@@ -100,7 +100,7 @@ impl Clock {
         }
     }
 
-    /// Takes the earliest alarm out if it is due.
+    /// Removes the earliest live timer if it is due.
     pub(super) fn ring(&mut self, now: Nanos, live: impl Fn(&Alarm) -> bool) -> Option<Alarm> {
         let alarm = self.peek(live)?;
         if alarm.at > now {

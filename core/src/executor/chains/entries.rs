@@ -1,4 +1,4 @@
-//! The waiting records of one claim.
+//! Stores the unfinished records of one claim.
 
 use std::num::NonZeroU64;
 
@@ -6,15 +6,13 @@ use bytes::Bytes;
 
 use crate::types::{GroupKey, Headers, Offset, Record, RoutingEpoch, Sequence, Stored, Timestamp};
 
-/// No entry, no chain, no turn.
+/// The null index for entries, chains and turns.
 pub(super) const NIL: u32 = u32::MAX;
 
-/// Records of one claim by the slot that its window gave them, so one free list serves both. The
-/// records of a chain form a ring through `next`: the last one leads to the first, and a chain
-/// needs to keep only its last.
+/// The records of one claim, indexed by their window slots so that one free list serves both. A
+/// chain's records form a ring through `next`, so the chain stores only its tail.
 ///
-/// The links lie apart from the bodies: following a chain of a deep backlog touches eight bytes a
-/// record, which stay in a near cache, and not the body of each.
+/// Links are stored apart from bodies, so walking a long chain touches only eight bytes per record.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
     links: Vec<Link>,
@@ -24,12 +22,12 @@ pub(super) struct Entries {
 #[derive(Clone, Copy, Debug)]
 struct Link {
     next: u32,
-    /// The chain it waits in; `NIL` once a drain has dropped it.
+    /// Its chain; `NIL` once a drain has dropped it.
     chain: u32,
 }
 
-/// A record that is not terminal, in two lines of the cache. Its offset is in the window; a
-/// [`Stored`] would hold it twice and be padded, and there may be a million of these.
+/// An unfinished record, in two cache lines. Smaller than a [`Stored`], because the offset is in
+/// the window and there is no padding.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(super) struct Entry {
@@ -45,11 +43,11 @@ pub(super) struct Entry {
     marks: u32,
 }
 
-/// The body is here: it was not dropped to save memory, and the slot is not free.
+/// The body is in memory.
 const BODY: u32 = 1;
 /// The record has a timestamp.
 const TIMED: u32 = 2;
-/// The record is to be moved away, whatever becomes of its group.
+/// The record must be diverted, regardless of its group's hold.
 const DIVERTED: u32 = 4;
 const ATTEMPT: u32 = 8;
 
@@ -92,7 +90,7 @@ impl Entries {
         self.links[tail as usize].next
     }
 
-    /// Puts `slot` behind `tail` (`NIL` for an empty ring); `slot` is the new tail.
+    /// Appends `slot` after `tail` (`NIL` for an empty ring), making it the new tail.
     #[inline]
     pub(super) fn push(&mut self, tail: u32, slot: u32) {
         let first = if tail == NIL {
@@ -114,8 +112,8 @@ impl Entries {
         (first, tail)
     }
 
-    /// Ends the ring of `tail` after its first `keep` ones, at least one; returns the new tail and
-    /// the first one cut off, from which `next_of` leads on to the old tail.
+    /// Truncates the ring of `tail` to its first `keep` entries, at least one. Returns the new tail
+    /// and the first removed entry, from which `next_of` leads to the old tail.
     pub(super) fn cut(&mut self, tail: u32, keep: u32) -> (u32, u32) {
         let first = self.first(tail);
         let mut last = first;
@@ -148,7 +146,7 @@ impl Entry {
         marks: 0,
     };
 
-    /// Gives it its body, the first time or again; it is moved out of `stored`.
+    /// Moves the body out of `stored` into the entry.
     #[inline(always)]
     pub(super) fn fill(&mut self, stored: &mut Stored) {
         let timestamp = stored.record.timestamp();
@@ -159,7 +157,7 @@ impl Entry {
             self.headers = headers;
         }
         self.timestamp = timestamp.unwrap_or_default();
-        // The complement is zero for the last number of all, which no group reaches.
+        // Only `u64::MAX` has a zero complement, and no group reaches it.
         self.sequence = stored.sequence.and_then(|sequence| NonZeroU64::new(!sequence.get()));
         self.log_time = stored.log_time;
         self.routing = stored.routing;
@@ -188,14 +186,14 @@ impl Entry {
         self.marks / ATTEMPT
     }
 
-    /// One attempt more; beyond five hundred million it stands still.
+    /// Counts an attempt, saturating at about 500 million.
     pub(super) const fn count_attempt(&mut self) {
         if self.marks < u32::MAX - ATTEMPT {
             self.marks += ATTEMPT;
         }
     }
 
-    /// It is never run again, only moved away.
+    /// Marks the record to be diverted instead of run.
     pub(super) const fn divert(&mut self) {
         self.marks |= DIVERTED;
     }
@@ -204,11 +202,10 @@ impl Entry {
         self.marks & DIVERTED != 0
     }
 
-    /// The record as it was delivered, sharing its buffers: the entry keeps its own, for a retry.
-    /// Only where there is a body.
+    /// Rebuilds the record, sharing its buffers: the entry keeps them for a retry. Requires a body.
     #[inline(always)]
     pub(super) fn stored(&self, offset: Offset) -> Stored {
-        // Sharing an empty buffer is a call, making one is not.
+        // Cloning an empty buffer costs a call; constructing one does not.
         let headers = if self.headers.is_empty() { Headers::EMPTY } else { self.headers.clone() };
         let timestamp = (self.marks & TIMED != 0).then_some(self.timestamp);
         Stored {

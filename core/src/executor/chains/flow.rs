@@ -1,4 +1,4 @@
-//! The walk of a record: taken in, waiting, running, ended.
+//! The per-record path: admitting records, starting turns and ending them.
 
 use std::num::NonZeroU32;
 
@@ -18,7 +18,7 @@ use super::wait::free_at;
 /// How many records are looked up together.
 const AHEAD: usize = 16;
 
-/// What a look-up of a record's scope found: its hash, and its chain or `NIL`.
+/// The hash of a record's scope, and its chain or `NIL`.
 #[derive(Clone, Copy)]
 struct Seen {
     hash: u32,
@@ -30,7 +30,7 @@ impl Chains {
         let Some(live) = self.claims.live(slot).filter(|live| !live.draining) else { return };
         let before = live.held;
         if self.aside != 0 {
-            // What is read may show that its neighbour was finished before the claim.
+            // New records may show that the last entry borders a range finished before the claim.
             self.beside.extend(live.window.last());
         }
         let mut new = chunk.records.is_empty();
@@ -57,8 +57,8 @@ impl Chains {
         self.claims.notice(slot);
     }
 
-    /// Looks the next few records up, all before any is taken in: the look-ups do not depend on
-    /// one another, so the processor waits for their memory together and not one after the other.
+    /// Looks up several records before admitting any. The lookups are independent, so their cache
+    /// misses overlap.
     fn look_ahead(&self, slot: u32, records: &[Stored]) -> [Seen; AHEAD] {
         let id = self.claims.get(slot).id;
         let mut seen = [Seen { hash: 0, chain: NIL }; AHEAD];
@@ -75,7 +75,7 @@ impl Chains {
         seen
     }
 
-    /// Returns whether the record lies at or above the fetch position.
+    /// Returns whether the record is at or above the fetch position.
     #[inline]
     fn take_one(&mut self, slot: u32, stored: &mut Stored, seen: Seen, now: Nanos) -> bool {
         let Some(live) = self.claims.live_mut(slot) else { return false };
@@ -84,7 +84,7 @@ impl Chains {
         }
         let bytes = stored.record.size_bytes() as u64;
         live.delivered = live.delivered.plus(Budget::new(1, bytes));
-        // There is no place for what was finished before the claim.
+        // Records finished before the claim get no entry.
         if let Some(place) = live.window.deliver(stored.offset) {
             self.append(slot, place, stored, seen, bytes, now);
         }
@@ -130,7 +130,7 @@ impl Chains {
                     None => self.groups.add_loose(slot, now),
                 };
             };
-            // Nothing that takes records in removes a chain; it may have made this one meanwhile.
+            // Admission never removes a chain, but may have added this one since the lookup.
             match self.groups.find(seen.hash, slot, name) {
                 Some(chain) => found = chain,
                 None => return self.groups.add(seen.hash, slot, name, now),
@@ -141,7 +141,7 @@ impl Chains {
         found
     }
 
-    /// A body that was asked for does not exist any more: its record is terminal.
+    /// Makes a record terminal whose `Load` found it deleted.
     pub(super) fn pass_over(&mut self, slot: u32, offset: Offset, now: Nanos) -> Completed {
         let Some(live) = self.claims.live_mut(slot) else { return Completed::default() };
         let asked = self.loading.remove(&(slot, offset));
@@ -165,8 +165,7 @@ impl Chains {
         Completed { runnable, progressed: true, drained: None }
     }
 
-    /// Runs, diverts or loads the head of a chain that was just taken out of the ready queues, up to
-    /// `records_max` records of it.
+    /// Runs, diverts or loads up to `records_max` records of a chain popped from the ready queues.
     #[inline]
     pub(super) fn start(&mut self, chain: u32, records_max: u32, now: Nanos) -> Next {
         let it = self.groups.get_mut(chain);
@@ -180,7 +179,8 @@ impl Chains {
         self.hand_out(chain, records_max, now)
     }
 
-    /// A chain that was just taken out of the ready queues has no room any more.
+    /// Sets aside a chain that was popped from the ready queues and no longer fits the progress
+    /// limit.
     #[cold]
     pub(super) fn pass_by(&mut self, chain: u32, now: Nanos) {
         let slot = self.groups.get(chain).slot;
@@ -191,7 +191,7 @@ impl Chains {
         self.recall(slot, now);
     }
 
-    /// The head of the chain, as a turn; or a wish for its body.
+    /// Builds the turn, or a `Load` if the head has no body.
     #[inline]
     fn hand_out(&mut self, chain: u32, records_max: u32, now: Nanos) -> Next {
         let it = self.groups.get_mut(chain);
@@ -212,7 +212,7 @@ impl Chains {
         let alone = entry.is_diverted();
         let diverted = alone || it.hold.is_some();
         live.open += 1;
-        // One record is made where it is to lie: a copy of it costs more than all of this.
+        // Build a single record in place: moving it costs more than the rest of this function.
         if records_max == 1 || it.len == 1 || alone {
             live.running += 1;
             let id = self.turns.open(chain, 1);
@@ -233,7 +233,7 @@ impl Chains {
         if diverted { Next::Divert(turn) } else { Next::Run(turn) }
     }
 
-    /// A turn of a live claim has ended.
+    /// Ends a turn of a live claim.
     #[inline]
     pub(super) fn end(&mut self, turn: Ended, verdict: Verdict, now: Nanos) -> Completed {
         let chain = turn.chain;
@@ -271,7 +271,7 @@ impl Chains {
         completed
     }
 
-    /// A turn of a fenced claim has ended: its chain opens.
+    /// Ends a turn of a fenced claim, which unblocks its chain.
     pub(super) fn bury(&mut self, chain: u32, zombie: &Zombie, now: Nanos) -> Completed {
         let free_at = free_at(zombie.started, self.interval);
         let it = self.groups.get_mut(chain);
@@ -290,7 +290,7 @@ impl Chains {
 }
 
 impl Live {
-    /// The head of a chain, which has its body, and those behind it that have theirs.
+    /// The leading records of a chain that have bodies. The head must have one.
     #[inline(never)]
     fn records(&self, chain: &Chain, records_max: u32) -> OneOrMany<Stored> {
         let max = records_max.min(chain.len);
@@ -301,7 +301,7 @@ impl Live {
         let stored = |place| self.entries.get(place).stored(self.window.offset(place));
         match places.clone().count() {
             1 => OneOrMany::One(stored(first)),
-            // Allocated for what there is, and not for what there might be.
+            // Allocate the exact size, not `records_max`.
             records => {
                 let mut many = Vec::with_capacity(records);
                 many.extend(places.map(stored));
@@ -310,7 +310,7 @@ impl Live {
         }
     }
 
-    /// The first records of a chain are terminal; what was held of them is taken off `held`, too.
+    /// Finishes the chain's first `records` records, and also subtracts them from the total `held`.
     #[inline(always)]
     fn finish(&mut self, chain: &mut Chain, records: u32, held: &mut Budget) {
         for _ in 0..records {

@@ -1,4 +1,4 @@
-//! Groups that are kept from running.
+//! Holds and releases groups.
 
 use crate::executor::{Hold, Scope};
 use crate::types::PartitionId;
@@ -10,7 +10,7 @@ use super::lane::Lane;
 impl Chains {
     pub(super) fn hold_scope(&mut self, scope: &Scope, how: Option<Hold>) {
         let Lane::Named(name) = self.lanes.of(scope.key.as_ref()) else {
-            // No scope names one of these records, so they cannot be held, only let go.
+            // No scope refers to a standalone record, so these can only be released.
             if how.is_none() {
                 self.let_loose_go(scope.partition);
             }
@@ -60,7 +60,7 @@ impl Chains {
                 State::Waiting => {
                     self.make_ready(chain, now);
                 }
-                // Time goes on while the group is blocked, but wakes nobody.
+                // The deadline stays while the group is blocked, but it has no timer.
                 _ if it.is_timed() && blocked => self.cancel_alarm(chain),
                 _ if it.is_timed() => self.set_alarm(chain),
                 _ => {}
@@ -77,7 +77,7 @@ impl Chains {
         }
     }
 
-    /// Lets all blocked records of a partition go that are scopes of their own.
+    /// Releases all blocked standalone records of a partition.
     fn let_loose_go(&mut self, id: PartitionId) {
         let Some(slot) = self.claims.find(id) else { return };
         for chain in std::mem::take(&mut self.claims.get_mut(slot).blocked_loose) {

@@ -1,19 +1,19 @@
-//! Which chain a key leads to.
+//! Maps a record's key to its chain, according to the ordering mode.
 
 use crate::AbsentKey;
 use crate::executor::Order;
 use crate::types::GroupKey;
 
-/// Where a record waits: what the declared order makes of its key.
+/// Selects the chain of a record within its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane<'a> {
-    /// In the chain of this name in its partition, behind the records that are there.
+    /// The chain shared by all records with this key.
     Named(Option<&'a GroupKey>),
-    /// In a chain of its own, which no look-up finds.
+    /// A chain for this record alone, which is not in the hash table.
     Own,
 }
 
-/// The order that was declared, and what absent keys are in it.
+/// The ordering mode and the policy for absent keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lanes {
     pub(super) order: Order,

@@ -1,4 +1,4 @@
-//! The default executor: one chain of waiting records per live group.
+//! The default executor: one queue (a *chain*) of unfinished records per active scope.
 
 mod bodies;
 mod chain;
@@ -33,61 +33,60 @@ use super::{
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, Offset, Progress};
 
-/// The default [`GroupExecutor`]: a chain of waiting records for each live group, found by the
-/// bytes of its key (or what else the declared [`Order`](super::Order) makes a scope).
+/// The default [`GroupExecutor`]. It keeps one queue of records, a *chain*, for each active scope
+/// (see [`Order`](super::Order)).
 ///
 /// ```text
 ///  scope ─hash─> chain ──> record ─> record ─> record
 ///                  │
 ///                  ├── ready: queues by length, longest first, with ageing
-///                  ├── aside: those with no room in the progress of their partition
-///                  ├── clock: a heap of moments: back-offs, lingering, intervals
-///                  └── turns: open ones, by a generational id
+///                  ├── aside: chains that could exceed the size limit of progress
+///                  ├── timers: back-offs, lingers and group intervals
+///                  └── turns: open turns, by generational id
 ///  claim: the window of unfinished offsets, its records, its share of the budget
 /// ```
 ///
-/// Groups that have nothing here cost nothing, no two groups ever share a lane, and every step is
-/// O(1) for each record of a turn (a
-/// back-off, lingering, or an interval, O(log n); giving a partition up O(its records)). In steady state nothing is
-/// allocated per record or turn, but for the list of records in a turn of several. A live group of one record takes some 250 bytes, the record
-/// included, above its payload. Memory that was needed once is kept for the next time, within the
-/// budget; that of a claim's records goes with the claim.
+/// Two groups never share a chain, and idle groups take no memory. A [hold](GroupExecutor::hold)
+/// stays until it is released, even if its partition is revoked and assigned again.
 ///
-/// A hold outlives the claim under which it was placed: a group stays as it is until it is let go,
-/// also when its partition goes away and comes back.
+/// # Cost
+/// Each step is O(1) per record. Starting a back-off, linger or interval is O(log n), and revoking
+/// a partition is linear in its records. In steady state, only the record list of a multi-record
+/// turn is allocated. An active group with one record takes about 250 bytes plus the payload.
+/// Memory is kept for reuse, within the budget; a claim's record storage is freed with the claim.
 ///
 /// # Ordering
-/// A chain is named by partition and key and not by the claim. A turn of a fenced claim that still
-/// runs keeps its chain shut until it ends, however often the partition comes and goes.
+/// Chains are identified by partition and key, not by claim. A running turn of a fenced claim
+/// therefore blocks its group until it ends, however often the partition is reassigned.
+///
 pub struct Chains {
     lanes: Lanes,
-    /// Records of a chain that keep their bodies.
+    /// How many records of a chain keep their bodies.
     bodies_max: u32,
     bodies_strict: bool,
     turn_records_max: u32,
     linger: Nanos,
     interval: Nanos,
     groups: Groups,
-    /// Chains that only remember a hold, or when their last turn began.
+    /// The number of chains without records, kept only for a hold or an interval.
     bare: usize,
-    /// Records, each a scope of its own, that an old turn still runs: come again, they wait for it.
+    /// The chains of standalone records that a zombie still runs. A redelivery waits in that chain.
     loose_zombies: HashMap<(u32, Offset), u32>,
-    /// Heads whose bodies were asked for, with their chains; at most one a chain.
+    /// The chain of each head with a pending `Load`.
     loading: HashMap<(u32, Offset), u32>,
     claims: Claims,
     progress_bytes_max: usize,
-    /// So many records of a claim may be held whatever it is doing.
+    /// The number of records that a claim may always hold.
     ahead_min: u64,
-    /// Chains that wait for room in the progress of their partitions.
+    /// The number of chains in [`State::Aside`].
     aside: usize,
-    /// Records whose neighbours have just been finished, while any chain waits for room.
+    /// Entries next to records that just finished. Collected only while a chain is set aside.
     beside: Vec<u32>,
-    /// The claim that something was started of last, until it was looked at whether there is still
-    /// room for others of it.
+    /// The claim of the last started turn, until its set-aside chains have been checked again.
     started: Option<u32>,
     ready: Ready,
     clock: Clock,
-    /// Empty chains that are forgotten once their interval has passed. Nobody waits for that.
+    /// Removes empty chains once their interval ends. These timers need no wake-up.
     fading: Clock,
     turns: Turns,
     time: Timeline,
@@ -95,7 +94,7 @@ pub struct Chains {
 }
 
 impl Chains {
-    /// An executor that owns nothing yet.
+    /// Creates an executor without claims.
     #[must_use]
     pub fn new(options: ChainsOptions) -> Self {
         Self {
@@ -242,7 +241,7 @@ impl GroupExecutor for Chains {
         let chain = self.groups.get(self.find(scope)?);
         let since = self.time.instant(chain.since)?;
         if chain.len == 0 {
-            // What is left of it is an old turn, or only a memory.
+            // Only a zombie, a hold or an interval is left.
             let turn = self.turns.zombie(chain.link.0).filter(|_| chain.state == State::Shut)?;
             let (state, attempt) = (GroupState::Shut, turn.attempt);
             let records = self.turns.records(chain.link.0) as usize;
@@ -291,7 +290,7 @@ impl GroupExecutor for Chains {
         let Some(chain) = self.find(scope) else { return };
         let it = self.groups.get(chain);
         if it.state == State::BackingOff {
-            // A blocked chain has no alarm.
+            // A blocked chain has no timer.
             if !it.is_blocked() {
                 self.cancel_alarm(chain);
             }

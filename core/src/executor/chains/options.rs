@@ -1,4 +1,4 @@
-//! What can be chosen about [`Chains`](super::Chains).
+//! Options for [`Chains`](super::Chains).
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::AbsentKey;
 use crate::executor::Order;
 use crate::types::Budget;
 
-/// Options of [`Chains`](super::Chains); the defaults are good for most.
+/// Options for [`Chains`](super::Chains), the default executor.
 ///
 /// ```
 /// use procession_core::{Budget, Chains, ChainsOptions};
@@ -18,7 +18,7 @@ use crate::types::Budget;
 pub struct ChainsOptions {
     pub(super) budget: Budget,
     pub(super) bodies_max: u32,
-    /// Whether `bodies_max` holds while there is room, too.
+    /// Whether `bodies_max` also applies without memory pressure.
     pub(super) bodies_strict: bool,
     pub(super) rereadable: bool,
     pub(super) batch_credit: bool,
@@ -53,33 +53,33 @@ impl Default for ChainsOptions {
 }
 
 impl ChainsOptions {
-    /// The defaults.
+    /// Creates the default options.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How much may be held over all claims: records that are not terminal, and the bytes of their
-    /// bodies. 100,000 records and 64 MiB by default.
+    /// Limits the unfinished records and their bytes, over all claims. The default is 100,000
+    /// records and 64 MiB.
     ///
-    /// Every claim has an equal share of it, at least one record, so that one stuck partition never
-    /// starves another. At its share a claim is read no further until some of it is terminal. When a
-    /// claim is added, the shares shrink; what was delivered under a larger share stays until it is
-    /// done, so the total may exceed the budget for that long.
+    /// Each claim gets an equal share of at least one record, so a stuck partition cannot starve
+    /// another. Reading of a claim pauses at its share. Shares shrink when a claim is added, so the
+    /// total may exceed the budget until the records already delivered are finished.
     #[must_use]
     pub const fn budget(mut self, budget: Budget) -> Self {
         self.budget = budget;
         self
     }
 
-    /// How many records of one group are kept with their bodies, at least one. Of further ones only
-    /// the offset is kept, and the body is read again when its turn comes. Only where records are
+    /// Sets how many records of one group keep their bodies in memory, at least one. Further
+    /// records keep only their offsets and are read again when needed. Applies only if the log is
     /// [`rereadable`](Self::rereadable).
     ///
-    /// By default 64, and only while the partition holds more than half of its share of the bytes,
-    /// and only for a group that has over two fifths of the partition's records or is stalled (blocked,
-    /// backing off for 10 s or more, or after 8 attempts). Each such group reads that part of the log
-    /// once more, in batches that may exceed the share by a quarter. A number given here always applies.
+    /// The default is 64, and applies only if the partition holds more than half of its byte share
+    /// and the group either has over two fifths of the partition's records or is stalled (blocked,
+    /// backing off for 10 s or more, or backing off after 8 attempts). Each such group reads that
+    /// part of the log again, in batches that may exceed the share by a quarter. A limit set here
+    /// always applies.
     #[must_use]
     pub const fn bodies_max(mut self, records: u32) -> Self {
         self.bodies_max = if records == 0 { 1 } else { records };
@@ -87,8 +87,8 @@ impl ChainsOptions {
         self
     }
 
-    /// Whether a record can be read a second time at any moment
-    /// ([`LogInfo::rereadable`](crate::LogInfo::rereadable)). False by default.
+    /// Sets whether records can be read again at any time
+    /// ([`LogInfo::rereadable`](crate::LogInfo::rereadable)). The default is `false`.
     #[must_use]
     pub const fn rereadable(mut self, yes: bool) -> Self {
         self.rereadable = yes;
@@ -101,35 +101,34 @@ impl ChainsOptions {
         self
     }
 
-    /// From how many finished ranges on (records that are done behind one that is not) a claim is
-    /// read no further, until there are fewer; 16,384 by default. What is already delivered still
-    /// runs, so there are never more ranges than that and the claim's share of records together:
-    /// this bounds memory. What a store can keep is bounded by
-    /// [`progress_bytes_max`](Self::progress_bytes_max).
+    /// Pauses reading of a claim while its progress has this many finished ranges (runs of finished
+    /// records above an unfinished one). The default is 16,384.
+    ///
+    /// Delivered records still run, so the number of ranges is at most this limit plus the claim's
+    /// share of records. This bounds memory; [`progress_bytes_max`](Self::progress_bytes_max)
+    /// bounds the stored size.
     #[must_use]
     pub const fn ranges_max(mut self, ranges: usize) -> Self {
         self.ranges_max = ranges;
         self
     }
 
-    /// How many bytes the progress of a partition may take ([`Progress::to_bytes`]), where a store
-    /// keeps only so many. No limit by default.
+    /// Limits the encoded size of a partition's progress ([`Progress::to_bytes`]), for stores with
+    /// a size limit. Unlimited by default.
     ///
-    /// The worst is sized before a turn starts: every record that runs may be finished alone, behind
-    /// others that are not, and be one range more. A turn that might not fit waits until others have
-    /// ended ([`GroupState::Aside`]); one of several records may be cut to its first. What cannot
-    /// make the progress longer never waits: the first unfinished record of the partition, and one
-    /// between two finished ranges. So everything runs in the end, however small the limit is, as
-    /// long as that first record can be finished; while it is blocked or backs off, most others of
-    /// its partition may have to wait. Nothing more is read of a partition while anything of it
-    /// waits for room.
+    /// Before a turn starts, the executor assumes that every running record adds a range. A turn
+    /// that might not fit is cut to its first record, or waits ([`GroupState::Aside`]), which also
+    /// pauses reading of its partition. The first unfinished record, and a single record between
+    /// two finished ranges, never wait. So every record eventually runs under any limit, provided
+    /// that the first one finishes. While that record is blocked or backing off, most of its
+    /// partition may wait.
     ///
-    /// What is read far ahead runs far ahead and makes ranges there. So with a limit, a claim holds 512
-    /// records for each record that a turn may have, and more of its share of the
-    /// [`budget`](Self::budget) only while that leaves nothing ready to run.
+    /// Reading far ahead creates more ranges. With a limit, a claim therefore holds 512 times the
+    /// [batch size](Self::batch) in records, and uses more of its share of the
+    /// [`budget`](Self::budget) only while nothing is ready to run.
     ///
-    /// Progress that is longer already when its partition is claimed only becomes shorter. Without
-    /// any range it takes up to 12 bytes and its marks, whatever the limit is.
+    /// Progress that already exceeds the limit when it is claimed only shrinks. Without ranges, it
+    /// takes up to 12 bytes plus its marks, whatever the limit.
     ///
     /// [`Progress::to_bytes`]: crate::Progress::to_bytes
     /// [`GroupState::Aside`]: crate::GroupState::Aside
@@ -139,27 +138,23 @@ impl ChainsOptions {
         self
     }
 
-    /// How many records a turn may have, at least one, and how long a group waits for so many. One
-    /// record and no wait by default.
+    /// Sets the maximum number of records in a turn, at least one, and how long a group waits to
+    /// fill a turn. The default is one record and no wait.
     ///
-    /// A turn takes the head of a scope and those right behind it whose bodies are here (beyond
-    /// [`bodies_max`](Self::bodies_max) a turn is shorter). Its verdict says how many of them became
-    /// terminal; the rest stays the head, and a retry takes what has come since along.
+    /// A turn takes the first records of a scope whose bodies are in memory, so
+    /// [`bodies_max`](Self::bodies_max) can shorten it. Records that its verdict leaves unfinished
+    /// stay at the head, and their retry includes records that have arrived since.
     ///
-    /// A head that nothing was done with lingers while fewer than `records_max` records of its
-    /// scope are here, for at most `linger` since it became the head with nothing open. A retry does
-    /// not, nor does a group that is held to be moved away (its turns have up to 64 records, whatever is
-    /// said here), nor a record that is a scope of its own. Lingering delays only its group, and ends by time alone:
-    /// also when a claim is at its share of the [`budget`](Self::budget), so that the records which
-    /// the group waits for cannot come.
+    /// A scope with fewer than `records_max` records waits for at most `linger`, counted from when
+    /// its head could first have run. This delays only that scope. The wait does not end early when
+    /// the claim has used up its share of the [`budget`](Self::budget) and no more records can
+    /// arrive. Retries, records that are scopes of their own, and parked or cascading groups never
+    /// wait. Those groups are diverted up to 64 records at a time, regardless of `records_max`.
     ///
     /// ```
     /// use std::time::Duration;
     /// use procession_core::{Chains, ChainsOptions};
-    /// // Up to sixteen records of one group at a time, none later than it must be.
-    /// let greedy = Chains::new(ChainsOptions::new().batch(16, Duration::ZERO));
-    /// // Fewer and fuller turns, up to five milliseconds later.
-    /// let patient = Chains::new(ChainsOptions::new().batch(16, Duration::from_millis(5)));
+    /// // Up to sixteen records of one group per turn, without waiting.
     /// # let _ = (greedy, patient);
     /// ```
     #[must_use]
@@ -169,17 +164,18 @@ impl ChainsOptions {
         self
     }
 
-    /// How far apart two turns of one group start, from start to start; zero by default. It holds
-    /// for a retry too, for a group that is held to be moved away, and for a partition that goes away
-    /// and comes back to this member. A single record that is moved away
-    /// ([`Rest::Divert`](crate::Rest::Divert)) does not wait for it, but what runs next does. Other
-    /// groups are not concerned.
+    /// Sets the minimum time between the starts of two turns of one group. The default is zero.
     ///
-    /// A group that has become empty is remembered until its interval has passed, so at most as
-    /// many are as turns start in one interval; nothing is allocated for it. Of a group whose
-    /// partition goes away in the middle of a back-off, only the end of its last turn is known, and
-    /// it waits from there. Under [`Order::Unordered`] every record is its own scope: only its own
-    /// retries are kept apart.
+    /// It also applies to retries, to parked and cascading groups, and when a partition is revoked
+    /// and assigned to this member again. A single diverted record
+    /// ([`Rest::Divert`](crate::Rest::Divert)) does not wait, but the next turn does. Other groups
+    /// are not delayed.
+    ///
+    /// An empty group stays in memory until its interval ends, so there are at most as many as
+    /// there are turns in one interval. If a partition is revoked during a group's back-off, the
+    /// start of its last turn is not known, and the interval may be counted from as late as the
+    /// revocation. Under [`Order::Unordered`], the interval only separates the retries of each
+    /// record.
     ///
     /// ```
     /// use std::time::Duration;
@@ -194,13 +190,12 @@ impl ChainsOptions {
         self
     }
 
-    /// Which records wait for each other; [`Order::PerGroup`] by default. A promise of the
-    /// subscription: the same for its whole life.
+    /// Sets the ordering mode. The default is [`Order::PerGroup`]. Keep it the same for the
+    /// lifetime of a subscription.
     ///
     /// ```
     /// use procession_core::{Chains, ChainsOptions, Order};
-    /// // Whatever the keys: one record of a partition at a time.
-    /// let chains = Chains::new(ChainsOptions::new().order(Order::PerPartition));
+    /// // One record of a partition at a time, regardless of keys.
     /// # let _ = chains;
     /// ```
     #[must_use]
@@ -209,17 +204,19 @@ impl ChainsOptions {
         self
     }
 
-    /// What becomes of records without a key, under [`Order::PerGroup`]. `Spread`: each is a scope of its own. `Serial`: all
-    /// of a partition are one scope. `Reject` is the consumer's matter, before it admits; here it
-    /// is as `Serial`, the safe one. `Reject` by default.
+    /// Sets how records without a key are ordered under [`Order::PerGroup`].
+    ///
+    /// With [`AbsentKey::Spread`], each is its own scope. With [`AbsentKey::Serial`], those of a
+    /// partition share one scope. The default, [`AbsentKey::Reject`], is enforced by the consumer;
+    /// the executor treats it as `Serial`.
     #[must_use]
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
         self.absent_key = policy;
         self
     }
 
-    /// Seeds the hash of keys, for a replay. Random per process by default: keys come from outside,
-    /// and whoever knows the seed can choose keys that all collide.
+    /// Seeds the key hash, for reproducible runs. The default is a random seed, which prevents
+    /// producers from choosing keys that all collide.
     #[must_use]
     pub const fn seed(mut self, seed: (u64, u64)) -> Self {
         self.seed = Some(seed);

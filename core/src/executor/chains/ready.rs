@@ -1,15 +1,14 @@
-//! Which ready group is next.
+//! Chooses the next ready chain.
 
 use super::chain::Groups;
 use super::entries::NIL;
 
 /// Ready chains, the longest served first, with ageing.
 ///
-/// One first-in-first-out queue for each power of two of the length, and a bit for each that is
-/// not empty. Longest first keeps the long chains from being the tail of the work: on a real event
-/// log with 64 places, first-in-first-out reaches 0.91 of the ideal speed-up, this 0.99. Every
-/// eighth pick takes the oldest head of all queues instead, so that a short chain waits its time
-/// and not for ever.
+/// There is one FIFO queue per power of two of the chain length, and a bitmap of the non-empty
+/// queues. Serving long chains first shortens the tail of the work: on a real event log at
+/// concurrency 64, it reaches 0.99 of the ideal speed-up, against 0.91 for FIFO. Every eighth pick
+/// takes the oldest chain instead, so short chains do not starve.
 #[derive(Debug)]
 pub(super) struct Ready {
     queues: [Queue; 32],
@@ -20,7 +19,7 @@ pub(super) struct Ready {
 
 const AGEING: u32 = 8;
 
-/// Chains one after another, linked through themselves.
+/// An intrusive FIFO queue of chains.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Queue {
     pub(super) first: u32,
@@ -72,7 +71,7 @@ impl Ready {
         self.filled |= 1 << queue;
     }
 
-    /// Takes a chain out. `len` is its length when it was pushed, or grown since.
+    /// Removes a chain. `len` must select the queue that it is in.
     pub(super) fn remove(&mut self, groups: &mut Groups, chain: u32, len: u32) {
         let queue = queue_of(len);
         self.queues[queue].remove(groups, chain);
@@ -81,11 +80,10 @@ impl Ready {
         }
     }
 
-    /// The chain, which is in a queue, has one record more.
+    /// Call after adding a record to a queued chain.
     pub(super) fn grown(&mut self, groups: &mut Groups, chain: u32) {
         let len = groups.get(chain).len;
-        // Its place moves once per doubling; each move sends it behind others of its new length,
-        // some thirty times at the most.
+        // A chain moves to the back of another queue once per doubling, so at most 31 times.
         if len.is_power_of_two() {
             self.remove(groups, chain, len - 1);
             self.push(groups, chain);
@@ -114,7 +112,7 @@ impl Ready {
         Some(chain)
     }
 
-    /// A number that no chain has now.
+    /// Returns a stamp that no chain currently has.
     pub(super) const fn stamp(&mut self) -> u32 {
         self.stamp = self.stamp.wrapping_add(1);
         self.stamp
@@ -127,7 +125,7 @@ impl Ready {
         while left != 0 {
             let queue = left.trailing_zeros() as usize;
             left &= left - 1;
-            // Stamps wrap; ages do not, within two thousand million turns.
+            // Stamps wrap, but ages stay correct for two billion turns.
             let age = self.stamp.wrapping_sub(groups.get(self.queues[queue].first).stamp);
             if age >= oldest.0 {
                 oldest = (age, queue);
@@ -137,7 +135,7 @@ impl Ready {
     }
 }
 
-/// The power of two below a length of at least one.
+/// The base-2 logarithm of a non-zero length, rounded down.
 const fn queue_of(len: u32) -> usize {
     (31 - len.leading_zeros()) as usize
 }

@@ -1,4 +1,4 @@
-//! Giving a partition up.
+//! Drains and fences claims.
 
 use crate::types::Budget;
 
@@ -10,8 +10,8 @@ use super::turns::Zombie;
 use super::wait::free_at;
 
 impl Chains {
-    /// Starts nothing more of the claim and drops what waits. Open turns end; the window stays, to
-    /// tell what is finished. Returns how many turns are open.
+    /// Stops starting turns of the claim and drops its waiting records. The window stays, to report
+    /// progress. Returns the number of open turns.
     pub(super) fn drain(&mut self, slot: u32) -> usize {
         let now = self.time.now();
         let Some(live) = self.claims.live_mut(slot) else { return 0 };
@@ -42,7 +42,7 @@ impl Chains {
         open
     }
 
-    /// Forgets the claim. Open turns become zombies. Returns how many.
+    /// Drops the claim. Its open turns become zombies; returns their number.
     pub(super) fn fence(&mut self, slot: u32) -> usize {
         let now = self.time.now();
         let Some(live) = self.claims.live(slot) else { return 0 };
@@ -89,8 +89,7 @@ impl Chains {
         open
     }
 
-    /// Nothing is to happen to the head any more, unless its turn is open. Returns when a next turn
-    /// may begin.
+    /// Unschedules the head, unless its turn is open. Returns the earliest start of the next turn.
     fn stop(&mut self, chain: u32) -> Nanos {
         let it = self.groups.get(chain);
         let mut free = 0;
@@ -99,7 +98,7 @@ impl Chains {
             State::Ready => self.unready(chain),
             State::Aside => self.take_back(chain),
             State::Paced => free = it.until(),
-            // The turn before the back-off began at some moment before now.
+            // The previous turn's start is unknown, but is not later than now.
             State::BackingOff => free = it.until().min(free_at(self.time.now(), self.interval)),
             State::Lingering | State::Loading | State::Waiting => {}
         }
@@ -109,7 +108,7 @@ impl Chains {
         }
         let it = self.groups.get_mut(chain);
         it.state = State::Waiting;
-        // A head that is only moved away did not wait for the interval of the turn before it.
+        // A diverted head did not wait for the previous turn's interval.
         if self.interval != 0
             && let Some(live) = self.claims.live(it.slot)
             && live.entries.get(live.entries.first(it.tail)).is_diverted()
@@ -119,7 +118,7 @@ impl Chains {
         free
     }
 
-    /// Drops the records of a chain behind those of its open turn.
+    /// Drops the chain's records that are not in its open turn.
     fn drop_behind_turn(&mut self, chain: u32) {
         let it = self.groups.get_mut(chain);
         let keep = self.turns.records(it.link.0);
@@ -141,7 +140,7 @@ impl Chains {
         }
     }
 
-    /// Drops what is left of a chain of a draining claim. Its records stay unfinished.
+    /// Drops the remaining records of a draining claim's chain. They stay unfinished in the window.
     pub(super) fn drop_rest(&mut self, chain: u32) {
         let it = self.groups.get_mut(chain);
         let Some(live) = self.claims.live_mut(it.slot) else { return };

@@ -1,4 +1,4 @@
-//! Room in a partition's progress: only what its store can keep may run.
+//! Sets chains aside while their turns could push progress over its size limit, and resumes them.
 
 use super::Chains;
 use super::chain::{Groups, State};
@@ -8,35 +8,33 @@ use super::entries::NIL;
 use crate::executor::window::Effect;
 use crate::types::Progress;
 
-/// How much progress can be kept of one claim.
+/// The size limit of one claim's progress.
 ///
-/// A turn that has begun cannot be taken back, so the worst is sized before: every record of an
-/// open turn may end alone, with none of its neighbours finished, and be one more range.
+/// A started turn cannot be undone, so the limit is checked for the worst case beforehand: every
+/// running record finishes without its neighbours and adds a range.
 #[derive(Debug)]
 pub(super) struct Room {
-    /// For the numbers of all ranges, but for what admission alone may add.
+    /// The bytes available, after marks and the reserve for a gap.
     bytes: usize,
-    /// So many ranges fit wherever they lie.
+    /// This many ranges fit at any offsets.
     plenty: usize,
 }
 
-/// The last range reaches up to the next record that is read, over a gap of any length: one number
-/// may grow from one byte to ten after it was sized.
+/// The last range extends to the next record read, across a gap of any length. One varint can
+/// therefore grow from one byte to ten after the check.
 const GAP_BYTES: usize = 9;
-/// The most that one range takes, and everything that is not a range.
+/// The maximum encoded size of one range, and of everything other than ranges.
 const RANGE_BYTES: usize = 20;
 const HEAD_BYTES: usize = 21;
 
-/// The most records of a held group that are moved away in one turn. What takes them in is durable once
-/// for all of them, so one at a time would be slow.
+/// The maximum number of records in one divert. They share one durable write.
 const DIVERTED_MAX: u32 = 64;
 
-/// What is read far ahead runs far ahead, and every record there may be a range of its own. So where
-/// progress has a limit, so many turns' worth of records are held of a claim, and more of its share
-/// only while that leaves nothing ready to run.
+/// Records read far ahead run far ahead, and each may add a range. With a progress limit, a claim
+/// holds this many turns' worth of records, and more only while nothing is ready to run.
 const TURNS_AHEAD: u64 = 512;
 
-/// How many records of a claim may be held in any case.
+/// The number of records that a claim may always hold.
 pub(super) fn ahead_min(progress_bytes_max: usize, turn_records_max: u32) -> u64 {
     match progress_bytes_max {
         usize::MAX => u64::MAX,
@@ -45,7 +43,7 @@ pub(super) fn ahead_min(progress_bytes_max: usize, turn_records_max: u32) -> u64
 }
 
 impl Room {
-    /// Of `bytes_max`, marks of so many bytes are carried along in any case.
+    /// `marks` bytes of `bytes_max` are always taken.
     pub(super) fn new(bytes_max: usize, marks: usize) -> Self {
         if bytes_max == usize::MAX {
             return Self { bytes: usize::MAX, plenty: usize::MAX };
@@ -60,7 +58,7 @@ impl Room {
 }
 
 impl Chains {
-    /// How many records the next turn of a chain may have; none if it has to wait for room.
+    /// How many records the chain's next turn may have; 0 if it must be set aside.
     #[inline]
     pub(super) fn room_for(&self, chain: u32) -> u32 {
         let it = self.groups.get(chain);
@@ -82,7 +80,7 @@ impl Chains {
         }
     }
 
-    /// A chain that could run has no room.
+    /// Queues a runnable chain until its turn fits the progress limit.
     #[cold]
     pub(super) fn set_aside(&mut self, chain: u32, now: Nanos) {
         let it = self.groups.get_mut(chain);
@@ -93,7 +91,7 @@ impl Chains {
         }
     }
 
-    /// Takes a chain out of those that were set aside; the caller gives it another state.
+    /// Removes a chain from the set-aside queue. The caller sets its new state.
     pub(super) fn take_back(&mut self, chain: u32) {
         let slot = self.groups.get(chain).slot;
         if let Some(live) = self.claims.live_mut(slot) {
@@ -102,9 +100,9 @@ impl Chains {
         }
     }
 
-    /// Lets chains of a claim run that were set aside, if there is room now: those whose heads had
-    /// a neighbour finished, and the first of all. The next one follows when that one has started,
-    /// so a step never looks at more than it has changed.
+    /// Resumes the claim's set-aside chains that fit now. Checks only those next to a finished
+    /// record and the first in the queue. The next is checked when that one starts, which bounds
+    /// the work per step.
     #[cold]
     pub(super) fn recall(&mut self, slot: u32, now: Nanos) -> bool {
         let mut runnable = false;
@@ -131,14 +129,14 @@ impl Chains {
 }
 
 impl Live {
-    /// How many ranges there can be if every open record is finished alone.
+    /// The number of ranges if every running record adds one.
     #[inline]
     fn ranges_worst(&self) -> usize {
         self.window.ranges() + self.running
     }
 
-    /// Chains wait for room, and not for that of turns that run: what is finished takes more than seven
-    /// eighths of it.
+    /// Whether chains are set aside because of finished ranges, which fill over seven eighths of
+    /// the limit, and not just because of running turns.
     pub(super) fn lacks_room(&self) -> bool {
         let ranges = self.window.ranges();
         !self.aside.is_empty() && !self.room.fits(ranges + ranges / 7 + 1, self.window.span())
@@ -146,7 +144,7 @@ impl Live {
 
     #[cold]
     fn tight_room(&self, groups: &Groups, chain: u32, records: u32) -> u32 {
-        // The first unfinished record never makes a range. If it is open it was counted.
+        // The first unfinished record never adds a range, but is counted if it is running.
         let first = self.window.slots().next().map_or(NIL, |place| self.entries.chain_of(place));
         let first_runs = first != NIL && groups.get(first).state == State::Running;
         let worst = self.ranges_worst() - usize::from(first_runs);
@@ -163,7 +161,7 @@ impl Live {
         u32::from(fits)
     }
 
-    /// Notes which records lie beside the first ones of a chain, which are about to be finished.
+    /// Collects the neighbours of the chain's first `records` records, which are about to finish.
     #[cold]
     pub(super) fn note_beside(&self, tail: u32, records: u32, beside: &mut Vec<u32>) {
         let mut place = tail;

@@ -1,4 +1,4 @@
-//! The promises of the contract, one by one; random walks are in `tests/chains_model`.
+//! Tests each guarantee of the contract. Random walks are in `tests/chains_model`.
 
 use std::mem::size_of;
 use std::time::Duration;
@@ -175,7 +175,7 @@ fn a_retry_waits_its_time_and_nothing_overtakes_it() {
     assert_eq!((turn.record().offset.get(), turn.attempt()), (1, 1));
 }
 
-/// The bucketed sample ran A2 in its bucket although A1 had failed, and replayed A1 after it.
+/// An executor that hashes keys into buckets can run A2 after A1 has failed, and replay A1 later.
 #[test]
 fn a_failed_record_is_run_again_before_its_successor() {
     let mut bench = Bench::assigned();
@@ -357,7 +357,7 @@ fn a_returning_partition_waits_for_the_old_turn_of_each_group() {
     let mut bench = Bench::assigned();
     bench.admit(claim(0, 1), &[(0, "a"), (1, "b")]);
     let old = bench.run().unwrap();
-    // Straight back to us, and again after somebody else had it.
+    // The partition returns immediately, and again after another member owned it.
     for epoch in [2, 4] {
         bench.assign(claim(0, epoch), 0);
         bench.admit(claim(0, epoch), &[(0, "a"), (1, "b"), (2, "a")]);
@@ -415,7 +415,7 @@ fn every_claim_has_an_equal_share_and_at_least_one_record() {
     assert!(told.iter().all(|(_, window)| *window == Budget::new(1, 1)));
 }
 
-/// A claim with a slow group and several in back-off has little to run: it is told of every bit.
+/// A claim with a slow group and several in back-off has little to run, so all credit is announced.
 #[test]
 fn a_few_slow_groups_never_keep_the_rest_from_being_read() {
     let mut bench = Bench::new(ChainsOptions::new().budget(Budget::new(100, 1 << 20)));
@@ -483,7 +483,7 @@ fn a_group_over_its_share_is_loaded_again_in_order() {
     assert_eq!(bench.chains.load(), Load::default());
 }
 
-/// What the old claim asked for is nothing to the new one, though offset and group are the same.
+/// A load of the old claim does not apply to the new one, even for the same offset and group.
 #[test]
 fn what_a_fenced_claim_asked_for_is_neither_filled_nor_passed_over_later() {
     for how in [Revoke::Fence, Revoke::Drain] {
@@ -593,8 +593,8 @@ fn keys_of_every_length_are_groups_of_their_own() {
     }
 }
 
-/// Goal: a chain is found while it lives, and not afterwards, however full its bucket is. Method:
-/// random comings and goings beside a set, through several doublings of the table.
+/// A chain is found exactly while it exists, however full its bucket is. Compares random insertions
+/// and removals with a map, across several resizes.
 #[test]
 fn the_table_agrees_with_a_set() {
     let mut rng = fastrand::Rng::with_seed(1);

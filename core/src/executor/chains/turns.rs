@@ -1,4 +1,4 @@
-//! Turns that are open.
+//! The table of open turns.
 
 use std::collections::HashMap;
 
@@ -8,23 +8,22 @@ use crate::types::{Claim, Offset};
 use super::clock::Nanos;
 use super::entries::NIL;
 
-/// Open turns by their id. A place is used again with the next generation, so the id of a turn
-/// that has ended finds nothing.
+/// A generational slab of open turns: the id of an ended turn finds nothing.
 #[derive(Debug)]
 pub(super) struct Turns {
     places: Vec<Place>,
     free: u32,
     open: usize,
-    /// Turns of fenced claims, by their places. They only keep their chains shut.
+    /// Turns of fenced claims, by index. They only block their chains.
     zombies: HashMap<u32, Zombie>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Place {
     generation: u32,
-    /// The turn's chain; of a free place, the next free one.
+    /// The turn's chain, or the next free slot.
     link: u32,
-    /// How many records of the chain the turn runs; none if the place is free.
+    /// The number of records in the turn; 0 if the slot is free.
     records: u32,
     zombie: bool,
 }
@@ -37,7 +36,7 @@ pub(super) struct Ended {
     pub(super) zombie: Option<Zombie>,
 }
 
-/// What its claim, which is forgotten, would know of an open turn.
+/// What is kept about an open turn after its claim is dropped.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Zombie {
     pub(super) claim: Claim,
@@ -52,7 +51,7 @@ impl Turns {
         Self { places: Vec::new(), free: NIL, open: 0, zombies: HashMap::new() }
     }
 
-    /// A turn for at least one record of a chain.
+    /// Opens a turn with at least one record.
     #[inline]
     pub(super) fn open(&mut self, chain: u32, records: u32) -> TurnId {
         self.open += 1;
@@ -82,12 +81,12 @@ impl Turns {
         Some(ended)
     }
 
-    /// How many records the open turn in a place runs.
+    /// The number of records in an open turn.
     pub(super) fn records(&self, index: u32) -> u32 {
         self.places[index as usize].records
     }
 
-    /// The claim of the open turn in a place was fenced.
+    /// Marks an open turn whose claim was fenced.
     pub(super) fn outlive(&mut self, index: u32, zombie: Zombie) {
         self.places[index as usize].zombie = true;
         self.zombies.insert(index, zombie);

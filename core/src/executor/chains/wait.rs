@@ -1,4 +1,4 @@
-//! When a chain may run: at once, or once a moment has come.
+//! Schedules chains: immediately, or after a back-off, linger or group interval.
 
 use crate::executor::Rest;
 
@@ -7,7 +7,8 @@ use super::chain::{Groups, State};
 use super::clock::{Alarm, Nanos};
 
 impl Chains {
-    /// The chain has another head, no turn is open, and the next one may begin at `free_at`.
+    /// Schedules a new head that may start at `free_at`. No turn is open. Returns whether it is
+    /// ready.
     #[inline(always)]
     pub(super) fn begin(&mut self, chain: u32, free_at: Nanos, now: Nanos) -> bool {
         if self.linger == 0 && free_at <= now {
@@ -27,8 +28,7 @@ impl Chains {
         self.settle(chain, now, now)
     }
 
-    /// The chain has a head that nothing was done with, which could run from `from` on: it lingers
-    /// for more records, or runs.
+    /// Lets a new head linger, counted from `from`, or makes it ready.
     fn settle(&mut self, chain: u32, from: Nanos, now: Nanos) -> bool {
         if self.linger != 0 && self.must_linger(chain) {
             let until = from.saturating_add(self.linger);
@@ -45,7 +45,7 @@ impl Chains {
         it.len < self.turn_records_max && !it.eager && !it.is_loose()
     }
 
-    /// Another record has come to a chain that lingers.
+    /// Ends the linger once the chain has a full batch.
     fn fuller(&mut self, chain: u32, now: Nanos) {
         let it = self.groups.get(chain);
         if it.len >= self.turn_records_max {
@@ -56,7 +56,8 @@ impl Chains {
         }
     }
 
-    /// Lets the head of the chain run, unless the group is blocked.
+    /// Queues the chain, unless it is blocked or over the progress limit. Returns whether it is
+    /// ready.
     #[inline]
     pub(super) fn make_ready(&mut self, chain: u32, now: Nanos) -> bool {
         let it = self.groups.get_mut(chain);
@@ -79,7 +80,7 @@ impl Chains {
         true
     }
 
-    /// Lets the chain wait for a moment.
+    /// Puts the chain into a timed state.
     fn rest_until(&mut self, chain: u32, state: State, until: Nanos, now: Nanos) {
         let it = self.groups.get_mut(chain);
         it.since = now;
@@ -88,7 +89,7 @@ impl Chains {
         self.set_alarm(chain);
     }
 
-    /// Wakes the chains whose moment has come.
+    /// Wakes the chains whose deadline has passed.
     pub(super) fn ring(&mut self, now: Nanos) {
         loop {
             let groups = &self.groups;
@@ -100,7 +101,7 @@ impl Chains {
         }
     }
 
-    /// Forgets the empty chains whose interval has passed.
+    /// Removes the empty chains whose interval has ended.
     pub(super) fn fade(&mut self, now: Nanos) {
         loop {
             let groups = &self.groups;
@@ -112,7 +113,7 @@ impl Chains {
         }
     }
 
-    /// Another record has come to a chain that waits for a moment.
+    /// Call after adding a record to a timed chain.
     #[inline(never)]
     pub(super) fn joined(&mut self, chain: u32, now: Nanos) {
         let it = self.groups.get(chain);
@@ -123,7 +124,7 @@ impl Chains {
         }
     }
 
-    /// A first record has come to an empty chain whose interval had not passed when it was left.
+    /// Keeps and schedules an empty chain that received a record during its interval.
     fn unfade(&mut self, chain: u32, now: Nanos) {
         let until = self.groups.get(chain).until();
         self.groups.get_mut(chain).stamp = self.ready.stamp();
@@ -132,7 +133,7 @@ impl Chains {
         self.begin(chain, until, now);
     }
 
-    /// The head of the chain has run and is not terminal.
+    /// Schedules a head that ran and is not terminal.
     pub(super) fn again(&mut self, chain: u32, rest: Rest, free_at: Nanos, now: Nanos) -> bool {
         let it = self.groups.get_mut(chain);
         let (slot, loose) = (it.slot, it.is_loose());
@@ -140,7 +141,7 @@ impl Chains {
         let (at, counted) = match rest {
             Rest::Again { at, counted } => (self.time.nanos(at), counted),
             Rest::Hold | Rest::Divert => (now, true),
-            // Left over though the verdict says that nothing is: it runs again. Losing it is worse.
+            // The verdict is inconsistent. Run the record again rather than lose it.
             Rest::Nothing => (now, false),
         };
         if rest == Rest::Hold && loose {
@@ -157,7 +158,7 @@ impl Chains {
         if rest == Rest::Divert {
             head.divert();
         }
-        // What is only moved away keeps no interval: nothing of the group runs.
+        // A divert runs no handler, so it ignores the interval.
         let free_at = if head.is_diverted() { 0 } else { free_at };
         if at.max(free_at) <= now {
             return self.make_ready(chain, now);
@@ -167,7 +168,8 @@ impl Chains {
         false
     }
 
-    /// The chain has no record and no open turn; the next turn of its scope may begin at `free_at`.
+    /// Removes a chain without records or an open turn, unless it has a hold or `free_at` is in the
+    /// future.
     #[inline]
     pub(super) fn retire(&mut self, chain: u32, free_at: Nanos, now: Nanos) {
         let it = self.groups.get(chain);
@@ -213,16 +215,16 @@ impl Chains {
 }
 
 impl Groups {
-    /// Whether the chain of this alarm still waits for it.
+    /// Whether the timer is still current.
     pub(super) fn waits_for(&self, alarm: &Alarm) -> bool {
         let chain = self.get(alarm.chain);
         chain.is_timed() && chain.stamp == alarm.stamp
     }
 }
 
-/// When a turn of a scope may begin after one that began at `started`.
+/// The earliest start of a scope's next turn, after one that began at `started`.
 #[inline]
 pub(super) const fn free_at(started: Nanos, interval: Nanos) -> Nanos {
-    // Not the start itself: a caller's next moment may lie before its last one.
+    // Zero rather than `started`: the caller's next `now` may be earlier than its last.
     if interval == 0 { 0 } else { started.saturating_add(interval) }
 }

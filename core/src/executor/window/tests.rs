@@ -16,7 +16,7 @@ fn window(from: u64, offsets: impl IntoIterator<Item = u64>) -> (OffsetWindow, V
     (window, slots)
 }
 
-/// The sample in the field report popped unfinished offsets.
+/// Finishing a record must not remove other unfinished offsets.
 #[test]
 fn finishing_the_first_passes_only_the_first() {
     let (mut window, slots) = window(0, 0..5);
@@ -24,7 +24,7 @@ fn finishing_the_first_passes_only_the_first() {
     assert_eq!(window.snapshot(), Progress::at(at(1)));
 }
 
-/// Its twin never moved when it started below the first record.
+/// The watermark must move even if the window starts below the first record.
 #[test]
 fn finishing_in_order_moves_with_every_record() {
     let (mut window, slots) = window(0, 0..5);

@@ -1,4 +1,4 @@
-//! Records that are moved away and not run again.
+//! Records that are diverted instead of run again.
 
 use super::*;
 use crate::executor::Order;
@@ -77,7 +77,7 @@ fn a_returning_partition_runs_what_was_to_be_moved_when_its_interval_has_passed(
     }
 }
 
-/// However few a turn may run. A record that a verdict told to move is still alone.
+/// Diverts are batched regardless of the turn size, except for a record diverted by a verdict.
 #[test]
 fn a_held_group_is_moved_away_many_records_at_a_time() {
     let mut bench = Bench::assigned();

@@ -1,4 +1,4 @@
-//! The declared orders: one path, three lanes.
+//! The three ordering modes.
 
 use super::*;
 use crate::executor::Order;

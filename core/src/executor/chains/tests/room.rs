@@ -221,7 +221,7 @@ fn reads_no_further_ahead_than_it_takes_to_find_something_to_run() {
     assert_eq!(records(&mut bench), Some(100_000));
 }
 
-/// A drain and a fence take back what was set aside; the next claim begins anew.
+/// A drain and a fence clear the set-aside queue; the next claim starts empty.
 #[test]
 fn a_partition_that_goes_takes_those_who_wait_along() {
     for how in [Revoke::Drain, Revoke::Fence] {
@@ -239,7 +239,7 @@ fn a_partition_that_goes_takes_those_who_wait_along() {
     }
 }
 
-/// One that backs off is in no turn: its range is sized anew when it runs again.
+/// A record in back-off is not running, so the limit is checked again for its retry.
 #[test]
 fn a_retry_that_is_due_waits_for_room_like_any_other() {
     let mut bench = limited(room_for(1), &[]);

@@ -164,7 +164,7 @@ fn groups_that_linger_at_a_full_window_run_when_their_time_is_over() {
     assert_eq!(offsets, Vec::from_iter(0..16));
     bench.done(ids[0]);
     assert_eq!(bench.window().map(|window| window.records), Some(17));
-    // Nothing is ready, so the claim is told of every bit while the next one lingers.
+    // Nothing is ready, so all credit is announced while the next group lingers.
     bench.admit(claim(0, 1), &[(16, "another")]);
     bench.done(ids[1]);
     assert_eq!(bench.window().map(|window| window.records), Some(18));
@@ -186,7 +186,7 @@ fn a_blocked_group_lingers_on_and_wakes_nobody() {
 fn a_linger_that_is_cut_short_leaves_no_alarm_behind() {
     let mut bench = bench(2, LINGER);
     bench.admit(claim(0, 1), &[(0, "b"), (1, "b")]);
-    // An earlier alarm, so that the others do not surface.
+    // An earlier timer keeps the others from reaching the top of the heap.
     let id = bench.run().unwrap().id();
     bench.again_in(id, 1, false);
     for round in 1..10_000 {
