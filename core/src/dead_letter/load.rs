@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::FutureExt;
 
 use super::batcher::Batcher;
-use super::lane::PartitionIndex;
+use super::control::ControlRecord;
+use super::index::PartitionIndex;
 use super::letter::Letter;
-use super::note::ControlRecord;
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use crate::log::{Log, Position};

@@ -16,23 +16,23 @@
 //! it, in one order: so a letter that an owner wrote after the next one had claimed is known for what it
 //! is, and a crash between any two steps leaves a state that the next owner can read.
 
+mod admin;
 mod batcher;
-mod desk;
-mod lane;
+mod control;
+mod index;
 mod letter;
 mod load;
-mod note;
 mod reconcile;
 mod scan;
-mod whose;
+mod selector;
 
-pub use desk::{GroupLetters, Letters, Placed};
+pub use admin::{GroupLetters, Letters, Placed};
 pub use letter::{LETTER_HEADER, Letter};
-pub use whose::Whose;
+pub use selector::Whose;
 
-pub(crate) use lane::{Group, Offer, PartitionIndex, RedriveScan, finished_records};
+pub(crate) use control::ControlRecord;
+pub(crate) use index::{Group, Offer, PartitionIndex, RedriveScan, finished_records};
 pub(crate) use letter::Cause;
 pub(crate) use load::{LoadRequest, LoadedIndex, Loader, resolve};
-pub(crate) use note::ControlRecord;
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, read_next};

@@ -6,7 +6,7 @@
 use super::Chains;
 use super::chain::{Chain, Groups, State};
 use super::claims::Live;
-use super::clock::Nanos;
+use super::timers::Nanos;
 use crate::types::{Budget, Stored};
 
 /// The most that one reload reads.

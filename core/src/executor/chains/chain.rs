@@ -8,8 +8,8 @@ use siphasher::sip::SipHasher13;
 use crate::executor::Hold;
 use crate::types::{GroupKey, PartitionId};
 
-use super::clock::Nanos;
 use super::entries::NIL;
+use super::timers::Nanos;
 
 /// One active scope: its unfinished records and the state of its head.
 ///

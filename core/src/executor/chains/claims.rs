@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use crate::types::{Budget, Claim, PartitionId, Progress};
 
-use super::clock::Nanos;
+use super::aside::Room;
 use super::entries::Entries;
 use super::ready::Queue;
-use super::room::Room;
+use super::timers::Nanos;
 use crate::executor::OffsetWindow;
 
 /// With batched credit, a window moves by this much or by an eighth of the share, whichever is less.

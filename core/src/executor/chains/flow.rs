@@ -9,9 +9,9 @@ use crate::types::{Budget, Offset, OneOrMany, Stored};
 use super::Chains;
 use super::chain::{Chain, State};
 use super::claims::{Excess, Live};
-use super::clock::Nanos;
 use super::entries::NIL;
-use super::lane::Lane;
+use super::ordering_key::Lane;
+use super::timers::Nanos;
 use super::turns::{Ended, Zombie};
 use super::wait::free_at;
 

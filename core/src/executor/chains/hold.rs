@@ -5,7 +5,7 @@ use crate::types::PartitionId;
 
 use super::Chains;
 use super::chain::State;
-use super::lane::Lane;
+use super::ordering_key::Lane;
 
 impl Chains {
     pub(super) fn hold_scope(&mut self, scope: &Scope, how: Option<Hold>) {

@@ -1,17 +1,17 @@
 //! The default executor: one queue (a *chain*) of unfinished records per active scope.
 
+mod aside;
 mod bodies;
 mod chain;
 mod claims;
-mod clock;
 mod entries;
 mod flow;
 mod hold;
-mod lane;
 mod options;
+mod ordering_key;
 mod ready;
 mod revoke;
-mod room;
+mod timers;
 mod turns;
 mod wait;
 
@@ -23,9 +23,9 @@ use std::time::Instant;
 
 use self::chain::{Groups, State};
 use self::claims::{Claims, Live};
-use self::clock::{Clock, Nanos, Timeline};
-use self::lane::{Lane, Lanes};
+use self::ordering_key::{Lane, Lanes};
 use self::ready::Ready;
+use self::timers::{Clock, Nanos, Timeline};
 use self::turns::Turns;
 use super::{
     Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next, Revoke, Scope, TurnId, Verdict,
@@ -110,7 +110,7 @@ impl Chains {
             loading: HashMap::new(),
             claims: Claims::new(options.budget, options.ranges_max, options.batch_credit),
             progress_bytes_max: options.progress_bytes_max,
-            ahead_min: room::ahead_min(options.progress_bytes_max, options.turn_records_max),
+            ahead_min: aside::ahead_min(options.progress_bytes_max, options.turn_records_max),
             aside: 0,
             beside: Vec::new(),
             started: None,

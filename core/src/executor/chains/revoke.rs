@@ -4,8 +4,8 @@ use crate::types::Budget;
 
 use super::Chains;
 use super::chain::State;
-use super::clock::Nanos;
 use super::entries::NIL;
+use super::timers::Nanos;
 use super::turns::Zombie;
 use super::wait::free_at;
 

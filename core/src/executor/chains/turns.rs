@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use crate::executor::TurnId;
 use crate::types::{Claim, Offset};
 
-use super::clock::Nanos;
 use super::entries::NIL;
+use super::timers::Nanos;
 
 /// A generational slab of open turns: the id of an ended turn finds nothing.
 #[derive(Debug)]

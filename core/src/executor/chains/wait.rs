@@ -4,7 +4,7 @@ use crate::executor::Rest;
 
 use super::Chains;
 use super::chain::{Groups, State};
-use super::clock::{Alarm, Nanos};
+use super::timers::{Alarm, Nanos};
 
 impl Chains {
     /// Schedules a new head that may start at `free_at`. No turn is open. Returns whether it is

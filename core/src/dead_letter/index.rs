@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::control::{ControlRecord, Whom};
 use super::letter::Letter;
-use super::note::{ControlRecord, Whom};
 use crate::store::Key;
 use crate::types::LetterKind;
 use crate::types::{Epoch, GroupKey, Offset, Oldest, Ranges};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::desk::GroupLetters;
-use super::lane::Group;
+use super::admin::GroupLetters;
+use super::index::Group;
 use crate::store::Key;
 use crate::types::{GroupKey, Partition};
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::lane::{PartitionIndex, Phase};
+use super::control::{ControlRecord, Whom};
+use super::index::{PartitionIndex, Phase};
 use super::letter::Letter;
-use super::note::{ControlRecord, Whom};
 use super::scan::{append_one, end_of, for_each};
-use super::whose::Whose;
+use super::selector::Whose;
 use crate::log::{Log, Position};
 use crate::store::Key;
 use crate::types::LetterKind;

@@ -3,8 +3,8 @@
 use super::Chains;
 use super::chain::{Groups, State};
 use super::claims::Live;
-use super::clock::Nanos;
 use super::entries::NIL;
+use super::timers::Nanos;
 use crate::executor::window::Effect;
 use crate::types::Progress;
 
