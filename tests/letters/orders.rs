@@ -36,6 +36,30 @@ fn letters_can_be_discarded_skipped_and_given_another_payload() {
 }
 
 #[test]
+fn discard_all_drops_every_letter_and_releases_every_group() {
+    let (shop, parked) = (Shop::new(&["a:1", "c:0"]), MemoryLog::new(2));
+    let letters = Letters::new(parked.clone());
+    let discard_all = || shop.world.block_on(letters.discard_all()).unwrap();
+    assert_eq!(discard_all(), 0);
+    shop.run(Policy::park(parked.clone())).unwrap();
+    assert_eq!(discard_all(), 5);
+    assert!(shop.letters(&parked).is_empty());
+    assert_eq!(discard_all(), 0);
+
+    // The discarded records would succeed now, and must not run. A later failure is kept.
+    shop.break_at(&["a:4"]);
+    shop.send(3..5);
+    for _ in 0..2 {
+        assert_eq!(shop.run(Policy::park(parked.clone())).unwrap().records_redriven, 0);
+        assert_eq!(shop.done_of("a"), ["0", "3"]);
+        assert_eq!(shop.done_of("b"), ["0", "1", "2", "3", "4"]);
+        assert_eq!(shop.done_of("c"), ["3", "4"]);
+        let left = shop.world.block_on(letters.show_all()).unwrap();
+        assert_eq!(left.iter().map(|(_, a)| a.stored.payload()).collect::<Vec<_>>(), [b"4"]);
+    }
+}
+
+#[test]
 fn an_order_about_an_entry_of_the_list_leaves_other_subscriptions_alone() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(parked.clone())).unwrap();
