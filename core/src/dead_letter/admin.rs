@@ -6,15 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::control::{ControlRecord, Whom};
+use super::control::{ControlRecord, Target};
 use super::index::{PartitionIndex, Phase};
 use super::letter::Letter;
 use super::scan::{append_one, end_of, for_each};
 use super::selector::Whose;
 use crate::log::{Log, Position};
 use crate::store::Key;
-use crate::types::LetterKind;
-use crate::types::{GroupKey, Offset, Partition};
+use crate::types::{GroupKey, LetterKind, Offset, Partition};
 use crate::{Error, ErrorKind};
 
 /// Inspects and manages a dead-letter or park log: the records that failed, and those held behind
@@ -88,6 +87,13 @@ impl fmt::Display for GroupLetters {
     }
 }
 
+impl From<&GroupLetters> for Whose {
+    fn from(waiting: &GroupLetters) -> Self {
+        let entry = Some((Arc::clone(&waiting.origin), waiting.first.0, waiting.letters));
+        Self { group: waiting.group.clone(), entry }
+    }
+}
+
 /// A letter with its position in the dead-letter log, as [`Letters::skip`] and
 /// [`Letters::supersede`] take it.
 pub type Placed = ((Partition, Offset), Letter);
@@ -108,23 +114,23 @@ impl Letters {
         let mut waiting = Vec::new();
         for number in 0..self.log.info().partitions.get() {
             let partition = Partition::new(number);
-            let lanes = self.lanes(partition).await?;
+            let indexes = self.indexes(partition).await?;
             let mut heads = BTreeMap::new();
-            self.letters(partition, &lanes, |at, letter| {
-                let Some(lane) = lanes.get(&letter.origin) else { return };
+            self.letters(partition, &indexes, |at, letter| {
+                let Some(index) = indexes.get(&letter.origin) else { return };
                 let group = letter.stored.key().cloned();
-                let Some(held) = lane.group(&group) else { return };
+                let Some(state) = index.group(&group) else { return };
                 let head = heads.entry((Arc::clone(&letter.origin), group));
-                head.or_insert_with(|| (at, *held, as_it_is_now(lane, at, letter)));
+                head.or_insert_with(|| (at, *state, with_updates(index, at, letter)));
             })
             .await?;
-            waiting.extend(heads.into_values().map(|(at, held, head)| GroupLetters {
+            waiting.extend(heads.into_values().map(|(at, state, head)| GroupLetters {
                 origin: Arc::clone(&head.origin),
                 group: head.stored.key().cloned(),
-                kind: held.kind,
-                letters: held.letters,
+                kind: state.kind,
+                letters: state.letters,
                 first: (partition, at),
-                ordered: held.phase != Phase::Waits,
+                ordered: state.phase != Phase::Idle,
                 head,
             }));
         }
@@ -151,7 +157,7 @@ impl Letters {
     }
 
     async fn find(&self, whose: Option<Whose>) -> Result<Vec<Placed>, Error> {
-        let is_meant = |letter: &Letter| {
+        let is_selected = |letter: &Letter| {
             whose.as_ref().is_none_or(|whose| {
                 letter.stored.key() == whose.group.as_ref() && whose.is_of(&letter.origin)
             })
@@ -159,13 +165,13 @@ impl Letters {
         let mut found = Vec::new();
         for number in 0..self.log.info().partitions.get() {
             let partition = Partition::new(number);
-            let lanes = self.lanes(partition).await?;
-            self.letters(partition, &lanes, |at, letter| {
-                if !is_meant(&letter) {
+            let indexes = self.indexes(partition).await?;
+            self.letters(partition, &indexes, |at, letter| {
+                if !is_selected(&letter) {
                     return;
                 }
-                let Some(lane) = lanes.get(&letter.origin) else { return };
-                found.push(((partition, at), as_it_is_now(lane, at, letter)));
+                let Some(index) = indexes.get(&letter.origin) else { return };
+                found.push(((partition, at), with_updates(index, at, letter)));
             })
             .await?;
         }
@@ -185,7 +191,7 @@ impl Letters {
     /// Fails with [`NotFound`](ErrorKind::NotFound) if a key has no letters, or with the log's
     /// error if it cannot be read or written.
     pub async fn redrive(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
-        self.order(whose.into(), ControlRecord::Redrive).await
+        self.command(whose.into(), ControlRecord::Redrive).await
     }
 
     /// Requests a [redrive](Self::redrive) of every group, and returns the number of letters, which
@@ -194,7 +200,7 @@ impl Letters {
     /// # Errors
     /// Fails if the log cannot be read or written.
     pub async fn redrive_all(&self) -> Result<u64, Error> {
-        self.order_all(&ControlRecord::Redrive(Whom::All)).await
+        self.command_all(&ControlRecord::Redrive(Target::All)).await
     }
 
     /// Discards a group's letters without running them, and returns their number. Its newer records
@@ -203,7 +209,7 @@ impl Letters {
     /// # Errors
     /// See [`redrive`](Self::redrive).
     pub async fn discard(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
-        self.order(whose.into(), ControlRecord::Discard).await
+        self.command(whose.into(), ControlRecord::Discard).await
     }
 
     /// [Discards](Self::discard) the letters of every group, and returns their number, which may be
@@ -212,7 +218,7 @@ impl Letters {
     /// # Errors
     /// Fails if the log cannot be read or written.
     pub async fn discard_all(&self) -> Result<u64, Error> {
-        self.order_all(&ControlRecord::Discard(Whom::All)).await
+        self.command_all(&ControlRecord::Discard(Target::All)).await
     }
 
     /// Lets a group's newer records run while its letters stay in the log, and returns the number
@@ -221,7 +227,7 @@ impl Letters {
     /// # Errors
     /// See [`redrive`](Self::redrive).
     pub async fn release(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
-        self.order(whose.into(), ControlRecord::Release).await
+        self.command(whose.into(), ControlRecord::Release).await
     }
 
     /// Marks one letter to be dropped when its group is redriven. `place` is its position in the
@@ -231,7 +237,7 @@ impl Letters {
     /// Fails with [`NotFound`](ErrorKind::NotFound) if no unfinished letter is at that position, or
     /// with the log's error if it cannot be read or written.
     pub async fn skip(&self, place: (Partition, Offset)) -> Result<(), Error> {
-        self.remark(place, ControlRecord::Skip { letter: place.1 }).await
+        self.annotate(place, ControlRecord::Skip { letter: place.1 }).await
     }
 
     /// Replaces the payload that a letter is redriven with; `None` makes it a tombstone. The
@@ -244,23 +250,29 @@ impl Letters {
         place: (Partition, Offset),
         payload: Option<Bytes>,
     ) -> Result<(), Error> {
-        self.remark(place, ControlRecord::Supersede { letter: place.1, payload }).await
+        self.annotate(place, ControlRecord::Supersede { letter: place.1, payload }).await
     }
 
-    async fn order(&self, whose: Whose, note: fn(Whom) -> ControlRecord) -> Result<u64, Error> {
+    async fn command(
+        &self,
+        whose: Whose,
+        control: fn(Target) -> ControlRecord,
+    ) -> Result<u64, Error> {
         let Whose { group, entry } = whose;
-        if let Some((key, home, letters)) = entry {
-            let note = note(Whom::Group(group)).write(&key);
-            return append_one(&*self.log, home, note).await.map(|_| letters);
+        if let Some((key, partition, letters)) = entry {
+            let control = control(Target::Group(group)).write(&key);
+            return append_one(&*self.log, partition, control).await.map(|_| letters);
         }
         let mut letters = 0;
         for number in 0..self.log.info().partitions.get() {
             let partition = Partition::new(number);
-            for (key, lane) in self.lanes(partition).await? {
-                let Some((_, held)) = lane.groups().find(|(of, _)| **of == group) else { continue };
-                letters += held.letters;
-                let note = note(Whom::Group(group.clone()));
-                append_one(&*self.log, partition, note.write(&key)).await?;
+            for (key, index) in self.indexes(partition).await? {
+                let Some((_, state)) = index.groups().find(|(of, _)| **of == group) else {
+                    continue;
+                };
+                letters += state.letters;
+                let control = control(Target::Group(group.clone()));
+                append_one(&*self.log, partition, control.write(&key)).await?;
             }
         }
         if letters == 0 {
@@ -275,14 +287,14 @@ impl Letters {
         Ok(letters)
     }
 
-    async fn order_all(&self, note: &ControlRecord) -> Result<u64, Error> {
+    async fn command_all(&self, control: &ControlRecord) -> Result<u64, Error> {
         let mut letters = 0;
         for number in 0..self.log.info().partitions.get() {
             let partition = Partition::new(number);
-            for (key, lane) in self.lanes(partition).await? {
-                let here: u64 = lane.groups().map(|(_, held)| held.letters).sum();
+            for (key, index) in self.indexes(partition).await? {
+                let here: u64 = index.groups().map(|(_, state)| state.letters).sum();
                 if here > 0 {
-                    append_one(&*self.log, partition, note.write(&key)).await?;
+                    append_one(&*self.log, partition, control.write(&key)).await?;
                 }
                 letters += here;
             }
@@ -290,11 +302,15 @@ impl Letters {
         Ok(letters)
     }
 
-    async fn remark(&self, place: (Partition, Offset), note: ControlRecord) -> Result<(), Error> {
+    async fn annotate(
+        &self,
+        place: (Partition, Offset),
+        control: ControlRecord,
+    ) -> Result<(), Error> {
         let (partition, at) = place;
-        let lanes = self.lanes(partition).await?;
+        let indexes = self.indexes(partition).await?;
         let mut origin = None;
-        self.letters(partition, &lanes, |found, letter| {
+        self.letters(partition, &indexes, |found, letter| {
             if found == at {
                 origin = Some(letter.origin);
             }
@@ -307,46 +323,46 @@ impl Letters {
             );
             return Err(self.error(ErrorKind::NotFound).with_hint(hint));
         };
-        append_one(&*self.log, partition, note.write(&origin)).await.map(drop)
+        append_one(&*self.log, partition, control.write(&origin)).await.map(drop)
     }
 
     /// Builds the index of every source partition that is stored in `partition`.
-    async fn lanes(&self, partition: Partition) -> Result<BTreeMap<Key, PartitionIndex>, Error> {
-        let mut lanes: BTreeMap<Key, PartitionIndex> = BTreeMap::new();
+    async fn indexes(&self, partition: Partition) -> Result<BTreeMap<Key, PartitionIndex>, Error> {
+        let mut indexes: BTreeMap<Key, PartitionIndex> = BTreeMap::new();
         let (from, to) = self.bounds(partition).await?;
         let new = |key: &Key| PartitionIndex::new(Arc::new(key.clone()));
         for_each(&*self.log, partition, from, to, |stored| {
-            if let Some((key, note)) = ControlRecord::read(&stored) {
-                lanes.entry(key).or_insert_with_key(new).apply(stored.offset, note);
+            if let Some((key, control)) = ControlRecord::read(&stored) {
+                indexes.entry(key).or_insert_with_key(new).apply(stored.offset, control);
             }
         })
         .await?;
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some(letter) = Letter::read(&stored) {
-                let lane = lanes.entry((*letter.origin).clone()).or_insert_with_key(new);
-                lane.see(stored.offset, &letter);
+                let index = indexes.entry((*letter.origin).clone()).or_insert_with_key(new);
+                index.see(stored.offset, &letter);
             }
         })
         .await?;
-        for lane in lanes.values_mut() {
-            lane.settle();
-            lane.drop_discarded();
+        for index in indexes.values_mut() {
+            index.settle();
+            index.drop_discarded();
         }
-        Ok(lanes)
+        Ok(indexes)
     }
 
     /// Visits the unfinished letters in `partition`.
     async fn letters(
         &self,
         partition: Partition,
-        lanes: &BTreeMap<Key, PartitionIndex>,
+        indexes: &BTreeMap<Key, PartitionIndex>,
         mut seen: impl FnMut(Offset, Letter),
     ) -> Result<(), Error> {
         let (from, to) = self.bounds(partition).await?;
         for_each(&*self.log, partition, from, to, |stored| {
             let Some(letter) = Letter::read(&stored) else { return };
-            let waits = |lane: &PartitionIndex| lane.waits(stored.offset, &letter);
-            if lanes.get(&letter.origin).is_some_and(waits) {
+            let waits = |index: &PartitionIndex| index.waits(stored.offset, &letter);
+            if indexes.get(&letter.origin).is_some_and(waits) {
                 seen(stored.offset, letter);
             }
         })
@@ -364,10 +380,10 @@ impl Letters {
 }
 
 /// Applies later attempts, skips and payload replacements to a letter.
-fn as_it_is_now(lane: &PartitionIndex, at: Offset, mut letter: Letter) -> Letter {
-    letter.attempts = lane.attempts(at).unwrap_or(letter.attempts);
-    letter.skipped = lane.skips(at);
-    if let Some(payload) = lane.payload(at) {
+fn with_updates(index: &PartitionIndex, at: Offset, mut letter: Letter) -> Letter {
+    letter.attempts = index.attempts(at).unwrap_or(letter.attempts);
+    letter.skipped = index.skips(at);
+    if let Some(payload) = index.payload(at) {
         letter.stored.record = letter.stored.record.with_payload(payload.clone());
     }
     letter

@@ -1,7 +1,7 @@
 //! Combines concurrent requests into one operation.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use futures::FutureExt;
@@ -10,6 +10,7 @@ use futures::future::{Shared, WeakShared};
 
 use crate::Error;
 use crate::runtime::BoxFuture;
+use crate::sync::{Mutex, lock};
 
 type Reply<A> = oneshot::Sender<Result<A, Error>>;
 /// The requests of a batch; `None` once it has started.
@@ -49,10 +50,10 @@ impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
         entry: (Q, Reply<A>),
         run: impl FnOnce(Vec<Q>) -> BoxFuture<'static, Result<Vec<A>, Error>> + Send + 'static,
     ) -> Shared<Task> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         let previous = last.as_ref().and_then(|(_, batch)| batch.upgrade());
         if let (Some((queue, _)), Some(batch)) = (&*last, &previous)
-            && let Some(entries) = &mut *queue.lock().unwrap_or_else(PoisonError::into_inner)
+            && let Some(entries) = &mut *lock(queue)
         {
             entries.push(entry);
             return batch.clone();
@@ -63,7 +64,7 @@ impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
             if let Some(previous) = previous {
                 previous.await;
             }
-            let entries = entries.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let entries = lock(&entries).take();
             let (requests, replies): (Vec<_>, Vec<_>) = entries.into_iter().flatten().unzip();
             let replies = replies.into_iter();
             match run(requests).await {

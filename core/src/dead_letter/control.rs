@@ -4,10 +4,9 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
-use super::letter::{LETTER_HEADER, SUBSCRIPTION_HEADER, Words, text_of};
+use super::letter::{Fields, LETTER_HEADER, SUBSCRIPTION_HEADER, text_of};
 use crate::store::Key;
-use crate::types::LetterKind;
-use crate::types::{Epoch, GroupKey, Headers, Offset, Ranges, Record, Stored};
+use crate::types::{Epoch, GroupKey, Headers, LetterKind, Offset, Ranges, Record, Stored};
 
 /// A change to the dead-letter state of one source partition. Offsets refer to the dead-letter log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +14,7 @@ pub(crate) enum ControlRecord {
     /// A member owns the partition from here on. Later writes of older epochs are ignored.
     Claimed { epoch: Epoch },
     /// Loading can start at `from`. `epoch` is the highest claim below it.
-    Stands { from: Offset, epoch: Epoch },
+    Snapshot { from: Offset, epoch: Epoch },
     /// These letters were redriven, discarded or retired.
     Finished { letters: Ranges, epoch: Epoch },
     /// These letters are duplicates; the other copies remain valid.
@@ -25,11 +24,11 @@ pub(crate) enum ControlRecord {
     /// The group's redrive extends to this dead letter, which was written after the operator's request.
     Extended { letter: Offset, group: Option<GroupKey>, epoch: Epoch },
     /// Command: run the letters again, in order.
-    Redrive(Whom),
+    Redrive(Target),
     /// Command: drop the letters.
-    Discard(Whom),
+    Discard(Target),
     /// Command: let newer records run, and keep the letters.
-    Release(Whom),
+    Release(Target),
     /// Command: leave this letter out of redrives.
     Skip { letter: Offset },
     /// Command: redrive this letter with another payload.
@@ -38,7 +37,7 @@ pub(crate) enum ControlRecord {
 
 /// The groups that a command applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Whom {
+pub(crate) enum Target {
     /// Every group of the source partition that has a letter below the command.
     All,
     /// One group; `None` for records without a key.
@@ -48,11 +47,11 @@ pub(crate) enum Whom {
 impl ControlRecord {
     pub(crate) fn write(&self, origin: &Key) -> Record {
         let (mut key, mut payload) = (None, Some(Bytes::new()));
-        let mut text = Words::write(self.word(), origin);
+        let mut text = Fields::write(self.word(), origin);
         // Writing into a string never fails.
         let _ = match self {
             Self::Claimed { epoch } => write!(text, " epoch={epoch}"),
-            Self::Stands { from, epoch } => write!(text, " from={from} epoch={epoch}"),
+            Self::Snapshot { from, epoch } => write!(text, " from={from} epoch={epoch}"),
             Self::Finished { letters, epoch } | Self::Repeats { letters, epoch } => {
                 let ranges = letters.iter().map(|(from, to)| format!("{from}-{to}"));
                 payload = Some(ranges.collect::<Vec<_>>().join(" ").into());
@@ -66,9 +65,9 @@ impl ControlRecord {
                 key.clone_from(group);
                 write!(text, " letter={letter} epoch={epoch}")
             }
-            Self::Redrive(whom) | Self::Discard(whom) | Self::Release(whom) => match whom {
-                Whom::All => write!(text, " all=yes"),
-                Whom::Group(group) => {
+            Self::Redrive(target) | Self::Discard(target) | Self::Release(target) => match target {
+                Target::All => write!(text, " all=yes"),
+                Target::Group(group) => {
                     key.clone_from(group);
                     Ok(())
                 }
@@ -87,34 +86,36 @@ impl ControlRecord {
 
     /// Decodes a control record and the source partition that it concerns.
     pub(crate) fn read(stored: &Stored) -> Option<(Key, Self)> {
-        let words = Words(text_of(stored, LETTER_HEADER)?);
-        if LetterKind::read(words.kind()).is_some() {
+        let fields = Fields(text_of(stored, LETTER_HEADER)?);
+        if LetterKind::read(fields.kind()).is_some() {
             return None;
         }
-        let origin = words.origin(text_of(stored, SUBSCRIPTION_HEADER)?)?;
-        let epoch = || Epoch::new(words.number("epoch")?);
-        let letter = || words.number("letter").map(Offset::new);
+        let origin = fields.origin(text_of(stored, SUBSCRIPTION_HEADER)?)?;
+        let epoch = || Epoch::new(fields.number("epoch")?);
+        let letter = || fields.number("letter").map(Offset::new);
         let group = || stored.key().cloned();
-        let whom = || match words.get("all") {
-            Some(_) => Whom::All,
-            None => Whom::Group(group()),
+        let target = || match fields.get("all") {
+            Some(_) => Target::All,
+            None => Target::Group(group()),
         };
-        let note = match words.kind() {
+        let control = match fields.kind() {
             "claimed" => Self::Claimed { epoch: epoch()? },
-            "stands" => Self::Stands { from: Offset::new(words.number("from")?), epoch: epoch()? },
+            "stands" => {
+                Self::Snapshot { from: Offset::new(fields.number("from")?), epoch: epoch()? }
+            }
             "finished" => Self::Finished { letters: ranges(stored.payload())?, epoch: epoch()? },
             "repeats" => Self::Repeats { letters: ranges(stored.payload())?, epoch: epoch()? },
             "failed" => Self::Failed {
                 letter: letter()?,
                 group: group(),
-                attempts: words.number("attempts")?,
-                heard: Offset::new(words.number("heard")?),
+                attempts: fields.number("attempts")?,
+                heard: Offset::new(fields.number("heard")?),
                 epoch: epoch()?,
             },
             "extended" => Self::Extended { letter: letter()?, group: group(), epoch: epoch()? },
-            "redrive" => Self::Redrive(whom()),
-            "discard" => Self::Discard(whom()),
-            "release" => Self::Release(whom()),
+            "redrive" => Self::Redrive(target()),
+            "discard" => Self::Discard(target()),
+            "release" => Self::Release(target()),
             "skip" => Self::Skip { letter: letter()? },
             "supersede" => {
                 let payload = stored.record.payload().cloned();
@@ -122,14 +123,14 @@ impl ControlRecord {
             }
             _ => return None,
         };
-        Some((origin, note))
+        Some((origin, control))
     }
 
     /// Whether an operator wrote it, rather than a member.
     pub(crate) const fn is_command(&self) -> bool {
         match self {
             Self::Claimed { .. }
-            | Self::Stands { .. }
+            | Self::Snapshot { .. }
             | Self::Finished { .. }
             | Self::Repeats { .. }
             | Self::Extended { .. }
@@ -145,7 +146,7 @@ impl ControlRecord {
     const fn word(&self) -> &'static str {
         match self {
             Self::Claimed { .. } => "claimed",
-            Self::Stands { .. } => "stands",
+            Self::Snapshot { .. } => "stands",
             Self::Finished { .. } => "finished",
             Self::Repeats { .. } => "repeats",
             Self::Failed { .. } => "failed",
@@ -181,15 +182,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_note_reads_back_as_it_was_written() {
+    fn every_control_record_reads_back_as_it_was_written() {
         let mut letters = Ranges::default();
         letters.push(Offset::new(17), Offset::new(19));
         letters.push(Offset::new(23), Offset::new(24));
         let (letter, from, epoch) = (Offset::new(17), Offset::new(4), Epoch::FIRST);
         let group = Some(GroupKey::from("case-7"));
-        let notes = [
+        let records = [
             ControlRecord::Claimed { epoch },
-            ControlRecord::Stands { from, epoch },
+            ControlRecord::Snapshot { from, epoch },
             ControlRecord::Finished { letters: letters.clone(), epoch },
             ControlRecord::Repeats { letters, epoch },
             ControlRecord::Failed {
@@ -200,22 +201,22 @@ mod tests {
                 epoch,
             },
             ControlRecord::Extended { letter, group: group.clone(), epoch },
-            ControlRecord::Redrive(Whom::All),
-            ControlRecord::Redrive(Whom::Group(None)),
-            ControlRecord::Discard(Whom::Group(group.clone())),
-            ControlRecord::Release(Whom::Group(group)),
+            ControlRecord::Redrive(Target::All),
+            ControlRecord::Redrive(Target::Group(None)),
+            ControlRecord::Discard(Target::Group(group.clone())),
+            ControlRecord::Release(Target::Group(group)),
             ControlRecord::Skip { letter },
             ControlRecord::Supersede { letter, payload: None },
             ControlRecord::Supersede { letter, payload: Some("better".into()) },
         ];
-        for note in notes {
-            let read = ControlRecord::read(&stored(30, note.write(&origin())));
-            assert_eq!(read, Some((origin(), note)));
+        for control in records {
+            let read = ControlRecord::read(&stored(30, control.write(&origin())));
+            assert_eq!(read, Some((origin(), control)));
         }
     }
 
     #[test]
-    fn damaged_notes_and_records_of_others_are_none() {
+    fn malformed_and_unrelated_records_are_ignored() {
         for text in ["3-3", "5-4", "3-9 8-10", "x", "1"] {
             assert_eq!(ranges(text.as_bytes()), None, "{text}");
         }

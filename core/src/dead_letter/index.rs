@@ -1,18 +1,23 @@
 //! Indexes the dead letters of one source partition: held groups, unfinished letters and redrives.
 
+mod claims;
+mod group;
+mod offset_set;
+
+pub(super) use group::Phase;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::control::{ControlRecord, Whom};
+use self::claims::ClaimHistory;
+use self::group::{Command, GroupEntry};
+use self::offset_set::OffsetSet;
+use super::control::{ControlRecord, Target};
 use super::letter::Letter;
 use crate::store::Key;
-use crate::types::LetterKind;
-use crate::types::{Epoch, GroupKey, Offset, Oldest, Ranges};
-
-/// One note names so many ranges at the most, so that any log takes it.
-const RANGES_MAX: usize = 10_000;
+use crate::types::{Epoch, GroupKey, LetterKind, Offset, Oldest};
 
 /// A group's key; `None` for records without a key.
 pub(crate) type Group = Option<GroupKey>;
@@ -23,21 +28,15 @@ pub(crate) type Group = Option<GroupKey>;
 /// which say what is finished. The second [reads](Self::see) the letters; only unfinished ones take
 /// memory. [`settle`](Self::settle) then applies the operator commands. See [`Phase`] for a group's
 /// states.
-///
-/// ```text
-///  waits ──redrive──> asked ──sweep──> returning ──every letter done, and that durable──> home
-///    ^                                    │ fails for good
-///    └────────────────────────────────────┘
-/// ```
 #[derive(Clone, Debug)]
 pub(crate) struct PartitionIndex {
     pub(crate) key: Arc<Key>,
-    claims: Vec<(Offset, Epoch)>,
+    claims: ClaimHistory,
     /// Letters that are finished or are duplicates.
-    finished: Set,
-    repeats: Set,
+    finished: OffsetSet,
+    repeats: OffsetSet,
     /// The source offset of the last valid letter read.
-    seen: Option<Offset>,
+    last_source: Option<Offset>,
     skips: BTreeSet<Offset>,
     payloads: BTreeMap<Offset, Option<Bytes>>,
     attempts: BTreeMap<Offset, u32>,
@@ -46,65 +45,23 @@ pub(crate) struct PartitionIndex {
     failed: HashMap<Group, Offset>,
     /// Redrives of earlier owners that extend to this dead letter and have not failed since.
     extended: HashMap<Group, Offset>,
-    orders: Vec<(Offset, Whom, Order)>,
+    commands: Vec<(Offset, Target, Command)>,
     /// The last command for each target that was read while writes were in flight.
-    early: HashMap<Whom, (Offset, Order)>,
-    groups: HashMap<Group, Held>,
+    deferred: HashMap<Target, (Offset, Command)>,
+    groups: HashMap<Group, GroupEntry>,
     /// Caches [`Self::oldest`]; `None` when it may have risen.
     oldest: Option<Oldest>,
     /// The offset of each unfinished letter, by source offset. Any other letter of that record is a
     /// duplicate.
-    places: BTreeMap<Offset, Offset>,
+    by_source: BTreeMap<Offset, Offset>,
     /// Finished and duplicate letters that no control record names yet.
-    unwritten: Set,
-    unwritten_repeats: Set,
+    unwritten: OffsetSet,
+    unwritten_repeats: OffsetSet,
     /// Redriven groups whose letters are all finished, but not yet durably.
-    home: Vec<Group>,
+    completed: Vec<Group>,
     /// The number of groups in [`Phase::Requested`] and in [`Phase::Redriving`].
-    asked: usize,
-    returning: usize,
-}
-
-/// An operator command that targets whole groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
-    Redrive,
-    Discard,
-    Release,
-}
-
-/// The unfinished letters of one group.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Held {
-    pub(crate) kind: LetterKind,
-    /// A lower bound for the offset of its first unfinished letter.
-    pub(crate) first: Offset,
-    last: Offset,
-    pub(crate) letters: u64,
-    /// All of its source records below this offset are handled. Only letters that hold the group
-    /// raise it: they are written in source order, so a lower one is a duplicate.
-    dealt: Offset,
-    /// The last letter that holds the group because its own record failed.
-    keeper: Offset,
-    /// The offset of the command that last set the phase to `Requested`.
-    asked_at: Offset,
-    pub(crate) phase: Phase,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
-    Waits,
-    Asked(Order),
-    /// The letters up to and including `upto` are being redriven or discarded. `open` of them are
-    /// with the executor, and `read` is set once the scan has read them all. `next` is the command
-    /// for letters added since.
-    Returning {
-        order: Order,
-        upto: Offset,
-        open: u32,
-        read: bool,
-        next: Option<Order>,
-    },
+    requested: usize,
+    redriving: usize,
 }
 
 /// The offsets `from..to` of the dead-letter log that a redrive must read.
@@ -129,37 +86,37 @@ impl PartitionIndex {
     pub(crate) fn new(key: Arc<Key>) -> Self {
         Self {
             key,
-            claims: Vec::new(),
-            finished: Set::default(),
-            repeats: Set::default(),
-            seen: None,
+            claims: ClaimHistory::default(),
+            finished: OffsetSet::default(),
+            repeats: OffsetSet::default(),
+            last_source: None,
             skips: BTreeSet::new(),
             payloads: BTreeMap::new(),
             attempts: BTreeMap::new(),
             failed: HashMap::new(),
             extended: HashMap::new(),
-            orders: Vec::new(),
-            early: HashMap::new(),
+            commands: Vec::new(),
+            deferred: HashMap::new(),
             groups: HashMap::new(),
             oldest: None,
-            places: BTreeMap::new(),
-            unwritten: Set::default(),
-            unwritten_repeats: Set::default(),
-            home: Vec::new(),
-            asked: 0,
-            returning: 0,
+            by_source: BTreeMap::new(),
+            unwritten: OffsetSet::default(),
+            unwritten_repeats: OffsetSet::default(),
+            completed: Vec::new(),
+            requested: 0,
+            redriving: 0,
         }
     }
 
     // ---- Loading and commands ----
 
     /// Applies the control record at offset `at`. Commands take effect in [`settle`](Self::settle).
-    pub(crate) fn apply(&mut self, at: Offset, note: ControlRecord) {
-        match note {
+    pub(crate) fn apply(&mut self, at: Offset, control: ControlRecord) {
+        match control {
             ControlRecord::Claimed { epoch } => self.claimed(at, epoch),
-            ControlRecord::Stands { from, epoch } => {
-                if self.claims.is_empty() {
-                    self.claims.push((from, epoch));
+            ControlRecord::Snapshot { from, epoch } => {
+                if self.claims.last().is_none() {
+                    self.claims.push(from, epoch);
                 }
             }
             // The newer owner never saw this record, so every later owner must ignore it too.
@@ -167,7 +124,7 @@ impl PartitionIndex {
             | ControlRecord::Repeats { epoch, .. }
             | ControlRecord::Extended { epoch, .. }
             | ControlRecord::Failed { epoch, .. }
-                if self.is_void(at, epoch) => {}
+                if self.claims.is_fenced(at, epoch) => {}
             ControlRecord::Finished { letters, .. } => {
                 letters.iter().for_each(|(from, to)| self.finished.add(from, to));
             }
@@ -181,51 +138,49 @@ impl PartitionIndex {
                 self.failed.insert(group, heard);
             }
             ControlRecord::Extended { letter, group, .. } => {
-                _ = self.extended.insert(group, letter)
+                self.extended.insert(group, letter);
             }
-            ControlRecord::Redrive(whom) => self.orders.push((at, whom, Order::Redrive)),
-            ControlRecord::Discard(whom) => self.orders.push((at, whom, Order::Discard)),
-            ControlRecord::Release(whom) => self.orders.push((at, whom, Order::Release)),
+            ControlRecord::Redrive(target) => self.commands.push((at, target, Command::Redrive)),
+            ControlRecord::Discard(target) => self.commands.push((at, target, Command::Discard)),
+            ControlRecord::Release(target) => self.commands.push((at, target, Command::Release)),
             ControlRecord::Skip { letter } => drop(self.skips.insert(letter)),
             ControlRecord::Supersede { letter, payload } => {
-                drop(self.payloads.insert(letter, payload))
+                self.payloads.insert(letter, payload);
             }
         }
     }
 
     /// The highest epoch that has claimed the partition.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
-        self.claims.last().map(|(_, epoch)| *epoch)
+        self.claims.last().map(|(_, epoch)| epoch)
     }
 
     /// The offset of the latest claim.
     pub(crate) fn claimed_at(&self) -> Offset {
-        self.claims.last().map_or(Offset::ZERO, |(at, _)| *at)
+        self.claims.last().map_or(Offset::ZERO, |(at, _)| at)
     }
 
     /// Records that `epoch` owns the partition from offset `at` on.
     pub(crate) fn claimed(&mut self, at: Offset, epoch: Epoch) {
-        if self.claims.last().is_none_or(|(_, last)| *last < epoch) {
-            self.claims.push((at, epoch));
-        }
+        self.claims.push(at, epoch);
     }
 
     /// Loads the letter at offset `at`. Call it in log order, after applying all control records.
     /// Returns `false` for a letter that is fenced or whose predecessor is missing.
     pub(crate) fn see(&mut self, at: Offset, letter: &Letter) -> bool {
-        if self.is_void(at, letter.epoch) {
+        if self.claims.is_fenced(at, letter.epoch) {
             return false;
         }
         let (group, origin) = (letter.stored.key(), letter.stored.offset);
-        let is_there = |before| self.seen.is_none_or(|seen| seen == before);
-        if !letter.behind.is_none_or(is_there) {
+        let is_stored = |before| self.last_source.is_none_or(|last| last == before);
+        if !letter.behind.is_none_or(is_stored) {
             // The log stored this letter but not its predecessor, so both are written again.
             if !self.finished.contains(at) {
                 self.repeat(at);
             }
             return false;
         }
-        self.seen = Some(origin);
+        self.last_source = Some(origin);
         if !self.finished.contains(at) {
             self.add(at, letter.kind, group.cloned(), origin, letter.class.is_some());
         } else if !self.groups.is_empty() && !self.repeats.contains(at) {
@@ -237,18 +192,13 @@ impl PartitionIndex {
     /// Finishes an earlier copy of a finished letter. A write with an unknown outcome can leave
     /// such a copy, and redriving it would run the record after newer ones.
     fn finish_copy(&mut self, group: &Group, origin: Offset) {
-        let Some(held) = self.groups.get_mut(group) else { return };
-        let Some(copy) = self.places.remove(&origin) else { return };
-        held.letters = held.letters.saturating_sub(1);
-        if held.letters == 0 {
+        let Some(entry) = self.groups.get_mut(group) else { return };
+        let Some(copy) = self.by_source.remove(&origin) else { return };
+        entry.letters = entry.letters.saturating_sub(1);
+        if entry.letters == 0 {
             self.remove(group);
         }
         self.finish(copy);
-    }
-
-    fn is_void(&self, at: Offset, epoch: Epoch) -> bool {
-        let before = self.claims.partition_point(|(claimed, _)| *claimed < at);
-        before.checked_sub(1).is_some_and(|last| self.claims[last].1 > epoch)
     }
 
     /// Adds a valid letter. `failed` is set if its own record failed, and not just a predecessor.
@@ -260,68 +210,66 @@ impl PartitionIndex {
         origin: Offset,
         failed: bool,
     ) {
-        if !self.early.is_empty() {
+        if !self.deferred.is_empty() {
             // A deferred command has already been applied to groups that had letters then. A
             // release is applied again, because it concerns the letter that holds the group.
-            let is_new = self.groups.get(&group).is_none_or(|held| match held.phase {
-                Phase::Returning { upto, .. } => upto < at,
-                Phase::Waits | Phase::Asked(_) => false,
+            let is_new = self.groups.get(&group).is_none_or(|entry| match entry.phase {
+                Phase::Redriving { upto, .. } => upto < at,
+                Phase::Idle | Phase::Requested(_) => false,
             });
-            let own = Whom::Group(group.clone());
-            let heard = [&Whom::All, &own].into_iter().filter_map(|whom| self.early.get(whom));
-            let meant = heard
-                .filter(|(behind, order)| *behind > at && (is_new || *order == Order::Release));
-            if let Some((behind, order)) = meant.max_by_key(|(behind, _)| *behind).copied() {
-                self.orders.push((behind, own, order));
+            let own = Target::Group(group.clone());
+            let deferred =
+                [&Target::All, &own].into_iter().filter_map(|target| self.deferred.get(target));
+            let applicable = deferred.filter(|(behind, command)| {
+                *behind > at && (is_new || *command == Command::Release)
+            });
+            if let Some((behind, command)) = applicable.max_by_key(|(behind, _)| *behind).copied() {
+                self.commands.push((behind, own, command));
             }
         }
-        let (first, last, keeper) = (at, at, at);
-        let (dealt, asked_at) = (Offset::ZERO, Offset::ZERO);
-        let new =
-            Held { kind, first, last, letters: 0, dealt, keeper, asked_at, phase: Phase::Waits };
-        let held = match self.groups.get_mut(&group) {
-            Some(held) => held,
+        let entry = match self.groups.get_mut(&group) {
+            Some(entry) => entry,
             None => {
                 // Copy the key: it shares a buffer with many letters, and a group may wait for
                 // weeks.
                 let own = group.map(|key| GroupKey::from(key.as_ref()));
-                self.groups.entry(own).or_insert(new)
+                self.groups.entry(own).or_insert(GroupEntry::new(kind, at))
             }
         };
-        if origin < held.dealt || self.places.contains_key(&origin) {
+        if origin < entry.handled_below || self.by_source.contains_key(&origin) {
             // Written twice, because the outcome of the first write was unknown.
             return self.repeat(at);
         }
-        self.places.insert(origin, at);
+        self.by_source.insert(origin, at);
         if kind.holds() {
-            held.dealt = origin.after();
+            entry.handled_below = origin.after();
         }
-        held.last = at;
-        held.letters += 1;
+        entry.last = at;
+        entry.letters += 1;
         if failed && kind.holds() {
-            (held.kind, held.keeper) = (held.kind.max(kind), at);
+            (entry.kind, entry.last_failure) = (entry.kind.max(kind), at);
         }
-        self.oldest = self.oldest.map(|oldest| oldest.with(held.first, held.kind.holds()));
+        self.oldest = self.oldest.map(|oldest| oldest.with(entry.first, entry.kind.holds()));
     }
 
     /// Keeps a command that was read while writes were in flight: a letter below it may be
     /// [added](Self::add) later. Call [`settle`](Self::settle) after adding it.
-    pub(crate) fn defer(&mut self, at: Offset, order: &ControlRecord) {
-        let (whom, order) = match order {
-            ControlRecord::Redrive(whom) => (whom, Order::Redrive),
-            ControlRecord::Discard(whom) => (whom, Order::Discard),
-            ControlRecord::Release(whom) => (whom, Order::Release),
+    pub(crate) fn defer(&mut self, at: Offset, command: &ControlRecord) {
+        let (target, command) = match command {
+            ControlRecord::Redrive(target) => (target, Command::Redrive),
+            ControlRecord::Discard(target) => (target, Command::Discard),
+            ControlRecord::Release(target) => (target, Command::Release),
             _ => return,
         };
-        if *whom == Whom::All {
-            self.early.clear();
+        if *target == Target::All {
+            self.deferred.clear();
         }
-        self.early.insert(whom.clone(), (at, order));
+        self.deferred.insert(target.clone(), (at, command));
     }
 
     /// Drops the deferred commands once no write is in flight.
     pub(crate) fn clear_deferred(&mut self) {
-        self.early.clear();
+        self.deferred.clear();
     }
 
     /// Applies the pending commands. Returns the groups whose hold must be recomputed.
@@ -329,44 +277,44 @@ impl PartitionIndex {
         let mut changed = Vec::new();
         let extended = std::mem::take(&mut self.extended).into_iter();
         let resumed =
-            extended.map(|(group, last)| (last.after(), Whom::Group(group), Order::Redrive));
-        for (at, whom, order) in resumed.chain(std::mem::take(&mut self.orders)) {
-            self.oldest.take_if(|_| order == Order::Release);
-            let Self { groups, failed, asked, .. } = self;
-            let mut obey = |group: &Group, held: &mut Held| {
-                if order == Order::Release {
+            extended.map(|(group, last)| (last.after(), Target::Group(group), Command::Redrive));
+        for (at, target, command) in resumed.chain(std::mem::take(&mut self.commands)) {
+            self.oldest.take_if(|_| command == Command::Release);
+            let Self { groups, failed, requested, .. } = self;
+            let mut execute = |group: &Group, entry: &mut GroupEntry| {
+                if command == Command::Release {
                     // A failure after the release keeps the group held.
-                    if held.keeper < at {
-                        held.kind = LetterKind::Dead;
+                    if entry.last_failure < at {
+                        entry.kind = LetterKind::Dead;
                         changed.push(group.clone());
                     }
                     return;
                 }
                 let again = failed.get(group).is_none_or(|failed| *failed < at);
-                match &mut held.phase {
-                    Phase::Returning { upto, next, .. } => {
-                        if held.last > *upto {
-                            *next = Some(order);
+                match &mut entry.phase {
+                    Phase::Redriving { upto, next, .. } => {
+                        if entry.last > *upto {
+                            *next = Some(command);
                         }
                     }
-                    _ if held.first >= at || !again => {}
+                    _ if entry.first >= at || !again => {}
                     _ => {
-                        *asked += usize::from(held.phase == Phase::Waits);
-                        if !held.kind.holds() {
+                        *requested += usize::from(entry.phase == Phase::Idle);
+                        if !entry.kind.holds() {
                             // The group continued past its dead letters. Hold it now: other groups
                             // may be redriven first, and none of its newer records may run
                             // meanwhile.
                             changed.push(group.clone());
                         }
-                        (held.phase, held.asked_at) = (Phase::Asked(order), at);
+                        (entry.phase, entry.requested_at) = (Phase::Requested(command), at);
                     }
                 }
             };
-            match whom {
-                Whom::All => groups.iter_mut().for_each(|(group, held)| obey(group, held)),
-                Whom::Group(group) => {
-                    if let Some(held) = groups.get_mut(&group) {
-                        obey(&group, held);
+            match target {
+                Target::All => groups.iter_mut().for_each(|(group, entry)| execute(group, entry)),
+                Target::Group(group) => {
+                    if let Some(entry) = groups.get_mut(&group) {
+                        execute(&group, entry);
                     }
                 }
             }
@@ -376,13 +324,13 @@ impl PartitionIndex {
 
     // ---- Queries ----
 
-    pub(crate) fn groups(&self) -> impl Iterator<Item = (&Group, &Held)> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&Group, &GroupEntry)> {
         self.groups.iter()
     }
 
     /// How the group's newer records are diverted; `None` if they run normally.
     pub(crate) fn holds(&self, group: &Group) -> Option<LetterKind> {
-        self.groups.get(group).map(|held| held.kind).filter(|kind| kind.holds())
+        self.groups.get(group).map(|entry| entry.kind).filter(|kind| kind.holds())
     }
 
     /// Where the unfinished dead letters start.
@@ -393,7 +341,7 @@ impl PartitionIndex {
 
     /// Where the dead letters start that a redrive has yet to read completely.
     pub(crate) fn oldest_unread(&self) -> Oldest {
-        oldest_of(self.groups.values().filter(|held| held.is_redrive_unread()))
+        oldest_of(self.groups.values().filter(|entry| entry.is_redrive_unread()))
     }
 
     fn remove(&mut self, group: &Group) {
@@ -404,28 +352,28 @@ impl PartitionIndex {
     /// For a held group, the source offset below which every record has a letter or was finished
     /// before the first failure.
     pub(crate) fn handled_below(&self, group: &Group) -> Option<Offset> {
-        self.groups.get(group).filter(|held| held.kind.holds()).map(|held| held.dealt)
+        self.groups.get(group).filter(|entry| entry.kind.holds()).map(|entry| entry.handled_below)
     }
 
     /// Whether a redrive or discard of the group is requested or running.
     pub(crate) fn is_redriving(&self, group: &Group) -> bool {
-        self.groups.get(group).is_some_and(|held| held.phase != Phase::Waits)
+        self.groups.get(group).is_some_and(|entry| entry.phase != Phase::Idle)
     }
 
-    pub(crate) fn group(&self, group: &Group) -> Option<&Held> {
+    pub(crate) fn group(&self, group: &Group) -> Option<&GroupEntry> {
         self.groups.get(group)
     }
 
     /// Whether this letter is valid and unfinished, and its group is in the index.
     pub(crate) fn waits(&self, at: Offset, letter: &Letter) -> bool {
         !self.finished.contains(at)
-            && !self.is_void(at, letter.epoch)
+            && !self.claims.is_fenced(at, letter.epoch)
             && self.groups.contains_key(&letter.stored.key().cloned())
     }
 
     /// Removes the groups with a pending discard, for read-only views.
     pub(crate) fn drop_discarded(&mut self) {
-        self.groups.retain(|_, held| held.phase != Phase::Asked(Order::Discard));
+        self.groups.retain(|_, entry| entry.phase != Phase::Requested(Command::Discard));
     }
 
     pub(crate) fn is_finished(&self, at: Offset) -> bool {
@@ -448,52 +396,51 @@ impl PartitionIndex {
 
     /// A record that tells later owners where to start reading.
     pub(crate) fn snapshot(&self, end: Offset) -> ControlRecord {
-        let from = self.groups.values().map(|held| held.first).min().unwrap_or(end);
-        let below = self.claims.partition_point(|(at, _)| *at < from);
-        let epoch = below.checked_sub(1).map_or(Epoch::FIRST, |last| self.claims[last].1);
-        ControlRecord::Stands { from, epoch }
+        let from = self.groups.values().map(|entry| entry.first).min().unwrap_or(end);
+        let epoch = self.claims.epoch_below(from).unwrap_or(Epoch::FIRST);
+        ControlRecord::Snapshot { from, epoch }
     }
 
     // ---- Redrives ----
 
     /// Whether any redrive or discard is requested or running.
     pub(crate) fn is_busy(&self) -> bool {
-        self.asked + self.returning > 0
+        self.requested + self.redriving > 0
     }
 
     /// Starts the requested redrives. Returns the offsets to read, and the groups whose source
     /// records must wait from now on. Only one scan may run at a time.
     pub(crate) fn begin_scan(&mut self) -> Option<(RedriveScan, Vec<Group>)> {
-        if std::mem::take(&mut self.asked) == 0 {
+        if std::mem::take(&mut self.requested) == 0 {
             return None;
         }
-        let mut sweep: Option<RedriveScan> = None;
+        let mut scan: Option<RedriveScan> = None;
         let mut groups = Vec::new();
-        for (group, held) in &mut self.groups {
-            let Phase::Asked(order) = held.phase else { continue };
-            let upto = held.last;
-            held.phase = Phase::Returning { order, upto, open: 0, read: false, next: None };
+        for (group, entry) in &mut self.groups {
+            let Phase::Requested(command) = entry.phase else { continue };
+            let upto = entry.last;
+            entry.phase = Phase::Redriving { command, upto, open: 0, read: false, next: None };
             groups.push(group.clone());
-            let (from, to) = (held.first, held.last.after());
-            let sweep = sweep.get_or_insert(RedriveScan { from, to });
-            (sweep.from, sweep.to) = (sweep.from.min(from), sweep.to.max(to));
+            let (from, to) = (entry.first, entry.last.after());
+            let scan = scan.get_or_insert(RedriveScan { from, to });
+            (scan.from, scan.to) = (scan.from.min(from), scan.to.max(to));
         }
-        self.returning += groups.len();
-        sweep.map(|sweep| (sweep, groups))
+        self.redriving += groups.len();
+        scan.map(|scan| (scan, groups))
     }
 
     /// Fixes the end of the scan and returns it. Turns that were open at
     /// [`begin_scan`](Self::begin_scan) may have added letters since. Later letters need another
     /// command: records that are scopes of their own can keep failing during the redrive.
     pub(crate) fn scan_end(&mut self) -> Offset {
-        let on_their_way = self.groups.values_mut().filter_map(|held| match &mut held.phase {
-            Phase::Returning { upto, read: false, next, .. } => {
-                (*upto, *next) = (held.last, None);
-                Some(held.last.after())
+        let scanning = self.groups.values_mut().filter_map(|entry| match &mut entry.phase {
+            Phase::Redriving { upto, read: false, next, .. } => {
+                (*upto, *next) = (entry.last, None);
+                Some(entry.last.after())
             }
             _ => None,
         });
-        on_their_way.max().unwrap_or_default()
+        scanning.max().unwrap_or_default()
     }
 
     /// Records for the redrives that [extend](Self::scan_end) beyond their command. Without them,
@@ -503,9 +450,9 @@ impl PartitionIndex {
         let extended = self
             .groups
             .iter()
-            .filter(|(_, held)| held.is_redrive_unread() && held.last >= held.asked_at);
+            .filter(|(_, entry)| entry.is_redrive_unread() && entry.last >= entry.requested_at);
         let by_offset: BTreeMap<_, _> =
-            extended.map(|(group, held)| (held.last, group.clone())).collect();
+            extended.map(|(group, entry)| (entry.last, group.clone())).collect();
         by_offset
             .into_iter()
             .map(|(letter, group)| ControlRecord::Extended { letter, group, epoch })
@@ -514,29 +461,30 @@ impl PartitionIndex {
 
     /// Decides what to do with a letter that the scan has read.
     pub(crate) fn offer(&mut self, at: Offset, letter: &Letter) -> Offer {
-        if self.finished.contains(at) || self.is_void(at, letter.epoch) {
+        if self.finished.contains(at) || self.claims.is_fenced(at, letter.epoch) {
             return Offer::Pass;
         }
         let (group, origin) = (letter.stored.key().cloned(), letter.stored.offset);
-        let Some(held) = self.groups.get_mut(&group) else { return Offer::Pass };
+        let Some(entry) = self.groups.get_mut(&group) else { return Offer::Pass };
         // Scans for other groups read this letter again.
-        let Phase::Returning { order, upto, open, read: read @ false, .. } = &mut held.phase else {
+        let Phase::Redriving { command, upto, open, read: read @ false, .. } = &mut entry.phase
+        else {
             return Offer::Pass;
         };
         *read = at >= *upto;
-        let counts = self.places.get(&origin).copied();
-        if at > *upto || counts != Some(at) {
+        let valid = self.by_source.get(&origin).copied();
+        if at > *upto || valid != Some(at) {
             if *read && *open == 0 {
-                self.home.push(group);
+                self.completed.push(group);
             }
             // An unknown letter is left alone: its writer adds it when the write completes.
-            if counts.is_some_and(|counts| counts != at) {
+            if valid.is_some_and(|valid| valid != at) {
                 self.repeat(at);
             }
             return Offer::Pass;
         }
         *open += 1;
-        if *order == Order::Discard || self.skips.contains(&at) {
+        if *command == Command::Discard || self.skips.contains(&at) {
             self.done(at, &group, origin);
             return Offer::Dropped;
         }
@@ -548,14 +496,14 @@ impl PartitionIndex {
     }
 
     /// Ends the scan. Groups stop waiting for letters that the log no longer has.
-    pub(crate) fn end_scan(&mut self, sweep: RedriveScan) {
-        for (group, held) in &mut self.groups {
-            if let Phase::Returning { open, read, upto, .. } = &mut held.phase
-                && *upto < sweep.to
+    pub(crate) fn end_scan(&mut self, scan: RedriveScan) {
+        for (group, entry) in &mut self.groups {
+            if let Phase::Redriving { open, read, upto, .. } = &mut entry.phase
+                && *upto < scan.to
                 && !std::mem::replace(read, true)
                 && *open == 0
             {
-                self.home.push(group.clone());
+                self.completed.push(group.clone());
             }
         }
     }
@@ -563,13 +511,13 @@ impl PartitionIndex {
     /// Finishes an offered letter whose source offset is `origin`.
     pub(crate) fn done(&mut self, at: Offset, group: &Group, origin: Offset) {
         self.finish(at);
-        self.places.remove(&origin);
-        let Some(held) = self.groups.get_mut(group) else { return };
-        held.letters = held.letters.saturating_sub(1);
-        if let Phase::Returning { open, read, .. } = &mut held.phase {
+        self.by_source.remove(&origin);
+        let Some(entry) = self.groups.get_mut(group) else { return };
+        entry.letters = entry.letters.saturating_sub(1);
+        if let Phase::Redriving { open, read, .. } = &mut entry.phase {
             *open = open.saturating_sub(1);
             if *open == 0 && *read {
-                self.home.push(group.clone());
+                self.completed.push(group.clone());
             }
         }
     }
@@ -604,15 +552,15 @@ impl PartitionIndex {
     ) -> (LetterKind, ControlRecord) {
         let attempts = self.attempts.get(&at).copied().unwrap_or(0).saturating_add(attempts);
         self.attempts.insert(at, attempts);
-        let held = self.groups.get_mut(group);
-        let kind = held.map_or(LetterKind::Dead, |held| {
-            if let Phase::Returning { .. } = held.phase {
-                self.returning -= 1;
+        let entry = self.groups.get_mut(group);
+        let kind = entry.map_or(LetterKind::Dead, |entry| {
+            if let Phase::Redriving { .. } = entry.phase {
+                self.redriving -= 1;
             }
-            held.phase = Phase::Waits;
+            entry.phase = Phase::Idle;
             // Its earlier letters are finished.
-            held.first = at;
-            held.kind
+            entry.first = at;
+            entry.kind
         });
         self.oldest = None;
         let (group, epoch) = (group.clone(), self.epoch().unwrap_or(Epoch::FIRST));
@@ -622,29 +570,27 @@ impl PartitionIndex {
     /// Takes the control records to write, and the groups that may continue once those are durable.
     pub(crate) fn take_unwritten(&mut self) -> Option<(Vec<ControlRecord>, Vec<Group>)> {
         let epoch = self.epoch().unwrap_or(Epoch::FIRST);
-        let Self { unwritten, unwritten_repeats, home, .. } = self;
-        if unwritten.is_empty() && unwritten_repeats.is_empty() && home.is_empty() {
+        let Self { unwritten, unwritten_repeats, completed, .. } = self;
+        if unwritten.is_empty() && unwritten_repeats.is_empty() && completed.is_empty() {
             return None;
         }
         // Duplicates go first: loaded as merely finished, a duplicate would also finish its
         // original.
-        let mut notes = std::mem::take(unwritten_repeats)
-            .notes(|letters| ControlRecord::Repeats { letters, epoch });
-        notes.extend(
-            std::mem::take(unwritten).notes(|letters| ControlRecord::Finished { letters, epoch }),
-        );
-        Some((notes, std::mem::take(home)))
+        let (repeats, finished) = (std::mem::take(unwritten_repeats), std::mem::take(unwritten));
+        let repeats = repeats.chunks().map(|letters| ControlRecord::Repeats { letters, epoch });
+        let finished = finished.chunks().map(|letters| ControlRecord::Finished { letters, epoch });
+        Some((repeats.chain(finished).collect(), std::mem::take(completed)))
     }
 
     /// Undoes [`take_unwritten`](Self::take_unwritten) after a failed write. Returns the records of
     /// other kinds, which the caller must write again.
     pub(crate) fn put_back(
         &mut self,
-        mut notes: Vec<ControlRecord>,
-        home: Vec<Group>,
+        mut records: Vec<ControlRecord>,
+        completed: Vec<Group>,
     ) -> Vec<ControlRecord> {
-        notes.retain(|note| {
-            let (letters, unwritten) = match note {
+        records.retain(|control| {
+            let (letters, unwritten) = match control {
                 ControlRecord::Finished { letters, .. } => (letters, &mut self.unwritten),
                 ControlRecord::Repeats { letters, .. } => (letters, &mut self.unwritten_repeats),
                 _ => return true,
@@ -652,21 +598,21 @@ impl PartitionIndex {
             letters.iter().for_each(|(from, to)| unwritten.add(from, to));
             false
         });
-        self.home.extend(home);
-        notes
+        self.completed.extend(completed);
+        records
     }
 
     /// Completes the redrives of these groups, whose letters are now durably finished.
     pub(crate) fn finish_redrive(&mut self, groups: &[Group]) {
-        self.returning -= groups.len();
+        self.redriving -= groups.len();
         for group in groups {
-            let Some(held) = self.groups.get_mut(group) else { continue };
-            match held.phase {
+            let Some(entry) = self.groups.get_mut(group) else { continue };
+            match entry.phase {
                 // Letters were added during the redrive.
-                Phase::Returning { upto, next, .. } if held.last > upto => {
-                    (held.first, held.phase) =
-                        (upto.after(), next.map_or(Phase::Waits, Phase::Asked));
-                    self.asked += usize::from(next.is_some());
+                Phase::Redriving { upto, next, .. } if entry.last > upto => {
+                    (entry.first, entry.phase) =
+                        (upto.after(), next.map_or(Phase::Idle, Phase::Requested));
+                    self.requested += usize::from(next.is_some());
                     self.oldest = None;
                 }
                 _ => self.remove(group),
@@ -675,62 +621,15 @@ impl PartitionIndex {
     }
 }
 
-impl Held {
-    const fn is_redrive_unread(&self) -> bool {
-        matches!(self.phase, Phase::Returning { order: Order::Redrive, read: false, .. })
-    }
-}
-
-fn oldest_of<'a>(groups: impl Iterator<Item = &'a Held>) -> Oldest {
-    groups.fold(Oldest::default(), |oldest, held| oldest.with(held.first, held.kind.holds()))
+fn oldest_of<'a>(groups: impl Iterator<Item = &'a GroupEntry>) -> Oldest {
+    groups.fold(Oldest::default(), |oldest, entry| oldest.with(entry.first, entry.kind.holds()))
 }
 
 /// The control records that mark the dead letters at these offsets as finished.
 pub(crate) fn finished_records(letters: &[Offset], epoch: Epoch) -> Vec<ControlRecord> {
-    let mut set = Set::default();
+    let mut set = OffsetSet::default();
     letters.iter().for_each(|at| set.add(*at, at.after()));
-    set.notes(|letters| ControlRecord::Finished { letters, epoch })
-}
-
-/// A set of offsets, stored as disjoint, non-adjacent ranges.
-#[derive(Clone, Debug, Default)]
-struct Set(BTreeMap<Offset, Offset>);
-
-impl Set {
-    fn add(&mut self, mut from: Offset, mut to: Offset) {
-        while let Some((start, end)) = self.0.range(..=to).next_back().map(|(s, e)| (*s, *e)) {
-            if end < from {
-                break;
-            }
-            self.0.remove(&start);
-            (from, to) = (from.min(start), to.max(end));
-        }
-        self.0.insert(from, to);
-    }
-
-    fn contains(&self, at: Offset) -> bool {
-        self.0.range(..=at).next_back().is_some_and(|(_, end)| at < *end)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    #[cfg(test)]
-    fn iter(&self) -> impl Iterator<Item = (Offset, Offset)> + '_ {
-        self.0.iter().map(|(from, to)| (*from, *to))
-    }
-
-    /// Encodes the set as control records of bounded size.
-    fn notes(&self, note: impl Fn(Ranges) -> ControlRecord) -> Vec<ControlRecord> {
-        let all: Vec<_> = self.0.iter().collect();
-        let notes = all.chunks(RANGES_MAX).map(|some| {
-            let mut letters = Ranges::default();
-            some.iter().for_each(|(from, to)| letters.push(**from, **to));
-            note(letters)
-        });
-        notes.collect()
-    }
+    set.chunks().map(|letters| ControlRecord::Finished { letters, epoch }).collect()
 }
 
 #[cfg(test)]

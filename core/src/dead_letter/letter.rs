@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use crate::failure::Class;
 use crate::store::Key;
-use crate::types::LetterKind;
 use crate::types::{
-    Epoch, LogUuid, Offset, Partition, Record, RoutingEpoch, Sequence, Stored, Timestamp,
+    Epoch, LetterKind, LogUuid, Offset, Partition, Record, RoutingEpoch, Sequence, Stored,
+    Timestamp,
 };
 
 /// The header that marks a record in a dead-letter or park log. Its value is a kind followed by
@@ -78,11 +78,11 @@ impl Letter {
     }
 
     /// Decodes a letter of this source partition, without its error.
-    pub(crate) fn read_of(stored: &Stored, lane: &Arc<Key>) -> Option<Self> {
+    pub(crate) fn read_of(stored: &Stored, origin: &Arc<Key>) -> Option<Self> {
         let open = Self::open(stored, |subscription, log, partition| {
-            let is_here = *subscription == *lane.subscription
-                && (log, partition) == (lane.log, lane.partition);
-            is_here.then(|| Arc::clone(lane))
+            let is_here = *subscription == *origin.subscription
+                && (log, partition) == (origin.log, origin.partition);
+            is_here.then(|| Arc::clone(origin))
         });
         open.map(|(letter, _)| letter)
     }
@@ -95,8 +95,8 @@ impl Letter {
     ) -> Option<(Self, Option<&str>)> {
         // Earlier headers are the record's own. It may have been a letter in another log.
         let (before, mut headers) = stored.headers().split_at_last(LETTER_HEADER)?;
-        let words = Words(text(headers.next()?.1)?);
-        let kind = LetterKind::read(words.kind())?;
+        let fields = Fields(text(headers.next()?.1)?);
+        let kind = LetterKind::read(fields.kind())?;
         let (mut subscription, mut error) = (None, None);
         for (name, value) in headers {
             match name {
@@ -111,7 +111,7 @@ impl Letter {
         let mut behind = None;
         // Without the field, the dead letter itself carries the original timestamp.
         let mut timestamp = stored.record.timestamp();
-        for (name, value) in words.pairs() {
+        for (name, value) in fields.pairs() {
             match name {
                 "log" => log = log_of(value),
                 "partition" => partition = value.parse().ok().map(Partition::new),
@@ -162,7 +162,7 @@ impl Letter {
         cause: Option<&Cause>,
         behind: Option<Offset>,
     ) -> Record {
-        let mut text = Words::write(kind.word(), origin);
+        let mut text = Fields::write(kind.word(), origin);
         let Stored { offset, sequence, log_time, routing, record } = stored;
         // Writing into a string never fails.
         let _ = write!(
@@ -189,7 +189,7 @@ impl Letter {
             .with(LETTER_HEADER, Some(text.as_bytes()))
             .with(SUBSCRIPTION_HEADER, Some(origin.subscription.as_bytes()));
         if let Some(Cause { error, .. }) = cause {
-            headers = headers.with(ERROR_HEADER, Some(cut(error).as_bytes()));
+            headers = headers.with(ERROR_HEADER, Some(truncate(error).as_bytes()));
         }
         let (key, payload) = (record.key().cloned(), record.payload().cloned());
         // The log assigns the current time: Kafka's retention counts from the record's timestamp.
@@ -201,7 +201,7 @@ fn log_of(word: &str) -> Option<LogUuid> {
     u128::from_str_radix(word, 16).ok().map(LogUuid::from_u128)
 }
 
-fn cut(error: &str) -> &str {
+fn truncate(error: &str) -> &str {
     let mut end = error.len().min(ERROR_BYTES_MAX);
     while !error.is_char_boundary(end) {
         end -= 1;
@@ -218,9 +218,9 @@ fn text(value: Option<&[u8]>) -> Option<&str> {
 }
 
 /// The value of [`LETTER_HEADER`]: a kind, then `name=value` pairs. Unknown names are ignored.
-pub(super) struct Words<'a>(pub(super) &'a str);
+pub(super) struct Fields<'a>(pub(super) &'a str);
 
-impl<'a> Words<'a> {
+impl<'a> Fields<'a> {
     pub(super) fn write(kind: &str, origin: &Key) -> String {
         format!("{kind} log={} partition={}", origin.log, origin.partition)
     }

@@ -41,8 +41,8 @@ impl Loader {
     /// The partition that stores the dead letters of `key`, or that will store them.
     pub(crate) async fn locate(&self, key: &Arc<Key>) -> Result<Partition, Error> {
         let log = Arc::clone(&self.log);
-        let home = self.locating.submit(Arc::clone(key), |keys| locate(log, keys).boxed());
-        home.await.map_err(retry_if_trimmed)
+        let partition = self.locating.submit(Arc::clone(key), |keys| locate(log, keys).boxed());
+        partition.await.map_err(retry_if_trimmed)
     }
 
     /// Loads the index from the records below its claim.
@@ -120,7 +120,7 @@ pub(crate) struct LoadedIndex {
 /// partitions, so a new key costs a pass over the whole log.
 async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>, Error> {
     let (ends, starts) = (log.ends(Position::End).await?, log.ends(Position::Earliest).await?);
-    let mut homes = HashMap::new();
+    let mut partitions = HashMap::new();
     if ends.len() > 1 {
         let bounds = starts.into_iter().zip(ends).map(|(start, end)| start..end);
         let mut search =
@@ -129,36 +129,36 @@ async fn locate(log: Arc<dyn Log>, keys: Vec<Arc<Key>>) -> Result<Vec<Partition>
         while let Some(spans) = search.step(|_| !missing.is_empty()) {
             each_in(&*log, spans, |partition, stored| {
                 if let Some(key) = key_of(&stored).and_then(|key| missing.take(&key)) {
-                    homes.insert(key, partition);
+                    partitions.insert(key, partition);
                 }
             })
             .await?;
         }
     }
     let count = log.info().partitions;
-    let home = |key: &Arc<Key>| {
-        homes.get(key).copied().unwrap_or_else(|| Partition::new(key.partition.get() % count))
+    let partition = |key: &Arc<Key>| {
+        partitions.get(key).copied().unwrap_or_else(|| Partition::new(key.partition.get() % count))
     };
-    Ok(keys.iter().map(home).collect())
+    Ok(keys.iter().map(partition).collect())
 }
 
 fn key_of(stored: &Stored) -> Option<Key> {
-    let note = ControlRecord::read(stored).map(|(key, _)| key);
-    note.or_else(|| Some(Arc::unwrap_or_clone(Letter::read(stored)?.origin)))
+    let control = ControlRecord::read(stored).map(|(key, _)| key);
+    control.or_else(|| Some(Arc::unwrap_or_clone(Letter::read(stored)?.origin)))
 }
 
 /// Loads each index from the records below its claim. The keys must be distinct.
 async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<LoadedIndex>, Error> {
-    let homes = requests.iter().map(|request| request.partition).collect();
-    let earliest = offsets_of(&*log, homes, Position::Earliest).await?;
-    let mut lanes = Lanes::new(requests, &earliest);
-    lanes.find_starts(&*log).await?;
-    lanes.read_notes(&*log).await?;
-    lanes.read_letters(&*log).await?;
-    Ok(lanes.all.into_iter().map(Loading::finish).collect())
+    let partitions = requests.iter().map(|request| request.partition).collect();
+    let earliest = offsets_of(&*log, partitions, Position::Earliest).await?;
+    let mut indexes = Indexes::new(requests, &earliest);
+    indexes.find_starts(&*log).await?;
+    indexes.read_control_records(&*log).await?;
+    indexes.read_letters(&*log).await?;
+    Ok(indexes.all.into_iter().map(Loading::finish).collect())
 }
 
-struct Lanes {
+struct Indexes {
     all: Vec<Loading>,
     by_key: HashMap<Arc<Key>, usize>,
     /// The partitions that hold more than control records.
@@ -167,7 +167,7 @@ struct Lanes {
 
 struct Loading {
     request: LoadRequest,
-    lane: PartitionIndex,
+    index: PartitionIndex,
     earliest: Offset,
     /// A dead letter has the epoch of the claim: a restored store has issued it twice.
     epoch_reused: bool,
@@ -175,11 +175,11 @@ struct Loading {
     start: Option<(Offset, Offset, Epoch)>,
 }
 
-impl Lanes {
+impl Indexes {
     fn new(requests: Vec<LoadRequest>, earliest: &BTreeMap<Partition, Offset>) -> Self {
         let by_key = requests.iter().map(|request| Arc::clone(&request.key)).zip(0..).collect();
         let all = requests.into_iter().map(|request| Loading {
-            lane: PartitionIndex::new(Arc::clone(&request.key)),
+            index: PartitionIndex::new(Arc::clone(&request.key)),
             earliest: earliest[&request.partition],
             start: None,
             epoch_reused: false,
@@ -196,7 +196,7 @@ impl Lanes {
                 break;
             };
             each_in(log, spans, |partition, stored| {
-                if let Some((key, ControlRecord::Stands { from, epoch })) =
+                if let Some((key, ControlRecord::Snapshot { from, epoch })) =
                     ControlRecord::read(&stored)
                     && let Some(loading) = self.get(&key, partition, stored.offset)
                 {
@@ -208,27 +208,30 @@ impl Lanes {
         for loading in &mut self.all {
             if let Some((.., epoch)) = loading.start {
                 let from = loading.span().start;
-                loading.lane.apply(from, ControlRecord::Stands { from, epoch });
+                loading.index.apply(from, ControlRecord::Snapshot { from, epoch });
             }
         }
         Ok(())
     }
 
-    async fn read_notes(&mut self, log: &dyn Log) -> Result<(), Error> {
+    async fn read_control_records(&mut self, log: &dyn Log) -> Result<(), Error> {
         each_in(log, self.spans(|_| true), |partition, stored| {
             match ControlRecord::read(&stored) {
-                Some((key, note)) => {
+                Some((key, control)) => {
                     if let Some(loading) = self.get(&key, partition, stored.offset) {
-                        loading.lane.apply(stored.offset, note);
+                        loading.index.apply(stored.offset, control);
                     }
                 }
                 None => _ = self.with_letters.insert(partition),
             }
         })
         .await?;
-        for Loading { request, lane, .. } in &mut self.all {
-            lane.claimed(request.claimed, request.epoch);
-            request.control_records.drain(..).for_each(|note| lane.apply(request.claimed, note));
+        for Loading { request, index, .. } in &mut self.all {
+            index.claimed(request.claimed, request.epoch);
+            request
+                .control_records
+                .drain(..)
+                .for_each(|control| index.apply(request.claimed, control));
         }
         Ok(())
     }
@@ -238,12 +241,12 @@ impl Lanes {
         each_in(log, spans, |partition, stored| {
             let at = stored.offset;
             if let Some(letter) = Letter::read(&stored)
-                && let Some(Loading { request, lane, epoch_reused, .. }) =
+                && let Some(Loading { request, index, epoch_reused, .. }) =
                     self.get(&letter.origin, partition, at)
-                && lane.see(at, &letter)
+                && index.see(at, &letter)
             {
                 *epoch_reused |= letter.epoch == request.epoch;
-                request.reconciler.see(at, letter, !lane.is_finished(at));
+                request.reconciler.see(at, letter, !index.is_finished(at));
             }
         })
         .await
@@ -275,22 +278,15 @@ impl Loading {
 
     fn finish(self) -> LoadedIndex {
         let span = self.span();
-        let Self { request, mut lane, earliest, epoch_reused, .. } = self;
+        let Self { request, mut index, earliest, epoch_reused, .. } = self;
         let loss = request.reconciler.loss(earliest, span.start, span.end);
         let mut uncovered = request.reconciler.finish();
         // A finished copy later in the log also finishes the earlier one.
-        uncovered.iter_mut().for_each(|letter| letter.waits = !lane.is_finished(letter.at));
-        let conflict = lane.epoch().filter(|epoch| *epoch > request.epoch || epoch_reused);
-        lane.settle();
+        uncovered.iter_mut().for_each(|letter| letter.waits = !index.is_finished(letter.at));
+        let conflict = index.epoch().filter(|epoch| *epoch > request.epoch || epoch_reused);
+        index.settle();
         let long_scan = span.end.get().saturating_sub(span.start.get()) > SHORT_SCAN_MAX;
-        LoadedIndex {
-            index: lane,
-            partition: request.partition,
-            uncovered,
-            conflict,
-            loss,
-            long_scan,
-        }
+        LoadedIndex { index, partition: request.partition, uncovered, conflict, loss, long_scan }
     }
 }
 
@@ -302,8 +298,8 @@ struct BackwardSearch {
 
 impl BackwardSearch {
     /// The first step covers the control records of about two claims per key.
-    fn new(unread: Spans, lanes: usize) -> Self {
-        let length = TAIL_MIN.max((4 * lanes / unread.len().max(1)) as u64);
+    fn new(unread: Spans, indexes: usize) -> Self {
+        let length = TAIL_MIN.max((4 * indexes / unread.len().max(1)) as u64);
         Self { unread, length }
     }
 

@@ -1,20 +1,15 @@
-//! Records that failed for good: how they lie in a dead-letter or park log, and how they come back.
+//! Dead-letter and park logs: their format, the index built from them, and the operator API.
 //!
-//! ```text
-//!  letter.rs   what is written: a record with where it came from and why
-//!  note.rs     what is written about letters: claims, what came back, what a person has ordered
-//!  lane.rs     what all that comes to for one partition of one subscription: a pure state machine
-//!  scan.rs     reads ranges of a log
-//!  load.rs     loads lanes for their claims, in batches (batcher.rs)
-//!  reconcile.rs  detects resets and deleted dead letters
-//!  desk.rs     for people: list, show, supersede, redrive, discard
-//!  whose.rs    whom they mean by that
-//! ```
+//! Such a log is an ordinary [`Log`](crate::Log), and the only record of which groups are held.
+//! All letters and control records of one source partition and subscription are stored in one of
+//! its partitions, so they are totally ordered. A letter written after a newer claim is therefore
+//! recognisable as fenced, and a crash between any two writes leaves a state that can be loaded.
 //!
-//! A dead-letter or park log is an ordinary [`Log`](crate::Log), and the whole truth about its letters
-//! lies in it. Everything about one partition of one subscription, its *lane*, is in one partition of
-//! it, in one order: so a letter that an owner wrote after the next one had claimed is known for what it
-//! is, and a crash between any two steps leaves a state that the next owner can read.
+//! - `letter`, `control`: the two kinds of record.
+//! - `index`: the state that those records add up to; no I/O.
+//! - `load`, `batcher`, `scan`: read the indexes of many claims in shared passes.
+//! - `reconcile`: detects progress resets and deleted letters.
+//! - `admin`, `selector`: [`Letters`] and [`Whose`].
 
 mod admin;
 mod batcher;

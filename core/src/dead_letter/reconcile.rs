@@ -13,10 +13,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::letter::Letter;
 use crate::Error;
-use crate::types::LetterKind;
 use crate::types::{
-    Checkpoint, Epoch, GroupKey, Headers, LogName, Marks, Offset, Oldest, Partition, Progress,
-    Record, Stored,
+    Checkpoint, Epoch, GroupKey, Headers, LetterKind, LogName, Marks, Offset, Oldest, Partition,
+    Progress, Record, Stored,
 };
 
 /// A dead letter whose source record the progress does not cover.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::admin::GroupLetters;
 use super::index::Group;
 use crate::store::Key;
 use crate::types::{GroupKey, Partition};
@@ -41,12 +40,5 @@ impl Whose {
 impl<K: Into<GroupKey>> From<K> for Whose {
     fn from(group: K) -> Self {
         Self { group: Some(group.into()), entry: None }
-    }
-}
-
-impl From<&GroupLetters> for Whose {
-    fn from(waiting: &GroupLetters) -> Self {
-        let entry = Some((Arc::clone(&waiting.origin), waiting.first.0, waiting.letters));
-        Self { group: waiting.group.clone(), entry }
     }
 }

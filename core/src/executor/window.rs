@@ -55,7 +55,7 @@ pub struct OffsetWindow {
 
 /// How finishing a record changes the number of finished ranges, whatever else finishes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
+pub(super) enum RangeEffect {
     /// May add a range.
     Adds,
     /// Extends an existing range.
@@ -119,7 +119,7 @@ impl OffsetWindow {
         if offset < self.next {
             return None;
         }
-        self.pass(offset);
+        self.drop_ahead_to(offset);
         if self.ahead.front().is_some_and(|(from, _)| *from <= offset) {
             self.advance(offset.after());
             return None;
@@ -128,7 +128,7 @@ impl OffsetWindow {
         let done = if self.done_above { DONE_BELOW } else { 0 };
         self.done_above = false;
         let node = Node { offset, prev_and_done: self.last | done, next: NIL };
-        let slot = self.allot(node);
+        let slot = self.allocate(node);
         match self.last {
             NIL => self.first = slot,
             last => self.nodes[last as usize].next = slot,
@@ -145,9 +145,9 @@ impl OffsetWindow {
             return;
         }
         let watermark = self.watermark();
-        self.pass(next);
+        self.drop_ahead_to(next);
         if self.ahead.front().is_some_and(|(from, _)| *from < next) {
-            self.note_done_above();
+            self.mark_done_above();
         }
         self.next = next;
         if self.watermark() != watermark {
@@ -280,7 +280,7 @@ impl OffsetWindow {
     }
 
     /// What finishing the record in `slot` does to a snapshot.
-    pub(super) fn effect(&self, slot: u32) -> Effect {
+    pub(super) fn effect(&self, slot: u32) -> RangeEffect {
         let node = self.nodes[slot as usize];
         let above = match node.next {
             NIL => {
@@ -289,15 +289,15 @@ impl OffsetWindow {
             next => self.nodes[next as usize].done_below(),
         };
         match (node.done_below(), above) {
-            _ if node.prev() == NIL => Effect::Shrinks,
-            (true, true) => Effect::Shrinks,
-            (false, false) => Effect::Adds,
-            _ => Effect::Extends,
+            _ if node.prev() == NIL => RangeEffect::Shrinks,
+            (true, true) => RangeEffect::Shrinks,
+            (false, false) => RangeEffect::Adds,
+            _ => RangeEffect::Extends,
         }
     }
 
     /// The slots of the unfinished records right below and above the one in `slot`.
-    pub(super) fn beside(&self, slot: u32) -> impl Iterator<Item = u32> + use<> {
+    pub(super) fn neighbors(&self, slot: u32) -> impl Iterator<Item = u32> + use<> {
         let node = self.nodes[slot as usize];
         [node.prev(), node.next].into_iter().filter(|slot| *slot != NIL)
     }
@@ -314,21 +314,21 @@ impl OffsetWindow {
     }
 
     /// Drops the previously finished ranges that end at or below `position`.
-    fn pass(&mut self, position: Offset) {
+    fn drop_ahead_to(&mut self, position: Offset) {
         while self.ahead.front().is_some_and(|(_, to)| *to <= position) {
             self.ahead.pop_front();
-            self.note_done_above();
+            self.mark_done_above();
         }
     }
 
-    const fn note_done_above(&mut self) {
+    const fn mark_done_above(&mut self) {
         if self.first != NIL && !self.done_above {
             self.done_above = true;
             self.ranges += 1;
         }
     }
 
-    fn allot(&mut self, node: Node) -> u32 {
+    fn allocate(&mut self, node: Node) -> u32 {
         if self.free == NIL {
             assert!(
                 self.nodes.len() < NIL as usize,

@@ -4,8 +4,8 @@
 //! dropped reads that part of the log again, so only a few running groups may lose them.
 
 use super::Chains;
-use super::chain::{Chain, Groups, State};
-use super::claims::Live;
+use super::chain::{Chain, ChainTable, State};
+use super::claims::LiveClaim;
 use super::timers::Nanos;
 use crate::types::{Budget, Stored};
 
@@ -25,8 +25,9 @@ impl Chains {
             return true;
         }
         // At most two groups have more than two fifths of the records.
-        let is_dropped =
-            |live: &Live| u64::from(it.len) * 5 > live.held.records * 2 || is_stalled(live, it);
+        let is_dropped = |live: &LiveClaim| {
+            u64::from(it.len) * 5 > live.held.records * 2 || is_stalled(live, it)
+        };
         !self.bodies_strict
             && (self.claims.is_half_empty(it.slot)
                 || !self.claims.live(it.slot).is_some_and(is_dropped))
@@ -42,11 +43,11 @@ impl Chains {
         let Some(live) = self.claims.live_mut(it.slot).filter(|live| is_stalled(live, it)) else {
             return;
         };
-        let mut place = it.tail;
+        let mut entry = it.tail;
         for position in 0..it.len {
-            place = live.entries.next_of(place);
+            entry = live.entries.next_of(entry);
             if position >= self.bodies_max {
-                let bytes = live.entries.get_mut(place).empty();
+                let bytes = live.entries.get_mut(entry).drop_body();
                 live.held.bytes -= bytes;
                 self.held.bytes -= bytes;
             }
@@ -65,7 +66,7 @@ impl Chains {
     /// for. Groups that have not asked yet get theirs too while there is room, which saves them a read.
     #[cold]
     pub(super) fn refill(&mut self, slot: u32, records: &mut [Stored], now: Nanos) {
-        let room_below = if self.bodies_strict { 0 } else { self.claims.share().bytes / 4 * 3 };
+        let refill_below = if self.bodies_strict { 0 } else { self.claims.share().bytes / 4 * 3 };
         let Some(live) = self.claims.live_mut(slot) else { return };
         let (mut cursor, mut loaded) = (None, Vec::new());
         for stored in records {
@@ -73,19 +74,19 @@ impl Chains {
                 cursor = Some(live.entries.first(self.groups.get(chain).tail));
                 loaded.push(chain);
             }
-            cursor = std::iter::successors(cursor, |place| live.window.after(*place))
-                .find(|place| live.window.offset(*place) >= stored.offset);
-            let Some(place) = cursor.filter(|place| live.window.offset(*place) == stored.offset)
+            cursor = std::iter::successors(cursor, |entry| live.window.after(*entry))
+                .find(|entry| live.window.offset(*entry) >= stored.offset);
+            let Some(entry) = cursor.filter(|entry| live.window.offset(*entry) == stored.offset)
             else {
                 continue;
             };
-            let it = self.groups.get(live.entries.chain_of(place));
+            let it = self.groups.get(live.entries.chain_of(entry));
             let asked = it.state == State::Loading
-                && (!self.bodies_strict || loaded.contains(&live.entries.chain_of(place)));
-            let wanted = asked || (live.held.bytes < room_below && !is_stalled(live, it));
-            if wanted && !live.entries.get(place).has_body() {
+                && (!self.bodies_strict || loaded.contains(&live.entries.chain_of(entry)));
+            let wanted = asked || (live.held.bytes < refill_below && !is_stalled(live, it));
+            if wanted && !live.entries.get(entry).has_body() {
                 live.held.bytes += stored.record.size_bytes() as u64;
-                live.entries.get_mut(place).fill(stored);
+                live.entries.get_mut(entry).fill(stored);
             }
         }
         for chain in loaded {
@@ -96,9 +97,9 @@ impl Chains {
 
 /// Whether a claim is likely to free bytes soon: a turn is open or ready, or its oldest record lingers
 /// or is in a short back-off.
-pub(super) fn is_active(live: &Live, groups: &Groups) -> bool {
-    let runs_soon = |place| {
-        let chain = groups.get(live.entries.chain_of(place));
+pub(super) fn is_active(live: &LiveClaim, groups: &ChainTable) -> bool {
+    let runs_soon = |entry| {
+        let chain = groups.get(live.entries.chain_of(entry));
         matches!(chain.state, State::BackingOff | State::Lingering) && !is_stalled(live, chain)
     };
     live.open + live.ready > 0
@@ -106,7 +107,7 @@ pub(super) fn is_active(live: &Live, groups: &Groups) -> bool {
 }
 
 /// Whether a chain with records is unlikely to need its bodies soon.
-fn is_stalled(live: &Live, chain: &Chain) -> bool {
+fn is_stalled(live: &LiveClaim, chain: &Chain) -> bool {
     let is_long = || {
         chain.until().saturating_sub(chain.since) >= STALLED_BACK_OFF
             || live.entries.get(live.entries.first(chain.tail)).attempts() >= STALLED_ATTEMPTS

@@ -17,12 +17,12 @@ use super::timers::Nanos;
 /// ended.
 #[derive(Debug)]
 pub(super) struct Chain {
-    name: Name,
+    name: ChainKey,
     /// When it entered `state`.
     pub(super) since: Nanos,
     hash: u32,
     /// The next chain of its bucket.
-    beside: u32,
+    bucket_next: u32,
     /// The partition's slot in `Claims`.
     pub(super) slot: u32,
     /// The last entry of its ring, which links to the first.
@@ -39,9 +39,9 @@ pub(super) struct Chain {
     pub(super) state: State,
     pub(super) hold: Option<Hold>,
     /// The head does not linger, because it is a retry or its group was diverted.
-    pub(super) eager: bool,
+    pub(super) skip_linger: bool,
     /// The scope of a single record, which is not in the hash table.
-    loose: bool,
+    standalone: bool,
     /// A long key has been copied out of the first record's buffer.
     detached: bool,
 }
@@ -71,10 +71,10 @@ pub(super) enum State {
 
 impl Chain {
     const FREE: Self = Self {
-        name: Name::NONE,
+        name: ChainKey::NONE,
         since: 0,
         hash: 0,
-        beside: NIL,
+        bucket_next: NIL,
         slot: 0,
         tail: NIL,
         len: 0,
@@ -82,8 +82,8 @@ impl Chain {
         stamp: 0,
         state: State::Waiting,
         hold: None,
-        eager: false,
-        loose: false,
+        skip_linger: false,
+        standalone: false,
         detached: false,
     };
 
@@ -105,14 +105,14 @@ impl Chain {
         matches!(self.state, State::Running | State::Shut)
     }
 
-    pub(super) const fn is_loose(&self) -> bool {
-        self.loose
+    pub(super) const fn is_standalone(&self) -> bool {
+        self.standalone
     }
 
     /// Copies a long key once the chain outlives the record whose buffer the key may share.
     #[inline]
     pub(super) fn detach_name(&mut self) {
-        if let Name::Long(name) = &mut self.name
+        if let ChainKey::Long(name) = &mut self.name
             && !std::mem::replace(&mut self.detached, true)
         {
             *name = Bytes::copy_from_slice(name);
@@ -132,7 +132,7 @@ impl Chain {
 /// A chain's key. A short one is stored inline, so a lookup follows no pointer and no buffer is
 /// kept alive.
 #[derive(Debug)]
-enum Name {
+enum ChainKey {
     /// The first `len` bytes are the key, unless `len` is `ABSENT`.
     Short {
         bytes: [u8; SHORT],
@@ -144,7 +144,7 @@ enum Name {
 const SHORT: usize = 23;
 const ABSENT: u8 = u8::MAX;
 
-impl Name {
+impl ChainKey {
     const NONE: Self = Self::Short { bytes: [0; SHORT], len: ABSENT };
 
     /// Overwrites the key in place.
@@ -184,18 +184,18 @@ impl Name {
 /// The bucket lists are intrusive because most chains live for one record: insertion and removal
 /// then cost two writes to memory that is touched anyway.
 #[derive(Debug)]
-pub(super) struct Groups {
+pub(super) struct ChainTable {
     chains: Vec<Chain>,
     free: u32,
     live: usize,
     /// The first chain of each bucket; a power of two of them.
     buckets: Vec<u32>,
     /// The number of chains in the buckets.
-    found: usize,
+    in_buckets: usize,
     hasher: SipHasher13,
 }
 
-impl Groups {
+impl ChainTable {
     pub(super) fn new(seed: Option<(u64, u64)>) -> Self {
         let (k0, k1) = seed.unwrap_or_else(|| {
             let random = RandomState::new();
@@ -206,7 +206,7 @@ impl Groups {
             free: NIL,
             live: 0,
             buckets: vec![NIL; 64],
-            found: 0,
+            in_buckets: 0,
             hasher: SipHasher13::new_with_keys(k0, k1),
         }
     }
@@ -215,9 +215,9 @@ impl Groups {
     #[inline]
     pub(super) fn hash(&self, id: PartitionId, key: Option<&GroupKey>) -> u32 {
         let key = self.hasher.hash(key.map_or(&[], |key| key.as_ref()));
-        let place = u64::from(id.log.get()) << 32 | u64::from(id.partition.get());
+        let partition = u64::from(id.log.get()) << 32 | u64::from(id.partition.get());
         // The key's hash is seeded, so adding a known value per partition reveals nothing.
-        let hash = key.wrapping_add(place.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let hash = key.wrapping_add(partition.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         (hash ^ hash >> 32) as u32
     }
 
@@ -229,58 +229,58 @@ impl Groups {
             if chain.hash == hash && chain.slot == slot && chain.name.is(key) {
                 return Some(index);
             }
-            index = chain.beside;
+            index = chain.bucket_next;
         }
         None
     }
 
     /// Adds a chain to the table. The key must not be present.
     pub(super) fn add(&mut self, hash: u32, slot: u32, key: Option<&GroupKey>, now: Nanos) -> u32 {
-        self.found += 1;
-        if self.found > self.buckets.len() / 4 * 3 {
+        self.in_buckets += 1;
+        if self.in_buckets > self.buckets.len() / 4 * 3 {
             self.grow();
         }
         let bucket = self.bucket(hash);
-        let beside = self.buckets[bucket];
-        let index = self.allot(slot, now);
+        let bucket_next = self.buckets[bucket];
+        let index = self.allocate(slot, now);
         let chain = &mut self.chains[index as usize];
         chain.name.set(key);
-        (chain.hash, chain.beside, chain.loose) = (hash, beside, false);
+        (chain.hash, chain.bucket_next, chain.standalone) = (hash, bucket_next, false);
         self.buckets[bucket] = index;
         index
     }
 
     /// Adds a chain for a record that is a scope of its own.
-    pub(super) fn add_loose(&mut self, slot: u32, now: Nanos) -> u32 {
-        let index = self.allot(slot, now);
+    pub(super) fn add_standalone(&mut self, slot: u32, now: Nanos) -> u32 {
+        let index = self.allocate(slot, now);
         let chain = &mut self.chains[index as usize];
         chain.name.set(None);
-        chain.loose = true;
+        chain.standalone = true;
         index
     }
 
     pub(super) fn remove(&mut self, index: u32) {
         let chain = &mut self.chains[index as usize];
-        if let Name::Long(_) = chain.name {
-            chain.name = Name::NONE;
+        if let ChainKey::Long(_) = chain.name {
+            chain.name = ChainKey::NONE;
         }
         chain.link = (self.free, NIL);
         chain.state = State::Waiting;
-        let (hash, beside, loose) = (chain.hash, chain.beside, chain.loose);
+        let (hash, bucket_next, standalone) = (chain.hash, chain.bucket_next, chain.standalone);
         self.free = index;
         self.live -= 1;
-        if !loose {
-            self.found -= 1;
+        if !standalone {
+            self.in_buckets -= 1;
             let bucket = self.bucket(hash);
             let mut before = self.buckets[bucket];
             if before == index {
-                self.buckets[bucket] = beside;
+                self.buckets[bucket] = bucket_next;
                 return;
             }
-            while self.chains[before as usize].beside != index {
-                before = self.chains[before as usize].beside;
+            while self.chains[before as usize].bucket_next != index {
+                before = self.chains[before as usize].bucket_next;
             }
-            self.chains[before as usize].beside = beside;
+            self.chains[before as usize].bucket_next = bucket_next;
         }
     }
 
@@ -298,8 +298,9 @@ impl Groups {
             let mut index = first;
             while index != NIL {
                 let bucket = self.bucket(self.chains[index as usize].hash);
-                let beside = std::mem::replace(&mut self.buckets[bucket], index);
-                index = std::mem::replace(&mut self.chains[index as usize].beside, beside);
+                let bucket_next = std::mem::replace(&mut self.buckets[bucket], index);
+                index =
+                    std::mem::replace(&mut self.chains[index as usize].bucket_next, bucket_next);
             }
         }
     }
@@ -320,7 +321,7 @@ impl Groups {
 
     /// Allocates a chain. The caller sets its key and hash links.
     #[inline]
-    fn allot(&mut self, slot: u32, now: Nanos) -> u32 {
+    fn allocate(&mut self, slot: u32, now: Nanos) -> u32 {
         self.live += 1;
         let index = self.free;
         let Some(chain) = self.chains.get_mut(index as usize) else {

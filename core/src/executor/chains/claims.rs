@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use crate::types::{Budget, Claim, PartitionId, Progress};
 
-use super::aside::Room;
 use super::entries::Entries;
+use super::progress_limit::ProgressLimit;
 use super::ready::Queue;
 use super::timers::Nanos;
 use crate::executor::OffsetWindow;
@@ -21,7 +21,7 @@ const EXCESS_BYTES_MIN: u64 = 1 << 20;
 /// number is bounded by the logs' partitions.
 #[derive(Debug)]
 pub(super) struct Claims {
-    slots: Vec<Slot>,
+    slots: Vec<PartitionSlot>,
     index: HashMap<PartitionId, u32>,
     budget: Budget,
     ranges_max: usize,
@@ -29,7 +29,7 @@ pub(super) struct Claims {
     sharing: u64,
     share: Budget,
     /// Slots with credit to announce.
-    news: VecDeque<u32>,
+    credit_queue: VecDeque<u32>,
     batch_credit: bool,
     /// Slots whose window has moved by less than a batch, and when they are announced.
     deferred: Vec<u32>,
@@ -48,18 +48,18 @@ pub(super) enum Excess {
 }
 
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct PartitionSlot {
     pub(super) id: PartitionId,
-    pub(super) live: Option<Live>,
+    pub(super) live: Option<LiveClaim>,
     /// Blocked standalone chains. No scope refers to them, so they are released together.
-    pub(super) blocked_loose: Vec<u32>,
-    in_news: bool,
+    pub(super) blocked_standalone: Vec<u32>,
+    queued: bool,
     deferred: bool,
 }
 
 /// A claim that was not fenced.
 #[derive(Debug)]
-pub(super) struct Live {
+pub(super) struct LiveClaim {
     pub(super) claim: Claim,
     pub(super) window: OffsetWindow,
     /// Indexed by the window's slots.
@@ -69,7 +69,7 @@ pub(super) struct Live {
     pub(super) open: usize,
     /// Records in open turns.
     pub(super) running: usize,
-    pub(super) room: Room,
+    pub(super) limit: ProgressLimit,
     /// Chains that wait because of the progress limit.
     pub(super) aside: Queue,
     /// Chains in the ready queues.
@@ -84,10 +84,10 @@ pub(super) struct Live {
     /// The largest window that was announced.
     announced: Budget,
     /// While the claim has ready chains, credit is announced only once this much has been returned.
-    near: Budget,
+    credit_threshold: Budget,
     /// The committed version of the window, and the last snapshots that were handed out.
     committed: u64,
-    given: [Option<(Extent, u64)>; 4],
+    snapshots: [Option<(Extent, u64)>; 4],
 }
 
 /// Identifies a snapshot of one window. This suffices because the covered set only grows.
@@ -114,7 +114,7 @@ impl Claims {
             ranges_max,
             sharing: 0,
             share: budget,
-            news: VecDeque::new(),
+            credit_queue: VecDeque::new(),
             batch_credit,
             deferred: Vec::new(),
             deferred_until: None,
@@ -124,8 +124,13 @@ impl Claims {
 
     pub(super) fn slot(&mut self, id: PartitionId) -> u32 {
         *self.index.entry(id).or_insert_with(|| {
-            let slot =
-                Slot { id, live: None, blocked_loose: Vec::new(), in_news: false, deferred: false };
+            let slot = PartitionSlot {
+                id,
+                live: None,
+                blocked_standalone: Vec::new(),
+                queued: false,
+                deferred: false,
+            };
             self.slots.push(slot);
             self.slots.len() as u32 - 1
         })
@@ -141,26 +146,26 @@ impl Claims {
         self.get(slot).live.as_ref().is_some_and(|live| live.claim == claim).then_some(slot)
     }
 
-    pub(super) fn get(&self, slot: u32) -> &Slot {
+    pub(super) fn get(&self, slot: u32) -> &PartitionSlot {
         &self.slots[slot as usize]
     }
 
-    pub(super) fn get_mut(&mut self, slot: u32) -> &mut Slot {
+    pub(super) fn get_mut(&mut self, slot: u32) -> &mut PartitionSlot {
         &mut self.slots[slot as usize]
     }
 
-    pub(super) fn live(&self, slot: u32) -> Option<&Live> {
+    pub(super) fn live(&self, slot: u32) -> Option<&LiveClaim> {
         self.get(slot).live.as_ref()
     }
 
-    pub(super) fn live_mut(&mut self, slot: u32) -> Option<&mut Live> {
+    pub(super) fn live_mut(&mut self, slot: u32) -> Option<&mut LiveClaim> {
         self.get_mut(slot).live.as_mut()
     }
 
     /// Whether the size of the claim's progress is delaying it.
     pub(super) fn is_full(&self, claim: Claim) -> bool {
         let live = self.find_live(claim).and_then(|slot| self.live(slot));
-        live.is_some_and(|live| live.lacks_room() || live.has_all_ranges(self.ranges_max))
+        live.is_some_and(|live| live.is_progress_full() || live.has_all_ranges(self.ranges_max))
     }
 
     /// What each claim may hold.
@@ -174,7 +179,7 @@ impl Claims {
     }
 
     /// Tracks the claim if it is an eighth above its share.
-    pub(super) fn note_excess(&mut self, slot: u32, why: Excess) {
+    pub(super) fn track_excess(&mut self, slot: u32, why: Excess) {
         let Some(live) = self.live(slot) else { return };
         if live.held.minus(self.share).bytes > self.share.bytes / 8 {
             self.in_excess.insert(slot, why);
@@ -188,7 +193,7 @@ impl Claims {
     pub(super) fn is_over_budget(
         &mut self,
         held: Budget,
-        is_active: impl Fn(&Live) -> bool,
+        is_active: impl Fn(&LiveClaim) -> bool,
     ) -> bool {
         if held.bytes < self.budget.bytes {
             return false;
@@ -209,7 +214,7 @@ impl Claims {
     }
 
     /// Divides the budget again after a claim joins or leaves.
-    pub(super) fn share_among(&mut self, joins: bool) {
+    pub(super) fn divide_budget(&mut self, joins: bool) {
         self.sharing = if joins { self.sharing + 1 } else { self.sharing - 1 };
         let among = self.sharing.max(1);
         self.share =
@@ -217,27 +222,28 @@ impl Claims {
         for slot in 0..self.slots.len() as u32 {
             let share = self.share;
             if let Some(live) = self.live_mut(slot) {
-                live.near = live.near_of(share);
+                live.credit_threshold = live.threshold_for(share);
             }
-            self.note_excess(slot, Excess::ShareChanged);
-            self.notice(slot);
+            self.track_excess(slot, Excess::ShareChanged);
+            self.check_credit(slot);
         }
     }
 
     /// Queues credit if the claim's window has moved by an eighth of its share. If the claim has
     /// nothing ready to run, any movement counts, so that a few slow groups cannot stop its reader.
     #[inline]
-    pub(super) fn notice(&mut self, slot: u32) {
-        let Slot { live: Some(live), in_news: false, .. } = &self.slots[slot as usize] else {
+    pub(super) fn check_credit(&mut self, slot: u32) {
+        let PartitionSlot { live: Some(live), queued: false, .. } = &self.slots[slot as usize]
+        else {
             return;
         };
-        let (returned, near) = (live.returned(), live.near);
-        if live.ready == 0 || returned.records >= near.records || returned.bytes >= near.bytes {
-            self.notice_moved(slot);
+        let (returned, due) = (live.returned(), live.credit_threshold);
+        if live.ready == 0 || returned.records >= due.records || returned.bytes >= due.bytes {
+            self.queue_credit(slot);
         }
     }
 
-    fn notice_moved(&mut self, slot: u32) {
+    fn queue_credit(&mut self, slot: u32) {
         let (share, ranges_max) = (self.share, self.ranges_max);
         let it = &mut self.slots[slot as usize];
         let Some(live) = &mut it.live else { return };
@@ -246,8 +252,8 @@ impl Claims {
             return;
         }
         if !self.batch_credit || live.is_worth_a_read(window, share) {
-            it.in_news = true;
-            self.news.push_back(slot);
+            it.queued = true;
+            self.credit_queue.push_back(slot);
         } else if !std::mem::replace(&mut it.deferred, true) {
             self.deferred.push(slot);
         }
@@ -264,8 +270,8 @@ impl Claims {
             for slot in self.deferred.drain(..) {
                 let it = &mut self.slots[slot as usize];
                 it.deferred = false;
-                if !std::mem::replace(&mut it.in_news, true) {
-                    self.news.push_back(slot);
+                if !std::mem::replace(&mut it.queued, true) {
+                    self.credit_queue.push_back(slot);
                 }
             }
         }
@@ -273,18 +279,18 @@ impl Claims {
     }
 
     /// The next claim whose window has moved, and the window.
-    pub(super) fn tell(&mut self) -> Option<(Claim, Budget)> {
-        while let Some(slot) = self.news.pop_front() {
+    pub(super) fn next_credit(&mut self) -> Option<(Claim, Budget)> {
+        while let Some(slot) = self.credit_queue.pop_front() {
             let (share, ranges_max) = (self.share, self.ranges_max);
             let slot = &mut self.slots[slot as usize];
-            slot.in_news = false;
+            slot.queued = false;
             let Some(live) = &mut slot.live else { continue };
             let window = live.window_now(share, ranges_max);
             if window.minus(live.announced) != Budget::ZERO {
                 // The share may have shrunk, but a window never does.
                 live.announced.records = live.announced.records.max(window.records);
                 live.announced.bytes = live.announced.bytes.max(window.bytes);
-                live.near = live.near_of(share);
+                live.credit_threshold = live.threshold_for(share);
                 return Some((live.claim, live.announced));
             }
         }
@@ -292,7 +298,7 @@ impl Claims {
     }
 }
 
-impl Live {
+impl LiveClaim {
     pub(super) fn new(
         claim: Claim,
         progress: &Progress,
@@ -306,7 +312,7 @@ impl Live {
             draining: false,
             open: 0,
             running: 0,
-            room: Room::new(progress_bytes_max, progress.marks.len()),
+            limit: ProgressLimit::new(progress_bytes_max, progress.marks.len()),
             aside: Queue::EMPTY,
             ready: 0,
             held: Budget::ZERO,
@@ -314,9 +320,9 @@ impl Live {
             ahead: ahead_min,
             ahead_min,
             announced: Budget::ZERO,
-            near: Budget::ZERO,
+            credit_threshold: Budget::ZERO,
             committed: 0,
-            given: [None; 4],
+            snapshots: [None; 4],
         }
     }
 
@@ -326,20 +332,20 @@ impl Live {
     }
 
     /// The share, capped by the current read-ahead.
-    fn part_of(&self, share: Budget) -> Budget {
+    fn usable_share(&self, share: Budget) -> Budget {
         Budget::new(share.records.min(self.ahead), share.bytes)
     }
 
     /// The returned total at which the window has moved by an eighth of the share. Saturates.
-    fn near_of(&self, share: Budget) -> Budget {
-        let share = self.part_of(share);
+    fn threshold_for(&self, share: Budget) -> Budget {
+        let share = self.usable_share(share);
         let eighth = Budget::new(share.records.div_ceil(8), share.bytes.div_ceil(8));
         self.announced.plus(eighth).minus(share)
     }
 
     /// Whether this window lets the reader fetch a whole batch, and the announced one is well behind it.
     fn is_worth_a_read(&self, window: Budget, share: Budget) -> bool {
-        let share = self.part_of(share);
+        let share = self.usable_share(share);
         let records = share.records.div_ceil(8).min(CREDIT_BATCH.records);
         let batch = Budget::new(records, share.bytes.div_ceil(8).min(CREDIT_BATCH.bytes));
         let (room, moved) = (window.minus(self.delivered), window.minus(self.announced));
@@ -354,7 +360,7 @@ impl Live {
             // groups.
             self.ahead = self.held.records.saturating_mul(2).max(self.ahead_min);
         }
-        let share = self.part_of(share);
+        let share = self.usable_share(share);
         if self.draining || self.has_all_ranges(ranges_max) || !self.aside.is_empty() {
             return self.announced;
         }
@@ -373,9 +379,9 @@ impl Live {
         }
         let progress = self.window.snapshot();
         let extent = Extent::of(&progress);
-        if !self.given.iter().flatten().any(|(given, _)| *given == extent) {
-            self.given.rotate_right(1);
-            self.given[0] = Some((extent, version));
+        if !self.snapshots.iter().flatten().any(|(seen, _)| *seen == extent) {
+            self.snapshots.rotate_right(1);
+            self.snapshots[0] = Some((extent, version));
         }
         Some(progress)
     }
@@ -384,8 +390,8 @@ impl Live {
     /// commit.
     pub(super) fn committed(&mut self, progress: &Progress) {
         let extent = Extent::of(progress);
-        let given = self.given.iter().flatten().find(|(given, _)| *given == extent);
-        if let Some((_, version)) = given {
+        let found = self.snapshots.iter().flatten().find(|(seen, _)| *seen == extent);
+        if let Some((_, version)) = found {
             self.committed = self.committed.max(*version);
         }
     }

@@ -40,7 +40,7 @@ pub(super) struct Entry {
     log_time: Timestamp,
     routing: RoutingEpoch,
     /// Counted attempts that have ended, times eight, and three flags.
-    marks: u32,
+    flags: u32,
 }
 
 /// The body is in memory.
@@ -61,7 +61,7 @@ impl Entries {
         }
         self.links[slot as usize] = Link { next: NIL, chain };
         let entry = &mut self.entries[slot as usize];
-        entry.marks = 0;
+        entry.flags = 0;
         if keep {
             entry.fill(stored);
         }
@@ -71,7 +71,7 @@ impl Entries {
     #[inline]
     pub(super) fn clear(&mut self, slot: u32) -> u64 {
         self.links[slot as usize].chain = NIL;
-        self.entries[slot as usize].empty()
+        self.entries[slot as usize].drop_body()
     }
 
     #[inline]
@@ -143,7 +143,7 @@ impl Entry {
         sequence: None,
         log_time: Timestamp::from_millis(0),
         routing: RoutingEpoch::new(0),
-        marks: 0,
+        flags: 0,
     };
 
     /// Moves the body out of `stored` into the entry.
@@ -161,45 +161,45 @@ impl Entry {
         self.sequence = stored.sequence.and_then(|sequence| NonZeroU64::new(!sequence.get()));
         self.log_time = stored.log_time;
         self.routing = stored.routing;
-        self.marks |= BODY | if timestamp.is_some() { TIMED } else { 0 };
+        self.flags |= BODY | if timestamp.is_some() { TIMED } else { 0 };
     }
 
     /// Drops the body; returns its bytes.
     #[inline]
-    pub(super) fn empty(&mut self) -> u64 {
+    pub(super) fn drop_body(&mut self) -> u64 {
         let mut bytes = self.key.take().map_or(0, |key| key.as_bytes().len());
         bytes += self.payload.take().map_or(0, |payload| payload.len());
         // Most records have none.
         if !self.headers.is_empty() {
             bytes += std::mem::take(&mut self.headers).encoded().len();
         }
-        self.marks &= !(BODY | TIMED);
+        self.flags &= !(BODY | TIMED);
         bytes as u64
     }
 
     pub(super) const fn has_body(&self) -> bool {
-        self.marks & BODY != 0
+        self.flags & BODY != 0
     }
 
     /// Counted attempts that have ended.
     pub(super) const fn attempts(&self) -> u32 {
-        self.marks / ATTEMPT
+        self.flags / ATTEMPT
     }
 
     /// Counts an attempt, saturating at about 500 million.
     pub(super) const fn count_attempt(&mut self) {
-        if self.marks < u32::MAX - ATTEMPT {
-            self.marks += ATTEMPT;
+        if self.flags < u32::MAX - ATTEMPT {
+            self.flags += ATTEMPT;
         }
     }
 
     /// Marks the record to be diverted instead of run.
     pub(super) const fn divert(&mut self) {
-        self.marks |= DIVERTED;
+        self.flags |= DIVERTED;
     }
 
     pub(super) const fn is_diverted(&self) -> bool {
-        self.marks & DIVERTED != 0
+        self.flags & DIVERTED != 0
     }
 
     /// Rebuilds the record, sharing its buffers: the entry keeps them for a retry. Requires a body.
@@ -207,7 +207,7 @@ impl Entry {
     pub(super) fn stored(&self, offset: Offset) -> Stored {
         // Cloning an empty buffer costs a call; constructing one does not.
         let headers = if self.headers.is_empty() { Headers::EMPTY } else { self.headers.clone() };
-        let timestamp = (self.marks & TIMED != 0).then_some(self.timestamp);
+        let timestamp = (self.flags & TIMED != 0).then_some(self.timestamp);
         Stored {
             offset,
             sequence: self.sequence.map(|complement| Sequence::new(!complement.get())),

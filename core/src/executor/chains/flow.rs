@@ -8,30 +8,30 @@ use crate::types::{Budget, Offset, OneOrMany, Stored};
 
 use super::Chains;
 use super::chain::{Chain, State};
-use super::claims::{Excess, Live};
+use super::claims::{Excess, LiveClaim};
 use super::entries::NIL;
-use super::ordering_key::Lane;
+use super::ordering_key::OrderingKey;
 use super::timers::Nanos;
 use super::turns::{Ended, Zombie};
 use super::wait::free_at;
 
 /// How many records are looked up together.
-const AHEAD: usize = 16;
+const LOOKUP_BATCH: usize = 16;
 
 /// The hash of a record's scope, and its chain or `NIL`.
 #[derive(Clone, Copy)]
-struct Seen {
+struct Lookup {
     hash: u32,
     chain: u32,
 }
 
 impl Chains {
-    pub(super) fn take_in(&mut self, slot: u32, mut chunk: Chunk, now: Nanos) {
+    pub(super) fn admit_chunk(&mut self, slot: u32, mut chunk: Chunk, now: Nanos) {
         let Some(live) = self.claims.live(slot).filter(|live| !live.draining) else { return };
         let before = live.held;
         if self.aside != 0 {
             // New records may show that the last entry borders a range finished before the claim.
-            self.beside.extend(live.window.last());
+            self.neighbors.extend(live.window.last());
         }
         let mut new = chunk.records.is_empty();
         let old =
@@ -39,45 +39,45 @@ impl Chains {
         if old > 0 {
             self.refill(slot, &mut chunk.records[..old], now);
         }
-        for records in chunk.records[old..].chunks_mut(AHEAD) {
-            let seen = self.look_ahead(slot, records);
-            for (seen, stored) in seen.into_iter().zip(records) {
-                new |= self.take_one(slot, stored, seen, now);
+        for records in chunk.records[old..].chunks_mut(LOOKUP_BATCH) {
+            let lookups = self.look_up_batch(slot, records);
+            for (lookup, stored) in lookups.into_iter().zip(records) {
+                new |= self.admit_record(slot, stored, lookup, now);
             }
         }
         let Some(live) = self.claims.live_mut(slot) else { return };
         self.held = self.held.plus(live.held.minus(before));
         if new {
             live.window.advance(chunk.next);
-            self.claims.note_excess(slot, Excess::Admitted);
+            self.claims.track_excess(slot, Excess::Admitted);
         }
         if self.aside != 0 {
-            self.recall(slot, now);
+            self.resume_aside(slot, now);
         }
-        self.claims.notice(slot);
+        self.claims.check_credit(slot);
     }
 
     /// Looks up several records before admitting any. The lookups are independent, so their cache
     /// misses overlap.
-    fn look_ahead(&self, slot: u32, records: &[Stored]) -> [Seen; AHEAD] {
+    fn look_up_batch(&self, slot: u32, records: &[Stored]) -> [Lookup; LOOKUP_BATCH] {
         let id = self.claims.get(slot).id;
-        let mut seen = [Seen { hash: 0, chain: NIL }; AHEAD];
-        for (seen, stored) in seen.iter_mut().zip(records) {
-            if let Lane::Named(name) = self.lanes.of(stored.record.key()) {
-                seen.hash = self.groups.hash(id, name);
+        let mut lookups = [Lookup { hash: 0, chain: NIL }; LOOKUP_BATCH];
+        for (lookup, stored) in lookups.iter_mut().zip(records) {
+            if let OrderingKey::Shared(name) = self.ordering.of(stored.record.key()) {
+                lookup.hash = self.groups.hash(id, name);
             }
         }
-        for (seen, stored) in seen.iter_mut().zip(records) {
-            if let Lane::Named(name) = self.lanes.of(stored.record.key()) {
-                seen.chain = self.groups.find(seen.hash, slot, name).unwrap_or(NIL);
+        for (lookup, stored) in lookups.iter_mut().zip(records) {
+            if let OrderingKey::Shared(name) = self.ordering.of(stored.record.key()) {
+                lookup.chain = self.groups.find(lookup.hash, slot, name).unwrap_or(NIL);
             }
         }
-        seen
+        lookups
     }
 
     /// Returns whether the record is at or above the fetch position.
     #[inline]
-    fn take_one(&mut self, slot: u32, stored: &mut Stored, seen: Seen, now: Nanos) -> bool {
+    fn admit_record(&mut self, slot: u32, stored: &mut Stored, lookup: Lookup, now: Nanos) -> bool {
         let Some(live) = self.claims.live_mut(slot) else { return false };
         if stored.offset < live.window.fetch_position() {
             return false;
@@ -85,8 +85,8 @@ impl Chains {
         let bytes = stored.record.size_bytes() as u64;
         live.delivered = live.delivered.plus(Budget::new(1, bytes));
         // Records finished before the claim get no entry.
-        if let Some(place) = live.window.deliver(stored.offset) {
-            self.append(slot, place, stored, seen, bytes, now);
+        if let Some(id) = live.window.deliver(stored.offset) {
+            self.append(slot, id, stored, lookup, bytes, now);
         }
         true
     }
@@ -96,59 +96,59 @@ impl Chains {
     fn append(
         &mut self,
         slot: u32,
-        place: u32,
+        id: u32,
         stored: &mut Stored,
-        seen: Seen,
+        lookup: Lookup,
         bytes: u64,
         now: Nanos,
     ) {
-        let chain = self.chain_of(slot, stored, seen, now);
+        let chain = self.chain_of(slot, stored, lookup, now);
         let keep = self.keeps_body(chain);
         let Some(live) = self.claims.live_mut(slot) else { return };
         let it = self.groups.get_mut(chain);
-        live.entries.put(place, stored, chain, keep);
-        live.entries.push(it.tail, place);
-        it.tail = place;
+        live.entries.put(id, stored, chain, keep);
+        live.entries.push(it.tail, id);
+        it.tail = id;
         it.len += 1;
         live.held = live.held.plus(Budget::new(1, if keep { bytes } else { 0 }));
         if it.state == State::Ready {
             self.ready.grown(&mut self.groups, chain);
         } else if it.state == State::Waiting && it.len == 1 {
-            self.begin(chain, 0, now);
+            self.schedule_head(chain, 0, now);
         } else if it.is_timed() {
-            self.joined(chain, now);
+            self.record_added(chain, now);
         }
     }
 
     #[inline]
-    fn chain_of(&mut self, slot: u32, stored: &Stored, seen: Seen, now: Nanos) -> u32 {
-        let mut found = seen.chain;
+    fn chain_of(&mut self, slot: u32, stored: &Stored, lookup: Lookup, now: Nanos) -> u32 {
+        let mut found = lookup.chain;
         if found == NIL {
-            let Lane::Named(name) = self.lanes.of(stored.record.key()) else {
-                return match self.loose_zombies.get(&(slot, stored.offset)) {
+            let OrderingKey::Shared(name) = self.ordering.of(stored.record.key()) else {
+                return match self.standalone_zombies.get(&(slot, stored.offset)) {
                     Some(chain) => *chain,
-                    None => self.groups.add_loose(slot, now),
+                    None => self.groups.add_standalone(slot, now),
                 };
             };
             // Admission never removes a chain, but may have added this one since the lookup.
-            match self.groups.find(seen.hash, slot, name) {
+            match self.groups.find(lookup.hash, slot, name) {
                 Some(chain) => found = chain,
-                None => return self.groups.add(seen.hash, slot, name, now),
+                None => return self.groups.add(lookup.hash, slot, name, now),
             }
         }
         let it = self.groups.get(found);
-        self.bare -= usize::from(it.len == 0 && !it.has_open_turn());
+        self.empty_chains -= usize::from(it.len == 0 && !it.has_open_turn());
         found
     }
 
     /// Makes a record terminal whose `Load` found it deleted.
-    pub(super) fn pass_over(&mut self, slot: u32, offset: Offset, now: Nanos) -> Completed {
+    pub(super) fn skip_missing(&mut self, slot: u32, offset: Offset, now: Nanos) -> Completed {
         let Some(live) = self.claims.live_mut(slot) else { return Completed::default() };
         let asked = self.loading.remove(&(slot, offset));
         let Some(chain) = asked else { return Completed::default() };
         let it = self.groups.get_mut(chain);
         if self.aside != 0 {
-            live.note_beside(it.tail, 1, &mut self.beside);
+            live.collect_neighbors(it.tail, 1, &mut self.neighbors);
         }
         live.finish(it, 1, &mut self.held);
         it.state = State::Waiting;
@@ -156,12 +156,12 @@ impl Chains {
             self.retire(chain, 0, now);
             false
         } else {
-            self.begin(chain, 0, now)
+            self.schedule_head(chain, 0, now)
         };
         if self.aside != 0 {
-            runnable |= self.recall(slot, now);
+            runnable |= self.resume_aside(slot, now);
         }
-        self.claims.notice(slot);
+        self.claims.check_credit(slot);
         Completed { runnable, progressed: true, drained: None }
     }
 
@@ -173,27 +173,27 @@ impl Chains {
         let Some(live) = self.claims.live_mut(slot) else { unreachable!("ready without a claim") };
         live.ready -= 1;
         if live.ready == 0 {
-            self.claims.notice(slot);
+            self.claims.check_credit(slot);
         }
         self.started = Some(slot);
-        self.hand_out(chain, records_max, now)
+        self.dispatch(chain, records_max, now)
     }
 
     /// Sets aside a chain that was popped from the ready queues and no longer fits the progress
     /// limit.
     #[cold]
-    pub(super) fn pass_by(&mut self, chain: u32, now: Nanos) {
+    pub(super) fn set_aside_popped(&mut self, chain: u32, now: Nanos) {
         let slot = self.groups.get(chain).slot;
         if let Some(live) = self.claims.live_mut(slot) {
             live.ready -= 1;
         }
         self.set_aside(chain, now);
-        self.recall(slot, now);
+        self.resume_aside(slot, now);
     }
 
     /// Builds the turn, or a `Load` if the head has no body.
     #[inline]
-    fn hand_out(&mut self, chain: u32, records_max: u32, now: Nanos) -> Next {
+    fn dispatch(&mut self, chain: u32, records_max: u32, now: Nanos) -> Next {
         let it = self.groups.get_mut(chain);
         let slot = it.slot;
         let Some(live) = self.claims.live_mut(slot) else { unreachable!("ready without a claim") };
@@ -205,7 +205,7 @@ impl Chains {
         if !entry.has_body() {
             it.state = State::Loading;
             self.loading.insert((slot, offset), chain);
-            self.claims.notice(slot);
+            self.claims.check_credit(slot);
             return Next::Load { claim, offset };
         }
         let attempt = NonZeroU32::MIN.saturating_add(entry.attempts());
@@ -235,7 +235,7 @@ impl Chains {
 
     /// Ends a turn of a live claim.
     #[inline]
-    pub(super) fn end(&mut self, turn: Ended, verdict: Verdict, now: Nanos) -> Completed {
+    pub(super) fn end_turn(&mut self, turn: Ended, verdict: Verdict, now: Nanos) -> Completed {
         let chain = turn.chain;
         let it = self.groups.get_mut(chain);
         let (slot, free_at) = (it.slot, free_at(it.since, self.interval));
@@ -244,7 +244,7 @@ impl Chains {
         live.running -= turn.records as usize;
         let terminal = verdict.terminal.min(turn.records);
         if self.aside != 0 {
-            live.note_beside(it.tail, terminal, &mut self.beside);
+            live.collect_neighbors(it.tail, terminal, &mut self.neighbors);
         }
         live.finish(it, terminal, &mut self.held);
         let mut completed = Completed { progressed: terminal > 0, ..Completed::default() };
@@ -259,52 +259,52 @@ impl Chains {
         } else if it.len == 0 {
             self.retire(chain, free_at, now);
         } else if terminal == turn.records {
-            completed.runnable = self.begin(chain, free_at, now);
+            completed.runnable = self.schedule_head(chain, free_at, now);
         } else {
-            completed.runnable = self.again(chain, verdict.rest, free_at, now);
+            completed.runnable = self.schedule_retry(chain, verdict.rest, free_at, now);
             self.evict_if_stalled(chain);
         }
         if self.aside != 0 {
-            completed.runnable |= self.recall(slot, now);
+            completed.runnable |= self.resume_aside(slot, now);
         }
-        self.claims.notice(slot);
+        self.claims.check_credit(slot);
         completed
     }
 
     /// Ends a turn of a fenced claim, which unblocks its chain.
-    pub(super) fn bury(&mut self, chain: u32, zombie: &Zombie, now: Nanos) -> Completed {
+    pub(super) fn end_zombie(&mut self, chain: u32, zombie: &Zombie, now: Nanos) -> Completed {
         let free_at = free_at(zombie.started, self.interval);
         let it = self.groups.get_mut(chain);
         it.state = State::Waiting;
-        if it.is_loose() {
-            self.loose_zombies.remove(&(it.slot, zombie.head));
+        if it.is_standalone() {
+            self.standalone_zombies.remove(&(it.slot, zombie.head));
         }
         let mut completed = Completed::default();
         if it.len == 0 {
             self.retire(chain, free_at, now);
         } else {
-            completed.runnable = self.begin(chain, free_at, now);
+            completed.runnable = self.schedule_head(chain, free_at, now);
         }
         completed
     }
 }
 
-impl Live {
+impl LiveClaim {
     /// The leading records of a chain that have bodies. The head must have one.
     #[inline(never)]
     fn records(&self, chain: &Chain, records_max: u32) -> OneOrMany<Stored> {
         let max = records_max.min(chain.len);
         let first = self.entries.first(chain.tail);
-        let places = std::iter::successors(Some(first), |place| Some(self.entries.next_of(*place)))
+        let ids = std::iter::successors(Some(first), |id| Some(self.entries.next_of(*id)))
             .take(max as usize)
-            .take_while(|place| self.entries.get(*place).has_body());
-        let stored = |place| self.entries.get(place).stored(self.window.offset(place));
-        match places.clone().count() {
+            .take_while(|id| self.entries.get(*id).has_body());
+        let stored = |id| self.entries.get(id).stored(self.window.offset(id));
+        match ids.clone().count() {
             1 => OneOrMany::One(stored(first)),
             // Allocate the exact size, not `records_max`.
             records => {
                 let mut many = Vec::with_capacity(records);
-                many.extend(places.map(stored));
+                many.extend(ids.map(stored));
                 OneOrMany::Many(many)
             }
         }

@@ -5,14 +5,14 @@ use crate::types::PartitionId;
 
 use super::Chains;
 use super::chain::State;
-use super::ordering_key::Lane;
+use super::ordering_key::OrderingKey;
 
 impl Chains {
     pub(super) fn hold_scope(&mut self, scope: &Scope, how: Option<Hold>) {
-        let Lane::Named(name) = self.lanes.of(scope.key.as_ref()) else {
+        let OrderingKey::Shared(name) = self.ordering.of(scope.key.as_ref()) else {
             // No scope refers to a standalone record, so these can only be released.
             if how.is_none() {
-                self.let_loose_go(scope.partition);
+                self.release_standalone(scope.partition);
             }
             return;
         };
@@ -25,7 +25,7 @@ impl Chains {
                 let chain = self.groups.add(hash, slot, name, self.time.now());
                 self.groups.get_mut(chain).hold = how;
                 self.groups.get_mut(chain).detach_name();
-                self.bare += 1;
+                self.empty_chains += 1;
             }
         }
     }
@@ -38,49 +38,49 @@ impl Chains {
             it.since = now;
         }
         it.hold = how;
-        it.eager |= it.is_diverted();
+        it.skip_linger |= it.is_diverted();
         let blocked = it.is_blocked();
         if it.len == 0 && !it.has_open_turn() {
             if how.is_none() && it.state != State::Paced {
-                self.bare -= 1;
+                self.empty_chains -= 1;
                 self.groups.remove(chain);
             }
         } else if was_blocked != blocked {
             match it.state {
                 State::Ready => {
-                    self.unready(chain);
+                    self.remove_ready(chain);
                     self.make_ready(chain, now);
-                    self.claims.notice(self.groups.get(chain).slot);
+                    self.claims.check_credit(self.groups.get(chain).slot);
                 }
                 State::Aside => {
-                    self.take_back(chain);
+                    self.remove_aside(chain);
                     self.make_ready(chain, now);
-                    self.claims.notice(self.groups.get(chain).slot);
+                    self.claims.check_credit(self.groups.get(chain).slot);
                 }
                 State::Waiting => {
                     self.make_ready(chain, now);
                 }
                 // The deadline stays while the group is blocked, but it has no timer.
-                _ if it.is_timed() && blocked => self.cancel_alarm(chain),
-                _ if it.is_timed() => self.set_alarm(chain),
+                _ if it.is_timed() && blocked => self.cancel_timer(chain),
+                _ if it.is_timed() => self.set_timer(chain),
                 _ => {}
             }
         }
         let it = self.groups.get(chain);
         let slot = it.slot;
         if it.state == State::Lingering && it.is_diverted() {
-            self.cancel_alarm(chain);
+            self.cancel_timer(chain);
             self.make_ready(chain, now);
         }
         if self.aside != 0 {
-            self.recall(slot, now);
+            self.resume_aside(slot, now);
         }
     }
 
     /// Releases all blocked standalone records of a partition.
-    fn let_loose_go(&mut self, id: PartitionId) {
+    fn release_standalone(&mut self, id: PartitionId) {
         let Some(slot) = self.claims.find(id) else { return };
-        for chain in std::mem::take(&mut self.claims.get_mut(slot).blocked_loose) {
+        for chain in std::mem::take(&mut self.claims.get_mut(slot).blocked_standalone) {
             self.set_hold(chain, None);
         }
     }

@@ -9,6 +9,7 @@ mod flow;
 mod hold;
 mod options;
 mod ordering_key;
+mod progress_limit;
 mod ready;
 mod revoke;
 mod timers;
@@ -21,11 +22,11 @@ use std::collections::HashMap;
 use std::fmt;
 use std::time::Instant;
 
-use self::chain::{Groups, State};
-use self::claims::{Claims, Live};
-use self::ordering_key::{Lane, Lanes};
+use self::chain::{ChainTable, State};
+use self::claims::{Claims, LiveClaim};
+use self::ordering_key::{OrderingKey, OrderingRule};
 use self::ready::Ready;
-use self::timers::{Clock, Nanos, Timeline};
+use self::timers::{Nanos, Timeline, TimerHeap};
 use self::turns::Turns;
 use super::{
     Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next, Revoke, Scope, TurnId, Verdict,
@@ -60,18 +61,18 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// therefore blocks its group until it ends, however often the partition is reassigned.
 ///
 pub struct Chains {
-    lanes: Lanes,
+    ordering: OrderingRule,
     /// How many records of a chain keep their bodies.
     bodies_max: u32,
     bodies_strict: bool,
     turn_records_max: u32,
     linger: Nanos,
     interval: Nanos,
-    groups: Groups,
+    groups: ChainTable,
     /// The number of chains without records, kept only for a hold or an interval.
-    bare: usize,
+    empty_chains: usize,
     /// The chains of standalone records that a zombie still runs. A redelivery waits in that chain.
-    loose_zombies: HashMap<(u32, Offset), u32>,
+    standalone_zombies: HashMap<(u32, Offset), u32>,
     /// The chain of each head with a pending `Load`.
     loading: HashMap<(u32, Offset), u32>,
     claims: Claims,
@@ -81,13 +82,13 @@ pub struct Chains {
     /// The number of chains in [`State::Aside`].
     aside: usize,
     /// Entries next to records that just finished. Collected only while a chain is set aside.
-    beside: Vec<u32>,
+    neighbors: Vec<u32>,
     /// The claim of the last started turn, until its set-aside chains have been checked again.
     started: Option<u32>,
     ready: Ready,
-    clock: Clock,
+    timers: TimerHeap,
     /// Removes empty chains once their interval ends. These timers need no wake-up.
-    fading: Clock,
+    expiry: TimerHeap,
     turns: Turns,
     time: Timeline,
     held: Budget,
@@ -98,25 +99,28 @@ impl Chains {
     #[must_use]
     pub fn new(options: ChainsOptions) -> Self {
         Self {
-            lanes: Lanes { order: options.order, absent_key: options.absent_key },
+            ordering: OrderingRule { order: options.order, absent_key: options.absent_key },
             bodies_strict: options.bodies_strict,
             bodies_max: if options.rereadable { options.bodies_max } else { u32::MAX },
             turn_records_max: options.turn_records_max,
             linger: Timeline::span(options.linger),
             interval: Timeline::span(options.group_interval),
-            groups: Groups::new(options.seed),
-            bare: 0,
-            loose_zombies: HashMap::new(),
+            groups: ChainTable::new(options.seed),
+            empty_chains: 0,
+            standalone_zombies: HashMap::new(),
             loading: HashMap::new(),
             claims: Claims::new(options.budget, options.ranges_max, options.batch_credit),
             progress_bytes_max: options.progress_bytes_max,
-            ahead_min: aside::ahead_min(options.progress_bytes_max, options.turn_records_max),
+            ahead_min: progress_limit::ahead_min(
+                options.progress_bytes_max,
+                options.turn_records_max,
+            ),
             aside: 0,
-            beside: Vec::new(),
+            neighbors: Vec::new(),
             started: None,
             ready: Ready::new(),
-            clock: Clock::default(),
-            fading: Clock::default(),
+            timers: TimerHeap::default(),
+            expiry: TimerHeap::default(),
             turns: Turns::new(),
             time: Timeline::default(),
             held: Budget::ZERO,
@@ -125,7 +129,7 @@ impl Chains {
 
     fn find(&self, scope: &Scope) -> Option<u32> {
         let slot = self.claims.find(scope.partition)?;
-        let Lane::Named(name) = self.lanes.of(scope.key.as_ref()) else { return None };
+        let OrderingKey::Shared(name) = self.ordering.of(scope.key.as_ref()) else { return None };
         self.groups.find(self.groups.hash(scope.partition, name), slot, name)
     }
 }
@@ -139,7 +143,7 @@ impl Default for Chains {
 #[deny(clippy::missing_trait_methods)]
 impl GroupExecutor for Chains {
     fn assign(&mut self, claim: Claim, progress: &Progress, now: Instant) {
-        self.time.tell(now);
+        self.time.observe(now);
         let slot = self.claims.slot(claim.partition);
         if let Some(live) = self.claims.live(slot) {
             if live.claim.epoch >= claim.epoch {
@@ -147,58 +151,58 @@ impl GroupExecutor for Chains {
             }
             self.fence(slot);
         }
-        let live = Live::new(claim, progress, self.progress_bytes_max, self.ahead_min);
+        let live = LiveClaim::new(claim, progress, self.progress_bytes_max, self.ahead_min);
         self.claims.get_mut(slot).live = Some(live);
-        self.claims.share_among(true);
+        self.claims.divide_budget(true);
     }
 
     fn admit(&mut self, claim: Claim, chunk: Chunk, now: Instant) {
-        let now = self.time.tell(now);
+        let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
-        self.take_in(slot, chunk, now);
+        self.admit_chunk(slot, chunk, now);
     }
 
     fn next(&mut self, now: Instant) -> Next {
-        let now = self.time.tell(now);
+        let now = self.time.observe(now);
         // Also while other claims keep every worker busy.
         self.claims.release_deferred(now);
-        if self.fading.has_any() {
-            self.fade(now);
+        if self.expiry.has_any() {
+            self.expire_empty(now);
         }
-        if self.clock.has_any() {
-            self.ring(now);
+        if self.timers.has_any() {
+            self.fire_timers(now);
         }
         if self.aside != 0
             && let Some(slot) = self.started.take()
         {
-            self.recall(slot, now);
+            self.resume_aside(slot, now);
         }
         while let Some(chain) = self.ready.pop(&mut self.groups) {
-            match self.room_for(chain) {
-                0 => self.pass_by(chain, now),
+            match self.records_allowed(chain) {
+                0 => self.set_aside_popped(chain, now),
                 records => return self.start(chain, records, now),
             }
         }
         let groups = &self.groups;
-        let alarm = self.clock.peek(|alarm| groups.waits_for(alarm));
+        let timer = self.timers.peek(|timer| groups.waits_for(timer));
         let until =
-            alarm.map(|alarm| alarm.at).into_iter().chain(self.claims.release_deferred(now)).min();
+            timer.map(|timer| timer.at).into_iter().chain(self.claims.release_deferred(now)).min();
         Next::Idle { until: until.and_then(|at| self.time.instant(at)) }
     }
 
     fn complete(&mut self, id: TurnId, verdict: Verdict, now: Instant) -> Completed {
-        let now = self.time.tell(now);
+        let now = self.time.observe(now);
         let Some(turn) = self.turns.close(id) else { return Completed::default() };
         match turn.zombie {
-            Some(zombie) => self.bury(turn.chain, &zombie, now),
-            None => self.end(turn, verdict, now),
+            Some(zombie) => self.end_zombie(turn.chain, &zombie, now),
+            None => self.end_turn(turn, verdict, now),
         }
     }
 
     fn gone(&mut self, claim: Claim, offset: Offset, now: Instant) -> Completed {
-        let now = self.time.tell(now);
+        let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return Completed::default() };
-        self.pass_over(slot, offset, now)
+        self.skip_missing(slot, offset, now)
     }
 
     fn hold(&mut self, scope: &Scope, how: Option<Hold>) {
@@ -226,7 +230,7 @@ impl GroupExecutor for Chains {
     }
 
     fn credit(&mut self) -> Option<(Claim, Budget)> {
-        self.claims.tell()
+        self.claims.next_credit()
     }
 
     fn is_full(&self, claim: Claim) -> bool {
@@ -271,11 +275,15 @@ impl GroupExecutor for Chains {
     }
 
     fn ordering(&self) -> super::Order {
-        self.lanes.order
+        self.ordering.order
     }
 
     fn load(&self) -> Load {
-        Load { groups: self.groups.len() - self.bare, open: self.turns.len(), held: self.held }
+        Load {
+            groups: self.groups.len() - self.empty_chains,
+            open: self.turns.len(),
+            held: self.held,
+        }
     }
 
     fn held(&self, claim: Claim) -> Option<Budget> {
@@ -292,7 +300,7 @@ impl GroupExecutor for Chains {
         if it.state == State::BackingOff {
             // A blocked chain has no timer.
             if !it.is_blocked() {
-                self.cancel_alarm(chain);
+                self.cancel_timer(chain);
             }
             self.make_ready(chain, self.time.now());
         }

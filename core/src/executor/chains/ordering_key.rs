@@ -6,28 +6,30 @@ use crate::types::GroupKey;
 
 /// Selects the chain of a record within its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lane<'a> {
+pub(super) enum OrderingKey<'a> {
     /// The chain shared by all records with this key.
-    Named(Option<&'a GroupKey>),
+    Shared(Option<&'a GroupKey>),
     /// A chain for this record alone, which is not in the hash table.
-    Own,
+    Standalone,
 }
 
 /// The ordering mode and the policy for absent keys.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lanes {
+pub(super) struct OrderingRule {
     pub(super) order: Order,
     pub(super) absent_key: AbsentKey,
 }
 
-impl Lanes {
+impl OrderingRule {
     #[inline]
-    pub(super) fn of<'a>(&self, key: Option<&'a GroupKey>) -> Lane<'a> {
+    pub(super) fn of<'a>(&self, key: Option<&'a GroupKey>) -> OrderingKey<'a> {
         match self.order {
-            Order::PerGroup if key.is_none() && self.absent_key == AbsentKey::Spread => Lane::Own,
-            Order::PerGroup => Lane::Named(key),
-            Order::PerPartition => Lane::Named(None),
-            Order::Unordered => Lane::Own,
+            Order::PerGroup if key.is_none() && self.absent_key == AbsentKey::Spread => {
+                OrderingKey::Standalone
+            }
+            Order::PerGroup => OrderingKey::Shared(key),
+            Order::PerPartition => OrderingKey::Shared(None),
+            Order::Unordered => OrderingKey::Standalone,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Chooses the next ready chain.
 
-use super::chain::Groups;
+use super::chain::ChainTable;
 use super::entries::NIL;
 
 /// Ready chains, the longest served first, with ageing.
@@ -30,7 +30,7 @@ impl Queue {
     pub(super) const EMPTY: Self = Self { first: NIL, last: NIL };
 
     #[inline]
-    pub(super) fn push(&mut self, groups: &mut Groups, chain: u32) {
+    pub(super) fn push(&mut self, groups: &mut ChainTable, chain: u32) {
         let last = std::mem::replace(&mut self.last, chain);
         groups.get_mut(chain).link = (last, NIL);
         match last {
@@ -39,7 +39,7 @@ impl Queue {
         }
     }
 
-    pub(super) fn remove(&mut self, groups: &mut Groups, chain: u32) {
+    pub(super) fn remove(&mut self, groups: &mut ChainTable, chain: u32) {
         let (prev, next) = groups.get(chain).link;
         match prev {
             NIL => self.first = next,
@@ -63,7 +63,7 @@ impl Ready {
 
     /// Puts a chain of at least one record at the end of the queue of its length.
     #[inline]
-    pub(super) fn push(&mut self, groups: &mut Groups, chain: u32) {
+    pub(super) fn push(&mut self, groups: &mut ChainTable, chain: u32) {
         let stamp = self.stamp();
         let queue = queue_of(groups.get(chain).len);
         groups.get_mut(chain).stamp = stamp;
@@ -72,7 +72,7 @@ impl Ready {
     }
 
     /// Removes a chain. `len` must select the queue that it is in.
-    pub(super) fn remove(&mut self, groups: &mut Groups, chain: u32, len: u32) {
+    pub(super) fn remove(&mut self, groups: &mut ChainTable, chain: u32, len: u32) {
         let queue = queue_of(len);
         self.queues[queue].remove(groups, chain);
         if self.queues[queue].is_empty() {
@@ -81,7 +81,7 @@ impl Ready {
     }
 
     /// Call after adding a record to a queued chain.
-    pub(super) fn grown(&mut self, groups: &mut Groups, chain: u32) {
+    pub(super) fn grown(&mut self, groups: &mut ChainTable, chain: u32) {
         let len = groups.get(chain).len;
         // A chain moves to the back of another queue once per doubling, so at most 31 times.
         if len.is_power_of_two() {
@@ -92,7 +92,7 @@ impl Ready {
 
     /// Takes the next chain out.
     #[inline]
-    pub(super) fn pop(&mut self, groups: &mut Groups) -> Option<u32> {
+    pub(super) fn pop(&mut self, groups: &mut ChainTable) -> Option<u32> {
         if self.filled == 0 {
             return None;
         }
@@ -119,7 +119,7 @@ impl Ready {
     }
 
     /// The queue whose head has waited longest.
-    fn oldest(&self, groups: &Groups) -> usize {
+    fn oldest(&self, groups: &ChainTable) -> usize {
         let mut left = self.filled;
         let mut oldest = (0, 0);
         while left != 0 {

@@ -20,11 +20,11 @@ impl Chains {
             return open;
         }
         self.loading.retain(|(of, _), _| *of != slot);
-        let places: Vec<u32> = live.window.slots().collect();
-        for place in places {
+        let entrys: Vec<u32> = live.window.slots().collect();
+        for entry in entrys {
             let Some(live) = self.claims.live(slot) else { break };
-            let chain = live.entries.chain_of(place);
-            if chain == NIL || live.entries.first(self.groups.get(chain).tail) != place {
+            let chain = live.entries.chain_of(entry);
+            if chain == NIL || live.entries.first(self.groups.get(chain).tail) != entry {
                 continue;
             }
             if self.groups.get(chain).state == State::Running {
@@ -37,8 +37,8 @@ impl Chains {
                 }
             }
         }
-        self.claims.get_mut(slot).blocked_loose.clear();
-        self.claims.share_among(false);
+        self.claims.get_mut(slot).blocked_standalone.clear();
+        self.claims.divide_budget(false);
         open
     }
 
@@ -47,10 +47,10 @@ impl Chains {
         let now = self.time.now();
         let Some(live) = self.claims.live(slot) else { return 0 };
         let (open, sharing) = (live.open, !live.draining);
-        let places: Vec<u32> = live.window.slots().collect();
-        for place in places {
+        let entrys: Vec<u32> = live.window.slots().collect();
+        for entry in entrys {
             let Some(live) = self.claims.live(slot) else { break };
-            let chain = live.entries.chain_of(place);
+            let chain = live.entries.chain_of(entry);
             if chain == NIL || self.groups.get(chain).tail == NIL {
                 continue;
             }
@@ -68,10 +68,10 @@ impl Chains {
                 State::Running => {
                     it.state = State::Shut;
                     it.since = now;
-                    if it.is_loose() {
-                        self.loose_zombies.insert((slot, zombie.head), chain);
+                    if it.is_standalone() {
+                        self.standalone_zombies.insert((slot, zombie.head), chain);
                     }
-                    self.turns.outlive(it.link.0, zombie);
+                    self.turns.mark_zombie(it.link.0, zombie);
                 }
                 State::Shut => {}
                 _ => self.retire(chain, free_at, now),
@@ -79,12 +79,12 @@ impl Chains {
         }
         self.loading.retain(|(of, _), _| *of != slot);
         let it = self.claims.get_mut(slot);
-        it.blocked_loose.clear();
+        it.blocked_standalone.clear();
         if let Some(live) = it.live.take() {
             self.held = self.held.minus(live.held);
         }
         if sharing {
-            self.claims.share_among(false);
+            self.claims.divide_budget(false);
         }
         open
     }
@@ -95,8 +95,8 @@ impl Chains {
         let mut free = 0;
         match it.state {
             State::Running | State::Shut => return 0,
-            State::Ready => self.unready(chain),
-            State::Aside => self.take_back(chain),
+            State::Ready => self.remove_ready(chain),
+            State::Aside => self.remove_aside(chain),
             State::Paced => free = it.until(),
             // The previous turn's start is unknown, but is not later than now.
             State::BackingOff => free = it.until().min(free_at(self.time.now(), self.interval)),
@@ -104,7 +104,7 @@ impl Chains {
         }
         let it = self.groups.get(chain);
         if it.is_timed() && !it.is_blocked() {
-            self.cancel_alarm(chain);
+            self.cancel_timer(chain);
         }
         let it = self.groups.get_mut(chain);
         it.state = State::Waiting;
@@ -127,16 +127,16 @@ impl Chains {
         }
         let Some(live) = self.claims.live_mut(it.slot) else { return };
         let last = it.tail;
-        let (tail, mut place) = live.entries.cut(last, keep);
+        let (tail, mut entry) = live.entries.cut(last, keep);
         (it.tail, it.len) = (tail, keep);
         loop {
-            let gone = Budget::new(1, live.entries.clear(place));
+            let gone = Budget::new(1, live.entries.clear(entry));
             live.held = live.held.minus(gone);
             self.held = self.held.minus(gone);
-            if place == last {
+            if entry == last {
                 return;
             }
-            place = live.entries.next_of(place);
+            entry = live.entries.next_of(entry);
         }
     }
 
@@ -145,10 +145,10 @@ impl Chains {
         let it = self.groups.get_mut(chain);
         let Some(live) = self.claims.live_mut(it.slot) else { return };
         while it.tail != NIL {
-            let (place, tail) = live.entries.pop(it.tail);
+            let (entry, tail) = live.entries.pop(it.tail);
             it.tail = tail;
             it.len -= 1;
-            let gone = Budget::new(1, live.entries.clear(place));
+            let gone = Budget::new(1, live.entries.clear(entry));
             live.held = live.held.minus(gone);
             self.held = self.held.minus(gone);
         }

@@ -18,7 +18,7 @@ use crate::types::{
 mod divert;
 mod interval;
 mod orders;
-mod room;
+mod progress_limit;
 mod several;
 
 struct Bench {
@@ -551,7 +551,7 @@ fn a_hold_that_comes_and_goes_leaves_no_alarm_behind() {
         bench.chains.hold(&scope(0, "a"), Some(Hold::Blocked));
         bench.chains.hold(&scope(0, "a"), None);
     }
-    assert!(bench.chains.clock.len() < 200, "{}", bench.chains.clock.len());
+    assert!(bench.chains.timers.len() < 200, "{}", bench.chains.timers.len());
     bench.now += Duration::from_secs(1);
     assert!(bench.run().is_some());
 }
@@ -598,7 +598,7 @@ fn keys_of_every_length_are_groups_of_their_own() {
 #[test]
 fn the_table_agrees_with_a_set() {
     let mut rng = fastrand::Rng::with_seed(1);
-    let mut groups = Groups::new(Some((1, 2)));
+    let mut groups = ChainTable::new(Some((1, 2)));
     let mut live = HashMap::new();
     for step in 0..20_000 {
         let key = GroupKey::from(format!("group-{}", rng.u32(0..1_000)));

@@ -19,7 +19,7 @@ pub(super) struct Timeline {
 
 impl Timeline {
     #[inline]
-    pub(super) fn tell(&mut self, now: Instant) -> Nanos {
+    pub(super) fn observe(&mut self, now: Instant) -> Nanos {
         if let Some((last, nanos)) = self.last
             && last == now
         {
@@ -56,21 +56,21 @@ impl Timeline {
 /// Cancellation is lazy. A timer whose stamp differs from its chain's is stale, and is dropped when
 /// it reaches the top or when stale timers are the majority.
 #[derive(Debug, Default)]
-pub(super) struct Clock {
-    heap: BinaryHeap<Reverse<Alarm>>,
+pub(super) struct TimerHeap {
+    heap: BinaryHeap<Reverse<Timer>>,
     stale: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Alarm {
+pub(super) struct Timer {
     pub(super) at: Nanos,
     pub(super) chain: u32,
     pub(super) stamp: u32,
 }
 
-impl Clock {
-    pub(super) fn set(&mut self, alarm: Alarm) {
-        self.heap.push(Reverse(alarm));
+impl TimerHeap {
+    pub(super) fn set(&mut self, timer: Timer) {
+        self.heap.push(Reverse(timer));
     }
 
     /// Whether there is a timer, live or stale.
@@ -80,20 +80,20 @@ impl Clock {
     }
 
     /// Counts one timer as stale. `live` identifies the current ones.
-    pub(super) fn forget_one(&mut self, live: impl Fn(&Alarm) -> bool) {
+    pub(super) fn cancel_one(&mut self, live: impl Fn(&Timer) -> bool) {
         self.stale += 1;
         if self.stale > 64 && self.stale * 2 > self.heap.len() {
-            self.heap.retain(|Reverse(alarm)| live(alarm));
+            self.heap.retain(|Reverse(timer)| live(timer));
             self.stale = 0;
         }
     }
 
     /// The earliest live timer.
-    pub(super) fn peek(&mut self, live: impl Fn(&Alarm) -> bool) -> Option<Alarm> {
+    pub(super) fn peek(&mut self, live: impl Fn(&Timer) -> bool) -> Option<Timer> {
         loop {
-            let Reverse(alarm) = *self.heap.peek()?;
-            if live(&alarm) {
-                return Some(alarm);
+            let Reverse(timer) = *self.heap.peek()?;
+            if live(&timer) {
+                return Some(timer);
             }
             self.heap.pop();
             self.stale = self.stale.saturating_sub(1);
@@ -101,13 +101,13 @@ impl Clock {
     }
 
     /// Removes the earliest live timer if it is due.
-    pub(super) fn ring(&mut self, now: Nanos, live: impl Fn(&Alarm) -> bool) -> Option<Alarm> {
-        let alarm = self.peek(live)?;
-        if alarm.at > now {
+    pub(super) fn pop_due(&mut self, now: Nanos, live: impl Fn(&Timer) -> bool) -> Option<Timer> {
+        let timer = self.peek(live)?;
+        if timer.at > now {
             return None;
         }
         self.heap.pop();
-        Some(alarm)
+        Some(timer)
     }
 
     #[cfg(test)]

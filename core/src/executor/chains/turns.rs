@@ -11,7 +11,7 @@ use super::timers::Nanos;
 /// A generational slab of open turns: the id of an ended turn finds nothing.
 #[derive(Debug)]
 pub(super) struct Turns {
-    places: Vec<Place>,
+    slots: Vec<TurnSlot>,
     free: u32,
     open: usize,
     /// Turns of fenced claims, by index. They only block their chains.
@@ -19,7 +19,7 @@ pub(super) struct Turns {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct TurnSlot {
     generation: u32,
     /// The turn's chain, or the next free slot.
     link: u32,
@@ -48,7 +48,7 @@ pub(super) struct Zombie {
 
 impl Turns {
     pub(super) fn new() -> Self {
-        Self { places: Vec::new(), free: NIL, open: 0, zombies: HashMap::new() }
+        Self { slots: Vec::new(), free: NIL, open: 0, zombies: HashMap::new() }
     }
 
     /// Opens a turn with at least one record.
@@ -56,26 +56,26 @@ impl Turns {
     pub(super) fn open(&mut self, chain: u32, records: u32) -> TurnId {
         self.open += 1;
         let index = self.free;
-        let Some(place) = self.places.get_mut(index as usize) else {
-            self.places.push(Place { generation: 0, link: chain, records, zombie: false });
-            return TurnId { index: self.places.len() as u32 - 1, generation: 0 };
+        let Some(slot) = self.slots.get_mut(index as usize) else {
+            self.slots.push(TurnSlot { generation: 0, link: chain, records, zombie: false });
+            return TurnId { index: self.slots.len() as u32 - 1, generation: 0 };
         };
-        self.free = place.link;
-        (place.link, place.records) = (chain, records);
-        TurnId { index, generation: place.generation }
+        self.free = slot.link;
+        (slot.link, slot.records) = (chain, records);
+        TurnId { index, generation: slot.generation }
     }
 
     /// Closes the turn; `None` if it is not open.
     #[inline]
     pub(super) fn close(&mut self, id: TurnId) -> Option<Ended> {
-        let place = self.places.get_mut(id.index as usize)?;
-        if place.generation != id.generation || place.records == 0 {
+        let slot = self.slots.get_mut(id.index as usize)?;
+        if slot.generation != id.generation || slot.records == 0 {
             return None;
         }
-        let zombie = if place.zombie { self.zombies.remove(&id.index) } else { None };
-        let ended = Ended { chain: place.link, records: place.records, zombie };
-        let generation = place.generation.wrapping_add(1);
-        *place = Place { generation, link: self.free, records: 0, zombie: false };
+        let zombie = if slot.zombie { self.zombies.remove(&id.index) } else { None };
+        let ended = Ended { chain: slot.link, records: slot.records, zombie };
+        let generation = slot.generation.wrapping_add(1);
+        *slot = TurnSlot { generation, link: self.free, records: 0, zombie: false };
         self.free = id.index;
         self.open -= 1;
         Some(ended)
@@ -83,12 +83,12 @@ impl Turns {
 
     /// The number of records in an open turn.
     pub(super) fn records(&self, index: u32) -> u32 {
-        self.places[index as usize].records
+        self.slots[index as usize].records
     }
 
     /// Marks an open turn whose claim was fenced.
-    pub(super) fn outlive(&mut self, index: u32, zombie: Zombie) {
-        self.places[index as usize].zombie = true;
+    pub(super) fn mark_zombie(&mut self, index: u32, zombie: Zombie) {
+        self.slots[index as usize].zombie = true;
         self.zombies.insert(index, zombie);
     }
 

@@ -3,37 +3,37 @@
 use crate::executor::Rest;
 
 use super::Chains;
-use super::chain::{Groups, State};
-use super::timers::{Alarm, Nanos};
+use super::chain::{ChainTable, State};
+use super::timers::{Nanos, Timer};
 
 impl Chains {
     /// Schedules a new head that may start at `free_at`. No turn is open. Returns whether it is
     /// ready.
     #[inline(always)]
-    pub(super) fn begin(&mut self, chain: u32, free_at: Nanos, now: Nanos) -> bool {
+    pub(super) fn schedule_head(&mut self, chain: u32, free_at: Nanos, now: Nanos) -> bool {
         if self.linger == 0 && free_at <= now {
             return self.make_ready(chain, now);
         }
-        self.begin_later(chain, free_at, now)
+        self.schedule_head_later(chain, free_at, now)
     }
 
     #[inline(never)]
-    fn begin_later(&mut self, chain: u32, free_at: Nanos, now: Nanos) -> bool {
+    fn schedule_head_later(&mut self, chain: u32, free_at: Nanos, now: Nanos) -> bool {
         let it = self.groups.get_mut(chain);
-        it.eager = it.is_diverted();
+        it.skip_linger = it.is_diverted();
         if free_at > now {
-            self.rest_until(chain, State::Paced, free_at, now);
+            self.wait_until(chain, State::Paced, free_at, now);
             return false;
         }
-        self.settle(chain, now, now)
+        self.linger_or_ready(chain, now, now)
     }
 
     /// Lets a new head linger, counted from `from`, or makes it ready.
-    fn settle(&mut self, chain: u32, from: Nanos, now: Nanos) -> bool {
+    fn linger_or_ready(&mut self, chain: u32, from: Nanos, now: Nanos) -> bool {
         if self.linger != 0 && self.must_linger(chain) {
             let until = from.saturating_add(self.linger);
             if until > now {
-                self.rest_until(chain, State::Lingering, until, now);
+                self.wait_until(chain, State::Lingering, until, now);
                 return false;
             }
         }
@@ -42,15 +42,15 @@ impl Chains {
 
     fn must_linger(&self, chain: u32) -> bool {
         let it = self.groups.get(chain);
-        it.len < self.turn_records_max && !it.eager && !it.is_loose()
+        it.len < self.turn_records_max && !it.skip_linger && !it.is_standalone()
     }
 
     /// Ends the linger once the chain has a full batch.
-    fn fuller(&mut self, chain: u32, now: Nanos) {
+    fn end_linger_if_full(&mut self, chain: u32, now: Nanos) {
         let it = self.groups.get(chain);
         if it.len >= self.turn_records_max {
             if !it.is_blocked() {
-                self.cancel_alarm(chain);
+                self.cancel_timer(chain);
             }
             self.make_ready(chain, now);
         }
@@ -66,7 +66,7 @@ impl Chains {
             it.state = State::Waiting;
             return false;
         }
-        if self.room_for(chain) == 0 {
+        if self.records_allowed(chain) == 0 {
             self.set_aside(chain, now);
             return false;
         }
@@ -81,33 +81,35 @@ impl Chains {
     }
 
     /// Puts the chain into a timed state.
-    fn rest_until(&mut self, chain: u32, state: State, until: Nanos, now: Nanos) {
+    fn wait_until(&mut self, chain: u32, state: State, until: Nanos, now: Nanos) {
         let it = self.groups.get_mut(chain);
         it.since = now;
         it.state = state;
         it.set_until(until);
-        self.set_alarm(chain);
+        self.set_timer(chain);
     }
 
     /// Wakes the chains whose deadline has passed.
-    pub(super) fn ring(&mut self, now: Nanos) {
+    pub(super) fn fire_timers(&mut self, now: Nanos) {
         loop {
             let groups = &self.groups;
-            let Some(alarm) = self.clock.ring(now, |alarm| groups.waits_for(alarm)) else { return };
-            match self.groups.get(alarm.chain).state {
-                State::Paced => self.settle(alarm.chain, alarm.at, now),
-                _ => self.make_ready(alarm.chain, now),
+            let Some(timer) = self.timers.pop_due(now, |timer| groups.waits_for(timer)) else {
+                return;
+            };
+            match self.groups.get(timer.chain).state {
+                State::Paced => self.linger_or_ready(timer.chain, timer.at, now),
+                _ => self.make_ready(timer.chain, now),
             };
         }
     }
 
     /// Removes the empty chains whose interval has ended.
-    pub(super) fn fade(&mut self, now: Nanos) {
+    pub(super) fn expire_empty(&mut self, now: Nanos) {
         loop {
             let groups = &self.groups;
-            let alarm = self.fading.ring(now, |alarm| groups.waits_for(alarm));
-            let Some(Alarm { chain, .. }) = alarm else { return };
-            self.bare -= 1;
+            let timer = self.expiry.pop_due(now, |timer| groups.waits_for(timer));
+            let Some(Timer { chain, .. }) = timer else { return };
+            self.empty_chains -= 1;
             self.groups.get_mut(chain).state = State::Waiting;
             self.retire(chain, 0, now);
         }
@@ -115,37 +117,43 @@ impl Chains {
 
     /// Call after adding a record to a timed chain.
     #[inline(never)]
-    pub(super) fn joined(&mut self, chain: u32, now: Nanos) {
+    pub(super) fn record_added(&mut self, chain: u32, now: Nanos) {
         let it = self.groups.get(chain);
         match it.state {
-            State::Lingering => self.fuller(chain, now),
-            State::Paced if it.len == 1 => self.unfade(chain, now),
+            State::Lingering => self.end_linger_if_full(chain, now),
+            State::Paced if it.len == 1 => self.cancel_expiry(chain, now),
             _ => {}
         }
     }
 
     /// Keeps and schedules an empty chain that received a record during its interval.
-    fn unfade(&mut self, chain: u32, now: Nanos) {
+    fn cancel_expiry(&mut self, chain: u32, now: Nanos) {
         let until = self.groups.get(chain).until();
         self.groups.get_mut(chain).stamp = self.ready.stamp();
         let groups = &self.groups;
-        self.fading.forget_one(|alarm| groups.waits_for(alarm));
-        self.begin(chain, until, now);
+        self.expiry.cancel_one(|timer| groups.waits_for(timer));
+        self.schedule_head(chain, until, now);
     }
 
     /// Schedules a head that ran and is not terminal.
-    pub(super) fn again(&mut self, chain: u32, rest: Rest, free_at: Nanos, now: Nanos) -> bool {
+    pub(super) fn schedule_retry(
+        &mut self,
+        chain: u32,
+        rest: Rest,
+        free_at: Nanos,
+        now: Nanos,
+    ) -> bool {
         let it = self.groups.get_mut(chain);
-        let (slot, loose) = (it.slot, it.is_loose());
-        it.eager = true;
+        let (slot, standalone) = (it.slot, it.is_standalone());
+        it.skip_linger = true;
         let (at, counted) = match rest {
             Rest::Again { at, counted } => (self.time.nanos(at), counted),
             Rest::Hold | Rest::Divert => (now, true),
             // The verdict is inconsistent. Run the record again rather than lose it.
             Rest::Nothing => (now, false),
         };
-        if rest == Rest::Hold && loose {
-            self.claims.get_mut(slot).blocked_loose.push(chain);
+        if rest == Rest::Hold && standalone {
+            self.claims.get_mut(slot).blocked_standalone.push(chain);
         }
         let Some(live) = self.claims.live_mut(slot) else {
             unreachable!("a zombie has no verdict")
@@ -164,7 +172,7 @@ impl Chains {
             return self.make_ready(chain, now);
         }
         let state = if at < free_at { State::Paced } else { State::BackingOff };
-        self.rest_until(chain, state, at.max(free_at), now);
+        self.wait_until(chain, state, at.max(free_at), now);
         false
     }
 
@@ -173,23 +181,23 @@ impl Chains {
     #[inline]
     pub(super) fn retire(&mut self, chain: u32, free_at: Nanos, now: Nanos) {
         let it = self.groups.get(chain);
-        if free_at <= now && it.hold.is_none() || it.is_loose() {
+        if free_at <= now && it.hold.is_none() || it.is_standalone() {
             self.groups.remove(chain);
             return;
         }
-        self.bare += 1;
+        self.empty_chains += 1;
         self.groups.get_mut(chain).detach_name();
         if free_at > now {
             let stamp = self.ready.stamp();
             let it = self.groups.get_mut(chain);
             (it.state, it.stamp, it.since) = (State::Paced, stamp, now);
             it.set_until(free_at);
-            self.fading.set(Alarm { at: free_at, chain, stamp });
+            self.expiry.set(Timer { at: free_at, chain, stamp });
         }
     }
 
     /// Takes a ready chain out of the queues.
-    pub(super) fn unready(&mut self, chain: u32) {
+    pub(super) fn remove_ready(&mut self, chain: u32) {
         let it = self.groups.get(chain);
         let (slot, len) = (it.slot, it.len);
         self.ready.remove(&mut self.groups, chain, len);
@@ -198,27 +206,27 @@ impl Chains {
         }
     }
 
-    pub(super) fn set_alarm(&mut self, chain: u32) {
+    pub(super) fn set_timer(&mut self, chain: u32) {
         let stamp = self.ready.stamp();
         let it = self.groups.get_mut(chain);
         it.stamp = stamp;
         if !it.is_blocked() {
-            self.clock.set(Alarm { at: it.until(), chain, stamp });
+            self.timers.set(Timer { at: it.until(), chain, stamp });
         }
     }
 
-    pub(super) fn cancel_alarm(&mut self, chain: u32) {
+    pub(super) fn cancel_timer(&mut self, chain: u32) {
         self.groups.get_mut(chain).stamp = self.ready.stamp();
         let groups = &self.groups;
-        self.clock.forget_one(|alarm| groups.waits_for(alarm));
+        self.timers.cancel_one(|timer| groups.waits_for(timer));
     }
 }
 
-impl Groups {
+impl ChainTable {
     /// Whether the timer is still current.
-    pub(super) fn waits_for(&self, alarm: &Alarm) -> bool {
-        let chain = self.get(alarm.chain);
-        chain.is_timed() && chain.stamp == alarm.stamp
+    pub(super) fn waits_for(&self, timer: &Timer) -> bool {
+        let chain = self.get(timer.chain);
+        chain.is_timed() && chain.stamp == timer.stamp
     }
 }
 

@@ -81,11 +81,11 @@ fn what_is_remembered_is_bounded_by_the_turns_of_one_interval() {
         bench.done(id);
         bench.now += INTERVAL / 50;
         let remembered = bench.chains.groups.len();
-        assert!(remembered <= 51 && bench.chains.fading.len() <= 51, "{remembered}");
+        assert!(remembered <= 51 && bench.chains.expiry.len() <= 51, "{remembered}");
     }
     bench.now += INTERVAL;
     assert_eq!(bench.idle(), None);
-    assert_eq!((bench.chains.groups.len(), bench.chains.bare), (0, 0));
+    assert_eq!((bench.chains.groups.len(), bench.chains.empty_chains), (0, 0));
 }
 
 /// One group per way in which a partition can go away in the middle of an interval.

@@ -195,5 +195,5 @@ fn a_linger_that_is_cut_short_leaves_no_alarm_behind() {
         let turn = bench.run().unwrap();
         bench.end(&turn, 2, Rest::Nothing);
     }
-    assert!(bench.chains.clock.len() < 200, "{}", bench.chains.clock.len());
+    assert!(bench.chains.timers.len() < 200, "{}", bench.chains.timers.len());
 }

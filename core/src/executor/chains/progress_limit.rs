@@ -1,0 +1,54 @@
+//! Decides how many finished ranges fit into the stored progress of a claim.
+
+use crate::types::Progress;
+
+/// The size limit of one claim's progress.
+///
+/// A started turn cannot be undone, so the limit is checked for the worst case beforehand: every
+/// running record finishes without its neighbours and adds a range.
+#[derive(Debug)]
+pub(super) struct ProgressLimit {
+    /// The bytes available, after marks and the reserve for a gap.
+    bytes: usize,
+    /// This many ranges fit at any offsets.
+    ranges_safe: usize,
+}
+
+/// The last range extends to the next record read, across a gap of any length. One varint can
+/// therefore grow from one byte to ten after the check.
+const GAP_BYTES: usize = 9;
+/// The maximum encoded size of one range, and of everything other than ranges.
+const RANGE_BYTES: usize = 20;
+const HEAD_BYTES: usize = 21;
+
+/// Records read far ahead run far ahead, and each may add a range. With a progress limit, a claim
+/// holds this many turns' worth of records, and more only while nothing is ready to run.
+const TURNS_AHEAD: u64 = 512;
+
+/// The number of records that a claim may always hold.
+pub(super) fn ahead_min(progress_bytes_max: usize, turn_records_max: u32) -> u64 {
+    match progress_bytes_max {
+        usize::MAX => u64::MAX,
+        _ => TURNS_AHEAD * u64::from(turn_records_max),
+    }
+}
+
+impl ProgressLimit {
+    /// `marks` bytes of `bytes_max` are always taken.
+    pub(super) fn new(bytes_max: usize, marks: usize) -> Self {
+        if bytes_max == usize::MAX {
+            return Self { bytes: usize::MAX, ranges_safe: usize::MAX };
+        }
+        let bytes = bytes_max.saturating_sub(marks + GAP_BYTES);
+        Self { bytes, ranges_safe: bytes.saturating_sub(HEAD_BYTES) / RANGE_BYTES }
+    }
+
+    pub(super) const fn ranges_safe(&self) -> usize {
+        self.ranges_safe
+    }
+
+    /// Whether this many ranges fit within `span` offsets of the watermark.
+    pub(super) const fn fits(&self, ranges: usize, span: u64) -> bool {
+        ranges <= self.ranges_safe || Progress::bytes_max(ranges, span) <= self.bytes
+    }
+}
