@@ -40,6 +40,7 @@ use crate::{Error, ErrorKind};
 ///     println!("{waiting}"); // "case-7": 3 parked, from offset 18 of partition 0: no such case
 /// }
 /// // After fixing the handler: the records run in order, before newer ones of the group.
+/// letters.redrive("case-7").await?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]

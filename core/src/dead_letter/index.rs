@@ -233,7 +233,7 @@ impl PartitionIndex {
                 // Copy the key: it shares a buffer with many letters, and a group may wait for
                 // weeks.
                 let own = group.map(|key| GroupKey::from(key.as_ref()));
-                self.groups.entry(own).or_insert(GroupEntry::new(kind, at))
+                self.groups.entry(own).or_insert_with(|| GroupEntry::new(kind, at))
             }
         };
         if origin < entry.handled_below || self.by_source.contains_key(&origin) {

@@ -59,7 +59,6 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// # Ordering
 /// Chains are identified by partition and key, not by claim. A running turn of a fenced claim
 /// therefore blocks its group until it ends, however often the partition is reassigned.
-///
 pub struct Chains {
     ordering: OrderingRule,
     /// How many records of a chain keep their bodies.

@@ -155,6 +155,9 @@ impl ChainsOptions {
     /// use std::time::Duration;
     /// use procession_core::{Chains, ChainsOptions};
     /// // Up to sixteen records of one group per turn, without waiting.
+    /// let greedy = Chains::new(ChainsOptions::new().batch(16, Duration::ZERO));
+    /// // Fewer and fuller turns, up to five milliseconds later.
+    /// let patient = Chains::new(ChainsOptions::new().batch(16, Duration::from_millis(5)));
     /// # let _ = (greedy, patient);
     /// ```
     #[must_use]
@@ -196,6 +199,7 @@ impl ChainsOptions {
     /// ```
     /// use procession_core::{Chains, ChainsOptions, Order};
     /// // One record of a partition at a time, regardless of keys.
+    /// let chains = Chains::new(ChainsOptions::new().order(Order::PerPartition));
     /// # let _ = chains;
     /// ```
     #[must_use]
