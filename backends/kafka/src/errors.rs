@@ -6,23 +6,27 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 /// What librdkafka says to who builds it or has all its settings, and what it means to a user of this crate. The
 /// first that fits.
 const ADVICE: &[(&str, &str)] = &[
-    ("enable.idempotence", "it always is: without it retries would swap the records of a group"),
+    (
+        "enable.idempotence",
+        "idempotence is always enabled, because retries could otherwise reorder records; \
+         remove the conflicting property",
+    ),
     (
         "SASL mechanism GSSAPI",
-        "that is Kerberos, and meant unless `sasl.mechanism` says otherwise; it needs the feature `kafka-gssapi` of \
-         `procession` (`gssapi` of `procession-kafka`)",
+        "GSSAPI (Kerberos) is the default `sasl.mechanism`; set another mechanism, or enable \
+         the feature `kafka-gssapi` of `procession` (`gssapi` of `procession-kafka`)",
     ),
     (
         "No provider for SASL mechanism",
-        "this one needs the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
+        "enable the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
     ),
     (
         "OpenSSL not available",
-        "TLS needs the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
+        "TLS requires the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
     ),
     (
         "libzstd not available",
-        "the dynamically linked librdkafka lacks zstd; the bundled one has it",
+        "the dynamically linked librdkafka lacks zstd; use the bundled one or another codec",
     ),
     ("OIDC depends on libcurl", "fetch the token in `KafkaOptions::oauth_token` instead"),
     (
@@ -68,8 +72,8 @@ pub(crate) fn error(operation: impl Into<String>, cause: KafkaError) -> Error {
 pub(crate) fn explain(code: Code) -> String {
     match code {
         Code::Authentication => {
-            "TLS or SASL authentication failed; check the credentials and certificates, and \
-             see the log for the broker's reason"
+            "TLS or SASL authentication failed; check the credentials and certificates (the \
+             broker's reason is logged)"
                 .to_owned()
         }
         _ => code.to_string(),

@@ -38,7 +38,7 @@ impl Known {
         }
         // They are announced when they can be written and read.
         let left = deadline.saturating_duration_since(Instant::now());
-        let operation = || format!("ask for the partitions of log \"{}\"", self.options.topic);
+        let operation = || format!("refresh the partitions of log \"{}\"", self.options.topic);
         self.line.learn(left).map_err(|cause| error(operation(), cause))?;
         self.reader.widen(partitions.get() as usize);
         let mut info = self.info.lock().unwrap_or_else(PoisonError::into_inner);
@@ -53,12 +53,13 @@ impl Known {
         let look = move || {
             let Ok(_alone) = known.looking.try_lock() else { return };
             if let Err(error) = known.refresh() {
-                tracing::warn!(target: "procession::kafka", "{error:?}");
+                tracing::warn!(target: "cannot check for new partitions: {error:?}", "{error:?}");
             }
         };
         let thread = thread::Builder::new().name("procession-kafka-look".to_owned());
         if let Err(error) = thread.spawn(look) {
-            tracing::warn!(target: "procession::kafka", "no thread could be started ({error})");
+            tracing::warn!(target: "procession::kafka",
+                "cannot spawn a thread to check for new partitions: {error}");
         }
     }
 }

@@ -5,21 +5,23 @@ use procession_core::{Error, Log, Offset, Position, Progress};
 use crate::{KafkaLog, KafkaStore};
 
 impl KafkaLog {
-    /// How much of each partition the subscription has not finished, by partition number: what is
-    /// left between its committed progress and the end, without the finished ranges above the lowest
-    /// unfinished record. A partition that was never claimed counts from its first record.
+    /// Returns the lag of `subscription` in each partition, indexed by partition number.
     ///
-    /// Offsets are counted. Where compaction or transactions left gaps there are fewer records; at
-    /// the end it is zero all the same.
+    /// The lag is the number of offsets between the committed progress and the end of the
+    /// partition, minus the finished ranges above the committed offset. A partition without
+    /// progress counts from its first record. Compaction and transactions leave gaps, so there may
+    /// be fewer records than offsets; the lag still reaches zero.
     ///
-    /// It asks the brokers, as any client may, member or not.
+    /// This queries the brokers and does not join the consumer group.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// Cancel safe: it only reads.
     ///
     /// # Errors
-    /// If the brokers do not answer, or may not tell us; [`Config`](procession_core::ErrorKind::Config) for a
-    /// name that no subscription can have.
+    /// A retryable error if the brokers do not respond,
+    /// [`Denied`](procession_core::ErrorKind::Denied) without the Describe permission on the topic
+    /// and the group, and [`Config`](procession_core::ErrorKind::Config) for an invalid
+    /// subscription name.
     pub async fn lag(&self, subscription: &str) -> Result<Vec<u64>, Error> {
         // Progress first: what ends meanwhile makes the lag too large by that, never too small.
         let progress = KafkaStore::new(self.clone()).progress(subscription).await?;

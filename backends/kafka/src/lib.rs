@@ -1,24 +1,11 @@
-//! Kafka for procession: existing topics, in order per key, with more parallelism than partitions.
+//! The Kafka backend of `procession`: processes existing topics in order per key, with more
+//! parallelism than partitions.
 //!
-//! ```text
-//!  options.rs, settings.rs   how to reach a topic
-//!  reserved.rs               properties that this crate sets itself
-//!  config.rs, oauth.rs       one client's configuration; its OAuth tokens
-//!  names.rs                  names that nothing can have
-//!  log.rs                    the topic as a log
-//!  topic.rs                  what the brokers say of it
-//!  matching.rs               all topics of a pattern
-//!  append/                   sending: one client, in the order of the calls
-//!  read/                     reading at any place, without a group
-//!  subscribe.rs              from a topic to its consumers
-//!  member/                   members of a Kafka group
-//!  store.rs, metadata.rs     progress in the commit metadata
-//!  lag.rs                    how far a subscription is behind
-//!  buffers.rs                the memory of what was read
-//!  time.rs                   two times that Kafka's clients cannot say
-//!  native/                   librdkafka where its safe wrapper does not reach
-//!  router.rs                 where other clients send a key
-//! ```
+//! Start with [`KafkaLog::connect`], which returns the [`KafkaOptions`] to configure and await.
+//! Then call [`KafkaLog::subscribe`] to consume or [`KafkaLog::producer`] to send.
+//!
+//! The crate builds librdkafka and runs its clients on background threads, so it works with any
+//! async runtime. It logs through `tracing`, with the target `procession::kafka`.
 
 mod append;
 mod buffers;

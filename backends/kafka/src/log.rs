@@ -22,26 +22,27 @@ use crate::native::{self, Consumer, TopicId};
 use crate::read::Reader;
 use crate::topic::{count_partitions, create, describe, identify};
 
-/// A topic as a log. Clones are handles to the same connections.
+/// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
 ///
 /// # Ordering
-/// One client sends all records, in the order of the calls, and retries never swap two of them.
+/// One idempotent producer sends all records in call order. Retries do not reorder them.
 ///
 /// # Durability
-/// *Replicated*: a receipt is the word of the brokers that all in-sync replicas have the record.
-/// What cannot be delivered within librdkafka's `delivery.timeout.ms` (5 minutes, see
-/// [`KafkaOptions::set`]) comes back, or ends unknown if it may have been written.
+/// [`Durability::Replicated`]: a receipt means that all in-sync replicas have the record. A record
+/// that is not acknowledged within librdkafka's `delivery.timeout.ms` (5 minutes by default, see
+/// [`KafkaOptions::set`]) is refused and handed back, or has an unknown outcome if it may have been
+/// written.
 ///
 /// # Reading
-/// What open and aborted transactions wrote is not read, unless the property `isolation.level` says
-/// otherwise.
-/// [`Stored::log_time`](procession_core::Stored::log_time) is Kafka's timestamp: the broker's
-/// on topics with `message.timestamp.type=LogAppendTime`, otherwise that of whoever sent the record,
-/// which falls where their clocks differ. [`Position::Time`] looks for the same.
+/// Records of open and aborted transactions are not read, unless you change `isolation.level`.
+///
+/// [`Stored::log_time`](procession_core::Stored::log_time) and [`Position::Time`] use the Kafka
+/// timestamp. The broker sets it on topics with `message.timestamp.type=LogAppendTime`. Otherwise
+/// the producer sets it, and it can decrease within a partition if producers' clocks differ.
 ///
 /// # Dropping
-/// Dropping the last handle waits until every record that was appended has its outcome, for ten
-/// seconds at the most.
+/// Dropping the last handle blocks until every appended record has an outcome, for about ten
+/// seconds at most.
 #[derive(Clone)]
 pub struct KafkaLog(pub(crate) Arc<Shared>);
 
@@ -58,8 +59,10 @@ pub(crate) struct Shared {
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 impl KafkaLog {
-    /// The topic `topic` of the cluster behind `brokers`, a list of `host:port` with commas. Any
-    /// client may have written it, and may go on writing.
+    /// Returns the options for connecting to `topic`. Await them to connect.
+    ///
+    /// `brokers` is a comma-separated list of `host:port` bootstrap servers. Other Kafka clients
+    /// may read and write the topic at the same time.
     ///
     /// ```no_run
     /// # use procession_kafka::KafkaLog;
@@ -71,7 +74,7 @@ impl KafkaLog {
         KafkaOptions::new(brokers.into(), topic.into())
     }
 
-    /// A producer with the defaults; [`Producer::builder`] has the settings.
+    /// Creates a producer with default settings. Use [`Producer::builder`] to change them.
     #[must_use]
     pub fn producer(&self) -> Producer {
         Producer::new(self.clone())
@@ -99,7 +102,8 @@ impl Log for KafkaLog {
         self.0.cleanup.unwrap_or_else(|code| {
             tracing::warn!(
                 target: "procession::kafka",
-                "cannot check retention and compaction of topic \"{}\": {code}; this needs the DescribeConfigs right",
+                "cannot check retention and compaction of topic \"{}\": {code}; this requires \
+                 the DescribeConfigs permission",
                 self.topic()
             );
             CleanupPolicy::default()
@@ -149,8 +153,9 @@ pub(crate) fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
         Err(Code::NotController) if options.settings.message_bytes_max().is_none() => {
             tracing::warn!(
                 target: "procession::kafka",
-                "{operation}: the cluster names no controller to ask for the size limit; assuming \
-                 {DEFAULT_BATCH_BYTES} bytes; set `message.max.bytes` to change that"
+                "{operation}: cannot read the size limit because the cluster reports no \
+                 controller; assuming {DEFAULT_BATCH_BYTES} bytes; set `message.max.bytes` to \
+                 override it"
             );
             Some(DEFAULT_BATCH_BYTES)
         }
@@ -231,7 +236,8 @@ fn cluster_of(
                 client.last_failure().map(|reason| format!(": {reason}")).unwrap_or_default();
             return Err(Error::new(ErrorKind::Unavailable, operation.to_owned()).with_hint(
                 format!(
-                    "no broker answered at {} within {:?}{trouble}",
+                    "no broker responded at {} within {:?}{trouble}; check the addresses and \
+                     `security.protocol`",
                     options.settings.brokers, options.connect_within
                 ),
             ));

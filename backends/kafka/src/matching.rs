@@ -12,10 +12,10 @@ use crate::options::on_a_thread;
 use crate::{KafkaLog, KafkaOptions};
 
 impl KafkaOptions {
-    /// Takes the topic's name as a regular expression, and connects to every topic whose *whole* name
-    /// matches: `orders-.*`. Sorted by name, and never empty.
+    /// Treats the topic name as a regular expression, such as `orders-.*`, and connects to every
+    /// topic whose *whole* name matches. The result is sorted by name and never empty.
     ///
-    /// One subscription reads them all. Equal keys of two topics are two groups:
+    /// One subscription can read them all. Equal keys in different topics are separate groups:
     ///
     /// ```no_run
     /// # use procession_core::ConsumerBuilder;
@@ -29,21 +29,22 @@ impl KafkaOptions {
     /// # Ok(()) }
     /// ```
     ///
-    /// It looks once. A topic that is made later is read by members that start later: start them
-    /// again one after the other. Meanwhile those that know it share its partitions, and all share the
-    /// others. Each topic has connections of its own; for thousands, be more precise.
+    /// The pattern is resolved once. To pick up a topic that is created later, restart the members
+    /// one by one; meanwhile its partitions are assigned only to restarted members. Each topic has
+    /// its own connections, so avoid patterns that match thousands.
     ///
-    /// Names that begin with two underscores are Kafka's own and match nothing.
-    /// [`create`](Self::create) creates nothing here.
+    /// Kafka's internal topics, whose names begin with two underscores, never match.
+    /// [`create`](Self::create) has no effect here.
     ///
     /// # Cancel safety
-    /// Dropping the future connects to nothing, or to all in vain.
+    /// Cancel safe. If the future is dropped, connecting finishes in the background and the
+    /// connections are closed.
     ///
     /// # Errors
-    /// As [`connect_blocking`](Self::connect_blocking); [`Config`](ErrorKind::Config) if the pattern is
-    /// none, [`NotFound`](ErrorKind::NotFound) if no topic matches.
+    /// Those of [`connect_blocking`](Self::connect_blocking), [`Config`](ErrorKind::Config) for an
+    /// invalid pattern, and [`NotFound`](ErrorKind::NotFound) if no topic matches.
     pub async fn matching(self) -> Result<Vec<KafkaLog>, Error> {
-        on_a_thread("connect to the topics", move || connect_to_all(self)).await
+        on_a_thread("connect to the matching topics", move || connect_to_all(self)).await
     }
 }
 
@@ -52,11 +53,13 @@ fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
     check_pattern(&options.topic)?;
     options.create = None;
     let pattern = std::mem::take(&mut options.topic);
-    let operation = format!("connect to the topics \"{pattern}\"");
+    let operation = format!("connect to topics matching \"{pattern}\"");
     let topics = topics(&options, &pattern, &operation)?;
     if topics.is_empty() {
-        return Err(Error::new(ErrorKind::NotFound, operation)
-            .with_hint("no topic that we may see has a name that matches as a whole"));
+        return Err(Error::new(ErrorKind::NotFound, operation).with_hint(
+            "no topic matches; the pattern must match the whole name, and the topic needs \
+                 the Describe permission",
+        ));
     }
     let connect = |topic| {
         options.topic = topic;
@@ -67,8 +70,10 @@ fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
 
 /// The names of all topics that match, sorted.
 fn topics(options: &KafkaOptions, pattern: &str, operation: &str) -> Result<Vec<String>, Error> {
-    let regex = Regex::new(&format!("^(?:{pattern})$"))
-        .map_err(|cause| Error::new(ErrorKind::Config, operation.to_owned()).caused_by(cause))?;
+    let regex = Regex::new(&format!("^(?:{pattern})$")).map_err(|cause| {
+        let hint = format!("invalid regular expression: {cause}");
+        Error::new(ErrorKind::Config, operation.to_owned()).with_hint(hint).caused_by(cause)
+    })?;
     let failed = |cause| error(operation.to_owned(), cause);
     let config = options.settings.client(&[], &[]);
     let client = Consumer::new(&config).map_err(failed)?;
@@ -76,7 +81,8 @@ fn topics(options: &KafkaOptions, pattern: &str, operation: &str) -> Result<Vec<
     let metadata = client.fetch_metadata(None, options.connect_within).map_err(|cause| {
         failed(cause).with_hint(client.auth_failure().unwrap_or_else(|| {
             format!(
-                "no answer from the brokers at {} after {:?}",
+                "no broker responded at {} within {:?}; check the addresses and \
+                 `security.protocol`",
                 options.settings.brokers,
                 asked.elapsed()
             )

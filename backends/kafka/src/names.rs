@@ -11,14 +11,15 @@ const TOPIC_BYTES_MAX: usize = 249;
 pub(crate) fn check_topic(name: &str) -> Result<(), Error> {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let why: Cow<'static, str> = if name.is_empty() {
-        "no topic is named".into()
+        "the topic name is empty".into()
     } else if let Some(other) = name.chars().find(|c| !is_legal(*c)) {
-        format!("a topic's name has no {other:?}, but only a-z, A-Z, 0-9, \".\", \"_\" and \"-\"")
+        format!("the topic name contains {other:?}; use only a-z, A-Z, 0-9, \".\", \"_\" and \"-\"")
             .into()
     } else if matches!(name, "." | "..") {
-        "a topic cannot be called \".\" or \"..\"".into()
+        "the topic name cannot be \".\" or \"..\"".into()
     } else if name.len() > TOPIC_BYTES_MAX {
-        format!("a topic's name has up to {TOPIC_BYTES_MAX} characters, not {}", name.len()).into()
+        format!("the topic name has {} characters; the limit is {TOPIC_BYTES_MAX}", name.len())
+            .into()
     } else {
         return Ok(());
     };
@@ -28,21 +29,21 @@ pub(crate) fn check_topic(name: &str) -> Result<(), Error> {
 /// What is to match topics may be anything else that can match one.
 pub(crate) fn check_pattern(pattern: &str) -> Result<(), Error> {
     let why = if pattern.is_empty() {
-        "an empty pattern matches no topic; `.*` matches all"
+        "an empty pattern matches no topic; use `.*` to match all"
     } else if pattern.contains('\0') {
-        "no topic's name has a zero byte"
+        "the pattern contains a zero byte"
     } else {
         return Ok(());
     };
-    refuse(format!("connect to the topics {pattern:?}"), why)
+    refuse(format!("connect to topics matching {pattern:?}"), why)
 }
 
 /// A subscription is a group of Kafka's. `doing` says what is to be done with it.
 pub(crate) fn check_subscription(name: &str, doing: &str) -> Result<(), Error> {
     let why = if name.is_empty() {
-        "no subscription is named"
+        "the subscription name is empty"
     } else if name.contains('\0') {
-        "a subscription's name has no zero byte"
+        "the subscription name contains a zero byte"
     } else {
         return Ok(());
     };

@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use procession_core::BoxError;
 
-/// A bearer token for [`KafkaOptions::oauth_token`](crate::KafkaOptions::oauth_token).
-/// Its `Debug` output omits the token.
+/// A bearer token for [`KafkaOptions::oauth_token`](crate::KafkaOptions::oauth_token). Its `Debug`
+/// output omits the token.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct OAuthToken {
@@ -19,7 +19,7 @@ pub struct OAuthToken {
 }
 
 impl OAuthToken {
-    /// A token as the broker expects it, such as a JWT, and the time at which it expires.
+    /// Creates a token from its value as the broker expects it, such as a JWT, and its expiry time.
     #[must_use]
     pub fn new(value: impl Into<String>, expires_at: SystemTime) -> Self {
         Self { value: value.into(), expires_at, extensions: Vec::new() }

@@ -20,8 +20,11 @@ use crate::reserved;
 use crate::router::Murmur2;
 use crate::settings::Settings;
 
-/// How to reach a topic, and what its members and producers are told. Await it, or call
-/// [`connect_blocking`](Self::connect_blocking).
+/// Options for connecting to a topic, returned by [`KafkaLog::connect`](crate::KafkaLog::connect).
+/// They apply to all producers and members of the log.
+///
+/// Await the options or call [`connect_blocking`](Self::connect_blocking), which lists the errors.
+/// Invalid settings are reported then, not by the setters.
 #[derive(Clone)]
 #[must_use = "nothing is connected until the options are awaited"]
 pub struct KafkaOptions {
@@ -37,19 +40,20 @@ pub struct KafkaOptions {
     pub(crate) connect_within: Duration,
 }
 
-/// How the members of a subscription agree on who owns which partition.
+/// The rebalance protocol that assigns partitions to the members of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Protocol {
-    /// Only what moves is given up (`cooperative-sticky`). All members must use it, so a
-    /// subscription that clients of another kind share needs [`Eager`](Self::Eager) for as long.
+    /// Incremental rebalancing (`cooperative-sticky`): only partitions that move are revoked. All
+    /// members must use it, so choose [`Eager`](Self::Eager) while the consumer group includes
+    /// clients that do not.
     #[default]
     Cooperative,
-    /// Everything is given up and assigned anew at each change (`range`): what Kafka's clients did
-    /// by default for most of their life.
+    /// Eager rebalancing (`range`): every rebalance revokes and reassigns all partitions. This is
+    /// the traditional default of Kafka clients.
     Eager,
-    /// The broker decides (KIP-848, brokers from 4.0 on). Experimental: the session timeout is the
-    /// broker's, and so is the assignor.
+    /// Server-side assignment (KIP-848, Kafka 4.0 or later). The broker chooses the assignor and
+    /// the session timeout. Experimental.
     Consumer,
 }
 
@@ -68,8 +72,8 @@ impl KafkaOptions {
         }
     }
 
-    /// Sets a property of librdkafka, by its own name: `security.protocol`, `client.rack`,
-    /// `fetch.min.bytes`. It goes to every client that is made for this topic.
+    /// Sets a librdkafka property, such as `security.protocol`, `client.rack` or `fetch.min.bytes`,
+    /// for every client of this log.
     ///
     /// Properties that this crate sets itself are accepted only with the same value (`acks=all`,
     /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused with the
@@ -81,8 +85,9 @@ impl KafkaOptions {
         self
     }
 
-    /// Authenticates with SASL/OAUTHBEARER, as used for OIDC and Amazon MSK IAM. `security.protocol` then
-    /// defaults to `SASL_SSL`. Needs the feature `ssl` (`kafka-ssl` of `procession`).
+    /// Authenticates with SASL/OAUTHBEARER, as used for OIDC and Amazon MSK IAM.
+    /// `security.protocol` then defaults to `SASL_SSL`. Requires the feature `ssl` (`kafka-ssl` of
+    /// `procession`).
     ///
     /// `provider` is called when connecting, and then on a background thread in the second half of each token's
     /// lifetime. All clients created from these options and their clones share the token. The provider may block,
@@ -112,23 +117,24 @@ impl KafkaOptions {
         self
     }
 
-    /// Which group goes to which partition: [`Murmur2`], the Java client's choice, by default, so
-    /// that what is sent to an existing topic lands where its other producers send it. Of no
-    /// consequence for reading.
+    /// Sets the partitioner that maps keys to partitions when sending. It does not affect reading.
+    ///
+    /// The default is [`Murmur2`], as in the Java client. Choose the one that the topic's other
+    /// producers use, so that all records of a key share a partition.
     pub fn router(mut self, router: impl Router + 'static) -> Self {
         self.router = Arc::new(router);
         self
     }
 
-    /// Creates the topic with so many partitions and replicas if there is none. An existing one is taken as it is,
-    /// and needs no Create right.
+    /// Creates the topic with this partition count and replication factor if it does not exist. An
+    /// existing topic is used unchanged and needs no Create permission.
     pub const fn create(mut self, partitions: NonZeroU32, replicas: u16) -> Self {
         self.create = Some((partitions, replicas));
         self
     }
 
-    /// Sets a property of the topic that [`create`](Self::create) creates, by Kafka's name. An existing topic is
-    /// not changed. A dead-letter or park topic should have unlimited retention:
+    /// Sets a Kafka topic property for the topic that [`create`](Self::create) creates. An existing
+    /// topic is not changed. A dead-letter or park topic should have unlimited retention:
     ///
     /// ```no_run
     /// # use std::num::NonZeroU32;
@@ -145,33 +151,40 @@ impl KafkaOptions {
         self
     }
 
-    /// How members agree on their partitions; [`Protocol::Cooperative`] by default.
+    /// Sets the rebalance protocol. The default is [`Protocol::Cooperative`].
     pub const fn protocol(mut self, protocol: Protocol) -> Self {
         self.protocol = protocol;
         self
     }
 
-    /// The broker's `offset.metadata.max.bytes`, 4096 by default there and here: as much is known
-    /// of what is finished behind an unfinished record, about 1,000 holes. At that many the
-    /// partition hands out only records that cannot make more of them.
+    /// Sets the size limit of commit metadata, in bytes. It must not exceed the broker's
+    /// `offset.metadata.max.bytes`. Both default to 4096.
+    ///
+    /// The metadata records the finished ranges above the committed offset; 4096 bytes hold about
+    /// 1,000 gaps. When it is full, the partition runs only records that add no gap.
     pub const fn progress_bytes_max(mut self, bytes: usize) -> Self {
         self.progress_bytes_max = bytes;
         self
     }
 
-    /// How long to wait for an answer of the brokers before connecting fails; 10 s by default.
+    /// Sets how long connecting, reads and offset queries wait for the brokers. The default is 10
+    /// s.
     pub const fn connect_within(mut self, limit: Duration) -> Self {
         self.connect_within = limit;
         self
     }
 
-    /// Asks the brokers for the topic.
+    /// Connects to the topic, blocking the current thread. In async code, await the options
+    /// instead.
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) for a property that is refused or unknown, and a name that no topic can have,
-    /// [`Unavailable`](ErrorKind::Unavailable) if no broker answers,
-    /// [`NotFound`](ErrorKind::NotFound) if there is no such topic and
-    /// [`create`](Self::create) was not asked for, [`Denied`](ErrorKind::Denied).
+    /// - [`Config`](ErrorKind::Config): a property is unknown, reserved or conflicting, or the topic
+    ///   name is invalid.
+    /// - [`Unavailable`](ErrorKind::Unavailable): no broker responded within
+    ///   [`connect_within`](Self::connect_within).
+    /// - [`NotFound`](ErrorKind::NotFound): the topic does not exist, and [`create`](Self::create)
+    ///   was not called.
+    /// - [`Denied`](ErrorKind::Denied): authentication or authorization failed.
     pub fn connect_blocking(self) -> Result<KafkaLog, Error> {
         self.check()?;
         check_topic(&self.topic)?;
@@ -181,9 +194,9 @@ impl KafkaOptions {
     /// Whether brokers are named, and every property was taken and can work with the others.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let hint = if self.settings.brokers.trim().is_empty() {
-            Some("no broker is named; give `host:port`, several with commas")
+            Some("the broker list is empty; pass `host:port` addresses, separated by commas")
         } else if self.settings.brokers.contains('\0') {
-            Some("a broker's name has no zero byte")
+            Some("the broker list contains a zero byte")
         } else {
             None
         };
@@ -205,7 +218,8 @@ impl IntoFuture for KafkaOptions {
     type Output = Result<KafkaLog, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Connects on a thread of its own.
+    /// Runs [`connect_blocking`](KafkaOptions::connect_blocking) on a background thread. If the
+    /// future is dropped, connecting continues, so the topic may still be created.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(on_a_thread("connect to the topic", move || self.connect_blocking()))
     }
@@ -220,11 +234,11 @@ pub(crate) async fn on_a_thread<T: Send + 'static>(
     let gone = |hint: String| Error::new(ErrorKind::Unavailable, operation).with_hint(hint);
     let work = move || drop(done.send(work()));
     if let Err(e) = thread::Builder::new().name("procession-kafka-work".to_owned()).spawn(work) {
-        return Err(gone(format!("no thread could be started ({e})")));
+        return Err(gone(format!("cannot spawn a thread: {e}")));
     }
     match outcome.await {
         Ok(result) => result,
-        Err(_) => Err(gone("its thread panicked".to_owned())),
+        Err(_) => Err(gone("the worker thread panicked; see stderr".to_owned())),
     }
 }
 

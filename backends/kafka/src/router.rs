@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 use procession_core::{Router, RouterId};
 
-/// What the Java client does with a key unless told otherwise, and librdkafka with
-/// `partitioner=murmur2` or `murmur2_random`: murmur2.
+/// The Java client's default partitioner (murmur2), and the default of this crate. Matches
+/// librdkafka's `partitioner=murmur2` and `murmur2_random`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Murmur2;
 
@@ -19,10 +19,10 @@ impl Router for Murmur2 {
     }
 }
 
-/// What librdkafka does with a key unless told otherwise (`consistent_random`), and with
-/// `partitioner=consistent`: CRC-32. So do the clients built on it: Python, Go, .NET, Node, PHP.
+/// librdkafka's default partitioner (CRC-32; `consistent_random` or `consistent`), also used by the
+/// Python, Go, .NET, Node and PHP clients that are built on it.
 ///
-/// `consistent_random` sends records with an *empty* key anywhere; here they have one place.
+/// Unlike `consistent_random`, it sends all records with an *empty* key to one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ConsistentCrc32;
 
@@ -36,8 +36,8 @@ impl Router for ConsistentCrc32 {
     }
 }
 
-/// What Sarama, a client for Go, does with a key unless told otherwise, and librdkafka with
-/// `partitioner=fnv1a` or `fnv1a_random`: FNV-1a.
+/// The default partitioner of the Go client Sarama (FNV-1a). Matches librdkafka's
+/// `partitioner=fnv1a` and `fnv1a_random`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Fnv1a;
 

@@ -37,11 +37,11 @@ impl Settings {
     pub(crate) fn set(&mut self, name: String, value: String) -> Result<(), Error> {
         // Without the value: it may be a password.
         if name.contains('\0') || value.contains('\0') {
-            return refuse(&name, "neither its name nor its value can have a zero byte");
+            return refuse(&name, "the name or value contains a zero byte");
         }
         if name == "message.max.bytes" {
             let Ok(bytes @ 1000..) = value.trim().parse() else {
-                return refuse(&name, "it must be a number of bytes, at least 1000");
+                return refuse(&name, "the value must be a number of bytes, at least 1000");
             };
             self.message_bytes_max = Some(bytes);
         } else if reserved::reason(&name).is_some() {
@@ -56,7 +56,7 @@ impl Settings {
     pub(crate) fn check_reserved(&self, agrees: impl Fn(&str, &str) -> bool) -> Result<(), Error> {
         for (name, value) in &self.reserved {
             if let Some(reason) = reserved::reason(name).filter(|_| !agrees(name, value)) {
-                return refuse(name, &format!("it cannot be {value:?}: {reason}"));
+                return refuse(name, &format!("{value:?} is not allowed: {reason}"));
             }
         }
         Ok(())
@@ -72,15 +72,18 @@ impl Settings {
                 || self.get("enable.sasl.oauthbearer.unsecure.jwt").is_some();
             if has("security.protocol", "SASL") && has("sasl.mechanism", "OAUTHBEARER") && !built_in
             {
-                return refuse("sasl.mechanism", "OAUTHBEARER needs `KafkaOptions::oauth_token`");
+                return refuse(
+                    "sasl.mechanism",
+                    "OAUTHBEARER requires `KafkaOptions::oauth_token`",
+                );
             }
             return Ok(());
         };
         if self.get("sasl.mechanism").is_some_and(|chosen| chosen != "OAUTHBEARER") {
-            return refuse("sasl.mechanism", "`KafkaOptions::oauth_token` needs OAUTHBEARER");
+            return refuse("sasl.mechanism", "`KafkaOptions::oauth_token` requires OAUTHBEARER");
         }
         tokens.get().map(drop).map_err(|cause| {
-            let hint = format!("the provider given to `oauth_token` failed: {cause}");
+            let hint = format!("the `oauth_token` provider failed: {cause}");
             Error::new(ErrorKind::Denied, "get an OAuth token").with_hint(hint).caused_by(cause)
         })
     }
@@ -114,8 +117,8 @@ impl Settings {
         }
         let operation = "set the librdkafka property \"heartbeat.interval.ms\"";
         Err(Error::new(ErrorKind::Config, operation).with_hint(format!(
-            "{} is not below `session.timeout.ms` ({}), so the group would take a member for \
-             dead between two heartbeats; a third of the session at most is good",
+            "{} is not below `session.timeout.ms` ({}), so the session would expire between \
+             heartbeats; use at most a third of the session timeout",
             heartbeat.as_millis(),
             session.as_millis()
         )))

@@ -21,18 +21,23 @@ use crate::names::check_subscription;
 use crate::native::{Consumer, Found, Place, committed, committed_by, topic_ids};
 use crate::options::on_a_thread;
 
-/// The progress of the subscriptions of one topic, as their members commit it.
+/// Reads and changes the committed progress of a topic's subscriptions without joining them.
+/// Returned by [`KafkaLog::store`].
 ///
-/// It speaks to the broker from outside: while a subscription has members, the broker takes commits
-/// of theirs alone, and this store answers [`Locked`](ErrorKind::Locked). Members have a store of their
-/// own, which [`KafkaLog::subscribe`] gives them.
+/// While a consumer group has members, the broker accepts only their commits, and writes through
+/// this store fail with [`Locked`](ErrorKind::Locked). Members do not need this store:
+/// [`KafkaLog::subscribe`] gives them their own.
 ///
 /// # Ordering
-/// A broker compares no epochs. Claims and commits through the stores of one [`KafkaLog`] and its clones
-/// follow each other; between processes two claims at the same moment may get the same epoch.
+/// Claims and commits are serialized within one process. Brokers do not compare epochs, so
+/// concurrent claims from different processes may get the same epoch.
 ///
 /// # Durability
-/// An answer comes after the broker's.
+/// A write succeeds only after the group coordinator has acknowledged it.
+///
+/// # Cancel safety
+/// Requests run on a background thread, so a write may still take effect after its future is
+/// dropped.
 #[derive(Clone)]
 pub struct KafkaStore(KafkaLog);
 
@@ -81,7 +86,7 @@ impl KafkaStore {
         if key.log == self.0.info().uuid {
             return Ok(key.partition);
         }
-        let hint = format!("this store keeps the progress of topic \"{}\" alone", self.0.topic());
+        let hint = format!("this store holds only the progress of topic \"{}\"", self.0.topic());
         Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint))
     }
 }
@@ -116,7 +121,7 @@ impl OffsetStore for KafkaStore {
         let mut answers = Vec::new();
         for Commit { key, epoch, progress } in batch {
             let (partition, epoch, progress) = (self.partition(key)?, *epoch, (*progress).clone());
-            let answer = self.ask(&key.subscription, "commit to Kafka", move |outsider| {
+            let answer = self.ask(&key.subscription, "commit progress", move |outsider| {
                 let found = outsider.read(partition)?.note;
                 let claimed = found.epoch;
                 if let Some(newer) = claimed.filter(|claimed| *claimed > epoch) {
@@ -124,7 +129,9 @@ impl OffsetStore for KafkaStore {
                 }
                 if found.progress.is_none() || claimed.is_none() {
                     let error = outsider.error(ErrorKind::NotFound, partition);
-                    let hint = "it was never claimed, or has been forgotten";
+                    let hint =
+                        "the partition was never claimed, or its progress was forgotten; claim \
+                         it first";
                     return Ok(Committed::Unknown(error.with_hint(hint)));
                 }
                 let next = progress.next;
@@ -198,8 +205,10 @@ pub(crate) fn next_claim(
     let above = epoch.map_or(1, |epoch| epoch.get() + 1);
     match Epoch::new(above.max(now).max(floor.get())) {
         Some(epoch) => Ok(Some((epoch, progress))),
-        None => Err(Error::new(ErrorKind::Exhausted, "claim a partition")
-            .with_hint("the last claim had the highest epoch there is")),
+        None => Err(Error::new(ErrorKind::Exhausted, "claim a partition").with_hint(
+            "the previous claim has the highest possible epoch; use a new subscription \
+                 name",
+        )),
     }
 }
 
@@ -210,7 +219,7 @@ pub(crate) async fn keys_of(
     topics: Vec<Arc<LogInfo>>,
 ) -> Result<Vec<Key>, Error> {
     let (log, subscription): (_, Arc<str>) = (log.clone(), subscription.into());
-    let doing = "look for progress";
+    let doing = "look up the progress";
     on_a_thread(doing, move || {
         let outsider = Outsider::new(log, &subscription, doing)?;
         let mut keys = Vec::new();
@@ -264,7 +273,7 @@ pub(crate) async fn committed_at(
     partitions: Vec<(String, i32)>,
 ) -> Result<Vec<Offset>, Error> {
     let (log, subscription) = (log.clone(), subscription.to_owned());
-    let doing = "look for progress";
+    let doing = "look up the progress";
     on_a_thread(doing, move || {
         let outsider = Outsider::new(log, &subscription, doing)?;
         let mut list = TopicPartitionList::new();
@@ -385,12 +394,16 @@ impl Outsider {
         self.consumer.commit(&list).map_err(|cause| match cause.rdkafka_error_code() {
             Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
                 self.error(ErrorKind::Locked, partition).with_hint(
-                    "the subscription has members, and the broker takes commits of theirs alone",
+                    "the subscription has active members, and the broker accepts only their \
+                     commits; stop them first",
                 )
             }
-            Some(Code::OffsetMetadataTooLarge) => self
-                .error(ErrorKind::TooLarge, partition)
-                .with_hint("the progress is longer than the brokers' `offset.metadata.max.bytes`"),
+            Some(Code::OffsetMetadataTooLarge) => {
+                self.error(ErrorKind::TooLarge, partition).with_hint(
+                    "the progress exceeds the broker's `offset.metadata.max.bytes`; raise that \
+                     setting",
+                )
+            }
             _ => error(self.doing, cause),
         })
     }

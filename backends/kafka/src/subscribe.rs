@@ -13,12 +13,15 @@ use crate::{KafkaLog, KafkaStore};
 const COMMIT_EVERY: Duration = Duration::from_millis(250);
 
 impl KafkaLog {
-    /// A consumer of the subscription `name`: one member of the Kafka group of that name. Members may
-    /// run anywhere; the group's protocol shares the partitions among them, also with clients of another kind
-    /// that use the same one.
+    /// Returns a builder for one member of the subscription `name`, which is the Kafka consumer
+    /// group of that name.
     ///
-    /// Progress is kept in the group's commits, every 250 ms while there is something to commit: the
-    /// offset, and beside it what is finished above it.
+    /// Members may run on any machine. Kafka divides the partitions among them and any other
+    /// clients in the group that use the same [`Protocol`](crate::Protocol).
+    ///
+    /// By default, progress is committed to the group every 250 ms while it changes. A commit holds
+    /// the offset of the first unfinished record and, in its metadata, the finished ranges above
+    /// it.
     ///
     /// ```no_run
     /// # use procession_kafka::KafkaLog;
@@ -30,8 +33,8 @@ impl KafkaLog {
     /// ```
     ///
     /// # Ordering
-    /// A group is a key *in one partition*. A key that producers have spread over several partitions is
-    /// several groups.
+    /// Records are ordered per key *within a partition*. A key that producers have spread over
+    /// several partitions forms several independent groups.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let member = Member::new(self.clone());
         ConsumerBuilder::new(name, self.clone(), member.clone())
@@ -40,7 +43,8 @@ impl KafkaLog {
             .progress_bytes_max(progress_bytes_max(self.0.known.options.progress_bytes_max))
     }
 
-    /// The progress of this topic's subscriptions, seen from outside.
+    /// Returns a store that reads and changes the progress of this topic's subscriptions without
+    /// joining them.
     #[must_use]
     pub fn store(&self) -> KafkaStore {
         KafkaStore::new(self.clone())

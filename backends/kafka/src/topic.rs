@@ -83,7 +83,7 @@ pub(crate) fn count_partitions(
                 let error = Error::new(kind_of(code), operation);
                 return Err(match kind_of(code) {
                     ErrorKind::NotFound => error.with_hint(
-                        "there is no such topic; create it, or ask for it with \
+                        "the topic does not exist; create it first, or call \
                          `KafkaOptions::create`",
                     ),
                     _ => error.with_hint(code.to_string()),

@@ -44,7 +44,7 @@ fn settings_that_cannot_work_are_named() {
     let error = refused(misspelt);
     assert!(error.contains("sesion.timeout.ms"), "{error}");
     let error = refused(KafkaLog::connect(" ", "there"));
-    assert!(error.contains("no broker is named"), "{error}");
+    assert!(error.contains("the broker list is empty"), "{error}");
 }
 
 /// Goal: what would only fail later, at the first record or as a member that comes and goes, is said at once.

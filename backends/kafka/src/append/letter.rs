@@ -96,8 +96,10 @@ impl Letter {
             Report::Somewhere => Outcome::Unknown(self.error(ErrorKind::Repeated)),
             // Brokers before Kafka 2.4 answer CORRUPT_MESSAGE.
             Report::Refused(code @ (Code::InvalidRecord | Code::InvalidMessage)) if record.key().is_none() => {
-                let hint = "the broker rejected a record without a key, as it does on a compacted topic; compaction \
-                            needs a key in every record, and a dead-letter or park topic needs `cleanup.policy=delete`";
+                let hint =
+                    "the broker rejected a record without a key; compaction requires a key in \
+                     every record, so set a key, or use `cleanup.policy=delete` for a \
+                     dead-letter or park topic";
                 Outcome::Refused(reveal(record), self.because(code, fatal).with_hint(hint))
             }
             Report::Refused(code) => Outcome::Refused(reveal(record), self.because(code, fatal)),
@@ -120,7 +122,7 @@ let hint = format!("the record may or may not be stored: {reason}");
         let State::Underway { record, permit, waker } =
             std::mem::replace(&mut *state, State::Taken)
         else {
-            unreachable!("a letter ends once");
+            unreachable!("a record is completed only once");
         };
         *state = State::Settled(outcome(record));
         drop(state);
@@ -136,17 +138,18 @@ let hint = format!("the record may or may not be stored: {reason}");
             // The client that had it is gone; the next one may well take it.
             (Code::Fatal | Code::PurgeQueue, Some((cause, reason))) => self
                 .error(kind_of(*cause))
-                .with_hint(format!("the producer was reset before it was sent: {reason}"))
+                .with_hint(format!("the producer failed before it sent the record: {reason}"))
                 .caused_by(KafkaError::MessageProduction(*cause)),
             (Code::PurgeQueue, None) => self
                 .error(ErrorKind::Closed)
-                .with_hint("the log was dropped, and no broker took it in time")
+                .with_hint("the log was dropped before a broker accepted the record")
                 .caused_by(cause),
             (Code::MessageSizeTooLarge, _) => self.too_large("max.message.bytes").caused_by(cause),
             (Code::MessageBatchTooLarge, _) => self.too_large("segment.bytes").caused_by(cause),
             (Code::InvalidTimestamp, _) => {
-                let hint = "its timestamp is outside the topic's `message.timestamp.before.max.ms` or \
-                            `message.timestamp.after.max.ms`";
+                let hint = "the record's timestamp is outside the range that the topic allows; \
+                     correct it, or raise `message.timestamp.before.max.ms` or \
+                     `message.timestamp.after.max.ms`";
                 self.error(kind_of(code)).with_hint(hint).caused_by(cause)
             }
             _ => self.error(kind_of(code)).with_hint(code.to_string()).caused_by(cause),
@@ -156,8 +159,9 @@ let hint = format!("the record may or may not be stored: {reason}");
     /// The topic's limit was unknown, has been lowered, or is exceeded even after compression.
     fn too_large(&self, setting: &str) -> Error {
         self.error(ErrorKind::TooLarge).with_hint(format!(
-            "the broker rejected the record's batch as too large; raise `{setting}` of the topic, set the client \
-             property `message.max.bytes` to it, or keep the body elsewhere"
+            "the broker rejected the record's batch as too large; raise `{setting}` of the \
+             topic, set the client property `message.max.bytes` to that limit, or store the \
+             payload elsewhere"
         ))
     }
 

@@ -202,8 +202,8 @@ impl Line {
                 if Instant::now() >= *deadline {
                     tracing::warn!(
                         target: "procession::kafka",
-                        "log \"{}\" was dropped while records were on their way, and no broker \
-                         took them within {CLOSE_WITHIN:?}",
+                        "log \"{}\" was dropped with records in flight, and no broker \
+                         acknowledged them within {CLOSE_WITHIN:?}; they may be lost",
                         self.topic
                     );
                     return;

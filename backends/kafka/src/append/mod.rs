@@ -120,22 +120,28 @@ fn objection(
 ) -> Option<Error> {
     let error = |kind| error(kind, info, partition);
     if stamped {
-        let hint = "this log does not absorb repeats (`LogInfo::absorbs`)";
+        let hint = "Kafka logs do not deduplicate stamped records (`LogInfo::absorbs` is false); send \
+             without a stamp";
         Some(error(ErrorKind::Unsupported).with_hint(hint))
     } else if durability > Some(info.delivers) {
-        Some(error(ErrorKind::Unsupported))
+        let hint =
+            format!("the requested durability exceeds what the log provides ({:?})", info.delivers);
+        Some(error(ErrorKind::Unsupported).with_hint(hint))
     } else if partition.get() >= info.partitions.get() {
-        Some(error(ErrorKind::NotFound))
+        let hint = format!("no such partition; the topic has {}", info.partitions);
+        Some(error(ErrorKind::NotFound).with_hint(hint))
     } else if !compressed && record.size_bytes() > info.record_bytes_max {
         let hint = format!(
-            "the record has {} bytes, the limit is {}; raise `max.message.bytes` of the topic (and \
-             `message.max.bytes` if you set it) and connect again, or keep the body elsewhere",
+            "the record has {} bytes, the limit is {}; raise `max.message.bytes` of the topic \
+             (and `message.max.bytes` if you set it) and connect again, or store the payload \
+             elsewhere",
             record.size_bytes(),
             info.record_bytes_max
         );
         Some(error(ErrorKind::TooLarge).with_hint(hint))
     } else if record.headers().iter().any(|(name, _)| name.contains('\0')) {
-        let hint = "Kafka's clients end the name of a header at a zero byte";
+        let hint = "a header name contains a zero byte, at which Kafka clients truncate it; rename \
+             the header";
         Some(error(ErrorKind::Unsupported).with_hint(hint))
     } else {
         None

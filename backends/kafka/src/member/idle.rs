@@ -27,8 +27,9 @@ impl Idle {
         let news = match self {
             Self::Joins(since) if now.duration_since(*since) >= session / 8 => {
                 Event::Waits(format!(
-                    "it has no partition yet; others of its group still finish what they have, one was killed and its session \
-                     (`session.timeout.ms`, {session:?}) is not over, or the group's coordinator does not answer"
+                    "no partitions are assigned yet; other members are still draining, a \
+                     killed member's session (`session.timeout.ms`, {session:?}) has not \
+                     expired, or the group coordinator is not responding"
                 ))
             }
             Self::Spare(since) if now.duration_since(*since) >= drain + session / 4 => {

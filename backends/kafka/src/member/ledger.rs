@@ -205,7 +205,8 @@ impl Ledger {
         now: Instant,
     ) {
         match self.sent.remove(&id).map(|sent| sent.what) {
-            None => tracing::info!(target: "procession::kafka", "a commit was answered too late"),
+            None => tracing::info!(target: "procession::kafka",
+                "ignoring a commit response that arrived after a timeout or revocation"),
             // Only when it has no answer.
             Some(What::Looks(claims)) => {
                 claims
@@ -330,16 +331,18 @@ fn refused(partition: PartitionId, code: Code, passes: bool) -> Error {
     let kind = if passes { ErrorKind::Unavailable } else { kind_of(code) };
     let error = Error::new(kind, "commit to Kafka").in_partition(partition);
     error.with_hint(match kind {
-        ErrorKind::TooLarge => "the broker takes less metadata than it was thought to \
-             (`offset.metadata.max.bytes`); tell `KafkaOptions::progress_bytes_max`"
-            .to_owned(),
+        ErrorKind::TooLarge => {
+            "the commit metadata exceeds the broker's `offset.metadata.max.bytes`; set \
+             `KafkaOptions::progress_bytes_max` to that limit"
+                .to_owned()
+        }
         _ => code.to_string(),
     })
 }
 
 fn gone(partition: PartitionId) -> Committed {
     let error = Error::new(ErrorKind::Unavailable, "commit to Kafka").in_partition(partition);
-    Committed::Unknown(error.with_hint("the partition is not ours any more"))
+    Committed::Unknown(error.with_hint("the partition is no longer assigned to this member"))
 }
 
 #[cfg(test)]

@@ -119,8 +119,8 @@ pub(super) struct Joining {
 }
 
 /// What a person can do about it.
-const MADE_ANEW: &str = "the topic was deleted, and made anew, since this log was connected; connect again, and it is \
-                         read from its first record";
+const MADE_ANEW: &str = "the topic was deleted and recreated after this log connected; connect again to read it \
+     from its first record";
 
 impl Joining {
     /// Whether this one is still what was connected.
@@ -210,11 +210,15 @@ impl Membership for Member {
         };
         let infos: Vec<_> = subscription.logs.iter().map(|log| log.info()).collect();
         if let Some(other) = infos.iter().find(|info| !log.0.is_topic(info)) {
-            let hint = format!("log \"{}\" is no topic of this cluster", other.name);
+            let hint = format!(
+                "log \"{}\" is not a topic of this Kafka cluster; all logs of a subscription \
+                 must be in one cluster",
+                other.name
+            );
             return refused(ErrorKind::Config, hint);
         }
         if logs.set(infos.iter().map(|info| info.uuid).collect()).is_err() {
-            let hint = "this member has joined before; each consumer needs its own `subscribe`";
+            let hint = "this member has already joined; call `subscribe` once for each consumer";
             return refused(ErrorKind::Config, hint.to_owned());
         }
         let topics: Vec<_> = infos.iter().map(|info| info.name.clone()).collect();
@@ -232,7 +236,7 @@ impl Membership for Member {
         let mut told = false;
         loop {
             let joining = joining.clone();
-            match on_a_thread("join the group", move || joining.check_topics()).await {
+            match on_a_thread("join the consumer group", move || joining.check_topics()).await {
                 Err(error) if error.is_retryable() => {
                     if !std::mem::replace(&mut told, true) {
                         inlet.event(Event::Waits(error.to_string()));
@@ -243,9 +247,11 @@ impl Membership for Member {
         }
         let (own, group) = (log.clone(), joining.group.clone());
         let adopt = move || adopt_copies(own, &group, &infos);
-        if let Err(error) = on_a_thread("join the group", adopt).await {
+        if let Err(error) = on_a_thread("join the consumer group", adopt).await {
             // Usually another member has adopted them and joined. If not, the claims log what they discard.
-            tracing::info!(target: "procession::kafka", "{error}");
+            tracing::info!(target:
+                "cannot adopt mirrored commits; another member may already have done so: \
+                 {error}", "{error}");
         }
         let (client, feed) = joining.join()?;
         desk.open(client.queue());
@@ -265,7 +271,7 @@ impl Membership for Member {
             }
             Err(e) => {
                 drop(desk.close());
-                refused(ErrorKind::Unavailable, format!("no thread could be started ({e})"))
+                refused(ErrorKind::Unavailable, format!("cannot spawn a thread: {e}"))
             }
         }
     }

@@ -193,8 +193,10 @@ impl Owner {
         }
         if !is_live && !self.waits {
             self.inlet.event(Event::Waits(
-                "its group has taken no commit for half a session, as while no broker answers, or while others join \
-                 and one was killed, or this process was stopped; no turn starts until that is over"
+                "no commit has succeeded for half of `session.timeout.ms`: the brokers are \
+                 unreachable, a rebalance is waiting for a killed member, or this process was \
+                 suspended; no turn starts until a commit succeeds or the membership is \
+                 confirmed"
                     .to_owned(),
             ));
         }
@@ -242,7 +244,10 @@ impl Owner {
     // ---- Orders ----------------------------------------------------------------------------
 
     fn follow_orders(&mut self) {
-        debug_assert!(!self.feed.holds_records(), "what begins now would be given old records");
+        debug_assert!(
+            !self.feed.holds_records(),
+            "a restarted partition would receive stale records"
+        );
         let Orders { starts, windows, claims, commits, found, leave, .. } = self.desk.take();
         let now = Instant::now();
         if !starts.is_empty() {
@@ -293,14 +298,14 @@ impl Owner {
             // handoff the library would take this for the answer to the group.
             if is_read && self.handoff.is_none() {
                 let result = self.read_anew(claim.partition, from);
-                self.check("start to read", result);
+                self.check("start fetching", result);
             } else {
                 self.add(&mut fresh, claim.partition, from);
             }
         }
         if fresh.count() > 0 {
             let result = self.assign_also(&fresh);
-            self.check("start to read", result);
+            self.check("start fetching", result);
             // A topic that nobody read for a while has a new one, perhaps one that was another's.
             self.intake.forget_topic_ids();
         }
@@ -382,14 +387,17 @@ impl Owner {
             };
             list.add_partition(self.topic(partition), number(partition));
         }
-        self.check("pause", self.client.pause(&pause));
-        self.check("resume", self.client.resume(&resume));
+        self.check("pause partitions", self.client.pause(&pause));
+        self.check("resume partitions", self.client.resume(&resume));
     }
 
     /// What librdkafka refuses would leave a partition unread, and nobody would know.
     fn check(&self, doing: &str, result: Result<(), Code>) {
         if let Err(code) = result {
-            let error = Error::new(kind_of(code), format!("{doing}: consume from Kafka"));
+            let error = Error::new(
+                kind_of(code),
+                format!("{doing} for subscription \"{}\"", self.joining.group),
+            );
             self.inlet.event(Event::Failed(error.with_hint(code.to_string())));
         }
     }

@@ -46,8 +46,8 @@ impl Seat for KafkaSeat {
     async fn drive(&self) -> Error {
         select(self.ended.clone(), pin!(self.errands.run())).await;
         Error::new(ErrorKind::Unknown, "consume from Kafka").with_hint(
-            "the thread that serves the group has panicked, which has left the group; what panicked is \
-             told on stderr",
+            "the Kafka poll thread panicked and the member left its consumer group; see stderr \
+             for the panic message",
         )
     }
 
@@ -65,9 +65,11 @@ impl Seat for KafkaSeat {
         match select(left, late).await {
             // Dropped, never sent: the consumer is gone.
             Either::Left(_) => Ok(()),
-            Either::Right(_) => Err(Error::new(ErrorKind::Timeout, "leave the group").with_hint(
-                "the group's coordinator does not answer; it will miss this member by itself",
-            )),
+            Either::Right(_) => Err(Error::new(ErrorKind::Timeout, "leave the consumer group")
+                .with_hint(
+                    "the group coordinator did not respond; it will remove this member after \
+                 `session.timeout.ms`",
+                )),
         }
     }
 }

@@ -20,14 +20,14 @@ impl Member {
         let logs = self.0.logs.get().map_or(&[][..], Vec::as_slice);
         let log = logs.iter().position(|log| *log == key.log);
         let Some(log) = log else {
-            let hint = "only the logs that the member reads have progress here";
+            let hint = "this member stores progress only for the logs that it subscribes to";
             return Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint));
         };
         Ok(PartitionId::new(LogId::new(log as u32), key.partition))
     }
 
     fn gone(doing: &'static str) -> Error {
-        Error::new(ErrorKind::Closed, doing).with_hint("the member has left its group")
+        Error::new(ErrorKind::Closed, doing).with_hint("the member has left its consumer group")
     }
 }
 

@@ -155,7 +155,8 @@ unsafe extern "C" fn refresh<C: Context>(
     // SAFETY: librdkafka passes a live client and its context; the reason is copied.
     unsafe {
         let Some(tokens) = (*context.cast::<C>()).tokens() else { return };
-        let token = tokens.get().map_err(|cause| format!("the provider failed: {cause}"));
+        let token =
+            tokens.get().map_err(|cause| format!("the `oauth_token` provider failed: {cause}"));
         if let Err(reason) = token.and_then(|token| set_token(client, &token)) {
             let reason = CString::new(reason.replace('\0', " ")).unwrap_or_default();
             bindings::rd_kafka_oauthbearer_set_token_failure(client, reason.as_ptr());
@@ -166,8 +167,9 @@ unsafe extern "C" fn refresh<C: Context>(
 /// # Safety
 /// The client is alive.
 unsafe fn set_token(client: *mut rd_kafka_t, token: &OAuthToken) -> Result<(), String> {
-    let terminate =
-        |text: &String| CString::new(text.as_str()).map_err(|_| "it contains a zero byte");
+    let terminate = |text: &String| {
+        CString::new(text.as_str()).map_err(|_| "the token or an extension contains a zero byte")
+    };
     let value = terminate(&token.value)?;
     let extensions: Vec<_> =
         token.extensions.iter().flatten().map(terminate).collect::<Result<_, _>>()?;

@@ -42,7 +42,7 @@ impl Queue {
     pub(super) fn new<C: ClientContext>(client: &Client<C>) -> Self {
         // SAFETY: the client is alive. The queue is ours, and given back when it is dropped.
         let queue = unsafe { bindings::rd_kafka_queue_new(client.native_ptr()) };
-        Self(NonNull::new(queue).expect("a queue is made or the process ends"))
+        Self(NonNull::new(queue).expect("librdkafka aborts if it cannot allocate a queue"))
     }
 
     fn ask(

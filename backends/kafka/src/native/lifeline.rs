@@ -58,8 +58,7 @@ impl Lifeline {
         if known.iter().any(|broker| statistics.contains(broker)) {
             return;
         }
-        let said = "the cluster said that it has no brokers; looking for them again";
-        tracing::warn!(target: "procession::kafka", "{said}");
+        tracing::warn!(target: "procession::kafka", "no brokers are known; reconnecting to the bootstrap servers");
         // SAFETY: promised by the caller; the text is copied.
         unsafe { bindings::rd_kafka_brokers_add(client, self.0.as_ptr()) };
     }

@@ -80,7 +80,7 @@ impl Client {
         partitions: &[Partition],
         at: Position,
     ) -> Result<Vec<Offset>, Error> {
-        let operation = || format!("ask for the ends of log \"{}\"", self.topic);
+        let operation = || format!("list the offsets of log \"{}\"", self.topic);
         let asked = match at {
             Position::Earliest => KafkaOffset::Beginning,
             Position::End => KafkaOffset::End,
@@ -112,7 +112,9 @@ impl Client {
                     // Brokers have told of these partitions, so they are not gone: an outage came between.
                     Ok(true) => {
                         let error = Error::new(ErrorKind::Unavailable, operation());
-                        return Err(error.with_hint("its partitions are not known everywhere yet"));
+                        return Err(error.with_hint(
+                            "some brokers have no metadata for its partitions yet; retry later",
+                        ));
                     }
                     Ok(false) => return Err(error(operation(), cause)),
                     Err(silence) => return Err(error(operation(), silence)),
@@ -129,7 +131,10 @@ impl Client {
                     self.ends(&[*partition], Position::End)?[0]
                 }
                 other => {
-                    let hint = format!("partition {partition} was answered with {other:?}");
+                    let hint = format!(
+                        "the broker returned {other:?} instead of an offset for partition \
+                         {partition}"
+                    );
                     return Err(Error::new(ErrorKind::Unavailable, operation()).with_hint(hint));
                 }
             });

@@ -157,7 +157,7 @@ impl Reader {
             answered
         };
         self.send(Box::new(job))?;
-        answer.await.unwrap_or_else(|_| Err(self.gone("its thread panicked")))
+        answer.await.unwrap_or_else(|_| Err(self.gone("the reader thread panicked; see stderr")))
     }
 
     fn send(&self, job: Job) -> Result<(), Error> {
@@ -293,7 +293,8 @@ fn gather(
                 continue;
             }
             let trouble = trouble.or_else(|| client.last_failure());
-            let hint = trouble.unwrap_or_else(|| "no broker answered".to_owned());
+            let hint =
+                trouble.unwrap_or_else(|| "no broker responded within `connect_within`".to_owned());
             return Err(Lost::Error(Error::new(ErrorKind::Timeout, operation()).with_hint(hint)));
         };
         match event.kind() {
@@ -339,7 +340,7 @@ fn judge(
     refused: impl Fn(&Want, ErrorKind) -> Error,
 ) -> Error {
     let Some((want, _)) = wants.iter().find(|(want, _)| want.partition == partition) else {
-        return Error::new(ErrorKind::Unavailable, "read a log");
+        return Error::new(ErrorKind::Unavailable, "read an unassigned partition");
     };
     match client.ends(&[partition], Position::Earliest) {
         Ok(earliest) if want.from < earliest[0] => refused(want, ErrorKind::Trimmed),

@@ -45,7 +45,7 @@ fn watch(options: &KafkaOptions, horizon: &Horizon) -> Result<(), Error> {
                 client.assign(places).map_err(failed)?;
             }
             Err(error) if error.is_retryable() && !horizon.is_closed() => {
-                tracing::warn!(target: "procession::kafka", "{error:?}");
+                tracing::warn!(target: "cannot watch for new records; retrying: {error:?}", "{error:?}");
                 client.poll(Duration::from_secs(1));
                 continue;
             }

@@ -100,7 +100,7 @@ impl Owner {
         if self.ledger.may_pass(code, now) {
             return self.ledger.claim_again(ask, code, now);
         }
-        let error = Error::new(kind_of(code), "read the progress that is committed to Kafka")
+        let error = Error::new(kind_of(code), "fetch the committed offset")
             .in_partition(ask.partition)
             .with_hint(code.to_string());
         let _ = ask.answer.send(Err(error));

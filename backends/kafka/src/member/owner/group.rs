@@ -59,7 +59,7 @@ impl Owner {
                     let started = self.started();
                     if started.count() > 0 && self.client.is_incremental() {
                         let result = self.client.incremental_unassign(&started);
-                        self.check("give up an assignment", result);
+                        self.check("unassign partitions", result);
                     }
                 }
                 Act::Take => self.take_assignment(),
@@ -85,7 +85,7 @@ impl Owner {
             self.forgotten.clear();
             self.client.assign(&nothing)
         };
-        self.check("take an assignment", result);
+        self.check("accept an assignment", result);
     }
 
     /// The group waits for this; then librdkafka joins again.
@@ -96,7 +96,7 @@ impl Owner {
         } else {
             self.client.unassign()
         };
-        self.check("give up an assignment", result);
+        self.check("unassign partitions", result);
     }
 
     fn hand_over(&mut self, partitions: Vec<PartitionId>) {
@@ -151,7 +151,7 @@ impl Owner {
             if self.readers.stop(*partition) {
                 // librdkafka would remember the pause, for whoever reads it next.
                 let result = self.client.resume(&self.one(*partition));
-                self.check("resume", result);
+                self.check("resume a partition", result);
             }
         }
         if !partitions.is_empty() {

@@ -42,13 +42,16 @@ impl Owner {
             (Code::UnknownTopicOrPartition, Some(PartitionId { log, .. }))
                 if !self.standing.ours().iter().any(|ours| ours.log == log) =>
             {
-                tracing::warn!(target: "procession::kafka", "{code}: {reason}");
+                tracing::warn!(target: "subscribed topic not found; retrying: {code}: {reason}", "{code}: {reason}");
                 self.missing.add(log.get() as usize, Instant::now());
             }
             _ if fatal.is_some() || ends_a_run(code) && !is_cut_off(code, reason) => {
                 let error = match partition {
                     Some(partition) => self.error(kind_of(code), partition),
-                    None => Error::new(kind_of(code), "consume from Kafka"),
+                    None => Error::new(
+                        kind_of(code),
+                        format!("consume for subscription \"{}\"", self.joining.group),
+                    ),
                 };
                 self.inlet.event(Event::Failed(error.with_hint(hint(code, reason))));
                 // Whom the group does not take has no answer to wait for.
@@ -73,12 +76,11 @@ impl Owner {
     /// now: to read on would pass those over.
     fn log_was_cut(&self, partition: PartitionId, reason: &str) {
         let Some((_, from)) = self.readers.position(partition) else { return };
-        let error = self
-            .error(ErrorKind::NotYetWritten, partition)
-            .at_offset(from)
-            .with_hint(format!(
-                "a replica that had less has taken over, and what is written since may lie below what was \
-                 handled; who starts again goes on behind it ({reason})"
+        let error =
+            self.error(ErrorKind::NotYetWritten, partition).at_offset(from).with_hint(format!(
+                "the log was truncated by an unclean leader election, and new records may \
+                 reuse offsets that were already processed; a restart resumes at the committed \
+                 offset and skips those records ({reason})"
             ));
         self.inlet.event(Event::Failed(error));
     }
@@ -115,8 +117,9 @@ impl Owner {
         let topics = &self.joining.topics;
         let knows = known.map(|known| move |topic: usize| known.contains(&topics[topic]));
         if let Some(gone) = self.missing.answered(knows, Instant::now()) {
-            let error = Error::new(ErrorKind::NotFound, "consume from Kafka");
-            let hint = format!("no broker knows the topic \"{}\"", topics[gone]);
+            let error =
+                Error::new(ErrorKind::NotFound, format!("consume topic \"{}\"", topics[gone]));
+            let hint = "the topic does not exist on the brokers; create it and connect again";
             self.inlet.event(Event::Failed(error.with_hint(hint)));
         }
     }
@@ -146,7 +149,8 @@ impl Owner {
                 return self.stalled.push((now + LOOK_AGAIN_AFTER, partition));
             }
             Err(code) => {
-                let error = Error::new(kind_of(code), "find out what the log still has");
+                let error =
+                    Error::new(kind_of(code), "fetch the partition's start and end offsets");
                 let error = error.in_partition(partition).with_hint(code.to_string());
                 return self.inlet.event(Event::Failed(error));
             }
@@ -158,9 +162,9 @@ impl Owner {
                     .error(ErrorKind::NotYetWritten, partition)
                     .at_offset(from)
                     .with_hint(format!(
-                        "the log ends at {high}, below what was handled: was the topic made anew? Connect \
-                         again, and it is read from its first record; if it is the same, `KafkaStore::forget` \
-                         lets the subscription start over"
+                        "the log ends at offset {high}, below the consumer's position; if the \
+                         topic was recreated, connect again to read it from its first record; \
+                         otherwise reset the subscription with `KafkaStore::forget`"
                     ));
                 self.inlet.event(Event::Failed(error));
                 // What was done of the old one would pass for done in the new one.
@@ -171,8 +175,8 @@ impl Owner {
             OutOfRange::Latest => high,
             _ => {
                 let error = self.error(ErrorKind::Trimmed, partition).at_offset(from).with_hint(
-                    "records were removed before this subscription had handled them; to go on \
-                         without them, choose with `out_of_range`",
+                    "records were deleted before this subscription processed them; set \
+                     `ConsumerBuilder::out_of_range` to continue without them",
                 );
                 return self.inlet.event(Event::Failed(error));
             }
@@ -182,7 +186,7 @@ impl Owner {
             self.readers.pass(partition, to);
         }
         let result = self.read_anew(partition, to);
-        self.check("go on reading", result);
+        self.check("restart fetching", result);
     }
 
     /// Its fetcher has stopped: starts another.
@@ -211,26 +215,26 @@ const fn is_unreadable(code: Code) -> bool {
 fn hint(code: Code, reason: &str) -> String {
     match code {
         Code::InconsistentGroupProtocol => {
-            "the group has members that share partitions in another way; choose theirs with \
-             `KafkaOptions::protocol`"
+            "other members of the consumer group use a different assignment strategy; select \
+             theirs with `KafkaOptions::protocol`"
                 .to_owned()
         }
         Code::InvalidSessionTimeout => {
-            "the broker takes a `session.timeout.ms` between its `group.min.session.timeout.ms` and \
-             `group.max.session.timeout.ms`, which are 6000 and 1800000 unless somebody has set them"
+            "`session.timeout.ms` must be between the broker's `group.min.session.timeout.ms` \
+             and `group.max.session.timeout.ms` (6000 and 1800000 by default)"
                 .to_owned()
         }
         Code::NotImplemented | Code::UnsupportedCompressionType => {
             format!("{reason}; the linked librdkafka cannot decode this batch")
         }
         Code::FencedInstanceId => {
-            "another member has joined with the same `group.instance.id`, and has its partitions now; each \
-             instance needs one of its own"
+            "another member joined with the same `group.instance.id` and took over the \
+             partitions; give each instance a unique id"
                 .to_owned()
         }
         Code::UnknownPartition => format!(
-            "{reason}; was the topic deleted, or made anew with fewer partitions? Connect again, and it is read \
-             from its first record"
+            "{reason}; if the topic was deleted or recreated with fewer partitions, connect \
+             again to read it from its first record"
         ),
         _ => reason.to_owned(),
     }
