@@ -1,30 +1,29 @@
-//! Buffers that records share.
+//! A bounded pool of buffers that fetched records share.
 //!
-//! A record with a buffer of its own costs two allocations, which another thread frees again: a good part
-//! of what it costs at all. But a record that waits for a day keeps its whole buffer, with what
-//! is left of a hundred others. So there are only so many shared ones. They are used again and again, and
-//! while all are held, by whomever and for however long, each further record has its own.
+//! A buffer per record costs two allocations that another thread frees, a large part of the
+//! per-record cost. But one long-lived record pins its whole shared buffer, so the pool is bounded.
+//! While all its buffers are pinned, each record gets its own allocation.
 
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// Of one shared buffer.
+/// The size of one shared buffer.
 const BYTES: usize = 16 << 10;
-/// So that all shared buffers together take 4 MiB.
+/// Bounds the pool to 4 MiB.
 const COUNT_MAX: usize = 256;
-/// What is larger has its own.
+/// Larger records get their own allocation.
 const RECORD_MAX: usize = BYTES / 8;
-/// Held buffers that are passed over in search of a free one.
+/// How many pinned buffers one search examines.
 const LOOKS: usize = 4;
-/// Records that have their own before it is searched again.
+/// After a failed search, this many records get their own allocation before the next search.
 const PAUSE: u32 = 64;
 
 #[derive(Debug)]
 pub(crate) struct Buffers {
-    /// What is left of the one that is being filled.
+    /// The unused part of the current buffer.
     open: BytesMut,
-    /// The others; what was filled first is likely to be free first.
+    /// The other buffers, oldest first, because those are most likely to be free.
     filled: VecDeque<BytesMut>,
     pause: u32,
 }
@@ -34,7 +33,7 @@ impl Buffers {
         Self { open: BytesMut::with_capacity(BYTES), filled: VecDeque::new(), pause: 0 }
     }
 
-    /// Copies both into one buffer, one behind the other.
+    /// Concatenates both slices, in a shared buffer if possible.
     pub(crate) fn join(&mut self, first: &[u8], second: &[u8]) -> Bytes {
         let bytes = first.len() + second.len();
         if bytes > RECORD_MAX || self.open.capacity() < bytes && !self.turn_over() {
@@ -45,7 +44,7 @@ impl Buffers {
         self.open.split().freeze()
     }
 
-    /// Opens another buffer, if one is free.
+    /// Switches to a free or new buffer. Returns `false` if the pool is exhausted.
     fn turn_over(&mut self) -> bool {
         if self.pause > 0 {
             self.pause -= 1;
@@ -72,7 +71,7 @@ impl Buffers {
     }
 }
 
-/// Copies both into a buffer of their own, one behind the other.
+/// Concatenates both slices in a new allocation.
 pub(crate) fn join(first: &[u8], second: &[u8]) -> Bytes {
     let mut both = Vec::with_capacity(first.len() + second.len());
     both.extend_from_slice(first);
@@ -84,7 +83,7 @@ pub(crate) fn join(first: &[u8], second: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    /// One record in sixteen is held: one of every buffer, which is the worst there is.
+    /// Holds one record in sixteen, which pins every buffer.
     #[test]
     fn records_that_are_held_keep_only_so_many_buffers_and_the_others_have_their_own() {
         let mut buffers = Buffers::new();
@@ -97,7 +96,7 @@ mod tests {
             }
         }
         assert_eq!(buffers.filled.len(), COUNT_MAX);
-        // Nobody else has a part of it.
+        // The pool is exhausted, so this is a separate allocation.
         assert!(buffers.join(b"key", b"value").is_unique());
         for (n, record) in held {
             assert!(record[..24] == [n; 24] && record[24..] == [!n; 1000], "written over");

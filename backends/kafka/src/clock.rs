@@ -1,8 +1,8 @@
-//! A clock that counts the time for which the machine slept.
+//! A monotonic clock that includes system suspend.
 
 use std::time::Duration;
 
-/// Time since some moment before this process began.
+/// Time since boot.
 #[cfg(target_os = "linux")]
 pub(crate) fn now() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -10,7 +10,7 @@ pub(crate) fn now() -> Duration {
     Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or(0))
 }
 
-/// Time since the first call. On some systems it stands still while the machine sleeps.
+/// Time since the first call. On some systems it excludes suspend.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn now() -> Duration {
     use std::sync::OnceLock;

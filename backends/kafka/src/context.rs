@@ -1,9 +1,10 @@
-//! What librdkafka logs goes to `tracing`.
+//! Forwards librdkafka's logs and transient errors to `tracing`.
 
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-/// As much of librdkafka's log as somebody listens to. Without this it would ask the `log` crate.
+/// The most verbose level that `tracing` has enabled. By default, `rdkafka` would ask the `log`
+/// crate.
 pub(crate) fn log_level() -> RDKafkaLogLevel {
     if tracing::enabled!(target: "procession::kafka", tracing::Level::DEBUG) {
         RDKafkaLogLevel::Debug
@@ -14,7 +15,7 @@ pub(crate) fn log_level() -> RDKafkaLogLevel {
     }
 }
 
-/// What fails for now, for those who wonder why something takes so long. Of connections the log has a line already.
+/// Logs an error that librdkafka retries. It already logs connection failures, so those are debug.
 pub(crate) fn passing(code: Option<Code>, reason: &str) {
     match code {
         Some(Code::BrokerTransportFailure | Code::Resolve) => {
@@ -25,7 +26,7 @@ pub(crate) fn passing(code: Option<Code>, reason: &str) {
     }
 }
 
-/// One line of librdkafka's log.
+/// Forwards one line of librdkafka's log.
 pub(crate) fn log(level: RDKafkaLogLevel, facility: &str, message: &str) {
     // Every client gets all of the user's properties, and the one that validates them has no brokers.
     let expected = facility == "CONFWARN"

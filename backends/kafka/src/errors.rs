@@ -1,10 +1,9 @@
-//! What librdkafka says, in our words.
+//! Converts librdkafka and broker errors to [`Error`].
 
 use procession_core::{Error, ErrorKind};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
-/// What librdkafka says to who builds it or has all its settings, and what it means to a user of this crate. The
-/// first that fits.
+/// Fragments of librdkafka's configuration errors, and the advice to append. The first match wins.
 const ADVICE: &[(&str, &str)] = &[
     (
         "enable.idempotence",
@@ -80,8 +79,8 @@ pub(crate) fn explain(code: Code) -> String {
     }
 }
 
-/// What a code of Kafka's or librdkafka's own means to a program. A broker's error is permanent unless it is
-/// listed as transient.
+/// Classifies a broker or librdkafka code. A broker's error is permanent unless it is listed as
+/// transient.
 pub(crate) const fn kind_of(code: Code) -> ErrorKind {
     match code {
         Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownPartition => {
@@ -154,7 +153,7 @@ const fn is_transient(code: Code) -> bool {
         | Code::UnknownTopicId
         | Code::InconsistentTopicId
         | Code::RebootstrapRequired => true,
-        // Coordinators move, and groups form again.
+        // Coordinators move, and groups rebalance.
         Code::CoordinatorLoadInProgress
         | Code::CoordinatorNotAvailable
         | Code::NotCoordinator

@@ -1,4 +1,4 @@
-//! Questions to a cluster that may have lost its brokers for a moment.
+//! A client for metadata requests that survives a temporary loss of all brokers.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,13 +11,13 @@ use crate::config::Config;
 use crate::errors::is_unanswered;
 use crate::native::{Consumer, Metadata};
 
-/// A client that is asked, and a member of nothing. It reads nothing either, so no answer waits behind records.
+/// Joins no group and fetches no records, so its requests never queue behind a fetch.
 pub(crate) struct Inquiry {
     config: Config,
     client: Mutex<Arc<Consumer>>,
 }
 
-/// However little time is left, a broker gets so long to answer.
+/// The minimum timeout of one request, even past the deadline.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 impl Inquiry {
@@ -30,8 +30,8 @@ impl Inquiry {
         Arc::clone(&self.client.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// What the brokers say of a topic. While they say that there are none they are asked again. A client that
-    /// finds none may have lost them for good (see [`Lifeline`](crate::native::Lifeline)): the next one asks.
+    /// Fetches a topic's metadata, retrying while the response lists no brokers. After a timeout
+    /// the client is replaced, because it may never reconnect (see `native::Rebootstrap`).
     pub(crate) fn metadata(&self, topic: &str, deadline: Instant) -> KafkaResult<Metadata> {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -51,7 +51,7 @@ impl Inquiry {
         }
     }
 
-    /// Another client asks from now on.
+    /// Replaces the client.
     pub(crate) fn renew(&self) -> KafkaResult<()> {
         let next = Arc::new(Consumer::new(&self.config)?);
         let old = std::mem::replace(
@@ -66,13 +66,13 @@ impl Inquiry {
 
 impl fmt::Debug for Inquiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not the configuration: there are passwords in it.
+        // Omits the configuration, which may contain passwords.
         f.debug_struct("Inquiry").finish_non_exhaustive()
     }
 }
 
-/// Waits before a question is asked again whose answer was too early, unless it is too late for that. Brokers
-/// tell nobody when they learn of a partition, or of each other: there is nothing else to wait for.
+/// Sleeps briefly and returns `true`, unless `deadline` has passed. Brokers do not announce
+/// metadata changes, so callers have to poll.
 pub(crate) fn may_ask_again(deadline: Instant) -> bool {
     const AGAIN_AFTER: Duration = Duration::from_millis(20);
     let in_time = Instant::now() < deadline;

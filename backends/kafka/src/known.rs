@@ -1,4 +1,4 @@
-//! What is known of a topic. Its partitions grow in number, and nobody is told.
+//! Tracks a topic's partition count, which can grow without notice.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
@@ -13,14 +13,14 @@ use crate::inquiry::Inquiry;
 use crate::read::Reader;
 use crate::topic::count_partitions;
 
-/// A topic, and who must hear of its partitions before they are announced.
+/// A topic's current [`LogInfo`], and the clients that must learn of new partitions first.
 pub(crate) struct Known {
     pub(crate) options: KafkaOptions,
     pub(crate) inquiry: Arc<Inquiry>,
     pub(crate) info: Mutex<Arc<LogInfo>>,
     pub(crate) reader: Reader,
     pub(crate) line: Arc<Line>,
-    /// Held by who looks aside: one at a time.
+    /// Held by the background refresh, so that only one runs.
     pub(crate) looking: Mutex<()>,
 }
 
@@ -29,14 +29,14 @@ impl Known {
         Arc::clone(&self.info.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Asks the brokers how many partitions there are now.
+    /// Fetches the partition count from the brokers. Blocks.
     pub(crate) fn refresh(&self) -> Result<Arc<LogInfo>, Error> {
         let deadline = Instant::now() + self.options.connect_within;
         let partitions = count_partitions(&self.inquiry, &self.options.topic, deadline, false)?;
         if partitions <= self.info().partitions {
             return Ok(self.info());
         }
-        // They are announced when they can be written and read.
+        // Publish new partitions only after the producer and the reader can use them.
         let left = deadline.saturating_duration_since(Instant::now());
         let operation = || format!("refresh the partitions of log \"{}\"", self.options.topic);
         self.line.learn(left).map_err(|cause| error(operation(), cause))?;
@@ -47,7 +47,8 @@ impl Known {
         Ok(Arc::clone(&info))
     }
 
-    /// Does it on a thread of its own, unless one is about it: who asks has other things to do.
+    /// Refreshes on a background thread, unless a refresh is running. Called by the producer
+    /// thread, which must not block.
     pub(crate) fn refresh_aside(this: &Weak<Self>) {
         let Some(known) = this.upgrade() else { return };
         let look = move || {

@@ -1,4 +1,4 @@
-//! How far a subscription is behind.
+//! The lag of a subscription.
 
 use procession_core::{Error, Log, Offset, Position, Progress};
 
@@ -23,7 +23,7 @@ impl KafkaLog {
     /// and the group, and [`Config`](procession_core::ErrorKind::Config) for an invalid
     /// subscription name.
     pub async fn lag(&self, subscription: &str) -> Result<Vec<u64>, Error> {
-        // Progress first: what ends meanwhile makes the lag too large by that, never too small.
+        // Read progress first: concurrent commits then overstate the lag, and never understate it.
         let progress = KafkaStore::new(self.clone()).progress(subscription).await?;
         let earliest = self.ends(Position::Earliest).await?;
         let ends = self.ends(Position::End).await?;
@@ -36,7 +36,7 @@ impl KafkaLog {
     }
 }
 
-/// What is not finished between two offsets.
+/// The number of unfinished offsets from `earliest` to `end`.
 fn unfinished(progress: Option<&Progress>, earliest: Offset, end: Offset) -> u64 {
     let Some(progress) = progress else { return end.get().saturating_sub(earliest.get()) };
     let from = progress.next.max(earliest);
@@ -59,10 +59,10 @@ mod tests {
         let progress = Progress::with_done(at(10), done);
         assert_eq!(unfinished(None, at(3), at(20)), 17);
         assert_eq!(unfinished(Some(&progress), at(3), at(30)), 20 - 3 - 7);
-        // Retention has passed the progress, and a part of what is finished.
+        // Retention has deleted the committed offset and part of a finished range.
         assert_eq!(unfinished(Some(&progress), at(13), at(30)), 17 - 2 - 7);
         assert_eq!(unfinished(Some(&progress), at(26), at(30)), 4);
-        // A topic that was made anew ends below.
+        // A recreated topic ends below the progress.
         assert_eq!(unfinished(Some(&progress), at(0), at(14)), 4 - 2);
         assert_eq!(unfinished(Some(&progress), at(0), at(5)), 0);
     }

@@ -1,4 +1,4 @@
-//! The log: one topic.
+//! [`KafkaLog`]: a topic as a [`Log`].
 
 use std::fmt;
 use std::hash::Hasher;
@@ -48,14 +48,14 @@ pub struct KafkaLog(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     pub(crate) known: Arc<Known>,
-    /// The name that the cluster has for itself.
+    /// The cluster id.
     pub(crate) cluster: String,
     sender: Sender,
     /// As of connecting, or why the topic's properties could not be read.
     cleanup: Result<CleanupPolicy, Code>,
 }
 
-/// How often a client that waits for its first answer is asked whether something is wrong.
+/// How often connecting checks for an authentication failure.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 impl KafkaLog {
@@ -86,7 +86,7 @@ impl KafkaLog {
 }
 
 impl Shared {
-    /// Whether a log is a topic of our cluster.
+    /// Whether a log is a topic of this cluster.
     pub(crate) fn is_topic(&self, info: &LogInfo) -> bool {
         info.uuid.as_u128() as u64 == name_of(&self.cluster, &info.name)
     }
@@ -119,7 +119,7 @@ impl Log for KafkaLog {
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        // Partitions may have been added: there is an answer for each.
+        // Refresh first, so that the result covers added partitions.
         let known = Arc::clone(&self.0.known);
         self.0.known.reader.ends(move || known.refresh(), at).await
     }
@@ -134,7 +134,7 @@ impl Log for KafkaLog {
     }
 }
 
-/// Asks the brokers for the topic, creates it if that was asked for.
+/// Connects to the topic, creating it if requested. The options must have been validated.
 pub(crate) fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
     let operation = format!("connect to topic \"{}\"", options.topic);
     let failed = |cause| error(operation.clone(), cause);
@@ -205,15 +205,15 @@ pub(crate) fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
     Ok(KafkaLog(Arc::new(Shared { known, cluster, sender, cleanup })))
 }
 
-/// How often librdkafka looks at its topics; we do so as often. It looks never if that is below zero.
+/// librdkafka's metadata refresh interval. A negative value disables refreshing.
 fn look_every(options: &KafkaOptions) -> Duration {
     let chosen = options.settings.get("topic.metadata.refresh.interval.ms");
     let millis = chosen.and_then(|millis| millis.parse::<i64>().ok()).unwrap_or(300_000);
     u64::try_from(millis).map_or(Duration::MAX, Duration::from_millis)
 }
 
-/// The name of the cluster. A wrong password or certificate is told as soon as it is known: to a client
-/// it looks like brokers that do not answer, and it would go on trying.
+/// Fetches the cluster id. Fails early on a wrong password or certificate, which librdkafka would
+/// retry until the deadline.
 fn cluster_of(
     client: &Consumer,
     operation: &str,
@@ -225,8 +225,8 @@ fn cluster_of(
         if let Some(cluster) = client.client().fetch_cluster_id(left.min(LOOK_EVERY)) {
             return Ok(cluster);
         }
-        // A cluster whose brokers all hung says for a moment that it has none, and nothing more. Who was
-        // told so by the first answer goes on waiting, and asks no more.
+        // After all brokers have hung, a response may list no brokers and no cluster id. If that
+        // was the first response, librdkafka sends no further request, so force one.
         let _ = client.fetch_metadata(Some(&options.topic), left.min(LOOK_EVERY));
         if let Some(reason) = client.auth_failure() {
             return Err(Error::new(ErrorKind::Denied, operation.to_owned()).with_hint(reason));
@@ -245,16 +245,16 @@ fn cluster_of(
     }
 }
 
-/// librdkafka says what a producer cannot work with when one is made, and ours is made for the first record. So
-/// one is made before, that knows no broker and asks none.
+/// Validates the producer's properties with a client that has no brokers. librdkafka checks them
+/// only on creation, and the real client is not created until the first record.
 pub(crate) fn check_sending(options: &KafkaOptions) -> Result<(), Error> {
     let config = Limits::new(&options.settings, None).config(&options.settings).offline();
     let refused = |cause| error(format!("connect to topic {:?}", options.topic), cause);
     native::Producer::new(&config, "none").map(drop).map_err(refused)
 }
 
-/// Two topics never share it, not even if one has the name of the other after that was deleted: letters and progress
-/// of the old one would be taken for the new one's. A topic keeps it. The second half is its name in its cluster.
+/// A log's identity. It includes the topic id, so that dead letters and progress of a deleted topic
+/// do not apply to its successor. The low half is [`name_hash`].
 pub(crate) fn uuid_of(cluster: &str, topic: &str, id: Option<TopicId>) -> LogUuid {
     let name = name_of(cluster, topic);
     let mut hasher = SipHasher13::new();
@@ -263,7 +263,8 @@ pub(crate) fn uuid_of(cluster: &str, topic: &str, id: Option<TopicId>) -> LogUui
     LogUuid::from_u128(u128::from(hasher.finish()) << 64 | u128::from(name))
 }
 
-/// Whether a log was connected to this topic. One that was connected before its brokers had identities may have been.
+/// Whether `log` identifies this topic. A log that connected before its brokers had topic ids
+/// matches any id.
 pub(crate) fn is_of(log: LogUuid, cluster: &str, topic: &str, id: TopicId) -> bool {
     [Some(id), None].iter().any(|id| uuid_of(cluster, topic, *id) == log)
 }

@@ -1,4 +1,4 @@
-//! All topics of a pattern.
+//! Connects to all topics that match a pattern.
 
 use std::time::Instant;
 

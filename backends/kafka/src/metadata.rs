@@ -1,15 +1,14 @@
-//! Progress in the metadata of a commit: text of at most a few thousand characters that the broker
-//! keeps beside the offset.
+//! Encodes progress in commit metadata: a few thousand characters that the broker stores with the
+//! offset.
 //!
 //! ```text
 //! "pr1" | base64( checksum: u32 | epoch: u64 | state: u8 | topic: u32, if the state says so | progress | trailer )
 //! trailer: 255: u8 | length: u8 | origin: u32 | checksum of origin: u32 | 0 to 2 zeros
 //! ```
-//! Numbers are little-endian; the checksum covers what follows it. `topic` is the topic's identity: what is
-//! committed of one that was deleted says nothing of its successor, and members that did not hear of it in time
-//! commit there once more. `progress` is
-//! [`Progress::to_bytes`], whose `next` is the committed offset: where the two differ, somebody else
-//! has moved the offset, and the rest is ignored.
+//! Numbers are little-endian; the checksum covers what follows it. `topic` is the topic id: members
+//! may commit once more after a topic was recreated, and that commit must not apply to its
+//! successor. `progress` is [`Progress::to_bytes`]. If its `next` differs from the committed
+//! offset, another client has moved the offset, and the finished ranges are ignored.
 //!
 //! `origin` is a hash of the cluster id and the topic name. It tells a commit that was copied to a mirror from one
 //! for a deleted topic. The zeros make the length of the text 1 modulo 4, which is not valid Base64: Parallel
@@ -34,7 +33,7 @@ const HEAD_BYTES: usize = 4 + 8 + 1 + 4;
 const LIVE: u8 = 0;
 /// State: the subscription was forgotten; only its epoch counts.
 const FORGOTTEN: u8 = 1;
-/// A bit of the state: the identity of the topic follows.
+/// A bit of the state: the topic id follows.
 const NAMED: u8 = 2;
 /// The highest tag of marks, so that the trailer stays last when they are sorted.
 const TRAILER_TAG: u8 = u8::MAX;
@@ -124,14 +123,14 @@ impl Ignored {
     }
 }
 
-/// What a commit says of a subscription in a partition.
+/// The decoded metadata of one partition's commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Note {
-    /// The latest claim; `None` if no member of ours ever claimed it.
+    /// The latest claim; `None` if this library never claimed the partition.
     pub(crate) epoch: Option<Epoch>,
     /// `None` once it was forgotten.
     pub(crate) progress: Option<Progress>,
-    /// In which topic, if that was known.
+    /// The topic id, if it was known.
     pub(crate) topic: Option<TopicId>,
 }
 
@@ -141,13 +140,13 @@ impl Note {
         Self { epoch: Some(epoch), progress: Some(progress), topic: None }
     }
 
-    /// Where a commit says that `next` is: Kafka's offsets are half as many as ours.
+    /// Converts to Kafka's signed offset, saturating.
     pub(crate) fn place(next: Offset) -> i64 {
         i64::try_from(next.get()).unwrap_or(i64::MAX)
     }
 
-    /// What is to be written beside this offset. The trailer is left out if the text would exceed `characters_max`
-    /// with it, as progress that the first release wrote can.
+    /// The metadata to commit with `offset`. The trailer is left out if the text would exceed
+    /// `characters_max` with it, as progress that the first release wrote can.
     pub(crate) fn encode(&self, offset: Offset, origin: Origin, characters_max: usize) -> String {
         let state = if self.progress.is_some() { LIVE } else { FORGOTTEN };
         let mut bytes = vec![0; 4];
@@ -175,8 +174,8 @@ impl Note {
 }
 
 impl Decoded {
-    /// Reads what is committed at `offset`. Metadata of others, of a newer version, or damaged, is no
-    /// metadata: what finished behind an unfinished record runs again, and nothing is lost.
+    /// Decodes the commit at `offset`. Foreign, newer or damaged metadata is ignored: records that
+    /// finished above the offset run again, and none is lost.
     pub(crate) fn new(offset: Offset, text: &str) -> Self {
         let note = Note { progress: Some(Progress::at(offset)), ..Note::default() };
         let ignored = (!text.is_empty()).then_some(Ignored::Unreadable);
@@ -211,14 +210,15 @@ impl Decoded {
         Self { note: Note { epoch, progress, topic }, origin, ignored }
     }
 
-    /// What it says of the topic `here`, whose id is `now`.
+    /// Interprets the commit for the topic `here`, whose current id is `now`.
     ///
     /// Of a commit that was copied from another topic only the offset counts: a mirror may number the records above
     /// it differently. A commit for a deleted topic of this name does not count at all. Where it has no origin to
     /// tell the two apart, `is_source` says whether the topic that it names is known to be a mirror's source.
     ///
     /// # Errors
-    /// If `now` is unknown and the commit names a topic that we are not connected to. Ask again.
+    /// If `now` is unknown and the commit names a topic that the log is not connected to. The
+    /// caller should retry.
     pub(crate) fn in_topic(
         mut self,
         (here, now): (Origin, Option<TopicId>),
@@ -249,21 +249,21 @@ impl Decoded {
     }
 }
 
-/// What was finished of a partition when it was lost.
+/// A partition's progress at the time it was lost.
 #[derive(Clone, Debug)]
 pub(crate) struct Finished {
-    /// Of the claim that had it.
+    /// The epoch of the lost claim.
     pub(crate) epoch: Epoch,
-    /// Nothing of it lies behind the last record.
+    /// Covers nothing above `last`.
     pub(crate) progress: Progress,
-    /// The last record that was read, and which leader of the partition had written it.
+    /// The offset and leader epoch of the last fetched record.
     pub(crate) last: Offset,
     pub(crate) writer: i32,
 }
 
 impl Finished {
-    /// `None` if something is finished behind the last record of which anybody could say more than that it had nothing
-    /// to handle there: it might have by now.
+    /// `None` if the progress has a finished range above the last record. That range was a gap, and
+    /// after truncation it may hold records.
     pub(crate) fn new(
         (claim, mut progress): (Claim, Progress),
         (last, writer): (Offset, i32),
@@ -277,11 +277,11 @@ impl Finished {
 }
 
 impl Note {
-    /// With what was [`Finished`] and could not be committed any more: it still is, unless somebody has claimed the
-    /// partition since, or its log was cut.
+    /// Restores uncommitted progress, unless the partition has been claimed since or its log was
+    /// truncated. `leader_epoch` is that of the record now at `finished.last`.
     pub(crate) fn and_finished(mut self, finished: &Finished, writer: i32) -> Self {
         let Finished { epoch, progress, writer: then, .. } = finished;
-        // Then the log is what it was up to that record.
+        // The same leader epoch at the same offset means that the log is unchanged up to there.
         let is_there = *then == writer;
         if let Some(committed) = self.progress.as_mut()
             && self.epoch == Some(*epoch)
@@ -293,14 +293,14 @@ impl Note {
         self
     }
 
-    /// Whether something is finished above the committed offset.
+    /// Whether there are finished ranges above the committed offset.
     pub(crate) fn is_above_its_offset(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| !progress.done.is_empty())
     }
 
-    /// What can be believed of it where the log ends at `end`: offsets above will be given again, to
-    /// other records. While the end is not known nothing is, not even that nothing is finished: its
-    /// records would run again, and commits would fall behind those before.
+    /// Drops the finished ranges if they extend beyond `end`, since truncated offsets are reused.
+    /// Fails if the end is unknown: dropping them anyway would repeat records and move commits
+    /// backwards.
     pub(crate) fn within<E>(mut self, end: Result<Offset, E>) -> Result<Self, E> {
         let end = end?;
         if let Some(progress) = self.progress.as_mut().filter(|progress| progress.end() > end) {
@@ -310,7 +310,7 @@ impl Note {
     }
 }
 
-/// How many bytes of progress find room in so many characters of metadata.
+/// How many bytes of progress fit in this many characters of metadata.
 pub(crate) const fn progress_bytes_max(characters: usize) -> usize {
     let all = bytes_max(characters).saturating_sub(HEAD_BYTES);
     let left = all.saturating_sub(TRAILER_BYTES + PADDING_MAX);
@@ -324,7 +324,7 @@ const fn bytes_max(characters: usize) -> usize {
 fn checksum(bytes: &[u8]) -> u32 {
     let mut hasher = SipHasher13::new();
     hasher.write(bytes);
-    // Half of the bits are enough against chance.
+    // 32 bits are enough to detect accidental damage.
     hasher.finish() as u32
 }
 

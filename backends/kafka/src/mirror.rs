@@ -12,7 +12,7 @@ use crate::native::{TopicId, is_simple_group, topic_ids};
 
 const ASK_WITHIN: Duration = Duration::from_secs(4);
 
-/// Asks the brokers when first needed. A question without an answer is no evidence.
+/// Queries the brokers when first needed. A failed request counts as no evidence.
 pub(crate) struct Evidence<'a> {
     inquiry: &'a Inquiry,
     group: &'a str,

@@ -1,13 +1,13 @@
-//! Names that nothing in Kafka can have: refused before a broker is asked, whose answer would be to try again.
+//! Validates names locally. Brokers would answer an invalid one with a retryable error.
 
 use std::borrow::Cow;
 
 use procession_core::{Error, ErrorKind};
 
-/// The bound of Kafka's brokers.
+/// The brokers' limit.
 const TOPIC_BYTES_MAX: usize = 249;
 
-/// What is to be connected to must be the name of a topic, by the rule of Kafka's brokers.
+/// Applies the brokers' rules for topic names.
 pub(crate) fn check_topic(name: &str) -> Result<(), Error> {
     let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let why: Cow<'static, str> = if name.is_empty() {
@@ -26,7 +26,7 @@ pub(crate) fn check_topic(name: &str) -> Result<(), Error> {
     refuse(format!("connect to topic {name:?}"), why)
 }
 
-/// What is to match topics may be anything else that can match one.
+/// Refuses patterns that cannot match any topic.
 pub(crate) fn check_pattern(pattern: &str) -> Result<(), Error> {
     let why = if pattern.is_empty() {
         "an empty pattern matches no topic; use `.*` to match all"
@@ -38,7 +38,7 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), Error> {
     refuse(format!("connect to topics matching {pattern:?}"), why)
 }
 
-/// A subscription is a group of Kafka's. `doing` says what is to be done with it.
+/// Validates a consumer group id. `doing` names the operation for the error.
 pub(crate) fn check_subscription(name: &str, doing: &str) -> Result<(), Error> {
     let why = if name.is_empty() {
         "the subscription name is empty"

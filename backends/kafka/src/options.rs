@@ -1,4 +1,4 @@
-//! Connecting to a topic: what can be chosen.
+//! [`KafkaOptions`]: the settings for connecting to a topic.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +30,7 @@ use crate::settings::Settings;
 pub struct KafkaOptions {
     pub(crate) topic: String,
     pub(crate) settings: Settings,
-    /// The first property that was refused: reported when the options are used.
+    /// The first invalid property, reported when connecting.
     refused: Option<Error>,
     pub(crate) router: Arc<dyn Router>,
     pub(crate) create: Option<(NonZeroU32, u16)>,
@@ -191,7 +191,7 @@ impl KafkaOptions {
         enter(self)
     }
 
-    /// Whether brokers are named, and every property was taken and can work with the others.
+    /// Validates the broker list and the properties, as far as possible without a client.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let hint = if self.settings.brokers.trim().is_empty() {
             Some("the broker list is empty; pass `host:port` addresses, separated by commas")
@@ -225,7 +225,7 @@ impl IntoFuture for KafkaOptions {
     }
 }
 
-/// Does blocking work on a thread of its own.
+/// Runs blocking work on a new thread. The work continues if the future is dropped.
 pub(crate) async fn on_a_thread<T: Send + 'static>(
     operation: &'static str,
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
@@ -244,7 +244,7 @@ pub(crate) async fn on_a_thread<T: Send + 'static>(
 
 impl fmt::Debug for KafkaOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not the properties: there are passwords among them.
+        // Omits the properties, which may contain passwords.
         f.debug_struct("KafkaOptions")
             .field("brokers", &self.settings.brokers)
             .field("topic", &self.topic)

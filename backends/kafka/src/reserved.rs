@@ -33,7 +33,7 @@ pub(crate) fn reason(name: &str) -> Option<&'static str> {
     RESERVED.iter().find(|(reserved, _)| *reserved == canonical(name)).map(|(_, reason)| *reason)
 }
 
-/// Whether this value of a reserved property describes what `options` do anyway.
+/// Whether this value of a reserved property matches what the crate does anyway.
 pub(crate) fn agrees(options: &KafkaOptions, name: &str, value: &str) -> bool {
     let router = options.router.id();
     let accepted: &[&str] = match (canonical(name), options.protocol) {

@@ -1,4 +1,4 @@
-//! Where the usual clients send a key.
+//! Partitioners that are compatible with common Kafka clients.
 
 use std::num::NonZeroU32;
 
@@ -49,7 +49,7 @@ impl Router for Fnv1a {
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
         let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
         let hash = key.iter().fold(0x811c_9dc5, step);
-        // As a signed number without its sign: not the same as without its highest bit.
+        // The absolute value, which differs from masking the sign bit.
         hash.cast_signed().unsigned_abs() % partitions.get()
     }
 }
@@ -115,7 +115,7 @@ mod tests {
             (&ConsistentCrc32, Partitioner::Consistent),
             (&Fnv1a, Partitioner::Fnv1a),
         ];
-        // All lengths up to 64, with bytes from all over, the sign bit among them.
+        // All lengths up to 64, with arbitrary bytes.
         let mut random = 7_u32;
         for length in (0..64).cycle().take(4096) {
             let byte = || {

@@ -1,4 +1,4 @@
-//! What librdkafka is told: the user's properties, and those that this crate answers for.
+//! The user's librdkafka properties, and how they combine with this crate's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::config::{Config, canonical};
 use crate::oauth::Tokens;
 use crate::reserved;
 
-/// Brokers and properties; cheap enough to clone where a client is made.
+/// Brokers and properties. Cheap enough to clone for each client.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) brokers: String,
@@ -33,7 +33,7 @@ impl Settings {
         }
     }
 
-    /// Takes a property of librdkafka as it is; whether it exists is known when a client is made.
+    /// Stores a property. Unknown names are detected when a client is created.
     pub(crate) fn set(&mut self, name: String, value: String) -> Result<(), Error> {
         // Without the value: it may be a password.
         if name.contains('\0') || value.contains('\0') {
@@ -96,19 +96,19 @@ impl Settings {
         self.properties.get(canonical(name)).map(String::as_str)
     }
 
-    /// How long is meant by a number of milliseconds. What is no number librdkafka refuses by itself.
+    /// A property in milliseconds. librdkafka rejects values that are not numbers.
     pub(crate) fn millis(&self, name: &str, default: u64) -> Duration {
         let chosen = self.get(name).and_then(|value| value.parse().ok());
         Duration::from_millis(chosen.unwrap_or(default))
     }
 
-    /// After so long without a word the group gives a member up.
+    /// `session.timeout.ms`.
     pub(crate) fn session(&self) -> Duration {
         self.millis("session.timeout.ms", 45_000)
     }
 
-    /// A member whose heartbeats are further apart than its session is long is given up between two of them, again
-    /// and again, and nobody says why.
+    /// Refuses a heartbeat interval that is not below the session timeout. The member would be
+    /// evicted repeatedly, without an explanation.
     pub(crate) fn check_session(&self) -> Result<(), Error> {
         let session = self.session();
         let heartbeat = self.millis("heartbeat.interval.ms", 3_000);
@@ -126,9 +126,8 @@ impl Settings {
 
     /// The configuration of a client: `defaults`, then what the user chose, then what is `fixed`.
     pub(crate) fn client(&self, defaults: &[(&str, &str)], fixed: &[(&str, &str)]) -> Config {
-        // OpenSSL would clean up after itself when `main` returns, while threads of librdkafka go on
-        // that need it: a process that leaves a client behind ended with SIGSEGV now and then. Whoever
-        // initialises it first decides, and this says that it must not.
+        // By default OpenSSL cleans up at exit while librdkafka's threads still use it, which can
+        // cause SIGSEGV. The first initialization decides, and this one disables the cleanup.
         #[cfg(feature = "ssl")]
         openssl_sys::init();
         let mut config = Config::new(self.tokens.clone());

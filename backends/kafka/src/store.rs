@@ -1,4 +1,4 @@
-//! Progress in the commit metadata, for whoever is no member: to look, to move, to forget.
+//! [`KafkaStore`]: committed progress, accessed without joining the consumer group.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -41,10 +41,10 @@ use crate::options::on_a_thread;
 #[derive(Clone)]
 pub struct KafkaStore(KafkaLog);
 
-/// How long the broker may take for one answer.
+/// The timeout of one request.
 const ASK_WITHIN: Duration = Duration::from_secs(10);
 
-/// One question after the other: a claim reads, then writes.
+/// Serializes store operations, because a claim or commit reads and then writes.
 static ONE_BY_ONE: Mutex<()> = Mutex::new(());
 
 impl KafkaStore {
@@ -52,7 +52,7 @@ impl KafkaStore {
         Self(log)
     }
 
-    /// Asks as one who has no partitions of the group.
+    /// Runs `request` on a new thread, under [`ONE_BY_ONE`].
     async fn ask<T: Send + 'static>(
         &self,
         subscription: &str,
@@ -151,7 +151,7 @@ impl OffsetStore for KafkaStore {
             let groups = log.0.known.inquiry.client().group_names(ASK_WITHIN).map_err(failed)?;
             let names: Vec<_> = groups.iter().map(String::as_str).collect();
             let names: Vec<_> = names.into_iter().filter(|name| !name.is_empty()).collect();
-            // Its own client: one that has outlived its brokers would ask those that are gone.
+            // Use a new client: an old one may only know brokers that are gone.
             let client =
                 Consumer::new(&log.0.known.options.settings.client(&[], &[])).map_err(failed)?;
             let found = committed_by(&client, &names, &all_partitions(&log), ASK_WITHIN);
@@ -191,8 +191,9 @@ impl OffsetStore for KafkaStore {
     }
 }
 
-/// What the next claim comes to: an epoch above the last one, by the wall clock, so that it grows even
-/// if somebody has deleted the old one. `None` if the subscription is new here and has no start.
+/// The epoch and progress of the next claim, or `None` if there is neither progress nor a start.
+/// The epoch is at least the wall clock in milliseconds, so that it grows even if the group's
+/// offsets were deleted.
 pub(crate) fn next_claim(
     found: Note,
     floor: Epoch,
@@ -212,7 +213,7 @@ pub(crate) fn next_claim(
     }
 }
 
-/// Where in these topics the subscription has progress. Its group alone is asked for.
+/// The partitions of `topics` in which the subscription has progress. Queries only its group.
 pub(crate) async fn keys_of(
     log: &KafkaLog,
     subscription: &str,
@@ -266,7 +267,7 @@ pub(crate) fn adopt_copies(
     outsider.consumer.commit(&list).map_err(|cause| error(doing, cause))
 }
 
-/// Up to where the subscription has committed these partitions of topics.
+/// The subscription's committed offsets in these partitions; zero where there is none.
 pub(crate) async fn committed_at(
     log: &KafkaLog,
     subscription: &str,
@@ -298,7 +299,7 @@ fn partitions_of(topic: &LogInfo) -> TopicPartitionList {
     list
 }
 
-/// What is committed, where anything is.
+/// Decodes the partitions that have a commit or an error.
 fn notes(
     found: Vec<Found>,
 ) -> impl Iterator<Item = Result<(Partition, Decoded), (Partition, Code)>> {
@@ -314,7 +315,7 @@ fn notes(
     })
 }
 
-/// A client that names the group and never joins it.
+/// Reads and writes a consumer group's offsets without joining it.
 struct Outsider {
     consumer: Consumer,
     log: KafkaLog,
@@ -347,7 +348,7 @@ impl Outsider {
         self.in_topic(&self.log.info(), self.committed(all_partitions(&self.log))?)
     }
 
-    /// What these commits say of the topic that has the name now.
+    /// Interprets commits for the topic that currently has this name.
     fn in_topic(
         &self,
         LogInfo { name, uuid, .. }: &LogInfo,

@@ -1,12 +1,12 @@
-//! Two times that Kafka's clients cannot say: 0 means "now" to them, and -1 "none". A record with
-//! one of them travels one millisecond after 1970 began, with the truth in its last header.
+//! Encodes the two timestamps that librdkafka reserves: 0 means "now" and -1 "none". Such a record
+//! is sent with the timestamp 1, and its real one in a last header.
 
 use procession_core::{Headers, Record, Timestamp};
 
 const HEADER: &str = "procession-time";
 const STAND_IN: Timestamp = Timestamp::from_millis(1);
 
-/// The record as it travels.
+/// The record as it is sent.
 pub(crate) fn disguise(record: Record) -> Record {
     match record.timestamp().map(Timestamp::as_millis) {
         Some(millis @ (0 | -1)) => {
@@ -16,7 +16,7 @@ pub(crate) fn disguise(record: Record) -> Record {
     }
 }
 
-/// The record as it was.
+/// The original record.
 #[inline]
 pub(crate) fn reveal(record: Record) -> Record {
     if record.timestamp() == Some(STAND_IN) { unmask(record) } else { record }

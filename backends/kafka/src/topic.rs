@@ -1,4 +1,4 @@
-//! What the brokers say of a topic, and making one.
+//! Describes, identifies and creates topics.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -94,8 +94,8 @@ pub(crate) fn count_partitions(
     }
 }
 
-/// Which topics have these names now, in their order; `None` if brokers before Kafka 2.8 cannot tell. Not to know is
-/// no answer: letters and progress are found by it.
+/// The current ids of these topics, in order; `None` before Kafka 2.8. Retries until all are known,
+/// because dead letters and progress are keyed by them.
 pub(crate) fn identify(
     inquiry: &Inquiry,
     topics: &[&str],
@@ -108,13 +108,13 @@ pub(crate) fn identify(
         let code =
             match answer.map(|ids| topics.iter().map(|name| ids.get(*name).copied()).collect()) {
                 Ok(Some(ids)) => return Ok(ids),
-                // Who was asked has not heard of one yet.
+                // This broker does not know one of the topics yet.
                 Ok(None) => Code::UnknownTopicOrPartition,
                 Err(code) => code,
             };
         if kind_of(code) == ErrorKind::Denied || !may_ask_again(deadline) {
-            // It may have lost its brokers for good (see `native::Lifeline`). Without another one the next who
-            // asks hears why.
+            // The client may never reconnect (see `native::Rebootstrap`). If replacing it fails,
+            // the next request reports the error.
             let _ = inquiry.renew();
             return Err(code);
         }

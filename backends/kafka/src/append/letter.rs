@@ -1,4 +1,4 @@
-//! One record on its way: what is sent, who waits for it, and what became of it.
+//! An unacknowledged record, and the future that resolves to its outcome.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,9 +15,9 @@ use crate::native::Report;
 use crate::time::reveal;
 
 pub(crate) struct Letter {
-    /// In the order of the calls.
+    /// Increases in call order.
     number: u64,
-    /// How many clients gave it back.
+    /// How many failed clients have returned it unsent.
     returned: AtomicU8,
     /// How many Produce requests its client had sent when it took the record.
     pub(crate) requests_before: AtomicU64,
@@ -26,7 +26,7 @@ pub(crate) struct Letter {
     state: Mutex<State>,
 }
 
-/// Clients that end one after the other without sending anything have a reason that stays.
+/// Limits resends: if this many clients in a row fail before sending, the cause is persistent.
 const RETURNED_MAX: u8 = 5;
 
 enum State {
@@ -35,13 +35,13 @@ enum State {
     Taken,
 }
 
-/// The permit of a batch, or a part in it: it comes home when the last part is gone.
+/// A batch's permit, or one record's share of it. The permit is released with its last share.
 pub(crate) enum Share {
     Whole(Permit),
     Part(#[expect(dead_code, reason = "held to be dropped")] Arc<Permit>),
 }
 
-/// Why a client ended, for the records that it still had.
+/// The fatal error of a client.
 pub(crate) type Fatal = (Code, String);
 
 impl Letter {
@@ -67,7 +67,7 @@ impl Letter {
         self.number
     }
 
-    /// Whether another client should try, after one that gave it back.
+    /// Counts one failed client, and returns whether the next one should try again.
     pub(super) fn may_go_again(&self) -> bool {
         self.returned.fetch_add(1, Ordering::Relaxed) < RETURNED_MAX
     }
@@ -80,14 +80,14 @@ impl Letter {
         match &*self.lock() {
             State::Underway { record, .. } => {
                 let millis = record.timestamp().map_or(0, Timestamp::as_millis);
-                // Checked against the number of partitions, which Kafka counts in 31 bits.
+                // The partition was checked against the partition count, which fits in an `i32`.
                 send(self.partition.get() as i32, record, millis)
             }
             State::Settled(_) | State::Taken => Ok(()),
         }
     }
 
-    /// Tells who waits what a client reported. The permit is the caller's to drop.
+    /// Sets the outcome from a delivery report and wakes the sender. The caller drops the permit.
     pub(crate) fn settle(&self, report: Report, fatal: Option<&Fatal>) -> Option<Share> {
         self.end(|record| match report {
             Report::Stored(offset) => {
@@ -112,7 +112,7 @@ let hint = format!("the record may or may not be stored: {reason}");
         })
     }
 
-    /// Hands the record back: it never left. The permit is the caller's to drop.
+    /// Hands back a record that was never sent. The caller drops the permit.
     pub(super) fn refuse(&self, error: Error) -> Option<Share> {
         self.end(|record| Outcome::Refused(reveal(record), error))
     }
@@ -135,7 +135,7 @@ let hint = format!("the record may or may not be stored: {reason}");
     pub(super) fn because(&self, code: Code, fatal: Option<&Fatal>) -> Error {
         let cause = KafkaError::MessageProduction(code);
         match (code, fatal) {
-            // The client that had it is gone; the next one may well take it.
+            // Report the cause of the fatal error; a new client may accept the record.
             (Code::Fatal | Code::PurgeQueue, Some((cause, reason))) => self
                 .error(kind_of(*cause))
                 .with_hint(format!("the producer failed before it sent the record: {reason}"))
@@ -194,9 +194,9 @@ let hint = format!("the record may or may not be stored: {reason}");
     }
 }
 
-/// An error of one record.
+/// An error for an append to `partition`.
 pub(super) fn error(kind: ErrorKind, info: &LogInfo, partition: Partition) -> Error {
-    // A log does not know its place in a subscription: it is the only one it speaks of.
+    // A log does not know its `LogId` within a subscription, so it uses 0.
     let partition = PartitionId::new(LogId::new(0), partition);
     Error::new(kind, format!("append to log \"{}\"", info.name)).in_partition(partition)
 }
@@ -207,12 +207,12 @@ impl Receipts for Letter {
     }
 }
 
-/// The letters of one batch, in order; those that never left have their outcome already.
+/// The records of one batch, in order. Those that were refused already have their outcome.
 struct Letters(Vec<Arc<Letter>>);
 
 impl Receipts for Letters {
     fn poll(&self, _: u32, _: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
-        // The last one is mostly settled last: few wake-ups for many letters.
+        // The last record usually completes last, so polling in reverse saves wake-ups.
         for letter in self.0.iter().rev() {
             ready!(letter.poll(cx));
         }
@@ -220,7 +220,7 @@ impl Receipts for Letters {
     }
 }
 
-/// The future of their outcomes.
+/// The future of these records' outcomes.
 pub(super) fn appending(letters: OneOrMany<Arc<Letter>>) -> Appending {
     match letters {
         OneOrMany::One(letter) => Appending::waiting(letter, 0, 1),

@@ -54,10 +54,11 @@ impl Limits {
         let fixed = [
             ("enable.idempotence", "true"),
             ("acks", "all"),
-            // Producers bound what is in flight. A bound here would refuse a record and take the next.
+            // `Producer` bounds in-flight bytes. A full queue here could refuse one record and
+            // accept its successor.
             ("queue.buffering.max.messages", "0"),
             ("queue.buffering.max.kbytes", "2147483647"),
-            // librdkafka takes no smaller number.
+            // librdkafka's minimum.
             ("message.max.bytes", &self.client_bytes.max(1000).to_string()),
         ];
         let mut config = settings.client(&[], &fixed);

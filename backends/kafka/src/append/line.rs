@@ -1,4 +1,5 @@
-//! The thread that owns the client: makes it, hears its reports, and replaces it when it has ended.
+//! The producer thread: creates the client, polls its delivery reports, and replaces it after a
+//! fatal error.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -13,10 +14,10 @@ use crate::config::Config;
 use crate::errors::{error, kind_of};
 use crate::native::{Producer, Report};
 
-/// How long closing waits for records that are on their way.
+/// How long closing waits for in-flight records.
 const CLOSE_WITHIN: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 10_000 });
 
-/// Where letters wait, or leave at once.
+/// The state shared by appending threads and the producer thread.
 pub(crate) struct Line {
     config: Config,
     limits: Limits,
@@ -24,28 +25,28 @@ pub(crate) struct Line {
     look_every: Duration,
     look: Look,
     state: Mutex<State>,
-    /// Until when the last records may be on their way, once nothing more will come.
+    /// The deadline for in-flight records, set when the log is dropped.
     closing: OnceLock<Instant>,
     numbers: AtomicU64,
     /// Set under the `state` lock by the first record that needs compression, and never cleared.
     compress: AtomicBool,
 }
 
-/// Looks whether the topic has more partitions. It must not wait.
+/// Starts a check for new partitions. Must not block.
 type Look = Box<dyn Fn() + Send + Sync>;
 
 #[derive(Default)]
 pub(super) enum State {
-    /// There is no client, no thread, and nothing to send.
+    /// No client, no thread and nothing to send.
     #[default]
     Idle,
-    /// There is no client yet. Bounded by what the senders have in flight.
+    /// Records wait for the next client. Bounded by the senders' in-flight limits.
     Held(Vec<Arc<Letter>>),
     Open(Arc<Producer>),
 }
 
 impl Line {
-    /// While there is a client it looks for more partitions every so often.
+    /// The thread calls `refresh` every `refresh_every` while it has a client.
     pub(crate) fn new(
         config: Config,
         limits: Limits,
@@ -57,7 +58,7 @@ impl Line {
         Self { config, limits, topic, look_every, look, state, closing, numbers, compress }
     }
 
-    /// Partitions were added: a client that does not know them would refuse their records.
+    /// Refreshes the client's metadata; it refuses records for partitions that it does not know.
     pub(crate) fn learn(&self, timeout: Duration) -> KafkaResult<()> {
         let open = match &*self.lock() {
             State::Open(producer) => Some(Arc::clone(producer)),
@@ -89,7 +90,7 @@ impl Line {
         self.compress.load(Ordering::SeqCst)
     }
 
-    /// Nothing more will come.
+    /// Starts the shutdown. No appends follow.
     pub(super) fn close(&self) {
         self.closing.get_or_init(|| Instant::now() + CLOSE_WITHIN);
         if let State::Open(producer) = &*self.lock() {
@@ -97,12 +98,12 @@ impl Line {
         }
     }
 
-    /// The number of the next letter. Asked under the lock, so that numbers follow the calls.
+    /// The next sequence number. Call it under the `state` lock, so that numbers follow call order.
     pub(super) fn number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The whole life of the thread.
+    /// The body of the producer thread.
     pub(super) fn run(&self) {
         while let Some((producer, compresses)) = self.open() {
             let mut unsent = Vec::new();
@@ -117,7 +118,7 @@ impl Line {
                     (self.look)();
                 }
             }
-            // What comes from now on waits for the next client: nothing may pass what this one has.
+            // Hold new records for the next client, so that they cannot overtake this one's.
             let mut state = self.lock();
             if matches!(*state, State::Open(_)) {
                 *state = State::Held(Vec::new());
@@ -125,7 +126,7 @@ impl Line {
             drop(state);
             self.see_off(&producer, &mut unsent);
             drop(producer);
-            // Partitions are reported one by one; each is in order.
+            // Reports are ordered only within a partition.
             unsent.sort_by_key(|letter| letter.number());
             let mut state = self.lock();
             if let State::Held(letters) = &mut *state {
@@ -143,7 +144,8 @@ impl Line {
         self.closing.get().is_some()
     }
 
-    /// Makes a client and gives it what has waited. Also returns whether it compresses dead letters.
+    /// Creates a client and sends the held records. Also returns whether it compresses dead
+    /// letters.
     fn open(&self) -> Option<(Arc<Producer>, bool)> {
         let compresses = self.compresses();
         let config = compresses.then(|| self.limits.compressing(&self.config));
@@ -192,7 +194,7 @@ impl Line {
         producer
     }
 
-    /// Waits for the last reports of a client; when closing, only so long.
+    /// Waits for the client's remaining delivery reports, or until the closing deadline.
     fn see_off(&self, producer: &Producer, unsent: &mut Vec<Arc<Letter>>) {
         while !producer.is_idle() {
             if producer.fatal().is_some() {
@@ -214,10 +216,10 @@ impl Line {
         }
     }
 
-    /// Waits for reports and tells them. What a client that has ended never sent is for the next
-    /// one, unless that would end the same way.
+    /// Completes the reported records. After a transient fatal error, unsent records go to `unsent`
+    /// for the next client.
     fn hear(&self, producer: &Producer, timeout: Duration, unsent: &mut Vec<Arc<Letter>>) {
-        // One permit for all that come from one home: a sender is told once of many records.
+        // Merge permits of the same producer, so that it is woken once for many records.
         let mut home: Option<Permit> = None;
         producer.poll(timeout, |letter, report| {
             let fatal = match report {

@@ -1,15 +1,15 @@
-//! Appending: one client sends all records of a log, in the order of the calls.
+//! Appending: one client sends all records of a log, in call order.
 //!
 //! ```text
-//!  append ──> Line ──> Producer (librdkafka) ──> brokers
-//!               └ held while there is no client      │
-//!  Appending <── Letter <── thread <── reports <─────┘
+//!  append ──> SharedProducer ──> Producer (librdkafka) ──> brokers
+//!                └ holds records while there is no client      │
+//!  Appending <── InFlightRecord <── thread <── reports <───────┘
 //! ```
 //!
-//! The client is made by a thread of its own, when the first record comes, and again after an error
-//! that ended it (librdkafka: "fatal"): what the old one had is reported first; the new one gets what
-//! was never sent, and then what came meanwhile. So records of a group never pass each other.
-//! The client is replaced in the same way when authentication fails, and when a dead letter needs compression.
+//! The producer thread creates the client for the first record, and replaces it after a fatal
+//! error, after failed authentication, and when a dead letter needs compression. To keep order, it
+//! first drains the old client's reports. The new client gets the unsent records, then the held
+//! ones.
 
 mod letter;
 mod limits;
@@ -44,11 +44,11 @@ impl Sender {
         Self { line, thread: Mutex::default() }
     }
 
-    /// Takes a batch, in the order of the calls. Never waits.
+    /// Enqueues a batch in call order. Never blocks on the brokers.
     pub(crate) fn append(&self, info: &Arc<LogInfo>, batch: Batch) -> Appending {
         let Batch { records, durability, stamp, permit } = batch;
         let mut share = shares(permit, records.len());
-        // Told outside the lock: a waker, or a permit that comes home, may call us again.
+        // Refuse them after unlocking: a waker or a released permit may call `append` again.
         let mut refused = Vec::new();
         let mut line = self.line.lock();
         let letters = records.into_iter().map(|(partition, record)| {
@@ -78,7 +78,7 @@ impl Sender {
     fn send(&self, line: &mut State, letter: &Arc<Letter>) -> Result<(), Code> {
         match line {
             State::Open(producer) => match producer.send(letter) {
-                // The client has ended, and its thread is about to see it.
+                // The producer thread is about to notice and replace the client.
                 Err(Code::Fatal) => *line = State::Held(vec![Arc::clone(letter)]),
                 other => return other,
             },
@@ -97,19 +97,19 @@ impl Sender {
 }
 
 impl Drop for Sender {
-    /// Waits until everything that was taken has its outcome, but not for ever.
+    /// Waits, up to a deadline, until every accepted record has an outcome.
     fn drop(&mut self) {
         self.line.close();
         let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        // A waker may drop the last handle, on that very thread: then it ends by itself.
+        // A waker on the producer thread may drop the last handle; that thread cannot join itself.
         if let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) {
-            // If it panicked, everybody has seen it.
+            // A panic has already been printed.
             let _ = thread.join();
         }
     }
 }
 
-/// Why a record cannot be taken, if so.
+/// Why the record must be refused, if it must.
 fn objection(
     info: &LogInfo,
     durability: Option<Durability>,
@@ -148,7 +148,7 @@ fn objection(
     }
 }
 
-/// The permit of a batch, as many times as it has records.
+/// Returns a function that yields one share of the batch's permit per record.
 fn shares(permit: Option<Permit>, records: usize) -> impl FnMut() -> Option<Share> {
     let (mut whole, parts) = match permit {
         Some(permit) if records == 1 => (Some(permit), None),

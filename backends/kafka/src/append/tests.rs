@@ -1,4 +1,4 @@
-//! What needs a short patience; the rest is in `tests/mocked.rs`.
+//! Tests that need the short unit-test closing deadline. The rest are in `tests/mocked.rs`.
 
 use std::time::{Duration, Instant};
 

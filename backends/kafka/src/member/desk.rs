@@ -1,4 +1,4 @@
-//! What others hand to the thread that owns the consumer, and how they wake it.
+//! Commands for the poll thread, and the mailbox that delivers them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -12,39 +12,39 @@ use super::owner::Sight;
 use crate::clock;
 use crate::native::Queue;
 
-/// Shared by the seat, the store and the owner of the consumer.
+/// Shared by the seat, the member's store, lookup threads and the poll thread. Lock order: `queue`,
+/// then `commands`.
 #[derive(Debug, Default)]
 pub(super) struct Desk {
     orders: Mutex<Orders>,
-    /// There are new ones.
+    /// Signalled when `commands` becomes non-empty.
     ordered: Condvar,
-    /// The owner waits on it. Gone before the consumer is.
+    /// The librdkafka queue that the poll thread blocks on. Must be dropped before its client.
     queue: Mutex<Option<Queue>>,
-    /// Turns may start until then, by [`clock::now`].
+    /// Turns may start until this time of [`clock::now`].
     live_until_ms: AtomicU64,
-    /// In the reserves of all partitions.
+    /// Bytes in the read-ahead buffers of all partitions.
     buffered_bytes: AtomicU64,
 }
 
-/// What is to be done, in the order in which it came. As much as the consumer has partitions, and one commit
-/// at a time.
+/// Pending commands, each kind in arrival order. Bounded by the partition count and one commit at a
+/// time.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     pub(super) starts: Vec<(Claim, Offset)>,
     pub(super) windows: Vec<(Claim, Budget)>,
     pub(super) claims: Vec<ClaimAsk>,
     pub(super) commits: Vec<CommitAsk>,
-    /// What was found out meanwhile.
     pub(super) found: Vec<Sight>,
-    /// Dropped once the member has left.
+    /// Dropped when the member has left.
     pub(super) leave: Option<oneshot::Sender<()>>,
-    /// There is something in here.
+    /// The poll thread has been woken for these commands.
     any: bool,
 }
 
 pub(super) type Claimed = Result<Option<(Epoch, Progress)>, Error>;
 
-/// A partition is to be claimed.
+/// A request to claim a partition.
 #[derive(Debug)]
 pub(super) struct ClaimAsk {
     pub(super) partition: PartitionId,
@@ -53,7 +53,7 @@ pub(super) struct ClaimAsk {
     pub(super) answer: oneshot::Sender<Claimed>,
 }
 
-/// Progress is to be committed.
+/// A request to commit progress.
 #[derive(Debug)]
 pub(super) struct CommitAsk {
     pub(super) commits: Vec<(Claim, Progress)>,
@@ -61,12 +61,13 @@ pub(super) struct CommitAsk {
 }
 
 impl Desk {
-    /// The owner is there: from now on it can be woken.
+    /// Starts accepting commands, which wake `queue`.
     pub(super) fn open(&self, queue: Queue) {
         *self.queue() = Some(queue);
     }
 
-    /// The owner is about to end its consumer. What is asked now gets no answer, which is one.
+    /// Stops accepting commands and returns the pending ones. Later requests are dropped; callers
+    /// see a closed reply channel.
     pub(super) fn close(&self) -> Orders {
         self.queue().take();
         self.set_buffered_bytes(0);
@@ -74,7 +75,7 @@ impl Desk {
         self.take()
     }
 
-    /// Hands something over. `None` when nobody is there to take it.
+    /// Adds a command and wakes the poll thread. Returns `None` if the mailbox is closed.
     pub(super) fn order<T>(&self, change: impl FnOnce(&mut Orders) -> T) -> Option<T> {
         let queue = self.queue();
         let queue = queue.as_ref()?;
@@ -83,7 +84,7 @@ impl Desk {
             let woken = std::mem::replace(&mut orders.any, true);
             (change(&mut orders), woken)
         };
-        // Whoever gave the first one wakes the owner, who takes them all.
+        // Only the first command wakes the thread, which then takes all of them.
         if !woken {
             self.ordered.notify_one();
             queue.wake();
@@ -91,7 +92,7 @@ impl Desk {
         Some(result)
     }
 
-    /// Waits for orders, and for nothing else.
+    /// Blocks until there are commands, without serving librdkafka.
     pub(super) fn wait_until(&self, deadline: Instant) {
         let left = deadline.saturating_duration_since(Instant::now());
         let orders = self.lock();
@@ -131,7 +132,7 @@ impl Desk {
     }
 }
 
-/// The owner polls futures (a drain) between events.
+/// Wakes the poll thread for the futures that it polls, such as a drain.
 impl ArcWake for Desk {
     fn wake_by_ref(desk: &Arc<Self>) {
         desk.order(|_| ());

@@ -1,4 +1,4 @@
-//! A partition is taken away by plan: its turns end, what is finished is committed, it is let go.
+//! A planned handoff: drains the revoked partitions and commits their progress.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -11,22 +11,22 @@ use procession_core::{Bare, BoxFuture, Error, Inlet, PartitionId, Runtime};
 
 use super::home::Home;
 
-/// What a commit may take behind the deadline of the turns, or behind their end.
+/// Time allowed for the final commit, after the drain has ended or timed out.
 const SETTLE_WITHIN: Duration = Duration::from_secs(5);
-/// The wait before a commit that failed for a moment is made again.
+/// The backoff after a transient commit failure.
 const SETTLE_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Under way until the turns have ended and the commit is answered, or until the deadline.
+/// Runs until the turns have ended and the commit has a response, or until the deadline.
 ///
-/// librdkafka waits for us meanwhile, and fetches nothing, of any partition. The owner goes on
-/// serving the consumer, so that commits are answered and the group keeps us.
+/// librdkafka fetches no partition meanwhile. The poll thread keeps polling, so that commit
+/// responses arrive and the member stays in the group.
 pub(super) struct Handoff {
     work: BoxFuture<'static, ()>,
     deadline: Instant,
 }
 
 impl Handoff {
-    /// `anywhere`: whether the consumer's progress can be committed from here too.
+    /// `any_thread`: whether the poll thread may run the commit if the consumer's task does not.
     pub(super) fn begin(
         inlet: Arc<dyn Inlet>,
         (home, anywhere): (Home, bool),
@@ -34,8 +34,8 @@ impl Handoff {
         within: Duration,
     ) -> Self {
         let work = async move {
-            // Claims under way are seen through beside the drain. What a store fails with is told by
-            // the consumer whose progress it is.
+            // The first commit completes pending claims during the drain. The consumer reports
+            // store errors itself.
             let drain = inlet.revoking(&partitions, within);
             let commit = || home.settle(&inlet, &partitions, anywhere);
             let _ = join(drain, commit()).await;
@@ -45,7 +45,7 @@ impl Handoff {
         Self { work: Box::pin(work), deadline }
     }
 
-    /// Goes on; says whether it is over.
+    /// Polls the handoff, and returns whether it has finished or timed out.
     pub(super) fn is_over(&mut self, waker: &Waker, now: Instant) -> bool {
         now >= self.deadline || self.work.as_mut().poll(&mut Context::from_waker(waker)).is_ready()
     }
@@ -55,7 +55,7 @@ impl Handoff {
     }
 }
 
-/// Commits what is finished now. A coordinator that is busy for a moment must not make it run again.
+/// Commits, retrying transient failures so that a busy coordinator causes no redelivery.
 async fn settle<F: Future<Output = Result<(), Error>>>(commit: impl Fn() -> F, deadline: Instant) {
     let mut timer = Bare.timer();
     while let Err(error) = commit().await {
@@ -83,7 +83,7 @@ mod tests {
 
     use super::*;
 
-    /// How often a commit is made whose first answers are these.
+    /// The number of attempts if the first ones fail with these errors.
     fn commits(answers: &[ErrorKind], within: Duration) -> usize {
         let made = Cell::new(0);
         let commit = || {

@@ -1,5 +1,5 @@
-//! Where the consumer is polled. The store and the fences of a user may be futures of a runtime, which works
-//! there and not on the thread that serves the group.
+//! Runs a handoff's commits on the consumer's task. A user's store or fence may need an async
+//! runtime, which the poll thread does not have.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -11,16 +11,16 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, select};
 use procession_core::{Bare, BoxFuture, Error, Inlet, PartitionId, Runtime};
 
-/// A consumer that is not polled for so long is helped out.
+/// If the consumer is not polled for this long, the poll thread commits instead.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 type Errand = BoxFuture<'static, ()>;
 
-/// How to get something done there.
+/// Sends jobs to the consumer's task.
 #[derive(Clone, Debug)]
 pub(super) struct Home(mpsc::UnboundedSender<Errand>);
 
-/// What is to be done there: two things for each handoff, and none that nobody waits for any more.
+/// The receiving end, polled by `Seat::drive`. Jobs end early when their caller has gone.
 #[derive(Debug)]
 pub(super) struct Errands(Mutex<Option<mpsc::UnboundedReceiver<Errand>>>);
 
@@ -30,7 +30,7 @@ pub(super) fn home() -> (Home, Errands) {
 }
 
 impl Errands {
-    /// Does one after the other, and never ends.
+    /// Runs jobs one at a time. Never returns.
     pub(super) async fn run(&self) {
         let errands = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(mut errands) = errands else { return pending().await };
@@ -42,7 +42,8 @@ impl Errands {
 }
 
 impl Home {
-    /// [`Inlet::settle`], done at home. `anywhere`: if nobody is there, it can be done here.
+    /// Runs [`Inlet::settle`] on the consumer's task, or with `any_thread` on the caller after a
+    /// timeout.
     pub(super) async fn settle(
         &self,
         inlet: &Arc<dyn Inlet>,
@@ -52,14 +53,14 @@ impl Home {
         let (mut tell, told) = oneshot::channel();
         let settle = inlet.settle(partitions);
         let errand = async move {
-            // Whoever has given up wants nothing any more.
+            // Cancel the commit if the caller has gone.
             let answer = match select(settle, tell.cancellation()).await {
                 Either::Left((answer, _)) => answer,
                 Either::Right(_) => return,
             };
             let _ = tell.send(answer);
         };
-        // Dropped undone if the run is over: then there is nothing to commit.
+        // If the run has ended, the job is dropped and there is nothing to commit.
         let _ = self.0.unbounded_send(Box::pin(errand));
         let mut timer = Bare.timer();
         let late = Instant::now() + PATIENCE;

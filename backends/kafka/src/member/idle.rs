@@ -1,23 +1,23 @@
-//! Whether somebody should be told that a member has nothing to do: a state machine.
+//! Decides when to report that a member has no partitions.
 
 use std::time::{Duration, Instant};
 
 use procession_core::Event;
 
-/// What the group has given us, where that is nothing.
 #[derive(Debug)]
 pub(super) enum Idle {
-    /// It has not answered since then.
+    /// Waiting for the first assignment since this time.
     Joins(Instant),
-    /// Its answer was that there is nothing. Under the cooperative protocol that is the first answer to whoever
-    /// joins: others have to let go of something before, and then there is a second one.
+    /// The assignment has been empty since this time. Under the cooperative protocol a new member's
+    /// first assignment is empty until the others have released partitions.
     Spare(Instant),
-    /// There is something, or it was told.
+    /// The member has partitions, or was already reported.
     No,
 }
 
 impl Idle {
-    /// What to tell, if it has been so for long: once. Others may take `drain` to let go of something.
+    /// Returns the event to report, once, if the member has been idle for long. Other members may
+    /// take `drain` to release partitions.
     pub(super) fn news(
         &mut self,
         now: Instant,

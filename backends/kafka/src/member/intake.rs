@@ -1,4 +1,4 @@
-//! Records as they come: which partition they are of, and a copy of those that are wanted.
+//! Copies fetched records into the read-ahead buffer of their partition.
 
 use procession_core::{Offset, RoutingEpoch, Stored};
 
@@ -8,7 +8,7 @@ use crate::native::Message;
 
 #[derive(Debug)]
 pub(super) struct Intake {
-    /// librdkafka's names of topics, and which log each is.
+    /// Caches the log index for each address of a librdkafka topic handle.
     topic_ids: Vec<(usize, usize)>,
     buffers: Buffers,
 }
@@ -18,7 +18,7 @@ impl Intake {
         Self { topic_ids: Vec::new(), buffers: Buffers::new() }
     }
 
-    /// Hands a record to its reader, if that wants it. `topics` are those of the logs.
+    /// Buffers a record if its partition wants it. `topics` is indexed by log.
     pub(super) fn take(&mut self, message: Message<'_>, topics: &[String], readers: &mut Readers) {
         let Some(log) = self.log_of(message, topics) else { return };
         let partition = partition_id(log, message.partition());
@@ -33,7 +33,7 @@ impl Intake {
         }
     }
 
-    /// A name may stand for another topic from now on.
+    /// Clears the cache, because librdkafka may reuse an address for another topic.
     pub(super) fn forget_topic_ids(&mut self) {
         self.topic_ids.clear();
     }

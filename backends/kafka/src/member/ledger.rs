@@ -1,4 +1,7 @@
-//! Claims and commits under way, and the epochs that they go by.
+//! Tracks in-flight claims and commits, and the epoch of each claimed partition.
+//!
+//! A claim takes two requests: an OffsetFetch for the previous epoch and progress, then an
+//! OffsetCommit that writes the next epoch.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,35 +15,37 @@ use crate::errors::kind_of;
 use crate::metadata::{Finished, Note};
 use crate::native::TopicId;
 
-/// A commit that has no answer after this long counts as unknown.
+/// A request without a response after this long has an unknown outcome.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-/// The wait before a claim that could not be made is tried again.
+/// The backoff after a failed claim.
 const CLAIM_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// A claim that fails for so long is answered with a transient error: the consumer reports it and claims again.
+/// A claim that keeps failing for this long returns a transient error, which the consumer reports
+/// before it claims again.
 const CLAIM_WITHIN: Duration = Duration::from_secs(10);
-/// A topic that no broker knows for so long is not there. One that has just started, and a client that
-/// has just heard of new partitions, say so of any. As long as librdkafka believes it of what it reads.
+/// How long `UNKNOWN_TOPIC_OR_PARTITION` is treated as transient. A restarted broker, or a client
+/// that just learned of new partitions, returns it for existing topics. librdkafka uses the same
+/// time for fetches.
 pub(super) const MISSING_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// The epoch under which each partition is ours, and of which topic it is.
+    /// The epoch and topic id of each claimed partition.
     owned: HashMap<PartitionId, (Epoch, Option<TopicId>)>,
-    /// What was finished of partitions when they were lost.
+    /// Progress that was not committed when its partition was lost.
     left: HashMap<PartitionId, Finished>,
-    /// Claims that are to be made, and from when on.
+    /// Claims that wait to be sent, and when each is due.
     claims: Vec<(Instant, ClaimAsk)>,
-    /// When the latest claim of each partition was asked for.
+    /// When the latest claim of each partition was requested.
     asked: HashMap<PartitionId, Instant>,
     sent: HashMap<usize, Sent>,
     ids: usize,
-    /// A claim was asked for.
+    /// A claim has been requested.
     is_used: bool,
-    /// Since when some partition of ours is said not to exist, with no answer to the contrary.
+    /// When `UNKNOWN_TOPIC_OR_PARTITION` was first seen since the last successful commit.
     missing_since: Option<Instant>,
 }
 
-/// What waits for one answer.
+/// A request that waits for its response.
 #[derive(Debug)]
 struct Sent {
     since: Instant,
@@ -70,7 +75,7 @@ struct Flight {
     answer: oneshot::Sender<Vec<Committed>>,
 }
 
-/// One partition of a commit: where it stands, and what is to be written beside it.
+/// One partition of an OffsetCommit request.
 pub(super) type Line = (PartitionId, Offset, Note);
 
 impl Ledger {
@@ -82,13 +87,13 @@ impl Ledger {
         self.claims.push((now, claim));
     }
 
-    /// Whether the progress is kept here at all.
+    /// Whether progress is stored in Kafka, and not in a user's store.
     pub(super) const fn is_used(&self) -> bool {
         self.is_used
     }
 
-    /// The partition is lost, and this is finished of it. After an outage of the brokers it may come back with nobody
-    /// else having claimed it.
+    /// Remembers the progress of a lost partition. After a broker outage, the partition may be
+    /// reassigned to this member without another claim in between.
     pub(super) fn leave(&mut self, partition: PartitionId, finished: Finished) {
         if self.owned.get(&partition).is_some_and(|(epoch, _)| *epoch == finished.epoch) {
             self.left.insert(partition, finished);
@@ -99,7 +104,7 @@ impl Ledger {
         self.left.get(&partition)
     }
 
-    /// When the next claim is to be made.
+    /// When the next claim is due.
     pub(super) fn claims_at(&self) -> Option<Instant> {
         self.claims.iter().map(|(at, _)| *at).min()
     }
@@ -109,7 +114,7 @@ impl Ledger {
         due.map(|(_, ask)| ask).filter(|ask| !ask.answer.is_canceled()).collect()
     }
 
-    /// It could not be made now. Whoever takes the partition away ends the wait.
+    /// Schedules a failed claim again, or fails it after [`CLAIM_WITHIN`].
     pub(super) fn claim_again(&mut self, ask: ClaimAsk, code: Code, now: Instant) {
         if self.asked.get(&ask.partition).is_some_and(|asked| now >= *asked + CLAIM_WITHIN) {
             let error = Error::new(ErrorKind::Unavailable, "claim a partition");
@@ -119,12 +124,12 @@ impl Ledger {
         self.claims.push((now + CLAIM_AGAIN_AFTER, ask));
     }
 
-    /// What is committed for these claims is being asked for: the number of the question.
+    /// Registers the OffsetFetch for these claims, and returns its id.
     pub(super) fn looking(&mut self, claims: Vec<ClaimAsk>, now: Instant) -> usize {
         self.send(What::Looks(claims), now)
     }
 
-    /// The question `id` was answered: the claims that are still to be made.
+    /// The OffsetFetch `id` has ended. Returns its claims whose partitions are still assigned.
     pub(super) fn found(&mut self, id: usize) -> Vec<ClaimAsk> {
         match self.sent.remove(&id).map(|sent| sent.what) {
             Some(What::Looks(claims)) => claims,
@@ -132,7 +137,7 @@ impl Ledger {
         }
     }
 
-    /// These epochs are being written: the number of the commit, and what it says.
+    /// Registers the commit that writes these epochs, and returns its id and entries.
     pub(super) fn raising(&mut self, claims: Vec<Raise>, now: Instant) -> (usize, Vec<Line>) {
         let line = |raise: &Raise| {
             let Raise { ask, epoch, progress, topic } = raise;
@@ -146,8 +151,8 @@ impl Ledger {
 
     // ---- Progress --------------------------------------------------------------------------
 
-    /// The number of the commit and what it says; `None` if there is nothing to send: what is older
-    /// than the epoch that we know is refused here, since brokers do not look.
+    /// Registers a progress commit, and returns its id and entries, or `None` if there is nothing
+    /// to send. Stale epochs are refused here, because brokers do not check them.
     pub(super) fn commit(&mut self, ask: CommitAsk, now: Instant) -> Option<(usize, Vec<Line>)> {
         let CommitAsk { commits, answer } = ask;
         let mut lines = Vec::new();
@@ -176,8 +181,8 @@ impl Ledger {
 
     // ---- Answers ---------------------------------------------------------------------------
 
-    /// Whether a question that was answered so is worth asking again. If we are not a member any more,
-    /// the group tells us so.
+    /// Whether a request that failed with `code` should be retried. Fencing errors count as
+    /// transient, because a lost membership is reported by a revocation.
     pub(super) fn may_pass(&mut self, code: Code, now: Instant) -> bool {
         if kind_of(code) != ErrorKind::NotFound {
             return may_pass(code);
@@ -192,12 +197,12 @@ impl Ledger {
         self.ids
     }
 
-    /// The number of the last commit.
+    /// The id of the latest request.
     pub(super) const fn last_sent(&self) -> usize {
         self.ids
     }
 
-    /// The broker has answered the commit `id`, partition by partition.
+    /// Handles the response to commit `id`, given the result of each partition.
     pub(super) fn answered(
         &mut self,
         id: usize,
@@ -207,7 +212,7 @@ impl Ledger {
         match self.sent.remove(&id).map(|sent| sent.what) {
             None => tracing::info!(target: "procession::kafka",
                 "ignoring a commit response that arrived after a timeout or revocation"),
-            // Only when it has no answer.
+            // A fetch gets here only by timing out.
             Some(What::Looks(claims)) => {
                 claims
                     .into_iter()
@@ -220,7 +225,7 @@ impl Ledger {
                             self.missing_since = None;
                             self.owned.insert(ask.partition, (epoch, topic));
                             self.left.remove(&ask.partition);
-                            // Whoever asked may be gone, which is why nobody minds.
+                            // The caller may have been cancelled.
                             let _ = ask.answer.send(Ok(Some((epoch, progress))));
                         }
                         Err(code) if self.may_pass(code, now) => self.claim_again(ask, code, now),
@@ -247,7 +252,7 @@ impl Ledger {
         }
     }
 
-    /// The partition is somebody else's: what was asked for it has no answer that we could trust.
+    /// Fails all claims and commits of lost partitions: their responses can no longer be trusted.
     pub(super) fn lost(&mut self, partitions: &[PartitionId]) {
         self.owned.retain(|partition, _| !partitions.contains(partition));
         let mut claims: Vec<ClaimAsk> = self
@@ -281,7 +286,7 @@ impl Ledger {
         }
     }
 
-    /// Gives up on answers that are long overdue.
+    /// Times out overdue requests.
     pub(super) fn expire(&mut self, now: Instant) {
         let overdue: Vec<usize> = self
             .sent
@@ -310,7 +315,7 @@ impl Flight {
         let _ = self.answer.send(self.answers.into_iter().flatten().collect());
     }
 
-    /// Answers as soon as nothing is open any more. Says whether it did.
+    /// Replies if every partition has a result, and returns whether it did.
     fn land_if_full(&mut self) -> bool {
         if self.answers.iter().any(Option::is_none) {
             return false;
@@ -322,7 +327,7 @@ impl Flight {
     }
 }
 
-/// What a broker says while the group is being formed anew, or cannot be reached.
+/// Errors seen during a rebalance or while the coordinator is unreachable.
 fn may_pass(code: Code) -> bool {
     matches!(kind_of(code), ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Fenced)
 }

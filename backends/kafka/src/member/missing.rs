@@ -1,23 +1,23 @@
-//! Topics that a broker does not know, though we are to read them: they may have been made a moment ago.
+//! Tracks subscribed topics that a broker does not know. They may have just been created.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::ledger::MISSING_WITHIN;
 
-/// The wait before brokers are asked again.
+/// The interval between metadata requests.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Missing {
-    /// Each topic by its number, and since when nobody has known it.
+    /// Since when each topic, by log index, has been missing.
     since: BTreeMap<usize, Instant>,
-    /// When to ask; `None` while an answer is awaited, or there is nothing to ask.
+    /// When the next request is due; `None` while one is in flight or nothing is missing.
     ask_at: Option<Instant>,
 }
 
 impl Missing {
-    /// A broker has said that it does not know this topic.
+    /// A broker returned `UNKNOWN_TOPIC_OR_PARTITION` for this topic.
     pub(super) fn add(&mut self, topic: usize, now: Instant) {
         if self.since.is_empty() {
             self.ask_at = Some(now);
@@ -29,13 +29,13 @@ impl Missing {
         self.ask_at
     }
 
-    /// Whether the brokers are to be asked now. Says so once for each answer.
+    /// Whether to send a metadata request now. Returns `true` once per response.
     pub(super) fn asks(&mut self, now: Instant) -> bool {
         self.ask_at.take_if(|at| *at <= now).is_some()
     }
 
-    /// What a broker knows, or `None` if there was no answer, which says nothing of any topic. Returns one that
-    /// is gone.
+    /// Handles a metadata response; `None` means that there was none, which restarts the timeouts.
+    /// Returns a topic that has been missing for [`MISSING_WITHIN`].
     pub(super) fn answered(
         &mut self,
         knows: Option<impl Fn(usize) -> bool>,
@@ -55,7 +55,7 @@ impl Missing {
 mod tests {
     use super::*;
 
-    /// A third of the time after which a topic is gone.
+    /// A third of [`MISSING_WITHIN`].
     const STEP: Duration = Duration::from_secs(10);
 
     #[test]

@@ -1,20 +1,4 @@
-//! Members of a subscription whose partitions Kafka's group protocol gives out.
-//!
-//! ```text
-//!  owner.rs     the thread that owns the consumer
-//!  desk.rs      what others hand to it
-//!  intake.rs    records as they come
-//!  readers.rs   what is read of each partition: a state machine
-//!  ledger.rs    claims and commits under way: a state machine
-//!  standing.rs  what is ours, as far as that can be known: a state machine
-//!  pulse.rs     whether the group can still count us in: a state machine
-//!  missing.rs   topics that a broker does not know: a state machine
-//!  idle.rs      whether somebody is told that there is nothing to do: a state machine
-//!  handoff.rs   a partition that is taken away by plan
-//!  others.rs    how far the others are, for a run to the end
-//!  home.rs      what needs the runtime of the consumer
-//!  seat.rs, store.rs   the consumer's sides of it
-//! ```
+//! A consumer group member, as the consumer's [`Membership`] and [`OffsetStore`].
 
 mod desk;
 mod handoff;
@@ -58,22 +42,21 @@ use crate::store::adopt_copies;
 use crate::topic::identify;
 use crate::{KafkaLog, KafkaOptions, Protocol};
 
-/// One member: its seat in the group, and the store that commits through it. A new one for each
-/// consumer.
+/// One member of a consumer group. It is also the store, because brokers accept commits only from
+/// members. Each consumer has its own.
 #[derive(Clone)]
 pub(crate) struct Member(Arc<Inner>);
 
 struct Inner {
     log: KafkaLog,
     desk: Arc<Desk>,
-    /// The logs of the subscription, in the order of their [`LogId`](procession_core::LogId)s, once
-    /// it has joined.
+    /// The subscription's logs, indexed by [`LogId`]. Set when joining.
     logs: OnceLock<Vec<LogUuid>>,
-    /// The progress is kept here, and not in a store of the user.
+    /// Progress is stored in Kafka, and not in a user's store.
     keeps_progress: AtomicBool,
 }
 
-/// How long turns may take to end when a partition is taken away, at the most.
+/// The upper limit for draining revoked partitions.
 const DRAIN_WITHIN: Duration = Duration::from_secs(30);
 
 /// The defaults of `fetch.max.bytes` and `max.partition.fetch.bytes` for so many partitions.
@@ -104,26 +87,26 @@ impl Member {
     }
 }
 
-/// What joins a group: its name, and the topics.
+/// What a client needs to join a consumer group.
 #[derive(Clone, Debug)]
 pub(super) struct Joining {
     options: KafkaOptions,
     group: String,
     topics: Vec<String>,
-    /// In all topics, when their logs were connected.
+    /// The total over all topics, when their logs connected.
     partitions: u32,
-    /// What the topics were when their logs were connected.
+    /// The identity of each topic when its log connected.
     uuids: Vec<LogUuid>,
     cluster: String,
     inquiry: Arc<Inquiry>,
 }
 
-/// What a person can do about it.
+/// The hint for a recreated topic.
 const MADE_ANEW: &str = "the topic was deleted and recreated after this log connected; connect again to read it \
      from its first record";
 
 impl Joining {
-    /// Whether this one is still what was connected.
+    /// Whether `id` belongs to the topic that the log connected to.
     fn is_same(&self, topic: &str, id: TopicId) -> bool {
         let at = self.topics.iter().position(|known| known == topic);
         at.is_some_and(|at| is_of(self.uuids[at], &self.cluster, topic, id))
@@ -134,8 +117,8 @@ impl Joining {
         Some((*self.uuids.get(at)?).into())
     }
 
-    /// Who keeps a log and joins again may find other topics under their names. A store of the user would give them the
-    /// progress of the old ones.
+    /// Fails if a topic was recreated since its log connected. A user's store would apply the old
+    /// progress to it.
     fn check_topics(&self) -> Result<(), Error> {
         let failed =
             |code| Error::new(kind_of(code), format!("join subscription \"{}\"", self.group));
@@ -154,14 +137,14 @@ impl Joining {
         }
     }
 
-    /// A new client in the group, and what it is told.
+    /// Creates a client that joins the group.
     fn join(&self) -> Result<(GroupClient, Feed), Error> {
         let Self { options, group, topics, .. } = self;
         let mut fixed = vec![
             ("group.id", group.as_str()),
             ("enable.auto.commit", "false"),
             ("enable.auto.offset.store", "false"),
-            // Whoever is out of range decides, not the library.
+            // The subscription's `out_of_range` policy decides, not librdkafka.
             ("auto.offset.reset", "error"),
             ("enable.partition.eof", "true"),
         ];
@@ -172,16 +155,16 @@ impl Joining {
         });
         let [fetch_bytes, partition_bytes] = fetch_limits(self.partitions).map(|n| n.to_string());
         let mut defaults = vec![
-            // A commit that its connection loses is sent again. Before the coordinator is found anew,
-            // about half a second later, the library would take that for another loss, and go round
-            // until the session is over.
+            // A commit is retried after a connection loss. If that happens before the coordinator
+            // is rediscovered, about 500 ms later, librdkafka sees another loss and loops until the
+            // session expires.
             ("retry.backoff.ms", "1000"),
-            // A full queue of fetched records is looked at again after this time. The library's own
-            // second leaves a fast consumer idle for most of it.
+            // The backoff after the fetch queue was full. The default of 1 s leaves a fast consumer
+            // idle.
             ("fetch.queue.backoff.ms", "10"),
             ("queued.max.messages.kbytes", "16384"),
-            // While a broker has nothing new it keeps the question, and a partition that begins meanwhile
-            // is not asked for. Half a second of that would be most of a handoff.
+            // A newly started partition is not fetched until the pending fetch returns. The default
+            // of 500 ms would dominate a handoff.
             ("fetch.wait.max.ms", "100"),
         ];
         let chosen = |name| options.settings.get(name);

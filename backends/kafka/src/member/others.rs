@@ -9,7 +9,7 @@ use procession_core::{Bare, Offset, PartitionId, Runtime};
 use super::Member;
 use crate::store::committed_at;
 
-/// Nobody tells a member what others commit, so it asks.
+/// The interval for polling other members' commits, which Kafka does not announce.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// The other members of the group, known by what they commit.
@@ -20,12 +20,12 @@ pub(super) struct Others {
 }
 
 impl Others {
-    /// Resolves once they have committed these ends. A member that was killed keeps its partitions until its session
-    /// is over, and then we may get them: so it is not over before. Those who get no further for two sessions are
-    /// alive, and wait for something that is not our matter.
+    /// Resolves once the other members have committed `ends`, or have made no progress for two
+    /// sessions. A killed member keeps its partitions for one session, and they may then be
+    /// assigned here; a member that stalls for longer is alive and blocked by something else.
     pub(super) async fn end(&self, ends: &[(PartitionId, Offset)]) {
         if !self.member.0.keeps_progress.load(Ordering::SeqCst) {
-            // What a store of the user has, only who owns it may see.
+            // A user's store shows progress only to the partition's owner.
             return;
         }
         let partitions: Vec<_> = ends.iter().map(|(partition, _)| self.place(*partition)).collect();

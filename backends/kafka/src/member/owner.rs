@@ -1,17 +1,12 @@
-//! The thread that owns the consumer: the only one that polls it, and answers the group.
+//! The poll thread: the only one that polls the group's client and answers rebalances.
 //!
 //! ```text
-//!  orders of others (desk) ──> starts · windows · claims · commits
-//!  events of librdkafka ─────> records · ends · assign · revoke · answers · failures
+//!  mailbox ─────> starts · windows · claims · commits · lookup results
+//!  librdkafka ──> records · EOFs · assign · revoke · commit responses · errors
 //! ```
-//! It waits for nobody: a drain is a future that it polls between events.
 //!
-//! ```text
-//!  claims.rs    what is committed, looked up and written
-//!  group.rs     partitions come and go
-//!  looks.rs     questions whose answers may take their time
-//!  trouble.rs   what fails
-//! ```
+//! It never blocks on a broker request or a handler: requests run on lookup threads, and a drain is
+//! a future that it polls between events.
 
 mod claims;
 mod group;
@@ -47,19 +42,19 @@ use crate::clock;
 use crate::errors::kind_of;
 use crate::native::{Feed, GroupClient, Kind, Place};
 
-/// Two of Kafka's own heartbeats: with the first one the others hear that somebody joins.
+/// How long leaving waits for a pending join: two default heartbeat intervals, since the other
+/// members learn of the rebalance with their next heartbeat.
 const ANSWER_WITHIN: Duration = Duration::from_secs(6);
 
 pub(super) struct Owner {
-    /// First, so that it is dropped before the client.
+    /// Declared first, so that it is dropped before the client.
     feed: Feed,
     client: Arc<GroupClient>,
-    /// Threads that wait for answers. They end by themselves, within seconds.
+    /// Lookup threads. Their requests time out within seconds.
     looks: Vec<JoinHandle<()>>,
     desk: Arc<Desk>,
     inlet: Arc<dyn Inlet>,
     home: Home,
-    /// The topics by [`LogId`](procession_core::LogId), and what else a client needs to join.
     joining: Joining,
     out_of_range: OutOfRange,
     drain_within: Duration,
@@ -73,20 +68,20 @@ pub(super) struct Owner {
     /// A request that wakes fetchers is in flight.
     is_waking: bool,
     ledger: Ledger,
-    /// Partitions whose position librdkafka takes for out of range, and when to look after them.
+    /// Partitions that librdkafka reported as out of range, and when to check their watermarks.
     stalled: Vec<(Instant, PartitionId)>,
     missing: Missing,
     check_ids_at: Instant,
     handoff: Option<Handoff>,
-    /// Not ours any more, and librdkafka was not told yet; where they were read.
+    /// Lost partitions that are still assigned in librdkafka, with their positions.
     forgotten: Vec<(PartitionId, Offset)>,
     pulse: Pulse,
-    /// It was told that no turn starts.
+    /// `Event::Waits` has been sent for the expired lease.
     waits: bool,
     leave: Option<oneshot::Sender<()>>,
 }
 
-/// How the owner is to behave.
+/// The settings of a [`PollLoop`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Manner {
     pub(super) out_of_range: OutOfRange,
@@ -94,15 +89,15 @@ pub(super) struct Manner {
     pub(super) drain_within: Duration,
 }
 
-/// Leaves the group, which takes as long as its coordinator. Also if what runs here has panicked: an
-/// executor may, and it is given its records here.
+/// Leaves the group, which blocks on the coordinator. Also runs after a panic, which can come from
+/// an executor because records are delivered on this thread.
 impl Drop for Owner {
     fn drop(&mut self) {
-        // Dropped unanswered: whoever still asks is told that nobody is there.
+        // Pending callers see a closed reply channel.
         drop(self.desk.close());
-        // The group may still wait for an answer, and librdkafka for it before it leaves.
+        // librdkafka does not leave while a revocation is unanswered.
         if thread::panicking() {
-            // Nobody could do anything about an error.
+            // An error cannot be handled while unwinding.
             let _ = match self.client.is_incremental() {
                 true => self.client.incremental_unassign(&TopicPartitionList::new()),
                 false => self.client.unassign(),
@@ -112,7 +107,7 @@ impl Drop for Owner {
             self.act(acts);
         }
         for look in self.looks.drain(..) {
-            // One that panicked has let go of the consumer as well.
+            // A thread that panicked has also released the client.
             let _ = look.join();
         }
     }
@@ -157,12 +152,13 @@ impl Owner {
         }
     }
 
-    /// Until the member leaves. The consumer is closed when this returns.
+    /// Runs until the member leaves, then closes the client.
     pub(super) fn run(mut self) {
         while self.round().is_continue() {}
     }
 
-    /// Does what there is to do, and waits for more. Breaks when the member is to leave.
+    /// One iteration: handles commands and timers, then waits for events. Breaks to leave the
+    /// group.
     fn round(&mut self) -> ControlFlow<()> {
         self.look_around();
         self.follow_orders();
@@ -170,7 +166,7 @@ impl Owner {
             self.await_answer();
             return ControlFlow::Break(());
         }
-        // Before the wait for events: an order may have made room for records that are here.
+        // Deliver before blocking: a command may have made room for buffered records.
         self.hand_on();
         self.go_on_with_handoff();
         self.replace_client();
@@ -183,7 +179,7 @@ impl Owner {
     }
 
     fn look_around(&mut self) {
-        // It may have run out since the last look, and turns wait for it then.
+        // If the lease expired since the last iteration, waiting turns need `Event::Live`.
         let was_live = self.desk.is_live();
         self.pulse.beat(clock::now(), self.ledger.last_sent());
         self.desk.set_live_until(self.pulse.live_until());
@@ -210,9 +206,9 @@ impl Owner {
         }
     }
 
-    /// Nothing reaches the group on the connection on which the answer is awaited, not even that we leave: it would
-    /// give us partitions, and miss us for a whole session. So the answer is waited for, as long as the others may
-    /// need to hear that somebody joins.
+    /// Waits for a pending JoinGroup before leaving. It blocks the coordinator connection, so
+    /// LeaveGroup would not arrive, and this member would be assigned partitions for a whole
+    /// session.
     fn await_answer(&mut self) {
         let deadline = Instant::now() + ANSWER_WITHIN.min(self.pulse.session() / 8);
         self.standing.leave();
@@ -229,7 +225,7 @@ impl Owner {
         }
     }
 
-    /// How long there is nothing to do but to wait for events.
+    /// How long the loop may block on librdkafka.
     fn wait(&self) -> Duration {
         let now = Instant::now();
         let handoff = self.handoff.as_ref().map(Handoff::deadline);
@@ -280,22 +276,23 @@ impl Owner {
         self.leave = leave;
     }
 
-    /// Reads these from here on.
+    /// Starts fetching each claim at its offset.
     fn start(&mut self, starts: Vec<(Claim, Offset)>) {
-        // The news is on its way. To assign anything now would make it look like a planned handoff.
+        // A revocation is pending. Assigning now would make the loss look like a planned handoff.
         if self.client.assignment_lost() {
             return;
         }
         let mut fresh = TopicPartitionList::new();
         for (claim, from) in starts {
             let is_read = self.readers.position(claim.partition).is_some();
-            // What was taken away meanwhile is nobody's to start.
+            // The partition may have been revoked since the command was sent.
             let is_ours = self.standing.ours().contains(&claim.partition);
             if !is_ours || !self.readers.start(claim, from) {
                 continue;
             }
-            // The start of an earlier claim may come so late that the partition is ours again. During a
-            // handoff the library would take this for the answer to the group.
+            // An earlier claim's start can arrive after the partition was reassigned here. Do not
+            // restart during a handoff: librdkafka would take the unassign as the answer to the
+            // revocation.
             if is_read && self.handoff.is_none() {
                 let result = self.read_anew(claim.partition, from);
                 self.check("start fetching", result);
@@ -306,12 +303,13 @@ impl Owner {
         if fresh.count() > 0 {
             let result = self.assign_also(&fresh);
             self.check("start fetching", result);
-            // A topic that nobody read for a while has a new one, perhaps one that was another's.
+            // A newly fetched topic has a new handle, possibly at a reused address.
             self.intake.forget_topic_ids();
         }
     }
 
-    /// Under the eager protocol an assignment is always whole: the others go on where they stand.
+    /// Adds to the assignment. The eager protocol replaces it, so the other partitions restart at
+    /// their positions.
     fn assign_also(&self, fresh: &TopicPartitionList) -> Result<(), Code> {
         if self.client.is_incremental() {
             return self.client.incremental_assign(fresh);
@@ -330,8 +328,8 @@ impl Owner {
             return self.desk.wait_until(until);
         }
         let (mut wait, mut served) = (self.wait(), 0);
-        // A partition may begin anew, further below, before the next events are served. Records that were taken
-        // before that would pass for new ones then, so none is left.
+        // Empty the feed before returning. A partition may restart at a lower offset before the
+        // next call, and leftover records would then look new.
         loop {
             let left = self.readers.batch_max().saturating_sub(served);
             if left == 0 && !self.feed.holds_records() {
@@ -391,7 +389,7 @@ impl Owner {
         self.check("resume partitions", self.client.resume(&resume));
     }
 
-    /// What librdkafka refuses would leave a partition unread, and nobody would know.
+    /// Ends the run if librdkafka refused a call, which would otherwise silently stall a partition.
     fn check(&self, doing: &str, result: Result<(), Code>) {
         if let Err(code) = result {
             let error = Error::new(
@@ -422,7 +420,7 @@ impl Owner {
 
     fn add(&self, list: &mut TopicPartitionList, partition: PartitionId, offset: Offset) {
         let mut element = list.add_partition(self.topic(partition), number(partition));
-        // Kafka's offsets are what this one was made of.
+        // The offset came from Kafka, so it is valid.
         let _ = element.set_offset(Start::Offset(offset.get().cast_signed()));
     }
 

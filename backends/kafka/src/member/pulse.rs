@@ -1,28 +1,29 @@
-//! Whether the group can still count us in: a state machine over a clock that counts suspension.
+//! Decides whether the member's session can still be valid, on a clock that includes suspend.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use procession_core::PartitionId;
 
-/// When the owner of the consumer last looked around, and what may be believed since.
+/// A lease on starting turns, renewed by each iteration of the poll loop and by successful commits.
 ///
-/// A process that was stopped for longer than its session has lost its partitions, and does not know
-/// it when it goes on. Nor does librdkafka, for up to one more session: the answer to a heartbeat that
-/// has waited in the socket counts as news to it. Until then no turn starts, unless the group takes a
-/// commit that was sent since: it does so from its members alone.
+/// A process that was suspended for longer than its session has lost its partitions. librdkafka may
+/// not notice for another session, because it treats a heartbeat response that waited in the socket
+/// as fresh. No turn starts during that time, unless a commit sent after the suspension succeeds:
+/// the coordinator accepts commits only from members.
 ///
-/// Nor does librdkafka look at the session while the group is being formed anew. Whoever reaches the leaders of
-/// its partitions then, and not the coordinator, would work on for ever; but it has commits that nobody takes.
+/// librdkafka also ignores the session timeout during a rebalance. A member that reaches the
+/// partition leaders but not the coordinator would run forever, so failing commits also end the
+/// lease.
 #[derive(Debug)]
 pub(super) struct Pulse {
-    /// Longer than this without a look: the group may have given us up.
+    /// `session.timeout.ms`.
     session: Duration,
     last: Duration,
     doubt: Option<Doubt>,
-    /// When the group last took a commit.
+    /// When a commit last succeeded.
     heard: Duration,
-    /// Partitions of ours with a commit that it has not taken, and since when.
+    /// Owned partitions with an unacknowledged commit, and when it was first sent.
     unheard: BTreeMap<PartitionId, Duration>,
     /// The earliest of those times, which every poll needs.
     unheard_since: Option<Duration>,
@@ -31,7 +32,7 @@ pub(super) struct Pulse {
 #[derive(Clone, Copy, Debug)]
 struct Doubt {
     until: Duration,
-    /// The last commit that was sent before it.
+    /// The id of the last commit sent before the suspension.
     commit: usize,
 }
 
@@ -51,7 +52,7 @@ impl Pulse {
         self.session
     }
 
-    /// We look around now; the last commit that was sent has this number.
+    /// Records an iteration of the poll loop. `commit` is the id of the latest request.
     pub(super) fn beat(&mut self, now: Duration, commit: usize) {
         if now.saturating_sub(self.last) >= self.session / 2 {
             self.doubt = Some(Doubt { until: now + self.session, commit });
@@ -61,13 +62,13 @@ impl Pulse {
         self.last = now;
     }
 
-    /// A commit of this partition was sent. If it fails it is sent again for as long as the partition is ours.
+    /// A commit for this partition was sent. The consumer retries it while it owns the partition.
     pub(super) fn sent(&mut self, partition: PartitionId, now: Duration) {
         self.unheard.entry(partition).or_insert(now);
         self.unheard_since.get_or_insert(now);
     }
 
-    /// The group has taken the commit of this number.
+    /// The commit with this id succeeded.
     pub(super) fn taken(&mut self, commit: usize, now: Duration) {
         self.doubt = self.doubt.filter(|doubt| commit <= doubt.commit);
         self.heard = now;
@@ -75,20 +76,20 @@ impl Pulse {
         self.unheard_since = None;
     }
 
-    /// Nothing more is committed of it.
+    /// The partition was lost, so its commit will not be retried.
     pub(super) fn lost(&mut self, partition: PartitionId) {
         self.unheard.remove(&partition);
         self.unheard_since = self.unheard.values().min().copied();
     }
 
-    /// Up to when turns may start, unless we look around before.
+    /// Until when turns may start without another renewal.
     pub(super) fn live_until(&self) -> Duration {
         if self.doubt.is_some() {
             return Duration::ZERO;
         }
         let looked = self.last + self.session / 2;
         match self.unheard_since {
-            // Who was idle for long asks for the first time, and gets a moment for the answer.
+            // The first commit after an idle period gets an eighth of a session to succeed.
             Some(since) => {
                 looked.min((self.heard + self.session / 2).max(since + self.session / 8))
             }
@@ -96,7 +97,7 @@ impl Pulse {
         }
     }
 
-    /// The longest wait until the next look.
+    /// The longest allowed wait before the next tick.
     pub(super) fn wait_max(&self) -> Duration {
         let left = self.doubt.map(|doubt| doubt.until.saturating_sub(self.last));
         (self.session / 8).min(left.unwrap_or(Duration::MAX)).max(Duration::from_millis(1))
@@ -111,7 +112,7 @@ mod tests {
 
     const S: fn(u64) -> Duration = Duration::from_secs;
 
-    /// Stopped from 110 to 131, with a session of 40.
+    /// Suspended from 110 s to 131 s, with a session of 40 s.
     fn stopped() -> Pulse {
         let mut pulse = Pulse::new(S(40), S(100));
         pulse.beat(S(110), 7);
@@ -122,7 +123,7 @@ mod tests {
 
     #[test]
     fn who_was_stopped_for_long_starts_nothing_until_the_group_had_time_to_object() {
-        // What was true up to 130 is old, and looks of our own prove nothing.
+        // The lease expired at 130 s, and ticks alone do not renew it.
         let mut pulse = stopped();
         for now in (131..171).step_by(5) {
             pulse.beat(S(now), 7);

@@ -1,31 +1,30 @@
-//! What is read of each partition, and how much of it may be handed on: a state machine without I/O.
+//! Per-partition read-ahead buffers, and the flow control that pauses and resumes fetching.
 //!
-//! librdkafka gives out one record after the other, whatever partition it is of, and throws away what
-//! it has fetched when a partition is paused. So a claim that may have no more for now keeps a little
-//! in reserve here. When that is full, nobody is given anything for a moment, which is all it takes
-//! where records are handled fast. Where they are not, the reserve grows; then the partition is paused.
+//! librdkafka interleaves all partitions in one queue and discards a partition's prefetched records
+//! when it is paused. So a claim whose window is spent first buffers records here. When its buffer
+//! is full, polling stops briefly, which is enough for fast handlers. Otherwise the buffer grows to
+//! its share, and then the partition is paused.
 //!
-//! Reserves must not grow with the number of partitions or the size of records. Once they hold [`RESERVES`] together,
-//! memory is *low*: few records are taken at a time, and a partition is paused before a record arrives that it has
-//! no room for. A record that was taken is never dropped, so there is no seek.
+//! Memory must not grow with the partition count or record size. Once all buffers hold
+//! [`RESERVES`], memory is *low*: polls take few records, and a partition is paused before a record
+//! can exceed its share. Polled records are never dropped, so there is no seek.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use procession_core::{Budget, Chunk, Claim, LogId, Offset, Partition, PartitionId, Stored};
 
-/// What is kept in reserve for one partition, beside the budget of the consumer: so much, or one record.
-/// More would only be colder when its turn comes.
+/// The normal size of one buffer, on top of the consumer's budget. It always fits one record. A
+/// larger buffer would only cause cache misses.
 const RESERVE: Budget = Budget::new(1024, 256 << 10);
-/// How long a full reserve may wait for room. Others wait with it, once for each time that it has filled up.
+/// How long polling stops for a full buffer, once each time it fills. This delays all partitions.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// Behind that it may hold an equal share of this, and is paused above it, up to half. A partition that goes on
-/// is not asked for before the last question was answered, for which brokers take half a second if there
-/// is nothing new in any other: so much has to last that long.
+/// A slow partition may hold an equal share of this. It is paused above its share and resumed at
+/// half, which must last until the pending fetch returns (up to `fetch.wait.max.ms`).
 const RESERVES: Budget = Budget::new(64 << 10, 16 << 20);
-/// The most that is taken from librdkafka between two decisions to pause.
+/// The most that is polled between two flow control decisions.
 const BATCH: Budget = Budget::new(512, 4 << 20);
-/// After a wait for room has timed out, so much is taken before the next wait.
+/// After a wait for room has timed out, this much is polled before the next wait.
 const BETWEEN_WAITS: Budget = Budget::new(512, 16 << 20);
 /// How long [`Fetching::Others`] lasts: several times `fetch.wait.max.ms`.
 const OTHERS_FIRST_FOR: Duration = Duration::from_millis(500);
@@ -34,26 +33,26 @@ const OTHERS_FIRST_FOR: Duration = Duration::from_millis(500);
 pub(super) struct Readers {
     /// By log, then by partition number.
     logs: Vec<Vec<Option<Reader>>>,
-    /// How many are read.
+    /// The number of started partitions.
     count: u64,
-    /// Those that may have to be paused or resumed.
+    /// Partitions that may need to be paused or resumed.
     touched: Vec<PartitionId>,
-    /// Until when a full reserve waits for room.
+    /// Until when polling stops for a full buffer.
     full_until: Option<Instant>,
     /// What is left of [`BETWEEN_WAITS`].
     before_next_wait: Budget,
-    /// Partitions that can hand on a chunk, the longest waiting first.
+    /// Partitions that can deliver a chunk, longest waiting first.
     ready: VecDeque<PartitionId>,
-    /// In all reserves.
+    /// The total in all buffers.
     held: Budget,
     /// The expected size of the next record: a maximum that decays with each record.
     record_bytes: u64,
-    /// From [`RESERVES`] until half of that is held.
+    /// Set when `held` reaches [`RESERVES`], and cleared at half of that.
     is_low: bool,
     fetching: Fetching,
 }
 
-/// Which partitions may be fetched, if their reserves have room.
+/// Which partitions may be fetched, if their buffers have room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Fetching {
     #[default]
@@ -76,33 +75,33 @@ struct Limits {
     fetching: Fetching,
 }
 
-/// Where a started claim stands.
+/// The buffer and position of one started claim.
 #[derive(Debug)]
 pub(super) struct Reader {
     claim: Claim,
-    /// Everything below was read, or does not exist.
+    /// The fetch position.
     next: Offset,
-    /// The last record that came, and which leader of the partition has written it.
+    /// The offset and leader epoch of the last fetched record.
     last: Option<(Offset, i32)>,
-    /// How much the claim may have been given in total, and how much it was.
+    /// The cumulative credit, and how much of it has been used.
     window: Budget,
     given: Budget,
-    /// Everything below was handed on.
+    /// Everything below this offset has been delivered.
     told: Offset,
     reserve: VecDeque<Stored>,
     reserve_bytes: u64,
     paused: bool,
-    /// Since when the reserve is full, if it is, and was not before.
+    /// Since when polling has been waiting for room in this buffer.
     full_since: Option<Instant>,
-    /// It found no room in time since it was last empty: it may hold its whole share.
+    /// A wait for room timed out since the buffer was last empty, so it may grow to its share.
     is_slow: bool,
-    /// It was given more bytes than its window since [`Fetching::Others`] last ended.
+    /// It received more bytes than its window since [`Fetching::Others`] last ended.
     has_exceeded: bool,
     is_ready: bool,
     touched: bool,
 }
 
-/// What is to be done for a partition.
+/// A flow control call to make on the client.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Pause(PartitionId),
@@ -110,7 +109,7 @@ pub(super) enum Step {
 }
 
 impl Readers {
-    /// The claim reads from `from` on, in place of an older one. Says whether it is new.
+    /// Starts a claim at `from`, replacing an older one. Returns `false` if the claim is not newer.
     pub(super) fn start(&mut self, claim: Claim, from: Offset) -> bool {
         let slot = self.slot(claim.partition);
         if slot.as_ref().is_some_and(|reader| reader.claim.epoch >= claim.epoch) {
@@ -127,7 +126,7 @@ impl Readers {
             told: from,
             reserve: VecDeque::new(),
             reserve_bytes: 0,
-            // librdkafka keeps the pause until somebody ends it, whoever reads.
+            // librdkafka keeps a pause across assignments.
             paused,
             full_since: None,
             is_slow: false,
@@ -139,7 +138,7 @@ impl Readers {
         true
     }
 
-    /// Totals only grow.
+    /// Raises a claim's cumulative window. It never shrinks.
     pub(super) fn credit(&mut self, claim: Claim, window: Budget) {
         if let Some(reader) = self.get_mut(claim.partition)
             && reader.claim == claim
@@ -150,7 +149,7 @@ impl Readers {
         }
     }
 
-    /// Nothing of the partition is read any more. Says whether anything was.
+    /// Discards a partition's buffer. Returns whether it was started.
     pub(super) fn stop(&mut self, partition: PartitionId) -> bool {
         let Some(reader) = self.slot(partition).take() else { return false };
         self.count -= 1;
@@ -161,12 +160,12 @@ impl Readers {
         true
     }
 
-    /// Bytes in all reserves.
+    /// Bytes in all buffers.
     pub(super) const fn held_bytes(&self) -> u64 {
         self.held.bytes
     }
 
-    /// How many records may be taken before [`steps`](Self::steps) is called again; at least one.
+    /// How many records may be polled before [`steps`](Self::steps) is called again; at least one.
     pub(super) fn batch_max(&self) -> usize {
         let max = self.low_share().map_or(BATCH, |share| divide(share, 2));
         let fit = max.bytes.min(BATCH.bytes).checked_div(self.record_bytes).unwrap_or(1);
@@ -186,12 +185,12 @@ impl Readers {
         )
     }
 
-    /// Whether a record at `offset` is wanted: its partition is read, and it was not seen before.
+    /// Whether the partition is started and `offset` is not below its position.
     pub(super) fn wants(&self, partition: PartitionId, offset: Offset) -> bool {
         self.get(partition).is_some_and(|reader| offset >= reader.next)
     }
 
-    /// A record that is [wanted](Self::wants) has come.
+    /// Buffers a [wanted](Self::wants) record.
     pub(super) fn take(&mut self, partition: PartitionId, record: Stored, writer: i32) {
         let Some(reader) = self.get_mut(partition) else { return };
         reader.last = Some((record.offset, writer));
@@ -206,7 +205,7 @@ impl Readers {
         self.touch(partition);
     }
 
-    /// Everything below `next` has come, or does not exist.
+    /// Advances the position to `next`, past a gap.
     pub(super) fn pass(&mut self, partition: PartitionId, next: Offset) {
         if let Some(reader) = self.get_mut(partition)
             && next > reader.next
@@ -216,7 +215,7 @@ impl Readers {
         }
     }
 
-    /// The next chunk that its window allows, if there is one and the consumer `accepts` it.
+    /// The next chunk that its window allows, if the consumer `accepts` one.
     pub(super) fn give(&mut self, accepts: impl FnOnce() -> bool) -> Option<(Claim, Chunk)> {
         if self.ready.is_empty() || !accepts() {
             return None;
@@ -232,7 +231,8 @@ impl Readers {
         Some((claim, chunk))
     }
 
-    /// What is to be paused or resumed, once [`give`](Self::give) has returned `None`.
+    /// Appends the partitions to pause or resume. Call it after [`give`](Self::give) returns
+    /// `None`.
     pub(super) fn steps(&mut self, now: Instant, steps: &mut Vec<Step>) {
         if self.full_until.take().is_some_and(|until| until <= now) {
             self.before_next_wait = BETWEEN_WAITS;
@@ -289,12 +289,12 @@ impl Readers {
         }
     }
 
-    /// Until when nothing more should be taken: there may be room for it soon.
+    /// Until when polling should stop, because a full buffer may soon have room.
     pub(super) const fn full_until(&self) -> Option<Instant> {
         self.full_until
     }
 
-    /// Where each partition reads on.
+    /// The fetch position of each partition.
     pub(super) fn positions(&self) -> impl Iterator<Item = (PartitionId, Offset)> + '_ {
         self.all().map(|reader| (reader.claim.partition, reader.next))
     }
@@ -303,7 +303,7 @@ impl Readers {
         self.get(partition).map(|reader| (reader.claim, reader.next))
     }
 
-    /// The last record that came, and which leader has written it, if that is known.
+    /// The offset and leader epoch of the last fetched record, if both are known.
     pub(super) fn last(&self, partition: PartitionId) -> Option<(Offset, i32)> {
         self.get(partition)?.last.filter(|(_, writer)| *writer >= 0)
     }
@@ -360,7 +360,7 @@ impl Reader {
         self.is_ready = false;
         let records = self.open_reserve(capacity_max);
         self.has_exceeded |= self.given.bytes > self.window.bytes;
-        // Behind the last record there may be a gap.
+        // A gap may follow the last record.
         self.told = match self.reserve.front() {
             None => self.next,
             Some(_) => records.last().map_or(self.told, |last| last.offset.after()),
@@ -368,13 +368,13 @@ impl Reader {
         Chunk { partition: self.claim.partition.partition, records, next: self.told }
     }
 
-    /// As much as the window allows; at least one record if it is not spent.
+    /// Takes as many records as the window allows; at least one unless it is spent.
     fn open_reserve(&mut self, capacity_max: usize) -> Vec<Stored> {
         let (all, room) = (self.held(), self.window.minus(self.given));
         if all.records <= room.records && all.bytes <= room.bytes {
             self.given = self.given.plus(all);
             self.reserve_bytes = 0;
-            // The next one will hardly be larger.
+            // The next chunk will probably be no larger.
             let next = VecDeque::with_capacity(self.reserve.len().min(capacity_max));
             return std::mem::replace(&mut self.reserve, next).into();
         }
@@ -432,7 +432,7 @@ const fn divide(whole: Budget, parts: u64) -> Budget {
     Budget::new(whole.records / parts, whole.bytes / parts)
 }
 
-/// The partition `number` of the log `log`, if Kafka's number is one.
+/// The id of Kafka's partition `number` in the log with index `log`.
 pub(super) fn partition_id(log: usize, number: i32) -> PartitionId {
     let number = u32::try_from(number).unwrap_or(u32::MAX);
     PartitionId::new(LogId::new(log as u32), Partition::new(number))

@@ -1,4 +1,4 @@
-//! A member's side of its membership.
+//! The [`Seat`] through which a consumer controls its member.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -15,10 +15,10 @@ use super::desk::Desk;
 use super::home::Errands;
 use super::others::Others;
 
-/// Dropping it leaves the group, without waiting for that.
+/// Dropping it leaves the group in the background.
 pub(super) struct KafkaSeat {
     pub(super) desk: Arc<Desk>,
-    /// Resolves when the thread that owns the consumer has ended.
+    /// Resolves when the poll thread has ended.
     pub(super) ended: Shared<oneshot::Receiver<()>>,
     pub(super) errands: Errands,
     pub(super) others: Others,
@@ -42,7 +42,7 @@ impl Seat for KafkaSeat {
         self.desk.buffered_bytes()
     }
 
-    /// The owner of the consumer has a thread, which ends by itself only if something in it panics.
+    /// Runs handoff jobs. Returns only if the poll thread ends, which means that it panicked.
     async fn drive(&self) -> Error {
         select(self.ended.clone(), pin!(self.errands.run())).await;
         Error::new(ErrorKind::Unknown, "consume from Kafka").with_hint(
@@ -63,7 +63,7 @@ impl Seat for KafkaSeat {
         let mut timer = Bare.timer();
         let late = pin!(poll_fn(|cx| timer.poll_at(deadline, cx)));
         match select(left, late).await {
-            // Dropped, never sent: the consumer is gone.
+            // The sender is dropped when the client has closed.
             Either::Left(_) => Ok(()),
             Either::Right(_) => Err(Error::new(ErrorKind::Timeout, "leave the consumer group")
                 .with_hint(

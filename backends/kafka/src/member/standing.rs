@@ -1,12 +1,12 @@
-//! What is ours, as far as that can be known: a state machine without I/O.
+//! Decides which partitions the member owns, and how to answer rebalances.
 //!
-//! librdkafka says when partitions come and go, but not everything that happens in between. What it knows of itself as
-//! a member tells the rest:
+//! librdkafka reports assignments and revocations, but not everything in between. [`MemberInfo`]
+//! reveals the rest:
 //!
 //! ```text
-//!  another name than when we got them    the group had given us up: others may have had them since
-//!  a later generation than the question  it has joined again before it had our answer, which is too late now
-//!  the mark of lost partitions           others have them
+//!  the member id changed         the member was evicted; others may have owned its partitions
+//!  the generation has advanced   librdkafka rejoined before the revocation was answered
+//!  the assignment is lost        other members own the partitions
 //! ```
 
 use std::collections::BTreeSet;
@@ -16,52 +16,51 @@ use procession_core::PartitionId;
 use crate::Protocol;
 use crate::native::View;
 
-/// What is to be done, in this order.
+/// An action for the poll loop. Actions must be performed in order.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Act {
-    /// These are not ours any more, or what was done of them is not to be committed.
+    /// Stop these partitions without committing.
     Lose(Vec<PartitionId>),
-    /// librdkafka is to hear of what was lost, if it reads some of it still.
+    /// Unassign lost partitions that librdkafka is still fetching.
     Tell,
-    /// The answer to an assignment: it is taken, and nothing of it is read yet.
+    /// Answer an assignment, without fetching any of it yet.
     Take,
-    /// The answer to a revocation: it is let go. Then librdkafka joins again.
+    /// Answer a revocation, after which librdkafka rejoins.
     LetGo,
-    /// The turns of these end, what is finished is committed, and then they are let go.
+    /// Drain and commit these partitions, then call [`AssignmentState::handed_over`].
     HandOver(Vec<PartitionId>),
-    /// These are ours from now on.
+    /// Report these partitions to the consumer as assigned.
     Own(Vec<PartitionId>),
-    /// The group has nothing for us.
+    /// The assignment is empty.
     Idle,
-    /// Another client is to join in place of this one.
+    /// Join with a new client.
     Replace,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Standing {
     protocol: Protocol,
-    /// What the group gave us.
     ours: BTreeSet<PartitionId>,
-    /// Under which name it did so.
+    /// The member id under which `owned` was assigned.
     known_as: Option<String>,
-    /// What librdkafka takes for ours, though the group had given us up since we got it.
+    /// Partitions that librdkafka considers assigned, although the member has since been evicted.
     doubtful: BTreeSet<PartitionId>,
-    /// What is being handed over, of which the turns still end.
+    /// The partitions that are being drained.
     handoff: Option<Vec<PartitionId>>,
-    /// In which generation of the group it took partitions away by plan, until it gives some.
+    /// The generation of the last planned revocation, until the next assignment.
     revoked_in: Option<i32>,
     /// This client will not take part in another rebalance.
     is_stuck: bool,
-    /// While it hands over everything: what the group has asked for of that.
+    /// The partitions that the group revoked while a stuck client drains all of them.
     asked_back: Vec<PartitionId>,
-    /// The group was asked to let us in, or in again, and has not answered.
+    /// A join or rejoin is pending.
     is_joining: bool,
-    /// Whatever it gives us now, we do not want.
+    /// The member is leaving and ignores further assignments.
     is_leaving: bool,
 }
 
 impl Standing {
-    /// Of a client that has just begun to join.
+    /// The state of a client that has just started to join.
     pub(super) fn new(protocol: Protocol) -> Self {
         Self { protocol, is_joining: true, ..Self::default() }
     }
@@ -74,40 +73,41 @@ impl Standing {
         self.is_joining
     }
 
-    /// We are about to leave the group.
+    /// The member is about to leave the group.
     pub(super) const fn leave(&mut self) {
         self.is_leaving = true;
     }
 
-    /// What is being handed over.
+    /// The partitions that are being drained.
     pub(super) fn handoff(&self) -> Option<&[PartitionId]> {
         self.handoff.as_deref()
     }
 
-    /// Whether the group has given us up since it gave us what we have. In the middle of a rebalance librdkafka
-    /// has no mark for that, but the name is gone.
+    /// Whether the member was evicted since its last assignment. During a rebalance librdkafka does
+    /// not mark the assignment as lost, but it clears the member id.
     pub(super) fn is_lost(&self, view: &View) -> bool {
         view.is_lost || view.name != self.known_as
     }
 
-    /// Under KIP-848 a group has none, only an epoch of each member.
+    /// The group generation. KIP-848 has only member epochs.
     fn generation(&self, view: &View) -> Option<i32> {
         view.generation.filter(|_| self.protocol != Protocol::Consumer)
     }
 
-    // ---- What the group says ---------------------------------------------------------------
+    // ---- Rebalance events ------------------------------------------------------------------
 
-    /// The group gives us these.
+    /// Handles an assignment.
     pub(super) fn given(&mut self, view: &View, given: Vec<PartitionId>) -> Vec<Act> {
         self.is_joining = false;
         if self.is_stuck && self.handoff.is_some() {
-            // All of it is being handed over, and what comes now goes the same way.
+            // The client is draining everything and will be replaced, so do not claim these.
             return vec![Act::Take];
         }
         if let Some(revoked_in) = self.revoked_in.take()
             && self.protocol == Protocol::Cooperative
         {
-            // The answer to a revocation comes in its own generation. Then librdkafka joins once more.
+            // The assignment that follows a revocation has the same generation. librdkafka then
+            // rejoins.
             self.is_joining = view.generation == Some(revoked_in);
             self.is_stuck |= !self.is_joining;
         }
@@ -115,14 +115,15 @@ impl Standing {
             return vec![Act::Take];
         }
         let mut acts = Vec::new();
-        // While we still drain, librdkafka does not wait for us if the topic gets more partitions, or if a call of
-        // ours crossed the revocation: it joins again, and what we had may be somebody else's by now.
+        // librdkafka rejoins during a drain if partitions are added or a call raced with the
+        // revocation. Another member may own the draining partitions by now.
         if let Some(cut) = self.handoff.take() {
             acts.push(self.lose(cut));
         }
         acts.push(Act::Tell);
         if self.protocol == Protocol::Eager {
-            // The whole assignment is a new one; perhaps the revocation of the old one was never told.
+            // An eager assignment replaces the previous one, whose revocation may not have been
+            // reported.
             acts.push(self.lose_all());
             self.doubtful.clear();
         }
@@ -137,9 +138,9 @@ impl Standing {
         acts
     }
 
-    /// These were given, and what else? Who was given up in the middle of a rebalance joins again with all that it
-    /// had, and is not told that it may keep it. Others may have had it in between: so it is let go, and claimed anew
-    /// once we are a member.
+    /// The partitions to claim. A member that was evicted during a rebalance rejoins with its old
+    /// partitions, and librdkafka does not report them again. Others may have owned them meanwhile,
+    /// so they are dropped and claimed again once the member has an id.
     fn what_is_ours(
         &mut self,
         view: &View,
@@ -158,12 +159,12 @@ impl Standing {
         }
     }
 
-    /// The group takes these away.
+    /// Handles a revocation.
     pub(super) fn taken(&mut self, view: &View, taken: Vec<PartitionId>) -> Vec<Act> {
-        // Now it is for us to answer.
+        // The group now waits for this member.
         self.is_joining = false;
         if self.is_stuck && self.handoff.is_some() && !view.is_lost {
-            // All of it is being handed over: the end of that is the answer.
+            // The running drain covers all partitions, and its end answers the revocation.
             let acts = self.look(view);
             self.asked_back.extend(taken);
             self.revoked_in = self.generation(view);
@@ -171,7 +172,8 @@ impl Standing {
         }
         self.revoked_in = None;
         let mut acts = Vec::new();
-        // As above; but librdkafka would take any call for the answer to this, and is told with it.
+        // As in `on_assign`, but without a separate unassign: librdkafka would take it as the
+        // answer.
         if let Some(cut) = self.handoff.take() {
             acts.push(self.lose(cut));
         }
@@ -190,12 +192,13 @@ impl Standing {
         acts
     }
 
-    // ---- What becomes of a handoff ---------------------------------------------------------
+    // ---- Handoffs --------------------------------------------------------------------------
 
-    /// Whether what is being handed over is ours still. If librdkafka has joined again before it had our answer, the
-    /// group may have given it away. It is told with the next answer, since it would take a call now for that.
+    /// Abandons the drain if librdkafka has rejoined without waiting for it, since the group may
+    /// have reassigned the partitions. They are unassigned with the next answer, because a call now
+    /// would count as that answer.
     pub(super) fn look(&mut self, view: &View) -> Vec<Act> {
-        // None at all is no new one: then it waits for us still.
+        // Without a generation, librdkafka is still waiting.
         let is_cut =
             self.generation(view).is_some_and(|now| self.revoked_in.is_some_and(|of| now > of));
         if self.handoff.is_none() || !is_cut {
@@ -210,24 +213,23 @@ impl Standing {
         vec![self.lose(cut)]
     }
 
-    /// The turns have ended, or their time is over, or it was lost meanwhile.
+    /// The drain has finished or timed out, or its partitions were lost.
     pub(super) fn handed_over(&mut self) -> Vec<Act> {
         let gone = self.handoff.take();
         gone.map_or_else(Vec::new, |gone| self.let_go(gone))
     }
 
-    /// Not ours any more, and the group waits to hear it.
+    /// Drops these partitions and answers the revocation.
     fn let_go(&mut self, gone: Vec<PartitionId>) -> Vec<Act> {
         self.is_joining = true;
         vec![self.lose(gone), Act::LetGo]
     }
 
-    // ---- What becomes of us ----------------------------------------------------------------
+    // ---- The client ------------------------------------------------------------------------
 
-    /// A client that was asked anew before it had answered a revocation believes for ever that it is in the
-    /// middle of it, and takes part in no rebalance any more (librdkafka 2.16: `rkcg_rebalance_incr_assignment`
-    /// stays). The group would wait for it for `max.poll.interval.ms`. So what it has is handed over as if it
-    /// left, and another client joins.
+    /// Replaces a stuck client, after draining its partitions. If librdkafka 2.16 rejoins before a
+    /// revocation is answered, `rkcg_rebalance_incr_assignment` stays set and the client ignores
+    /// all later rebalances. The group would wait for it for `max.poll.interval.ms`.
     pub(super) fn replaces(&mut self) -> Option<Act> {
         if !self.is_stuck || self.handoff.is_some() {
             return None;
@@ -241,12 +243,12 @@ impl Standing {
         Some(Act::Replace)
     }
 
-    /// There is no answer of the group to wait for: it came, or the group does not take us.
+    /// The join failed, so there is no response to wait for.
     pub(super) const fn answered(&mut self) {
         self.is_joining = false;
     }
 
-    /// These are nobody's of ours any more, whoever may have them.
+    /// Drops these partitions without a handoff.
     pub(super) fn lose(&mut self, lost: Vec<PartitionId>) -> Act {
         self.ours.retain(|partition| !lost.contains(partition));
         Act::Lose(lost)

@@ -12,7 +12,7 @@ use rdkafka::mocking::MockCluster;
 use super::Member;
 use crate::KafkaLog;
 
-/// A consumer with an executor that cannot take what it is given.
+/// A consumer whose executor panics.
 struct Broken;
 
 impl Inlet for Broken {
@@ -42,17 +42,17 @@ fn a_panic_of_the_thread_that_serves_the_group_is_told_and_leaves_the_group() {
     let subscription = Subscription::new("broken", vec![Arc::new(log)]);
     let seat = block_on(member.join(&subscription, Arc::new(Broken))).unwrap();
     assert_eq!(block_on(seat.drive()).kind(), ErrorKind::Unknown);
-    // Nobody is there any more to be told, or to answer.
+    // The mailbox is closed.
     assert!(!seat.live());
     block_on(seat.leave(Instant::now() + Duration::from_secs(60))).unwrap();
 }
 
-/// A consumer without an executor: it keeps what it is told of its partitions.
+/// An [`Inlet`] for tests that records partition events.
 #[derive(Default)]
 pub(super) struct Ear(Mutex<Vec<Event>>, Condvar);
 
 impl Ear {
-    /// The next event; what must not come is a panic.
+    /// The next event. Panics after a minute without one.
     pub(super) fn hear(&self) -> Event {
         let patience = Duration::from_secs(60);
         let events = self.0.lock().unwrap();
@@ -84,8 +84,7 @@ impl Inlet for Ear {
     }
 }
 
-/// Goal: a start that comes late, when the partition was lost and is ours again, harms nobody. Method: it comes,
-/// and then that of the claim that counts.
+/// A stale start arrives after the partition was reassigned, followed by the current claim's.
 #[test]
 fn a_claim_is_read_from_its_own_place_whatever_was_started_before() {
     let cluster = MockCluster::new(1).unwrap();

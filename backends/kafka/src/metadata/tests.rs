@@ -169,7 +169,7 @@ fn what_was_finished_counts_if_nobody_has_claimed_the_partition_since() {
     assert_eq!(and(&committed, other), committed);
     let forgotten = Note { progress: None, ..committed };
     assert_eq!(and(&forgotten, epoch()), forgotten);
-    // Somebody else has moved the offset: his commit has no epoch.
+    // Another client has moved the offset; its commit has no epoch.
     let moved = Note { epoch: None, ..committed };
     assert_eq!(and(&moved, epoch()), moved);
 }

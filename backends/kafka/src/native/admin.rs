@@ -1,4 +1,4 @@
-//! The `CreateTopics` and `DescribeConfigs` requests.
+//! Admin requests: `CreateTopics` and `DescribeConfigs`, and the helper that sends all of them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::CString;

@@ -1,4 +1,4 @@
-//! A client that sends requests and reads assigned partitions, but joins no group.
+//! A consumer that sends requests and reads manually assigned partitions, but joins no group.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};

@@ -1,4 +1,4 @@
-//! What happened.
+//! Events from librdkafka's queues, and copies of its partition lists.
 
 use std::ffi::{CStr, c_char};
 use std::ptr::{self, NonNull};
@@ -16,23 +16,22 @@ use super::{Message, array};
 #[derive(Debug)]
 pub(crate) struct Event(pub(super) NonNull<bindings::rd_kafka_event_t>);
 
-/// What an [`Event`] says, or the [`Feed`](super::Feed) of a member. Only members are told of groups.
+/// The content of an [`Event`], or an item of a member's feed. Only members get group events.
 #[derive(Debug)]
 pub(crate) enum Kind<'a> {
-    /// A record has come.
+    /// A fetched record.
     Message(Message<'a>),
-    /// Everything below this place was given out, and nothing is there at it yet.
+    /// Partition EOF: all records below this offset have been returned.
     End(Place),
-    /// The group gives us these.
+    /// The group assigns these partitions.
     Assign(Vec<Place>),
-    /// The group takes these away.
+    /// The group revokes these partitions.
     Revoke(Vec<Place>),
-    /// The answer to the commit of this number, per partition; an error of the whole commit is every
-    /// partition's.
+    /// The response to the commit with this id: per partition, and for the whole request.
     Committed(usize, Vec<(Place, Result<(), Code>)>, Result<(), Code>),
-    /// Something failed, in one partition or in general.
+    /// An error, in one partition or of the whole client.
     Failed { code: Code, reason: String, place: Option<Place> },
-    /// Nothing that concerns us.
+    /// Any other event.
     Other,
 }
 
@@ -49,7 +48,7 @@ impl Event {
         NonNull::new(event).map(Self)
     }
 
-    /// What it says. A record is lent once: a second call says [`Kind::Other`].
+    /// The event's content. A record is returned once: a second call gives [`Kind::Other`].
     pub(crate) fn kind(&self) -> Kind<'_> {
         let event = self.0.as_ptr();
         // SAFETY: the event is alive until `self` is dropped, and so is all that it lends; every
@@ -156,7 +155,7 @@ pub(super) unsafe fn text(string: *const c_char) -> String {
     unsafe { CStr::from_ptr(string) }.to_string_lossy().trim().to_owned()
 }
 
-/// Levels of syslog.
+/// Converts a syslog level.
 pub(super) const fn log_level(level: i32) -> RDKafkaLogLevel {
     match level {
         ..=3 => RDKafkaLogLevel::Error,
@@ -166,11 +165,10 @@ pub(super) const fn log_level(level: i32) -> RDKafkaLogLevel {
     }
 }
 
-/// What is committed of a partition (below zero: nothing), the metadata, and whether it could be
-/// found out.
+/// A committed offset (negative if there is none), its metadata, and the partition's error.
 pub(crate) type Found = (Place, String, Result<(), Code>);
 
-/// What a list of committed offsets says.
+/// Copies the result of an OffsetFetch.
 pub(crate) fn committed(list: &TopicPartitionList) -> Vec<Found> {
     // SAFETY: the list is alive and whole.
     unsafe { found(list.ptr()) }
@@ -183,7 +181,7 @@ pub(super) unsafe fn found(list: *const bindings::rd_kafka_topic_partition_list_
     unsafe {
         let texts = elements(list).iter().map(|element| {
             let bytes = lent(element.metadata, element.metadata_size).unwrap_or_default();
-            // Others may have written anything.
+            // Other clients may commit invalid UTF-8.
             String::from_utf8_lossy(bytes).into_owned()
         });
         let places = places(list).into_iter();

@@ -1,4 +1,4 @@
-//! What a member of a group is told, in the order in which it came: many records at a time.
+//! A member's records and callback events, in arrival order. Records are polled in batches.
 
 use std::ptr;
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use super::event::text;
 use super::member::Ear;
 use super::{Kind, Message, Place, Queue};
 
-/// Records taken at one time.
+/// The most records in one batch.
 const RECORDS_MAX: usize = 512;
 
-/// It must be gone before its [`GroupClient`](super::GroupClient) is.
+/// Must be dropped before its client.
 pub(crate) struct Feed {
     queue: Queue,
-    /// What is said and is no record.
+    /// Events other than records.
     ear: Arc<Ear>,
-    /// Those from `next` on were not handed out yet, the one before it is lent.
+    /// Records from `next` on have not been returned yet. The caller borrows the one before.
     records: Vec<*mut bindings::rd_kafka_message_t>,
     next: usize,
 }
@@ -33,19 +33,19 @@ impl Feed {
         Self { queue, ear, records: Vec::with_capacity(RECORDS_MAX), next: 0 }
     }
 
-    /// Ends a wait in [`next`](Self::next), or the next one.
+    /// Interrupts the current or next wait in [`next`](Self::next).
     pub(crate) fn wake(&self) {
         self.queue.wake();
     }
 
-    /// Whether records were taken that are not handed out. As long as there are, [`next`](Self::next) gives nothing else,
-    /// and librdkafka cannot take back those of a partition that is not read any more, or from elsewhere.
+    /// Whether polled records remain. [`next`](Self::next) returns them first, even if their
+    /// partition has been unassigned or restarted since.
     pub(crate) const fn holds_records(&self) -> bool {
         self.next < self.records.len()
     }
 
-    /// What happened next, or `None` after `timeout`, or once the queue was woken. If no records are left, up to
-    /// `batch_max` are taken from librdkafka.
+    /// The next event, or `None` after `timeout` or a wake-up. If no records remain, polls up to
+    /// `batch_max`.
     pub(crate) fn next(&mut self, timeout: Duration, batch_max: usize) -> Option<Kind<'_>> {
         if !self.holds_records() {
             if let Some(heard) = self.ear.next() {
@@ -63,14 +63,16 @@ impl Feed {
         Some(unsafe { kind(&*record) })
     }
 
-    /// Waits for one, or takes all that are there: the library waits until it has as many as were asked for.
+    /// Waits for one record, or takes a batch without waiting: librdkafka would wait to fill the
+    /// batch.
     fn fetch(&mut self, timeout: Duration, batch_max: usize) {
         self.free_lent();
         self.records.clear();
         self.next = 0;
         let max = if timeout.is_zero() { batch_max.min(RECORDS_MAX) } else { 1 };
         let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
-        // SAFETY: the queue is alive. There is room for so many, and as many as the call says are there then.
+        // SAFETY: the queue is alive. `records` has capacity for `max`, and the call initializes
+        // `count`.
         unsafe {
             let room = self.records.as_mut_ptr();
             let queue = self.queue.0.as_ptr();
@@ -79,7 +81,7 @@ impl Feed {
         }
     }
 
-    /// The record that was handed out last is done with.
+    /// Frees the record that was returned last.
     fn free_lent(&mut self) {
         if let Some(lent) = self.next.checked_sub(1) {
             let lent = std::mem::replace(&mut self.records[lent], ptr::null_mut());

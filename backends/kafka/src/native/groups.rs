@@ -1,4 +1,4 @@
-//! What many groups have committed, asked for at one time.
+//! Admin requests about consumer groups.
 
 use std::ffi::CString;
 use std::ptr::NonNull;
@@ -12,8 +12,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::event::{Found, found, result};
 use super::{Consumer, Event, Queue, code};
 
-/// What each of `groups` has committed for `partitions`. As many questions are under way as there are
-/// groups; an answer that is late is an error.
+/// What each of `groups` has committed for `partitions`. Sends one request per group, concurrently,
+/// and fails if any times out.
 pub(crate) fn committed_by(
     client: &Consumer,
     groups: &[&str],
@@ -38,7 +38,7 @@ pub(crate) fn committed_by(
 }
 
 impl Queue {
-    /// One that nothing else arrives on.
+    /// A new, private queue.
     pub(super) fn new<C: ClientContext>(client: &Client<C>) -> Self {
         // SAFETY: the client is alive. The queue is ours, and given back when it is dropped.
         let queue = unsafe { bindings::rd_kafka_queue_new(client.native_ptr()) };
@@ -79,7 +79,7 @@ impl Queue {
 }
 
 impl Event {
-    /// Which question this answers, and what.
+    /// The request id and the committed offsets of a response.
     fn answer(&self) -> Result<(usize, Vec<Found>), Code> {
         let event = self.0.as_ptr();
         // SAFETY: the event is alive, and so is the one group that was asked for. On an event of

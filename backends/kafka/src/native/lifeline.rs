@@ -1,8 +1,8 @@
-//! Brokers named anew to a client that has lost all of them.
+//! Adds the bootstrap servers again when a client has lost all brokers.
 //!
-//! A cluster whose brokers have all hung says for a moment that it has none. librdkafka then drops every broker
-//! that it knows, those that it was started with too. Now and then it never looks for them again
-//! (confluentinc/librdkafka#5301), and tells nobody but its statistics.
+//! After all brokers have hung, a cluster briefly reports that it has none. librdkafka then drops
+//! every broker, including the bootstrap servers, and sometimes never reconnects
+//! (confluentinc/librdkafka#5301). Only its statistics show this.
 
 use std::ffi::{CStr, CString};
 
@@ -12,16 +12,16 @@ use rdkafka::client::{Client, ClientContext};
 use super::Event;
 use crate::config::Config;
 
-/// What a client is started with, and held by. For those that somebody polls all the time: others would keep
-/// their statistics for ever.
+/// A client's bootstrap servers. Only for clients that are polled continuously: otherwise
+/// statistics events accumulate.
 #[derive(Debug, Default)]
 pub(crate) struct Lifeline(CString);
 
-/// How often a client is looked at, in milliseconds.
+/// The statistics interval, in milliseconds.
 const LOOK_EVERY: &str = "5000";
 
 impl Lifeline {
-    /// Gives the configuration for a client that is to be held.
+    /// Returns `config` with statistics enabled, and the handler for them.
     pub(crate) fn tie(config: &Config) -> (Config, Self) {
         let mut config = config.clone();
         config.set("statistics.interval.ms", LOOK_EVERY);
@@ -31,12 +31,12 @@ impl Lifeline {
 
     /// Has an effect only if `config` came from [`tie`](Self::tie), which turns statistics on.
     pub(super) fn new(config: &Config) -> Self {
-        // A name with a zero byte finds no broker anyway.
+        // An address with a zero byte cannot resolve anyway.
         let brokers = CString::new(config.get("bootstrap.servers").unwrap_or_default());
         Self(brokers.unwrap_or_default())
     }
 
-    /// Holds the client whose event this is.
+    /// Checks `client` if `event` carries statistics.
     pub(crate) fn hold<C: ClientContext>(&self, client: &Client<C>, event: &Event) {
         // SAFETY: client and event are alive, and so are the statistics of an event that has some.
         unsafe {
@@ -48,7 +48,7 @@ impl Lifeline {
         }
     }
 
-    /// Names the brokers again to a client that knows none, neither by name nor from the cluster.
+    /// Adds the bootstrap servers if the statistics list no configured or learned broker.
     ///
     /// # Safety
     /// The client is alive.

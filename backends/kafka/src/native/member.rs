@@ -1,8 +1,8 @@
-//! A client that belongs to a group.
+//! A client that is a member of a consumer group.
 //!
-//! It is told what happens by callbacks, and not by events as all others are: only so does librdkafka give
-//! out many records at one time, which takes a fifth off what a record costs it. A callback writes down what
-//! it hears, in the thread that polls, and the [`Feed`] hands it on behind the records that came before.
+//! It uses callbacks instead of events, because only then does librdkafka return records in
+//! batches, which saves a fifth of its per-record cost. Callbacks run on the polling thread and
+//! enqueue their event, which the [`Feed`] returns after the records that preceded it.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
@@ -25,29 +25,29 @@ use super::{Feed, Kind, Lifeline, Queue, TopicId, millis, topic_ids};
 use crate::config::Config;
 use crate::oauth::Tokens;
 
-/// A member of a group. Dropping it leaves the group, which takes as long as its coordinator.
+/// Dropping it leaves the group, which blocks on the coordinator.
 pub(crate) struct GroupClient {
     client: Client<Ear>,
-    /// It has an instance id.
+    /// It has a `group.instance.id`.
     is_static: bool,
 }
 
-/// What a client knows of itself as a member of its group.
+/// A snapshot of the client's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
-    /// The name that its group has given to it: another one once it was given up, and none in between.
+    /// The member id. It is cleared on eviction, and a rejoin assigns a new one.
     pub(crate) name: Option<String>,
-    /// In which generation of the group it is.
+    /// The group generation.
     pub(crate) generation: Option<i32>,
-    /// The group has given its partitions away without asking.
+    /// The partitions were reassigned without a revocation.
     pub(crate) is_lost: bool,
 }
 
-/// What was said in callbacks, and not handed on yet.
+/// The context of a member's callbacks.
 #[derive(Default)]
 pub(super) struct Ear {
     heard: Mutex<VecDeque<Kind<'static>>>,
-    /// Nobody listens any more: the group is answered at once.
+    /// The client is closing, so the callback answers rebalances itself.
     deaf: AtomicBool,
     lifeline: Lifeline,
     tokens: Option<Arc<Tokens>>,
@@ -62,7 +62,7 @@ impl Context for Ear {
 }
 
 impl GroupClient {
-    /// Joins the group that `config` names, with these topics. What happens is told to the feed.
+    /// Joins the group that `config` names and subscribes to `topics`.
     pub(crate) fn join(config: &Config, topics: &[String]) -> KafkaResult<(Self, Feed)> {
         let (config, lifeline) = Lifeline::tie(config);
         let native = config.create_native_config()?;
@@ -75,7 +75,7 @@ impl GroupClient {
         }
         let ear = Ear { lifeline, tokens: config.tokens(), ..Ear::default() };
         let client = start(&config, native, RDKafkaType::RD_KAFKA_CONSUMER, ear)?;
-        // SAFETY: the client is alive. Everything that it says comes on one queue from here on.
+        // SAFETY: the client is alive. The call redirects the main queue to the consumer queue.
         unsafe { bindings::rd_kafka_poll_set_consumer(client.native_ptr()) };
         let is_static = config.get("group.instance.id").is_some_and(|id| !id.is_empty());
         let member = Self { client, is_static };
@@ -90,44 +90,44 @@ impl GroupClient {
         Ok((member, feed))
     }
 
-    /// Where a wait of the [`Feed`] can be ended. It must be gone before the client is.
+    /// A handle that can wake the [`Feed`]. Must be dropped before the client.
     pub(crate) fn queue(&self) -> Queue {
         // SAFETY: the client is alive; the call adds a reference, which the queue gives back.
         let queue = unsafe { bindings::rd_kafka_queue_get_consumer(self.native()) };
         Queue(NonNull::new(queue).expect("a client with a group has a queue"))
     }
 
-    /// Whether partitions are given and taken one by one, and not all at one time.
+    /// Whether rebalancing is incremental, as opposed to eager.
     pub(crate) fn is_incremental(&self) -> bool {
         // SAFETY: the client is alive; the answer is null or a text that is never freed.
         unsafe { is_incremental(self.native()) }
     }
 
-    /// Whether the group has given our partitions away without asking.
+    /// Whether the partitions were reassigned without a revocation.
     pub(crate) fn assignment_lost(&self) -> bool {
         // SAFETY: the client is alive.
         unsafe { bindings::rd_kafka_assignment_lost(self.native()) != 0 }
     }
 
-    /// Reads these, and nothing else.
+    /// Replaces the assignment.
     pub(crate) fn assign(&self, partitions: &TopicPartitionList) -> Result<(), Code> {
         // SAFETY: both are alive, and the list is copied.
         result(unsafe { bindings::rd_kafka_assign(self.native(), partitions.ptr()) })
     }
 
-    /// Reads nothing.
+    /// Clears the assignment.
     pub(crate) fn unassign(&self) -> Result<(), Code> {
         // SAFETY: the client is alive; no list stands for an empty one.
         result(unsafe { bindings::rd_kafka_assign(self.native(), ptr::null()) })
     }
 
-    /// Reads these as well.
+    /// Adds to the assignment.
     pub(crate) fn incremental_assign(&self, partitions: &TopicPartitionList) -> Result<(), Code> {
         // SAFETY: both are alive, and the list is copied; the error is ours.
         unsafe { outcome(bindings::rd_kafka_incremental_assign(self.native(), partitions.ptr())) }
     }
 
-    /// Reads these no more.
+    /// Removes from the assignment.
     pub(crate) fn incremental_unassign(&self, partitions: &TopicPartitionList) -> Result<(), Code> {
         // SAFETY: both are alive, and the list is copied; the error is ours.
         unsafe { outcome(bindings::rd_kafka_incremental_unassign(self.native(), partitions.ptr())) }
@@ -143,7 +143,8 @@ impl GroupClient {
         result(unsafe { bindings::rd_kafka_resume_partitions(self.native(), partitions.ptr()) })
     }
 
-    /// Sends a commit of `offsets`; its answer is told to the feed as [`Kind::Committed`] with the same `id`.
+    /// Commits asynchronously. The feed returns the response as [`Kind::Committed`] with the same
+    /// `id`.
     pub(crate) fn commit(&self, offsets: &TopicPartitionList, id: usize) -> Result<(), Code> {
         let queue = self.queue();
         // SAFETY: all are alive during the call, which copies the list and keeps the queue. The opaque
@@ -159,7 +160,7 @@ impl GroupClient {
         })
     }
 
-    /// Asks the coordinator what is committed of these, and writes it into the list.
+    /// Fills the list with the committed offsets. Blocks.
     pub(crate) fn committed(
         &self,
         partitions: &TopicPartitionList,
@@ -170,7 +171,7 @@ impl GroupClient {
         result(unsafe { code::rd_kafka_committed(self.native(), partitions.ptr(), millis) })
     }
 
-    /// The identities of these topics.
+    /// The ids of these topics.
     pub(crate) fn topic_ids(
         &self,
         names: &[&str],
@@ -179,7 +180,7 @@ impl GroupClient {
         topic_ids(&self.client, names, within)
     }
 
-    /// The first and the next offset of a partition.
+    /// A partition's low and high watermarks.
     pub(crate) fn watermarks(
         &self,
         topic: &str,
@@ -219,19 +220,19 @@ impl GroupClient {
         answered.map(|(at, _)| ((at.topic, at.partition), at.offset.unsigned_abs())).collect()
     }
 
-    /// All topics that a broker knows. Only the answer to the question for all of them lets librdkafka look anew at
-    /// those that it has subscribed to.
+    /// All topics that a broker knows. Only a request for all topics makes librdkafka re-evaluate
+    /// its subscription.
     pub(crate) fn topics(&self, within: Duration) -> KafkaResult<BTreeSet<String>> {
         let all = metadata(&self.client, None, within).map_err(KafkaError::MetadataFetch)?.topics;
         Ok(all.into_iter().filter_map(|(name, found)| found.is_ok().then_some(name)).collect())
     }
 
-    /// Why it does nothing any more, if that is so.
+    /// The error that has made the client unusable, if any.
     pub(crate) fn fatal_error(&self) -> Option<Code> {
         fatal_error(&self.client).map(|(code, _)| code)
     }
 
-    /// What it knows of itself as a member. librdkafka's own thread answers that at once.
+    /// The current membership. librdkafka's main thread answers without a broker request.
     pub(crate) fn view(&self) -> View {
         let mut view = View { is_lost: self.assignment_lost(), ..View::default() };
         // SAFETY: the client is alive. What it gives is ours, or null, and freed once; the name is copied before.
@@ -258,12 +259,12 @@ impl Drop for GroupClient {
         let ear = self.client.context();
         ear.deaf.store(true, Ordering::SeqCst);
         let unanswered = std::mem::take(&mut *ear.lock());
-        // SAFETY: the client is alive until this has returned. The group is left when the second call
-        // returns; where it fails, it misses us by itself.
+        // SAFETY: the client is alive until this returns. If closing fails, the session expires
+        // instead.
         unsafe {
             for kind in &unanswered {
                 match kind {
-                    // Whoever refuses an assignment joins again, and then cannot say that it leaves.
+                    // Refusing an assignment triggers a rejoin, which would block LeaveGroup.
                     Kind::Assign(_) if self.is_incremental() => {
                         let _ = self.incremental_assign(&TopicPartitionList::new());
                     }
@@ -271,9 +272,9 @@ impl Drop for GroupClient {
                     _ => {}
                 }
             }
-            // Whoever has no partition leaves without a word otherwise, and the group gives it some (librdkafka
-            // 2.16: under the classic protocols nothing but the end of an assignment sends that). One with an
-            // instance id is to be back soon, and must not leave.
+            // Without this, a member with no partitions sends no LeaveGroup and is assigned some
+            // (librdkafka 2.16, classic protocol). A static member is expected back and must not
+            // leave.
             if !self.is_static {
                 bindings::rd_kafka_unsubscribe(self.native());
             }
@@ -289,7 +290,7 @@ impl std::fmt::Debug for GroupClient {
 }
 
 impl Ear {
-    /// What was heard first.
+    /// Takes the oldest event.
     pub(super) fn next(&self) -> Option<Kind<'static>> {
         self.lock().pop_front()
     }
@@ -302,7 +303,7 @@ impl Ear {
 
 // ---- Callbacks -------------------------------------------------------------------------------
 
-/// Writes down what was said, and ends the wait of whoever polls: it would go on until a record comes.
+/// Enqueues an event and wakes the poll, which would otherwise wait for a record.
 ///
 /// # Safety
 /// `client` is a client whose context is an [`Ear`].
@@ -317,7 +318,7 @@ unsafe fn hear(client: *mut bindings::rd_kafka_t, kind: Kind<'static>) {
     }
 }
 
-/// The group gives partitions, or takes them away, and waits for an answer.
+/// The rebalance callback. The poll thread answers later.
 unsafe extern "C" fn rebalance(
     client: *mut bindings::rd_kafka_t,
     code: rd_kafka_resp_err_t,
@@ -337,7 +338,7 @@ unsafe extern "C" fn rebalance(
     }
 }
 
-/// A commit is answered.
+/// The commit callback.
 unsafe extern "C" fn committed(
     client: *mut bindings::rd_kafka_t,
     code: RawCode,
@@ -348,7 +349,7 @@ unsafe extern "C" fn committed(
     unsafe { hear(client, Kind::Committed(id.addr(), places(partitions), result(code))) }
 }
 
-/// Something failed, in no partition.
+/// The error callback, for errors that concern no partition.
 unsafe extern "C" fn failed(
     client: *mut bindings::rd_kafka_t,
     code: c_int,
@@ -362,7 +363,7 @@ unsafe extern "C" fn failed(
     }
 }
 
-/// There are statistics.
+/// The statistics callback.
 unsafe extern "C" fn counted(
     client: *mut bindings::rd_kafka_t,
     statistics: *mut c_char,
@@ -375,13 +376,13 @@ unsafe extern "C" fn counted(
     0
 }
 
-/// Tells the group that nothing is read any more.
+/// Answers a rebalance by unassigning everything.
 ///
 /// # Safety
 /// The client is alive.
 unsafe fn answer(client: *mut bindings::rd_kafka_t) {
-    // SAFETY: promised by the caller; the list is ours, and freed once. Nobody could do anything about an
-    // error: the client is about to end.
+    // SAFETY: guaranteed by the caller; the list is freed once. Errors are ignored, because the
+    // client is closing.
     unsafe {
         if !is_incremental(client) {
             bindings::rd_kafka_assign(client, ptr::null());

@@ -1,4 +1,4 @@
-//! A record as librdkafka lends it, and the copy that we keep.
+//! A record borrowed from librdkafka, and its conversion to an owned [`Record`].
 
 use std::ffi::{CStr, c_void};
 use std::{ptr, slice};
@@ -10,7 +10,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::time::reveal;
 
-/// A record that lives as long as what it was handed out by: its event, or the next call of its feed.
+/// Valid until its event is dropped, or until the next call on its feed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Message<'a>(&'a bindings::rd_kafka_message_t);
 
@@ -22,7 +22,8 @@ impl<'a> Message<'a> {
         Self(message)
     }
 
-    /// A number that is the same for all records of one topic, as long as its consumer lives.
+    /// The address of the topic handle, which is the same for all records while the topic is
+    /// fetched.
     pub(crate) fn topic_id(self) -> usize {
         self.0.rkt.addr()
     }
@@ -42,7 +43,7 @@ impl<'a> Message<'a> {
         self.0.offset
     }
 
-    /// Which leader of the partition has written it; below zero if nobody knows.
+    /// The leader epoch of the record's batch; negative if unknown.
     pub(crate) fn writer(self) -> i32 {
         // SAFETY: the message is alive.
         unsafe { bindings::rd_kafka_message_leader_epoch(self.0) }
@@ -62,8 +63,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// A copy of key, payload and headers. `join` copies key and payload into one buffer, one behind the
-    /// other.
+    /// Copies key, payload and headers. `join` concatenates key and payload in one buffer.
     pub(crate) fn copy(self, join: impl FnOnce(&[u8], &[u8]) -> Bytes) -> Record {
         // SAFETY: the lengths are those of the buffers, which live as long as the message.
         let (key, payload) =

@@ -1,7 +1,7 @@
-//! What the safe wrapper leaves out: the offset at which a partition ended, many records at a time, which
-//! commit an answer belongs to, and a way to end a wait from another thread.
+//! Direct calls to librdkafka, for what the `rdkafka` wrapper omits: EOF offsets, batch polling,
+//! commit ids, unchecked error codes, and waking a poll from another thread.
 //!
-//! All `unsafe` of this crate lies here.
+//! All `unsafe` code of this crate is here.
 
 #![expect(unsafe_code, reason = "calls into librdkafka; each is argued where it stands")]
 
@@ -43,9 +43,9 @@ pub(crate) use queue::Queue;
 pub(crate) use simple_group::is_simple_group;
 pub(crate) use topics::{TopicId, topic_ids};
 
-/// The broker that answers for administration, as the cluster's first answer named it.
+/// The controller's broker id, from cached metadata.
 pub(crate) fn controller<C: ClientContext>(client: &Client<C>) -> i32 {
-    // SAFETY: the client is alive. The call answers at once, below zero if nobody was named.
+    // SAFETY: the client is alive. The call does not block, and returns -1 without a controller.
     unsafe { bindings::rd_kafka_controllerid(client.native_ptr(), 0) }
 }
 

@@ -1,10 +1,10 @@
-//! Where librdkafka itself sends a key: for tests of our routers.
+//! Tests the routers against librdkafka's partitioners.
 
 use std::ptr;
 
 use rdkafka::bindings;
 
-/// Those that we have a router for.
+/// The partitioners that have a router.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Partitioner {
     Murmur2,
@@ -19,6 +19,6 @@ pub(crate) fn librdkafka_routes(partitioner: Partitioner, key: &[u8], partitions
         Partitioner::Fnv1a => bindings::rd_kafka_msg_partitioner_fnv1a,
     };
     let none = ptr::null_mut();
-    // SAFETY: the key lies there; these partitioners look at nothing else.
+    // SAFETY: the key is alive, and these partitioners use no other pointer.
     unsafe { route(none, key.as_ptr().cast(), key.len(), partitions, none.cast(), none.cast()) }
 }

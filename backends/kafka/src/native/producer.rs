@@ -1,4 +1,4 @@
-//! Records into a producer, and what it reports of each.
+//! A librdkafka producer, and its delivery reports.
 
 use std::ffi::{c_char, c_int, c_void};
 use std::ptr;
@@ -24,7 +24,7 @@ use crate::oauth::Tokens;
 
 /// A client that sends records to one topic.
 pub(crate) struct Producer {
-    // Fields are dropped in this order: what refers to the client goes before it.
+    // Fields drop in order, and those that refer to the client must go first.
     topic: Topic,
     queue: Queue,
     client: Client<Shared>,
@@ -43,13 +43,12 @@ struct Shared {
 /// How long a dropped producer waits for the reports of purged records.
 const PURGE_WITHIN: Duration = Duration::from_secs(5);
 
-/// What became of a record.
+/// The outcome of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
     /// The in-sync replicas have it, at this offset.
     Stored(Offset),
-    /// They have it, but nobody knows where: a retry came so late that the broker only remembered
-    /// having the record.
+    /// It is stored at an unknown offset: a late retry was acknowledged as a duplicate.
     Somewhere,
     /// It was certainly not written.
     Refused(Code),
@@ -81,9 +80,7 @@ impl Producer {
         Ok(Self { topic, queue, client, lifeline, auth_failure: OnceLock::new() })
     }
 
-    /// Takes a record, behind all that were taken before. It is reported once, through
-    /// [`poll`](Self::poll); until then `letter` must not let go of its record, because the payload
-    /// is sent from where it lies.
+    /// Enqueues a record after all earlier ones. [`poll`](Self::poll) reports it exactly once.
     pub(crate) fn send(&self, letter: &Arc<Letter>) -> Result<(), Code> {
         letter.requests_before.store(self.requests(), Ordering::Relaxed);
         letter.lend(|partition, record, millis| {
@@ -92,10 +89,9 @@ impl Producer {
             let (value, value_len) = parts(record.payload().map(|payload| &payload[..]));
             let (key, key_len) = parts(record.key().map(|key| &key.as_bytes()[..]));
             let opaque = Arc::into_raw(Arc::clone(letter)).cast_mut().cast::<c_void>();
-            // SAFETY: client and topic are alive. Key and headers are copied or taken over, the
-            // payload lies still until the report: `letter` keeps its record until then, and the
-            // reference in `opaque` keeps `letter`. The types of the arguments are those that
-            // their tags name.
+            // SAFETY: client and topic are alive. Key and headers are copied or taken over. The
+            // payload is not copied: `Outgoing` keeps it in place until the report, and `opaque`
+            // holds a reference. The arguments have the types that their tags name.
             let code = unsafe {
                 code::rd_kafka_producev(
                     self.client.native_ptr(),
@@ -124,7 +120,8 @@ impl Producer {
                     Ok(())
                 }
                 code => {
-                    // SAFETY: the record was not taken, so nobody else has this reference.
+                    // SAFETY: the record was not enqueued, so librdkafka does not hold this
+                    // reference.
                     drop(unsafe { Arc::from_raw(opaque.cast_const().cast::<Letter>()) });
                     Err(code)
                 }
@@ -132,8 +129,7 @@ impl Producer {
         })
     }
 
-    /// Waits for reports, at most for `timeout` and until [`wake`](Self::wake), and gives them to
-    /// `each`.
+    /// Waits up to `timeout`, or until [`wake`](Self::wake), and passes delivery reports to `each`.
     pub(crate) fn poll(&self, timeout: Duration, mut each: impl FnMut(Arc<Letter>, Report)) {
         let Some(event) = self.queue.poll(timeout) else { return };
         self.lifeline.hold(&self.client, &event);
@@ -145,8 +141,8 @@ impl Producer {
                 self.auth_failure.get_or_init(|| (code, reason));
             }
         }
-        // An event tells of one batch. librdkafka counts on from the offset of its first record, even
-        // if that is none (-1): then the others' are none either, though they look like it.
+        // An event covers one batch. librdkafka counts up from the first record's offset even if
+        // that is -1, so the later offsets are then invalid too.
         let mut placed = None;
         event.reports(|message| {
             // SAFETY: every record of this client was given a reference in `send`, which is taken
@@ -158,7 +154,7 @@ impl Producer {
         });
     }
 
-    /// Ends a wait in [`poll`](Self::poll), or the next one.
+    /// Interrupts the current or next wait in [`poll`](Self::poll).
     pub(crate) fn wake(&self) {
         self.queue.wake();
     }
@@ -169,27 +165,27 @@ impl Producer {
         unsafe { bindings::rd_kafka_outq_len(self.client.native_ptr()) == 0 }
     }
 
-    /// Sends now what still waits for company.
+    /// Sends lingering records now.
     pub(crate) fn hurry(&self) {
-        // SAFETY: the client is alive. It waits 10 ms at the most, for that long nothing lingers.
-        // Whether all is sent is seen from the reports.
+        // SAFETY: the client is alive. The call blocks for 10 ms at most; reports show what was
+        // sent.
         let _ = unsafe { bindings::rd_kafka_flush(self.client.native_ptr(), 10) };
     }
 
-    /// Reports now what waits in the queues: a client that has ended may keep a record that came at that very
-    /// moment, and would report it after minutes.
+    /// Fails the queued records now. A record that was enqueued during a fatal error would
+    /// otherwise wait for the delivery timeout.
     pub(crate) fn give_up_queued(&self) {
         let what = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_NON_BLOCKING;
         // SAFETY: the client is alive. What is purged is reported like anything else.
         let _ = unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), what) };
     }
 
-    /// Looks at the topic again: partitions may have been added.
+    /// Refreshes the topic's metadata, to learn of added partitions.
     pub(crate) fn learn(&self, topic: &str, timeout: Duration) -> KafkaResult<()> {
         metadata(&self.client, Some(topic), timeout).map(drop).map_err(KafkaError::MetadataFetch)
     }
 
-    /// Why this client will never send anything again, if so.
+    /// The error that has made this client unusable, if any.
     pub(crate) fn fatal(&self) -> Option<(Code, String)> {
         fatal_error(&self.client).or_else(|| self.auth_failure.get().cloned())
     }
@@ -295,7 +291,7 @@ unsafe extern "C" fn sent(
     rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
 }
 
-/// Headers as librdkafka has them; null for none.
+/// An owned librdkafka header list; null if empty.
 struct HeaderList(*mut bindings::rd_kafka_headers_t);
 
 impl HeaderList {
@@ -325,7 +321,7 @@ impl HeaderList {
         Ok(list)
     }
 
-    /// The record has them now.
+    /// librdkafka has taken ownership.
     const fn taken(self) {
         std::mem::forget(self);
     }
@@ -334,7 +330,7 @@ impl HeaderList {
 impl Drop for HeaderList {
     fn drop(&mut self) {
         if !self.0.is_null() {
-            // SAFETY: nobody took the list.
+            // SAFETY: the list is still owned here.
             unsafe { bindings::rd_kafka_headers_destroy(self.0) }
         }
     }

@@ -1,4 +1,4 @@
-//! The queue on which a consumer is told everything.
+//! A handle to a librdkafka event queue.
 
 use std::ptr::NonNull;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use rdkafka::client::{Client, ClientContext};
 
 use super::{Consumer, Event};
 
-/// A reference to the queue of one consumer. It must be gone before the consumer is.
+/// Must be dropped before its client.
 #[derive(Debug)]
 pub(crate) struct Queue(pub(super) NonNull<bindings::rd_kafka_queue_t>);
 
@@ -18,7 +18,7 @@ unsafe impl Send for Queue {}
 unsafe impl Sync for Queue {}
 
 impl Queue {
-    /// The queue of a consumer that has a group; `None` without one.
+    /// The queue of fetched records. The client must have a `group.id`.
     pub(crate) fn of(consumer: &Consumer) -> Option<Self> {
         let client = consumer.client().native_ptr();
         // SAFETY: the client lives as long as `consumer`; the call adds a reference, which `drop`
@@ -40,7 +40,7 @@ impl Queue {
         Event::new(unsafe { bindings::rd_kafka_queue_poll(self.0.as_ptr(), millis) })
     }
 
-    /// Ends a wait in [`poll`](Self::poll), or the next one.
+    /// Interrupts the current or next wait in [`poll`](Self::poll).
     pub(crate) fn wake(&self) {
         // SAFETY: the queue is alive, and this is no signal handler.
         unsafe { bindings::rd_kafka_queue_yield(self.0.as_ptr()) }
@@ -49,7 +49,7 @@ impl Queue {
 
 impl Drop for Queue {
     fn drop(&mut self) {
-        // SAFETY: the reference that `of` took is given back once.
+        // SAFETY: this handle's reference is released once.
         unsafe { bindings::rd_kafka_queue_destroy(self.0.as_ptr()) }
     }
 }

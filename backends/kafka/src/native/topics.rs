@@ -1,4 +1,4 @@
-//! Which topic is meant by a name.
+//! Looks up topic ids.
 
 use std::collections::HashMap;
 use std::ffi::CString;
@@ -12,23 +12,23 @@ use super::client::metadata;
 use super::event::{result, text};
 use super::{Event, Queue, code};
 
-/// A topic for as long as it lives: one that is made anew under the same name has another. As many bits of
-/// Kafka's own, which are random, as are enough against chance.
+/// A 32-bit digest of Kafka's random topic id. A recreated topic has a different one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TopicId(pub(crate) u32);
 
-/// The identities of these topics, of which brokers before Kafka 2.8 have none. One that they do not know is not
-/// among them.
+/// The ids of these topics; `None` before Kafka 2.8. Topics that the broker does not know are left
+/// out.
 pub(crate) fn topic_ids<C: ClientContext>(
     client: &Client<C>,
     names: &[&str],
     within: Duration,
 ) -> Result<HashMap<String, Option<TopicId>>, Code> {
-    // Left to itself the question goes to the controller, and there may be none for a while. Who has answered is there.
+    // By default the request goes to the controller, which may be absent. Use a broker that just
+    // responded.
     let deadline = Instant::now() + within;
     let ask = || metadata(client, names.first().copied(), within);
     let metadata = match ask()? {
-        // The first connection of a client has no number, and gives way to one that has.
+        // A bootstrap connection has no broker id; the second request uses one that has.
         first if first.origin < 0 => ask()?,
         answer => answer,
     };

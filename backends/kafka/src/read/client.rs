@@ -1,4 +1,4 @@
-//! A client that reads from given places: it is assigned by hand, and a member of nothing.
+//! A consumer with manually assigned partitions, for reads and offset queries.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::inquiry::may_ask_again;
 use crate::native::{Consumer, Event, Lifeline, Queue};
 
 pub(super) struct Client {
-    // Dropped in this order: the queue must be gone before the consumer is.
+    // Fields drop in order, and the queue must go before the consumer.
     queue: Queue,
     consumer: Consumer,
     topic: String,
@@ -22,12 +22,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// With these properties, where the user has not chosen others.
+    /// The user's properties override `defaults`.
     pub(super) fn new(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<Self, Error> {
         Self::start(options, &config(options, defaults))
     }
 
-    /// One that is polled all the time.
+    /// A client that will be polled continuously.
     pub(super) fn watching(options: &KafkaOptions) -> Result<Self, Error> {
         Self::start(options, &Lifeline::tie(&config(options, &[])).0)
     }
@@ -40,7 +40,7 @@ impl Client {
         Ok(Self { queue, consumer, topic, patience: options.connect_within })
     }
 
-    /// Reads on from these places, and from nowhere else. What was fetched before is forgotten.
+    /// Replaces the assignment and discards prefetched records.
     pub(super) fn assign(
         &self,
         places: impl IntoIterator<Item = (Partition, Offset)>,
@@ -68,13 +68,13 @@ impl Client {
         self.consumer.last_failure()
     }
 
-    /// When a wait for the brokers that begins now has taken too long.
+    /// The deadline for a request that starts now.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.patience
     }
 
-    /// One offset for each of these partitions. The end is that of the last committed transaction,
-    /// or what `isolation.level` makes of it.
+    /// The offset at `at` in each partition. With `read_committed`, the end is the last stable
+    /// offset.
     pub(super) fn ends(
         &self,
         partitions: &[Partition],
@@ -84,7 +84,7 @@ impl Client {
         let asked = match at {
             Position::Earliest => KafkaOffset::Beginning,
             Position::End => KafkaOffset::End,
-            // Below zero lie Kafka's special places, not times.
+            // Kafka uses negative timestamps for special positions.
             Position::Time(time) if time <= Timestamp::from_millis(0) => KafkaOffset::Beginning,
             Position::Time(time) => KafkaOffset::Offset(time.as_millis()),
             _ => return Err(Error::new(ErrorKind::Unsupported, operation())),
@@ -109,7 +109,7 @@ impl Client {
                 Ok(answers) => break answers,
                 Err(cause) if is_young(&cause) => match self.knows_topic() {
                     Ok(true) if may_ask_again(deadline) => {}
-                    // Brokers have told of these partitions, so they are not gone: an outage came between.
+                    // The topic exists, so this is an outage or stale metadata.
                     Ok(true) => {
                         let error = Error::new(ErrorKind::Unavailable, operation());
                         return Err(error.with_hint(
@@ -126,7 +126,7 @@ impl Client {
         for (partition, answer) in partitions.iter().zip(answers) {
             ends.push(match answer {
                 KafkaOffset::Offset(offset) => Offset::new(u64::try_from(offset).unwrap_or(0)),
-                // Nothing is that late.
+                // No record is that recent.
                 KafkaOffset::End if matches!(at, Position::Time(_)) => {
                     self.ends(&[*partition], Position::End)?[0]
                 }
@@ -142,7 +142,7 @@ impl Client {
         Ok(ends)
     }
 
-    /// Asks the brokers, from which this client learns of new partitions too.
+    /// Fetches metadata, which also tells this client of new partitions.
     fn knows_topic(&self) -> KafkaResult<bool> {
         let metadata = self.consumer.fetch_metadata(Some(&self.topic), self.patience)?;
         Ok(metadata.topics.iter().any(|(name, found)| *name == self.topic && found.is_ok()))
@@ -151,7 +151,7 @@ impl Client {
 
 pub(super) fn config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Config {
     let fixed = [
-        // librdkafka assigns nothing without one. Nobody joins it, nothing is committed to it.
+        // librdkafka requires one to assign partitions. The group is never joined or committed to.
         ("group.id", "procession-reader"),
         ("enable.auto.commit", "false"),
         ("enable.auto.offset.store", "false"),
@@ -161,8 +161,7 @@ pub(super) fn config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Confi
     options.settings.client(defaults, &fixed)
 }
 
-/// What is said of a partition that was just added: one broker has told us of it, others and this
-/// client hear of it a moment later.
+/// Errors for a partition that was just added, while its metadata propagates.
 fn is_young(cause: &KafkaError) -> bool {
     matches!(
         cause.rdkafka_error_code(),

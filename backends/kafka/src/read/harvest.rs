@@ -1,10 +1,10 @@
-//! What one read has gathered so far: budgets, gaps, ends. Pure.
+//! Collects the records of one read within its budgets. No I/O.
 
 use std::collections::HashMap;
 
 use procession_core::{Budget, Chunk, Offset, Partition, Stored, Want};
 
-/// The answer to a read, as it grows.
+/// The result of a read in progress.
 #[derive(Debug)]
 pub(super) struct Harvest {
     rows: Vec<Row>,
@@ -26,7 +26,7 @@ struct Row {
 }
 
 impl Harvest {
-    /// For wants that begin below the `end` beside them.
+    /// Each want must begin below the end offset that it is paired with.
     pub(super) fn new(wants: impl IntoIterator<Item = (Want, Offset)>, max: Budget) -> Self {
         let rows = wants.into_iter().map(|(want, end)| {
             let Want { partition, from, max } = want;
@@ -38,23 +38,23 @@ impl Harvest {
         Self { rows, open, left: max, records: 0 }
     }
 
-    /// Whether nothing more is to be had, or taken.
+    /// Whether every partition has reached its end or a budget.
     pub(super) fn is_done(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Whether there is a record, so that nobody need wait for more.
+    /// Whether the read can return without waiting.
     pub(super) const fn has_records(&self) -> bool {
         self.records > 0
     }
 
-    /// Whether a record of `partition` would still be looked at.
+    /// Whether `partition` accepts more records.
     pub(super) fn is_open(&self, partition: Partition) -> bool {
         self.open.contains_key(&partition)
     }
 
-    /// The next record of its partition: taken, unless it goes over a budget. Then its partition is
-    /// done. A first record may go over its own, and over the whole one if it is the first of all.
+    /// Adds a record, or closes its partition if it exceeds a budget. A partition's first record
+    /// may exceed that partition's budget, and the very first record the total.
     pub(super) fn offer(&mut self, partition: Partition, stored: Stored) {
         let Some(row) = self.open.get(&partition).map(|index| &mut self.rows[*index]) else {
             return;
@@ -78,7 +78,7 @@ impl Harvest {
         }
     }
 
-    /// Nothing lies in `partition` between its last record and `next`, and nothing more is there.
+    /// The partition has reached EOF at `next`.
     pub(super) fn ended(&mut self, partition: Partition, next: Offset) {
         if let Some(index) = self.open.remove(&partition) {
             let chunk = &mut self.rows[index].chunk;
@@ -86,7 +86,7 @@ impl Harvest {
         }
     }
 
-    /// What was found: records, or at least a gap.
+    /// The chunks that advanced, by records or by a gap.
     pub(super) fn into_chunks(self) -> Vec<Chunk> {
         let found = |row: &Row| row.chunk.next > row.from;
         self.rows.into_iter().filter(found).map(|row| row.chunk).collect()

@@ -1,4 +1,4 @@
-//! How far each partition is known to be readable, and who waits for more.
+//! The known end offset of each partition, and the tasks that wait for one to advance.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use procession_core::{Error, Offset, Partition, Version};
 
-/// Shared by the readers, who see ends when they ask, and the watch, which sees them move.
+/// Updated by reads, which query ends, and by the watch thread, which sees them advance.
 #[derive(Debug)]
 pub(crate) struct Horizon(Mutex<State>);
 
@@ -19,15 +19,15 @@ struct State {
     /// One waker per live waiter: each removes its own when it is dropped.
     waiting: BTreeMap<u64, Waker>,
     last: u64,
-    /// A thread watches the ends.
+    /// The watch thread is running.
     watched: bool,
-    /// Why none does, for those who wait.
+    /// Why the watch thread ended.
     failed: Option<Error>,
     closed: bool,
 }
 
 impl Horizon {
-    /// Nothing is known yet, so the first look at a partition that is not empty is a change.
+    /// All ends start at zero, so the first query of a non-empty partition counts as a change.
     pub(crate) fn new(partitions: usize) -> Self {
         Self(Mutex::new(State {
             ends: vec![Offset::ZERO; partitions],
@@ -69,7 +69,7 @@ impl Horizon {
         waiting.into_values().for_each(Waker::wake);
     }
 
-    /// The watch has ended with an error; the next waiter starts another.
+    /// The watch thread failed. Current waiters get the error; the next one starts a new thread.
     pub(super) fn fail(&self, error: Error) {
         let mut state = self.lock();
         state.failed = Some(error);
@@ -83,19 +83,19 @@ impl Horizon {
         !self.lock().waiting.is_empty()
     }
 
-    /// Whether the caller must start the watch.
+    /// Marks the watch thread as running, and returns whether the caller must spawn it.
     pub(super) fn must_be_watched(&self) -> bool {
         !std::mem::replace(&mut self.lock().watched, true)
     }
 
-    /// The watch ends here, unless somebody waits.
+    /// Marks the watch thread as stopped and returns `true`, unless there are waiters.
     pub(super) fn may_be_left(&self) -> bool {
         let mut state = self.lock();
         state.watched = !state.waiting.is_empty();
         !state.watched
     }
 
-    /// The log is gone, and with it all who waited.
+    /// The log was dropped, so the watch thread must stop.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
     }
@@ -126,7 +126,7 @@ impl Future for Changed<'_> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let horizon = self.horizon;
-        // Looking and registering are one step under the lock: no change falls in between.
+        // Check and register under one lock, so that no change is missed.
         let mut state = horizon.lock();
         if state.version > self.seen.0 {
             return Poll::Ready(Ok(Version(state.version)));

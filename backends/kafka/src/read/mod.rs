@@ -1,9 +1,9 @@
-//! Reading at any place, without a group: each read assigns a client, gathers, and lets go again.
+//! Reading at any offset without a consumer group. Each read assigns, fetches and unassigns.
 //!
 //! ```text
-//!  read, ends ──> Reader ──> Client ──> brokers     a thread that waits for questions
-//!  changed ──> Horizon <── watch <── Client         a thread while anybody waits
-//!  writers ──> a client of its own                  after an outage, whether a log was cut
+//!  read, ends ──> Reader ──> Client ──> brokers   one thread, which runs jobs in order
+//!  changed ──> EndOffsets <── watch <── Client    one thread while there are waiters
+//!  leader_epochs ──> a temporary client           detects truncation after an outage
 //! ```
 
 mod client;
@@ -36,19 +36,19 @@ use harvest::Harvest;
 use horizon::Horizon;
 pub(crate) use writers::{Place, writers};
 
-/// The places that no group keeps: reads what it is told to.
+/// Serves the reads and offset queries of one log.
 pub(crate) struct Reader {
     options: KafkaOptions,
     horizon: Arc<Horizon>,
-    /// To the thread that owns the client, once there is one.
+    /// The reader thread's queue, once it has started.
     jobs: Mutex<Option<Sender<Job>>>,
 }
 
-/// Says whether the client had an answer.
+/// Returns whether the client is still usable.
 type Job = Box<dyn FnOnce(Result<&Client, Error>) -> bool + Send>;
 
-/// How long a client is kept for the next question. Nobody polls it meanwhile, and it would keep all that it hears of
-/// brokers that are away.
+/// How long an idle client is kept. It is not polled meanwhile, so connection errors would
+/// accumulate.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a read of several partitions waits for the next record. Their fetches start one after another, and
@@ -84,7 +84,7 @@ impl Reader {
         self.ask(move |client| read(client, &horizon, &info, &wants, max)).await
     }
 
-    /// One offset for each partition that `look` finds; it may block.
+    /// The offset at `at` in every partition. `refresh` runs on the reader thread and may block.
     pub(crate) async fn ends(
         &self,
         look: impl FnOnce() -> Result<Arc<LogInfo>, Error> + Send + 'static,
@@ -102,8 +102,8 @@ impl Reader {
         .await
     }
 
-    /// The same of one partition, if `look` finds it. Whoever asks has heard of it, perhaps from a group whose
-    /// broker knows more than the one that answers here: that one has time to learn of it.
+    /// The offset at `at` in one partition, if it exists. The caller may know the partition from a
+    /// broker with newer metadata, so `refresh` is retried until the deadline.
     pub(crate) async fn end(
         &self,
         look: impl Fn() -> Result<Arc<LogInfo>, Error> + Send + 'static,
@@ -133,7 +133,8 @@ impl Reader {
         let mut changed = pin!(self.horizon.changed(seen));
         poll_fn(|cx| {
             let polled = changed.as_mut().poll(cx);
-            // Registered first: a watch that ends now has seen us, or we start the next one.
+            // Registered first, so a stopping watch thread either sees this waiter or is replaced
+            // here.
             if polled.is_pending() && self.horizon.must_be_watched() {
                 watch::start(&self.options, &self.horizon);
             }
@@ -142,7 +143,7 @@ impl Reader {
         .await
     }
 
-    /// Asks on the thread that owns the client; starts it if need be.
+    /// Runs `request` on the reader thread, starting that if necessary.
     async fn ask<T: Send + 'static>(
         &self,
         question: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
@@ -152,7 +153,7 @@ impl Reader {
             let answer = client.and_then(question);
             let silence = [ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Denied];
             let answered = !answer.as_ref().is_err_and(|error| silence.contains(&error.kind()));
-            // Nobody listens if the future was dropped.
+            // The future may have been dropped.
             drop(tell.send(answer));
             answered
         };
@@ -193,7 +194,7 @@ impl Reader {
                         Err(error) => job(Err(error)),
                     },
                 };
-                // It may have lost its brokers for good (see `native::Lifeline`).
+                // The client may never reconnect (see `native::Rebootstrap`).
                 if !answered {
                     client = None;
                 }
@@ -201,7 +202,7 @@ impl Reader {
         };
         let thread = thread::Builder::new().name("procession-kafka-read".to_owned());
         thread.spawn(serve).map_err(|e| self.gone(&format!("no thread could be started ({e})")))?;
-        // The thread has just begun to listen.
+        // The receiver is alive: the thread has just started.
         let _ = sender.send(job);
         *jobs = Some(sender);
         Ok(())
@@ -234,7 +235,7 @@ fn read(
     if let Some(want) = wants.iter().find(|w| w.partition.get() >= info.partitions.get()) {
         return Err(refused(want, ErrorKind::NotFound));
     }
-    // Only who reads beyond the known end needs to ask where it is now.
+    // Query the end only for reads at or beyond the known one.
     let ahead = |want: &&Want| want.from >= horizon.end(want.partition);
     let unsure: Vec<_> = wants.iter().filter(ahead).map(|want| want.partition).collect();
     if !unsure.is_empty() {
@@ -258,9 +259,9 @@ fn read(
     Ok(harvest?.into_chunks())
 }
 
-/// Why a read came to nothing.
+/// Why a fetch failed.
 enum Lost {
-    /// The offset is not there.
+    /// The offset is out of range in this partition.
     Place(Partition),
     Error(Error),
 }
@@ -278,7 +279,7 @@ fn gather(
     let deadline = client.deadline();
     let mut trouble = None;
     while !harvest.is_done() {
-        // Once there are records, only what arrives promptly is taken along.
+        // Once there are records, add only those that arrive promptly.
         let patience = match harvest.has_records() {
             true if wants.len() > 1 => LINGER,
             true => Duration::ZERO,
@@ -332,7 +333,7 @@ fn gather(
     Ok(harvest)
 }
 
-/// On which side of the log the lost place lies.
+/// Determines whether an out-of-range offset is below or above the log.
 fn judge(
     client: &Client,
     wants: &[(Want, Offset)],
@@ -344,13 +345,13 @@ fn judge(
     };
     match client.ends(&[partition], Position::Earliest) {
         Ok(earliest) if want.from < earliest[0] => refused(want, ErrorKind::Trimmed),
-        // It was there a moment ago: a replica with less has taken over, or the topic is a new one.
+        // The offset existed a moment ago: the log was truncated or the topic recreated.
         Ok(_) => refused(want, ErrorKind::NotYetWritten),
         Err(error) => error,
     }
 }
 
-/// A copy, with what Kafka knows of its place.
+/// Copies a fetched record.
 fn stored(message: Message<'_>, info: &LogInfo) -> Stored {
     let record = message.copy(join);
     Stored {

@@ -1,5 +1,5 @@
-//! Seeing the ends move: a client that waits at the end of every partition, as long as anybody
-//! wants to know. It takes in what comes there, as its own copy of the traffic.
+//! The watch thread: fetches at the end of every partition while `changed` has waiters. It receives
+//! and discards a copy of all new records.
 
 use std::sync::Arc;
 use std::thread;
@@ -13,10 +13,10 @@ use crate::KafkaOptions;
 use crate::errors::kind_of;
 use crate::native::Kind;
 
-/// How long the watch goes on when nobody waits: starting it costs a connection.
+/// How long the thread keeps running without waiters, since restarting costs a connection.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Watches on a thread of its own. Whoever waits is told if that fails.
+/// Spawns the watch thread. Failures are passed to the waiters.
 pub(super) fn start(options: &KafkaOptions, horizon: &Arc<Horizon>) {
     let (options, watched) = (options.clone(), Arc::clone(horizon));
     let watch = move || {
@@ -51,7 +51,7 @@ fn watch(options: &KafkaOptions, horizon: &Horizon) -> Result<(), Error> {
             }
             Err(error) => return Err(error),
         }
-        // Until partitions are added, or a place is lost.
+        // Reassign when partitions are added or a fetch fails.
         while horizon.partitions() == count {
             let event = client.poll(Duration::from_secs(1));
             if horizon.is_closed() {

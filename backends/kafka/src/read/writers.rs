@@ -1,4 +1,4 @@
-//! Which leader of its partition has written a record.
+//! Looks up the leader epochs of records, to detect log truncation.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,13 +11,12 @@ use super::client::config;
 use crate::KafkaOptions;
 use crate::native::{Consumer, Kind, Queue};
 
-/// A partition by its topic and number.
+/// A topic name and partition number.
 pub(crate) type Place = (String, i32);
 
-/// The leaders that have written the records at these places. Those that are not there any more, or that nobody
-/// answers for in time, are left out.
+/// The leader epoch of the record at each offset. Records that are gone or time out are left out.
 ///
-/// Where two states of a log have a record of the same leader at the same place, they are the same up to there.
+/// If a record still has the same leader epoch, the log is unchanged up to that offset.
 pub(crate) fn writers(
     options: &KafkaOptions,
     mut records: HashMap<Place, Offset>,
@@ -37,7 +36,7 @@ pub(crate) fn writers(
         let Some(event) = queue.poll(deadline.saturating_duration_since(Instant::now())) else {
             break;
         };
-        // The first that comes of a partition is the record, or says that it is gone.
+        // A partition's first event is either the record or shows that it is gone.
         match event.kind() {
             Kind::Message(message) => {
                 let place = (message.topic().to_owned(), message.partition());

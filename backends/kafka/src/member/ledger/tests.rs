@@ -11,7 +11,7 @@ fn epoch(number: u64) -> Epoch {
     Epoch::new(number).unwrap()
 }
 
-/// A ledger in which these partitions are claimed, each under the epoch 5.
+/// A tracker in which these partitions are claimed under epoch 5.
 fn claimed(partitions: &[u32], now: Instant) -> Ledger {
     let mut ledger = Ledger::default();
     let raises = partitions.iter().map(|number| {
@@ -83,7 +83,7 @@ fn what_is_lost_while_a_commit_is_under_way_is_unknown_at_once_and_the_rest_wait
     let (id, _) = ledger.commit(ask, now).unwrap();
     ledger.lost(&[partition(0)]);
     assert_eq!(words(answered), ["unknown"]);
-    // Too late, and nobody is told anything else.
+    // A late response changes nothing.
     ledger.answered(id, |_| Ok(()), now);
     let (ask, answered) = commit(&[(0, 5)]);
     assert!(ledger.commit(ask, now).is_none());

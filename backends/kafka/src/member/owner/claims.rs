@@ -1,4 +1,4 @@
-//! Claims and commits: what is committed is looked up, and written through the consumer.
+//! Sends the tracker's claims and commits, and passes the responses back.
 
 use std::collections::HashMap;
 use std::time::Instant;
@@ -18,15 +18,15 @@ use crate::metadata::Decoded;
 use crate::native::Place;
 use crate::store::next_claim;
 
-/// The partition is taken away while it is claimed: to go on would fence who has it.
+/// Refuses a claim of a revoked partition, which would fence its new owner.
 pub(super) fn not_ours(ask: ClaimAsk) {
     let error = Error::new(ErrorKind::Fenced, "claim a partition").in_partition(ask.partition);
     let _ = ask.answer.send(Err(error));
 }
 
 impl Owner {
-    /// Begins the claims that are due: looks what is committed, then writes the next epochs. While the
-    /// group waits for members to join, its broker answers nothing else.
+    /// Starts the claims that are due by fetching their commits. This uses a lookup thread, because
+    /// the coordinator does not respond while a join is pending.
     pub(super) fn claim(&mut self) {
         let now = Instant::now();
         if self.ledger.claims_at().is_none_or(|at| at > now) {
@@ -34,7 +34,7 @@ impl Owner {
         }
         let mut asks = self.ledger.take_claims(now);
         if let Some(handoff) = self.standing.handoff() {
-            // The group waits until they are answered.
+            // The handoff waits for pending claims.
             let theirs = asks.extract_if(.., |ask| handoff.contains(&ask.partition));
             theirs.for_each(not_ours);
         }
@@ -107,8 +107,8 @@ impl Owner {
     }
 
     pub(super) fn send(&mut self, id: usize, mut lines: Vec<Line>) {
-        // Somebody else may have them by now. The broker would not mind: it looks at the generation that
-        // the library names when it sends, and that is soon a new one.
+        // Another member may own the partitions now. The broker would not refuse the commit: it
+        // checks only the generation, and librdkafka sends the current one.
         let view = self.client.view();
         if self.standing.is_lost(&view) {
             return self.ledger.answered(id, |_| Err(Code::AssignmentLost), Instant::now());
@@ -117,7 +117,7 @@ impl Owner {
         self.act(acts);
         lines.retain(|(partition, ..)| self.standing.ours().contains(partition));
         if lines.is_empty() {
-            // Whoever waits was told when the last of them was let go.
+            // The tracker replied when the last partition was lost.
             return;
         }
         let mut list = TopicPartitionList::with_capacity(lines.len());
@@ -125,7 +125,7 @@ impl Owner {
         for (partition, offset, note) in lines {
             self.pulse.sent(partition, now);
             let mut element = list.add_partition(self.topic(partition), number(partition));
-            // An offset that Kafka can name, and text without a zero in it.
+            // The offset fits an `i64`, and the metadata contains no zero byte.
             let _ = element.set_offset(Start::Offset(offset.get().cast_signed()));
             let origin = self.joining.uuids[partition.log.get() as usize].into();
             let characters_max = self.joining.options.progress_bytes_max;

@@ -1,4 +1,4 @@
-//! Partitions come and go as the group says: does what [`Standing`](crate::member::standing) makes of it.
+//! Feeds rebalance events to `AssignmentState` and performs the actions that it returns.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,14 +15,12 @@ use crate::metadata::Finished;
 use crate::native::Place;
 
 impl Owner {
-    /// The group gives us these.
     pub(super) fn given(&mut self, places: &[Place]) {
         self.idle = Idle::No;
         let acts = self.standing.given(&self.client.view(), self.partitions(places));
         self.act(acts);
     }
 
-    /// The group takes these away.
     pub(super) fn taken(&mut self, places: &[Place]) {
         let acts = self.standing.taken(&self.client.view(), self.partitions(places));
         self.act(acts);
@@ -33,7 +31,8 @@ impl Owner {
             return;
         }
         let view = self.client.view();
-        // Lost meanwhile: somebody else may have them already.
+        // If the assignment was lost during the drain, another member may already own the
+        // partitions.
         let is_lost = self.standing.is_lost(&view);
         if !is_lost {
             let acts = self.standing.look(&view);
@@ -75,20 +74,20 @@ impl Owner {
         }
     }
 
-    /// They are read once they are claimed: until then the assignment is taken note of, and nothing more.
+    /// Answers an assignment with an empty one. Each partition is added once it is claimed.
     fn take_assignment(&mut self) {
         let nothing = TopicPartitionList::new();
         let result = if self.client.is_incremental() {
             self.client.incremental_assign(&nothing)
         } else {
-            // It replaces everything that was read.
+            // An eager assignment replaces the previous one.
             self.forgotten.clear();
             self.client.assign(&nothing)
         };
         self.check("accept an assignment", result);
     }
 
-    /// The group waits for this; then librdkafka joins again.
+    /// Answers a revocation, after which librdkafka rejoins.
     fn let_go(&mut self) {
         let started = self.started();
         let result = if self.client.is_incremental() {
@@ -100,7 +99,7 @@ impl Owner {
     }
 
     fn hand_over(&mut self, partitions: Vec<PartitionId>) {
-        // Who has never claimed anything here keeps the progress somewhere else.
+        // Without any claim here, progress is in a user's store, which needs the consumer's task.
         let home = (self.home.clone(), self.ledger.is_used());
         let inlet = Arc::clone(&self.inlet);
         self.handoff = Some(Handoff::begin(inlet, home, partitions, self.drain_within));
@@ -110,14 +109,14 @@ impl Owner {
     fn join_anew(&mut self) {
         match self.joining.join() {
             Ok((client, feed)) => {
-                // What belongs to a client goes before it.
+                // The old queue and feed must be dropped before their client.
                 self.desk.open(client.queue());
                 self.feed = feed;
-                // Orders that came meanwhile have woken the other one.
+                // Commands sent meanwhile woke the old queue.
                 self.feed.wake();
                 let old = std::mem::replace(&mut self.client, Arc::new(client));
                 self.intake.forget_topic_ids();
-                // It leaves the group, which may take a while.
+                // Dropping it leaves the group, which blocks.
                 self.aside(move || drop(old));
             }
             Err(error) => {
@@ -127,7 +126,7 @@ impl Owner {
         }
     }
 
-    /// Of what was forgotten: what librdkafka was told to read, and has to be told of.
+    /// Takes the lost partitions that are still assigned in librdkafka.
     fn started(&mut self) -> TopicPartitionList {
         let mut started = TopicPartitionList::new();
         for (partition, position) in std::mem::take(&mut self.forgotten) {
@@ -149,7 +148,7 @@ impl Owner {
                 self.forgotten.push((*partition, position));
             }
             if self.readers.stop(*partition) {
-                // librdkafka would remember the pause, for whoever reads it next.
+                // librdkafka would keep the pause for the next claim.
                 let result = self.client.resume(&self.one(*partition));
                 self.check("resume a partition", result);
             }

@@ -1,6 +1,6 @@
-//! Questions to the brokers that may take their time: threads of their own wait for the answers.
+//! Runs blocking broker requests on lookup threads, which send their results to the mailbox.
 //!
-//! Who waited here would neither read nor hear that partitions are lost.
+//! On the poll thread they would delay fetching and the detection of lost partitions.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use crate::mirror::Evidence;
 use crate::native::{GroupClient, Place, committed, topic_ids};
 use crate::read::{self, writers};
 
-/// How long a question may take.
+/// The timeout of one request.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
 
 /// How often the ids of the topics are checked.
 pub(super) const CHECK_IDS_EVERY: Duration = Duration::from_secs(10);
 
-/// What was found out.
+/// The result of a request that ran on a lookup thread.
 #[derive(Debug)]
 pub(in crate::member) enum Sight {
-    /// What is committed, by the number of the question.
+    /// The commits for the tracker's fetch with this id.
     Committed(usize, Result<Vec<Looked>, Code>),
-    /// Where the log of a partition begins and ends, and where a claim stood when that was asked.
+    /// A claim's position when the request was sent, and its partition's low and high watermarks.
     Bounds((Claim, Offset), Result<(Offset, Offset), Code>),
-    /// The topics that a broker knows, if it has answered.
+    /// The topics that a broker knows; `None` without a response.
     Topics(Option<BTreeSet<String>>),
     /// The request that wakes fetchers has ended.
     Woken,
@@ -39,33 +39,33 @@ pub(in crate::member) enum Sight {
     Recreated(String),
 }
 
-/// What is committed of a partition.
+/// A partition and its decoded commit.
 pub(in crate::member) type Looked = (Place, Result<Decoded, Code>);
 
-/// What we had finished of partitions when they were lost, by topic and number.
+/// The uncommitted progress of lost partitions.
 pub(super) type Left = HashMap<read::Place, Finished>;
 
 impl Owner {
-    /// Asks what is committed of these.
+    /// Fetches the commits for the tracker's fetch `id`.
     pub(super) fn look_for_notes(&mut self, id: usize, list: TopicPartitionList, left: Left) {
         let joining = self.joining.clone();
         let ask = move |client: &GroupClient| notes(client, &joining, (list, &left), id);
         let looks = self.look(move |client| Sight::Committed(id, ask(client)));
         if !looks {
-            // Tried again, as if the broker had refused.
+            // No thread could be spawned; retry as after a broker error.
             self.found(id, Err(Code::Fail));
         }
     }
 
-    /// Asks what the log of a partition still has. Says whether the question is under way.
+    /// Fetches a partition's watermarks. Returns `false` if it must be tried again.
     pub(super) fn look_for_bounds(&mut self, partition: PartitionId) -> bool {
-        // Nobody reads it any more.
+        // The partition is no longer read.
         let Some(position) = self.readers.position(partition) else { return true };
         let (topic, number) = (self.topic(partition).to_owned(), super::number(partition));
         self.look(move |client| Sight::Bounds(position, bounds(client, &topic, number, ASK_WITHIN)))
     }
 
-    /// Asks which topics there are. Says whether the question is under way.
+    /// Lists the topics. Returns whether the request is in flight.
     pub(super) fn look_for_topics(&mut self) -> bool {
         self.look(|client| Sight::Topics(client.topics(ASK_WITHIN).ok()))
     }
@@ -112,8 +112,7 @@ impl Owner {
         })
     }
 
-    /// Does what may take its time on a thread of its own, which the owner waits for at its end. Says whether
-    /// there is one.
+    /// Runs `work` on a thread that is joined when the loop is dropped. Returns whether it started.
     pub(super) fn aside(&mut self, work: impl FnOnce() + Send + 'static) -> bool {
         self.looks.retain(|look| !look.is_finished());
         let thread = thread::Builder::new().name("procession-kafka-look".to_owned()).spawn(work);
@@ -130,10 +129,11 @@ fn notes(
     client.committed(&list, ASK_WITHIN)?;
     let names: BTreeSet<_> = list.elements().iter().map(|e| e.topic().to_owned()).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
-    // The group's client asks behind its questions for records, which brokers keep while there are none.
+    // Prefer the metadata client: the group's client queues requests behind its long-polling
+    // fetches.
     let ids = topic_ids(joining.inquiry.client().client(), &names, ASK_WITHIN);
     let ids = ids.or_else(|_| client.topic_ids(&names, ASK_WITHIN)).unwrap_or_default();
-    // Without an answer it runs again.
+    // Without a leader epoch to compare, the uncommitted work is repeated.
     let records = left.iter().map(|(place, finished)| (place.clone(), finished.last)).collect();
     let writers = match left.is_empty() {
         true => HashMap::new(),
@@ -152,7 +152,7 @@ fn notes(
         let found = offset.map(|offset| Decoded::new(offset, text)).unwrap_or_default();
         let mut found = found.in_topic(here, is_same, |topic| evidence.is_source(topic))?;
         let key = (place.topic.clone(), place.partition);
-        // An offset that was moved takes precedence over what we had finished.
+        // A moved offset takes precedence over uncommitted progress.
         if found.ignored.is_none()
             && let Some((finished, writer)) = left.get(&key).zip(writers.get(&key))
         {
@@ -165,14 +165,14 @@ fn notes(
         let found = read(&place, &text, result);
         looked.push((place, found));
     }
-    // A broker that hangs costs those behind it their answer: another time they come first.
+    // A hung broker uses up the timeout of the partitions after it, so vary the order.
     let first = id % looked.len().max(1);
     looked.rotate_left(first);
     check_ends(client, &mut looked);
     Ok(looked)
 }
 
-/// Nothing above the end of the log can be finished. Without an answer there is no claim.
+/// Drops finished ranges above the end of the log. If the end is unknown, the claim fails.
 fn check_ends(client: &GroupClient, looked: &mut [Looked]) {
     let has_ranges = |found: &&Decoded| found.note.is_above_its_offset();
     let mut list = TopicPartitionList::new();
@@ -211,7 +211,8 @@ fn bounds(
     match client.watermarks(topic, number, within) {
         Ok((low, high)) => Ok((offset(low), offset(high))),
         Err(cause) => Err(match code(&cause) {
-            // The group has given it to us, so it is there. That is what a missing leader is called here.
+            // The partition was assigned, so it exists. librdkafka reports a missing leader this
+            // way.
             Code::UnknownPartition => Code::LeaderNotAvailable,
             code => code,
         }),

@@ -1,4 +1,4 @@
-//! What librdkafka tells of a position, and what becomes of the run.
+//! How position errors from librdkafka affect the run.
 
 use procession_core::{Epoch, ErrorKind, LogId, Partition};
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -14,7 +14,7 @@ use crate::member::tests::Ear;
 
 const P: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
 
-/// An owner that reads on at 100, in the hands of the test.
+/// A poll loop at offset 100 that the test drives.
 fn owner(cluster: &MockCluster<'_, impl rdkafka::ClientContext>) -> (Owner, Arc<Ear>, Claim) {
     let options = KafkaLog::connect(cluster.bootstrap_servers(), "topic");
     let (group, topics) = ("group".to_owned(), vec!["topic".to_owned()]);
@@ -33,19 +33,19 @@ fn owner(cluster: &MockCluster<'_, impl rdkafka::ClientContext>) -> (Owner, Arc<
     (owner, ear, claim)
 }
 
-/// Its first records would lie below the position, and nobody would miss them.
+/// New records would lie below the position and be skipped silently.
 #[test]
 fn a_log_that_was_cut_and_written_anew_ends_the_run() {
     let cluster = MockCluster::new(1).unwrap();
     let (mut owner, ear, _) = owner(&cluster);
-    // As it is said where replicas that were behind took over (`rdkafka_offset.c`).
+    // The text after an unclean leader election (`rdkafka_offset.c`).
     let reason = "Partition log truncation detected at offset 100: broker end offset is 90";
     let place = Place { topic: "topic".to_owned(), partition: 0, offset: -1001 };
     owner.failed(Code::AutoOffsetReset, reason, Some(&place));
     let Event::Failed(error) = ear.hear() else { panic!("it reads on") };
     assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(100))));
     assert!(format!("{error:?}").contains("broker end offset is 90"), "{error:?}");
-    // What retention has removed is looked after first.
+    // An offset that retention has deleted triggers a watermark lookup instead.
     owner.failed(Code::AutoOffsetReset, "", Some(&Place { offset: 100, ..place }));
     assert_eq!(owner.stalled.len(), 1);
 }
@@ -58,14 +58,13 @@ fn an_end_that_was_true_when_it_was_asked_for_is_not_held_against_what_came_sinc
     let bounds = |high| Ok((Offset::ZERO, Offset::new(high)));
     owner.out_of_range((claim, Offset::new(100)), bounds(120));
     assert_eq!(owner.readers.position(P), Some((claim, Offset::new(150))));
-    // The next event is of one that lies too high indeed.
+    // This position really is above the end.
     owner.out_of_range((claim, Offset::new(150)), bounds(149));
     let Event::Failed(error) = ear.hear() else { panic!("it reads on") };
     assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(150))));
 }
 
-/// Goal: a topic that was made a moment ago is read once all brokers have heard of it. Method: one that has not is
-/// the only one, until the member has noticed.
+/// The only broker does not know the topic until the member has noticed that.
 #[test]
 fn a_topic_that_is_not_known_yet_is_read_as_soon_as_it_is() {
     let cluster = MockCluster::new(1).unwrap();

@@ -1,4 +1,4 @@
-//! What fails: that which ends a run, and positions that the log does not have any more.
+//! Handles librdkafka's errors: fatal ones, missing topics and offsets that are out of range.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,32 +13,35 @@ use crate::errors::{is_cut_off, kind_of};
 use crate::member::MADE_ANEW;
 use crate::native::Place;
 
-/// The wait before a question that had no answer is asked again.
+/// The backoff after a failed watermark lookup.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 impl Owner {
     pub(super) fn failed(&mut self, code: Code, reason: &str, place: Option<&Place>) {
         let partition = place.and_then(|place| self.partition(place));
-        // The library's own name for an error after which it does nothing more; it knows which.
+        // `Code::Fatal` stands for an underlying error, which the client reports separately.
         let fatal = self.client.fatal_error();
         let code = fatal.filter(|_| code == Code::Fatal).unwrap_or(code);
         match (code, partition) {
             (Code::AutoOffsetReset | Code::OffsetOutOfRange, Some(partition)) => {
-                // A place that is out of range is named, one in a log that was cut is not.
+                // librdkafka reports the offset if it is out of range, and a negative one after
+                // truncation.
                 if place.is_some_and(|place| place.offset < 0) {
                     return self.log_was_cut(partition, reason);
                 }
                 self.stalled.push((Instant::now(), partition));
             }
             (_, Some(partition)) if is_unreadable(code) => {
-                // What lies behind it may still come. Taken in, it would say that nothing is missing.
+                // Later records may still arrive. Accepting them would let progress skip this
+                // batch.
                 self.readers.stop(partition);
                 let offset = place.and_then(|place| u64::try_from(place.offset).ok());
                 let error = self.error(kind_of(code), partition);
                 let error = error.at_offset(Offset::new(offset.unwrap_or_default()));
                 self.inlet.event(Event::Failed(error.with_hint(hint(code, reason))));
             }
-            // What we read of it may be gone, and another log may take its place: that ends the run.
+            // Retry only if no partition of the topic is owned. Otherwise it may have been deleted
+            // and recreated, which ends the run.
             (Code::UnknownTopicOrPartition, Some(PartitionId { log, .. }))
                 if !self.standing.ours().iter().any(|ours| ours.log == log) =>
             {
@@ -54,15 +57,15 @@ impl Owner {
                     ),
                 };
                 self.inlet.event(Event::Failed(error.with_hint(hint(code, reason))));
-                // Whom the group does not take has no answer to wait for.
+                // The join was refused, so leaving need not wait for it.
                 self.standing.answered();
                 if fatal.is_some() {
-                    // Whoever took our place has them. No commit of ours is taken any more.
+                    // The client can no longer commit, and another member may own the partitions.
                     let act = self.standing.lose_all();
                     self.act([act]);
                 }
             }
-            // It goes on trying by itself.
+            // librdkafka retries by itself.
             _ => passing(Some(code), reason),
         }
     }
@@ -72,8 +75,8 @@ impl Owner {
         Error::new(kind, operation).in_partition(partition)
     }
 
-    /// Records that we have read are gone, though replicas had them, and others may lie in their places by
-    /// now: to read on would pass those over.
+    /// Ends the run after truncation: new records may reuse consumed offsets, and reading on would
+    /// skip them.
     fn log_was_cut(&self, partition: PartitionId, reason: &str) {
         let Some((_, from)) = self.readers.position(partition) else { return };
         let error =
@@ -85,8 +88,8 @@ impl Owner {
         self.inlet.event(Event::Failed(error));
     }
 
-    /// Partitions that librdkafka has stopped reading go on, or end the run. Not during a handoff: it would
-    /// take the call for the answer to the group.
+    /// Looks up the watermarks of stalled partitions. Not during a handoff: librdkafka would take a
+    /// restart as the answer to the revocation.
     pub(super) fn go_on_with_stalled(&mut self) {
         let now = Instant::now();
         if self.handoff.is_some() || self.stalled_at().is_none_or(|at| at > now) {
@@ -104,15 +107,15 @@ impl Owner {
         self.stalled.iter().map(|(at, _)| *at).min()
     }
 
-    /// Topics that some broker did not know are there, or end the run.
+    /// Requests metadata for missing topics when that is due.
     pub(super) fn go_on_with_missing(&mut self) {
-        // A subscription that is looked at anew may start another rebalance.
+        // A metadata refresh may start another rebalance.
         if self.handoff.is_none() && self.missing.asks(Instant::now()) && !self.look_for_topics() {
             self.topics_seen(None);
         }
     }
 
-    /// These are known to a broker, if it has answered.
+    /// Handles a metadata response, and ends the run if a topic stays missing.
     pub(super) fn topics_seen(&mut self, known: Option<BTreeSet<String>>) {
         let topics = &self.joining.topics;
         let knows = known.map(|known| move |topic: usize| known.contains(&topics[topic]));
@@ -129,18 +132,18 @@ impl Owner {
         self.inlet.event(Event::Failed(error.with_hint(MADE_ANEW)));
     }
 
-    /// The log has no record at our position any more, or librdkafka thinks so. This is what it has.
+    /// Applies the `out_of_range` policy to a stalled partition, given its watermarks.
     pub(super) fn out_of_range(
         &mut self,
         (claim, from): (Claim, Offset),
         bounds: Result<(Offset, Offset), Code>,
     ) {
         let (partition, now) = (claim.partition, Instant::now());
-        // What is lost has its news on the way, which the call below would answer.
+        // A revocation is pending, and a restart would be taken as its answer.
         if self.handoff.is_some() || self.client.assignment_lost() {
             return self.stalled.push((now + LOOK_AGAIN_AFTER, partition));
         }
-        // The bounds are those of the moment when they were asked for, and say nothing of what came since.
+        // The watermarks apply to the position at the time of the request, not to the current one.
         let position = self.readers.position(partition).filter(|(now, _)| *now == claim);
         let Some((_, position)) = position else { return };
         let (low, high) = match bounds {
@@ -167,7 +170,7 @@ impl Owner {
                          otherwise reset the subscription with `KafkaStore::forget`"
                     ));
                 self.inlet.event(Event::Failed(error));
-                // What was done of the old one would pass for done in the new one.
+                // Do not commit: progress of the old topic would apply to the new one.
                 let act = self.standing.lose(vec![partition]);
                 return self.act([act]);
             }
@@ -189,7 +192,7 @@ impl Owner {
         self.check("restart fetching", result);
     }
 
-    /// Its fetcher has stopped: starts another.
+    /// Restarts a partition's fetcher at `from`.
     pub(super) fn read_anew(&self, partition: PartitionId, from: Offset) -> Result<(), Code> {
         let mut list = TopicPartitionList::new();
         self.add(&mut list, partition, from);
@@ -200,18 +203,18 @@ impl Owner {
     }
 }
 
-/// What no waiting mends.
+/// Whether an error is permanent.
 fn ends_a_run(code: Code) -> bool {
     matches!(kind_of(code), ErrorKind::NotFound | ErrorKind::Denied | ErrorKind::Config)
 }
 
-/// Records that nobody can read, now or later. The library goes on behind some of them, and asks for others
-/// again and again.
+/// Whether a batch can never be decoded. librdkafka skips some such batches and refetches others
+/// forever.
 const fn is_unreadable(code: Code) -> bool {
     matches!(kind_of(code), ErrorKind::Corrupt | ErrorKind::Unsupported)
 }
 
-/// What a person can do about it.
+/// The hint for an error that ends the run.
 fn hint(code: Code, reason: &str) -> String {
     match code {
         Code::InconsistentGroupProtocol => {

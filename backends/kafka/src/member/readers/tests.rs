@@ -18,7 +18,7 @@ fn record(offset: u64, bytes: usize) -> Stored {
     }
 }
 
-/// The steps of a moment at which a full reserve has waited long enough.
+/// The chunks and flow control calls, after any wait for room has timed out.
 fn steps(readers: &mut Readers) -> Vec<String> {
     let now = Instant::now();
     let mut all = steps_at(readers, now);
@@ -102,7 +102,7 @@ fn pauses_at_a_full_reserve_and_resumes_at_half() {
     assert_eq!(steps(&mut readers).len(), 1);
     readers.credit(claim(1), Budget::new(2 + RESERVES.records / 2, 1 << 30));
     assert_eq!(steps(&mut readers).last().unwrap(), "resume");
-    // Empty once, it is as any other.
+    // Once emptied, it is no longer slow.
     readers.credit(claim(1), Budget::MAX);
     steps(&mut readers);
     assert!(!readers.get(P).unwrap().is_slow);

@@ -1,6 +1,6 @@
-//! Goal: what others have had in between is never taken for ours still, and no client waits for ever. Method: every
-//! story of a few steps, told to the state machine by a model of a cooperative group and of what librdkafka (2.16)
-//! makes of it.
+//! Runs every sequence of a few steps against a model of a cooperative group and librdkafka 2.16. A
+//! partition that another member may have owned must be claimed again, and no client may wait
+//! forever.
 
 use procession_core::{LogId, Partition};
 
@@ -16,16 +16,15 @@ const fn partition(number: u32) -> PartitionId {
 /// What may happen next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The group forms anew, and these of [`ALL`] are to be ours. librdkafka is deaf to that in the middle of a
-    /// rebalance.
+    /// A rebalance assigns these of [`ALL`]. librdkafka ignores it during another rebalance.
     Forms([bool; 2]),
-    /// The same, because there are more partitions: then it is not.
+    /// The same because partitions were added, which librdkafka does not ignore.
     Grows([bool; 2]),
-    /// The group gives us up while it forms: librdkafka has no mark for that.
+    /// The member is evicted during a rebalance, which librdkafka does not mark as a loss.
     GivesUp,
-    /// The session is over, and librdkafka notices.
+    /// The session expires, and librdkafka notices.
     Ends,
-    /// The turns of what is handed over have ended.
+    /// The drain finishes.
     Drained,
 }
 
@@ -46,17 +45,17 @@ const STEPS: [Step; 10] = [
 struct World {
     standing: Standing,
     view: View,
-    /// What librdkafka takes for ours.
+    /// librdkafka's view of the assignment.
     held: BTreeSet<PartitionId>,
-    /// What it has taken away, and waits for an answer of.
+    /// The revocation that librdkafka waits to have answered.
     asked: Option<Vec<PartitionId>>,
-    /// What it gives behind that answer (`rkcg_rebalance_incr_assignment`). Until then it is in a rebalance.
+    /// The assignment that follows that answer (`rkcg_rebalance_incr_assignment`).
     next: Option<Vec<PartitionId>>,
-    /// It has an answer, and goes on.
+    /// The revocation has been answered.
     is_answered: bool,
     /// Claimed, and not lost since.
     claimed: BTreeSet<PartitionId>,
-    /// Somebody else may have had them since they were claimed.
+    /// Another member may have owned them since they were claimed.
     strange: BTreeSet<PartitionId>,
     names: u32,
     story: Vec<Step>,
@@ -111,7 +110,7 @@ impl World {
             self.names += 1;
             self.view.name = Some(self.names.to_string());
         }
-        // Nobody has waited for our answer.
+        // The group did not wait for the answer.
         self.strange.extend(self.asked.take().into_iter().flatten());
         let gone: Vec<_> = self.held.difference(&ours).copied().collect();
         let new: Vec<_> = ours.difference(&self.held).copied().collect();
@@ -134,7 +133,7 @@ impl World {
         self.act(acts);
     }
 
-    /// What the owner does between events.
+    /// What the poll loop does between events.
     fn look(&mut self) {
         if !self.standing.is_lost(&self.view) {
             let acts = self.standing.look(&self.view);
@@ -191,7 +190,7 @@ impl World {
         }
     }
 
-    /// Every way on, and from each place a way back to a member that has everything.
+    /// Explores all continuations, and checks that each state can recover the full assignment.
     fn go_on(&self, left: usize) -> usize {
         let mut calm = self.clone();
         for _ in 0..4 {
@@ -217,7 +216,7 @@ fn nothing_that_others_have_had_is_taken_for_ours_in_any_story_of_a_group() {
     assert_eq!(World::new().go_on(LENGTH), STEPS.len().pow(LENGTH as u32));
 }
 
-/// A member that had everything when librdkafka lost the revocation on its way.
+/// librdkafka dropped the revocation of the previous assignment.
 #[test]
 fn under_the_eager_protocol_an_assignment_replaces_what_was_there() {
     let mut standing = Standing::new(Protocol::Eager);
