@@ -7,35 +7,19 @@
 //! The crate builds librdkafka and runs its clients on background threads, so it works with any
 //! async runtime. It logs through `tracing`, with the target `procession::kafka`.
 
+// Layers, from the bottom: `support`, `router`, `config`; `native`; `cluster`, `offsets`;
+// `append`, `read`, `group`; `api`. A module imports only those before it.
+mod api;
 mod append;
-mod buffers;
-mod clock;
+mod cluster;
 mod config;
-mod context;
-mod errors;
-mod inquiry;
-mod known;
-mod lag;
-mod log;
-mod matching;
-mod member;
-mod metadata;
-mod mirror;
-mod names;
+mod group;
 mod native;
-mod oauth;
-mod options;
+mod offsets;
 mod read;
-mod reserved;
 mod router;
-mod settings;
-mod store;
-mod subscribe;
-mod time;
-mod topic;
+mod support;
 
-pub use log::KafkaLog;
-pub use oauth::OAuthToken;
-pub use options::{KafkaOptions, Protocol};
+pub use api::{KafkaLog, KafkaStore};
+pub use config::{KafkaOptions, OAuthToken, Protocol};
 pub use router::{ConsistentCrc32, Fnv1a, Murmur2};
-pub use store::KafkaStore;

@@ -77,7 +77,6 @@ fn murmur2(data: &[u8]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::native::{Partitioner, librdkafka_routes};
 
     /// From `Utils.toPositive(Utils.murmur2(key))` of Kafka's own Java client 4.3.1: keys, and their
     /// partitions of 7, 12 and 1000.
@@ -105,31 +104,6 @@ mod tests {
         for (key, expected) in JAVA {
             let routes = [7, 12, 1000].map(|count| Murmur2.route(key, partitions(count)));
             assert_eq!(routes, *expected, "{key:?}");
-        }
-    }
-
-    #[test]
-    fn every_router_sends_a_key_where_librdkafka_does() {
-        let routers: [(&dyn Router, Partitioner); 3] = [
-            (&Murmur2, Partitioner::Murmur2),
-            (&ConsistentCrc32, Partitioner::Consistent),
-            (&Fnv1a, Partitioner::Fnv1a),
-        ];
-        // All lengths up to 64, with arbitrary bytes.
-        let mut random = 7_u32;
-        for length in (0..64).cycle().take(4096) {
-            let byte = || {
-                random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                (random >> 24) as u8
-            };
-            let key: Vec<u8> = std::iter::repeat_with(byte).take(length).collect();
-            for (router, partitioner) in routers {
-                for count in [1, 3, 12, 1000, i32::MAX as u32] {
-                    let theirs = librdkafka_routes(partitioner, &key, count as i32);
-                    let ours = router.route(&key, partitions(count));
-                    assert_eq!(ours, theirs as u32, "{} of {key:?} over {count}", router.id().name);
-                }
-            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! An unacknowledged record, and the future that resolves to its outcome.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
 use procession_core::{
@@ -10,9 +10,10 @@ use procession_core::{
 };
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
-use crate::errors::kind_of;
-use crate::native::Report;
-use crate::time::reveal;
+use crate::native::{Outgoing, Report};
+use crate::support::errors::kind_of;
+use crate::support::lock;
+use crate::support::timestamps::reveal;
 
 pub(crate) struct Letter {
     /// Increases in call order.
@@ -20,7 +21,7 @@ pub(crate) struct Letter {
     /// How many failed clients have returned it unsent.
     returned: AtomicU8,
     /// How many Produce requests its client had sent when it took the record.
-    pub(crate) requests_before: AtomicU64,
+    requests_before: AtomicU64,
     info: Arc<LogInfo>,
     partition: Partition,
     state: Mutex<State>,
@@ -72,23 +73,8 @@ impl Letter {
         self.returned.fetch_add(1, Ordering::Relaxed) < RETURNED_MAX
     }
 
-    /// Lends what is to be sent: the record and its time in milliseconds, 0 for "now".
-    pub(crate) fn lend(
-        &self,
-        send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>,
-    ) -> Result<(), Code> {
-        match &*self.lock() {
-            State::Underway { record, .. } => {
-                let millis = record.timestamp().map_or(0, Timestamp::as_millis);
-                // The partition was checked against the partition count, which fits in an `i32`.
-                send(self.partition.get() as i32, record, millis)
-            }
-            State::Settled(_) | State::Taken => Ok(()),
-        }
-    }
-
     /// Sets the outcome from a delivery report and wakes the sender. The caller drops the permit.
-    pub(crate) fn settle(&self, report: Report, fatal: Option<&Fatal>) -> Option<Share> {
+    pub(super) fn settle(&self, report: Report, fatal: Option<&Fatal>) -> Option<Share> {
         self.end(|record| match report {
             Report::Stored(offset) => {
                 Outcome::Stored(Receipt::new(self.partition, offset, None, self.info.delivers))
@@ -118,7 +104,7 @@ let hint = format!("the record may or may not be stored: {reason}");
     }
 
     fn end(&self, outcome: impl FnOnce(Record) -> Outcome) -> Option<Share> {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let State::Underway { record, permit, waker } =
             std::mem::replace(&mut *state, State::Taken)
         else {
@@ -170,7 +156,7 @@ let hint = format!("the record may or may not be stored: {reason}");
     }
 
     fn poll(&self, cx: &Context<'_>) -> Poll<()> {
-        match &mut *self.lock() {
+        match &mut *lock(&self.state) {
             State::Underway { waker, .. } => {
                 *waker = Some(cx.waker().clone());
                 Poll::Pending
@@ -180,17 +166,12 @@ let hint = format!("the record may or may not be stored: {reason}");
     }
 
     fn take(&self) -> Outcome {
-        match std::mem::replace(&mut *self.lock(), State::Taken) {
+        match std::mem::replace(&mut *lock(&self.state), State::Taken) {
             State::Settled(outcome) => outcome,
             State::Underway { .. } | State::Taken => {
                 Outcome::Unknown(self.error(ErrorKind::Unknown))
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held that could leave it half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -199,6 +180,27 @@ pub(super) fn error(kind: ErrorKind, info: &LogInfo, partition: Partition) -> Er
     // A log does not know its `LogId` within a subscription, so it uses 0.
     let partition = PartitionId::new(LogId::new(0), partition);
     Error::new(kind, format!("append to log \"{}\"", info.name)).in_partition(partition)
+}
+
+impl Outgoing for Letter {
+    fn requests_before(&self) -> &AtomicU64 {
+        &self.requests_before
+    }
+
+    fn lend(&self, send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>) -> Result<(), Code> {
+        match &*lock(&self.state) {
+            State::Underway { record, .. } => {
+                let millis = record.timestamp().map_or(0, Timestamp::as_millis);
+                // The partition was checked against the partition count, which fits in an `i32`.
+                send(self.partition.get() as i32, record, millis)
+            }
+            State::Settled(_) | State::Taken => Ok(()),
+        }
+    }
+
+    fn purged(&self, report: Report) {
+        drop(self.settle(report, None));
+    }
 }
 
 impl Receipts for Letter {

@@ -2,8 +2,7 @@
 
 use procession_core::{LETTER_HEADER, Record};
 
-use crate::config::Config;
-use crate::settings::Settings;
+use crate::config::{Config, Settings};
 
 /// What brokers accept by default, and librdkafka's default `batch.size`.
 pub(crate) const DEFAULT_BATCH_BYTES: usize = 1_000_000;

@@ -2,17 +2,18 @@
 //! fatal error.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use procession_core::{ErrorKind, Permit, Record};
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
-use super::Limits;
 use super::letter::{Letter, Share};
+use super::limits::Limits;
 use crate::config::Config;
-use crate::errors::{error, kind_of};
 use crate::native::{Producer, Report};
+use crate::support::errors::{error, kind_of};
+use crate::support::lock;
 
 /// How long closing waits for in-flight records.
 const CLOSE_WITHIN: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 10_000 });
@@ -42,7 +43,7 @@ pub(super) enum State {
     Idle,
     /// Records wait for the next client. Bounded by the senders' in-flight limits.
     Held(Vec<Arc<Letter>>),
-    Open(Arc<Producer>),
+    Open(Arc<Producer<Letter>>),
 }
 
 impl Line {
@@ -68,8 +69,7 @@ impl Line {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held that could leave it half changed.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Returns whether `record` needs compression. A client's codec is fixed, so the first such record, and all
@@ -146,7 +146,7 @@ impl Line {
 
     /// Creates a client and sends the held records. Also returns whether it compresses dead
     /// letters.
-    fn open(&self) -> Option<(Arc<Producer>, bool)> {
+    fn open(&self) -> Option<(Arc<Producer<Letter>>, bool)> {
         let compresses = self.compresses();
         let config = compresses.then(|| self.limits.compressing(&self.config));
         let made = Producer::new(config.as_ref().unwrap_or(&self.config), &self.topic);
@@ -195,7 +195,7 @@ impl Line {
     }
 
     /// Waits for the client's remaining delivery reports, or until the closing deadline.
-    fn see_off(&self, producer: &Producer, unsent: &mut Vec<Arc<Letter>>) {
+    fn see_off(&self, producer: &Producer<Letter>, unsent: &mut Vec<Arc<Letter>>) {
         while !producer.is_idle() {
             if producer.fatal().is_some() {
                 producer.give_up_queued();
@@ -218,7 +218,7 @@ impl Line {
 
     /// Completes the reported records. After a transient fatal error, unsent records go to `unsent`
     /// for the next client.
-    fn hear(&self, producer: &Producer, timeout: Duration, unsent: &mut Vec<Arc<Letter>>) {
+    fn hear(&self, producer: &Producer<Letter>, timeout: Duration, unsent: &mut Vec<Arc<Letter>>) {
         // Merge permits of the same producer, so that it is woken once for many records.
         let mut home: Option<Permit> = None;
         producer.poll(timeout, |letter, report| {

@@ -14,10 +14,8 @@
 mod letter;
 mod limits;
 mod line;
-#[cfg(test)]
-mod tests;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use procession_core::{
@@ -25,13 +23,16 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-pub(crate) use letter::Letter;
+use letter::Letter;
 use letter::{Share, appending, error};
 pub(crate) use limits::{DEFAULT_BATCH_BYTES, Limits};
 pub(crate) use line::Line;
 use line::State;
 
-use crate::time::disguise;
+use crate::config::KafkaOptions;
+use crate::native::Producer;
+use crate::support::timestamps::disguise;
+use crate::support::{errors, lock, spawn};
 
 /// Sends the records of one log.
 pub(crate) struct Sender {
@@ -84,11 +85,10 @@ impl Sender {
             },
             State::Held(letters) => letters.push(Arc::clone(letter)),
             State::Idle => {
-                let line_of_thread = Arc::clone(&self.line);
-                let name = "procession-kafka-append".to_owned();
-                let started = thread::Builder::new().name(name).spawn(move || line_of_thread.run());
+                let shared = Arc::clone(&self.line);
+                let started = spawn("append", move || shared.run());
                 let started = started.map_err(|_| Code::CriticalSystemResource)?;
-                *self.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(started);
+                *lock(&self.thread) = Some(started);
                 *line = State::Held(vec![Arc::clone(letter)]);
             }
         }
@@ -100,13 +100,21 @@ impl Drop for Sender {
     /// Waits, up to a deadline, until every accepted record has an outcome.
     fn drop(&mut self) {
         self.line.close();
-        let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = lock(&self.thread).take();
         // A waker on the producer thread may drop the last handle; that thread cannot join itself.
         if let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) {
             // A panic has already been printed.
             let _ = thread.join();
         }
     }
+}
+
+/// Validates the producer's properties with a client that has no brokers. librdkafka checks them
+/// only on creation, and the real client is not created until the first record.
+pub(crate) fn check_sending(options: &KafkaOptions) -> Result<(), Error> {
+    let config = Limits::new(&options.settings, None).config(&options.settings).offline();
+    let refused = |cause| errors::error(format!("connect to topic {:?}", options.topic), cause);
+    Producer::<Letter>::new(&config, "none").map(drop).map_err(refused)
 }
 
 /// Why the record must be refused, if it must.

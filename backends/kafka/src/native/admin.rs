@@ -7,11 +7,17 @@ use std::time::Duration;
 
 use rdkafka::bindings::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
 use rdkafka::bindings::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY;
-use rdkafka::bindings::{self, rd_kafka_AdminOptions_t, rd_kafka_queue_t, rd_kafka_t};
+use rdkafka::bindings::{
+    self, rd_kafka_AdminOptions_t, rd_kafka_admin_op_t, rd_kafka_queue_t, rd_kafka_t,
+};
+use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::event::{result, text};
-use super::{Consumer, Event, Queue, array, code, millis};
+use super::code;
+use super::consumer::Consumer;
+use super::event::Event;
+use super::ffi::{array, millis, result, text};
+use super::queue::Queue;
 
 /// An error code and the broker's explanation.
 type Failure = (Code, String);
@@ -88,23 +94,48 @@ pub(crate) fn topic_config(
     }
 }
 
-/// Calls `send` and waits for the result on a queue of its own.
+/// Sends a topic request and waits for its response.
 fn request(
     client: &Consumer,
     within: Duration,
     send: impl FnOnce(*mut rd_kafka_t, *const rd_kafka_AdminOptions_t, *mut rd_kafka_queue_t),
 ) -> Result<Event, Failure> {
-    let (queue, client) = (Queue::new(client.client()), client.client().native_ptr());
-    // SAFETY: client, queue and event are alive; the options are destroyed once.
+    let queue = Queue::new(client.client());
+    send_request(
+        client.client(),
+        &queue,
+        RD_KAFKA_ADMIN_OP_ANY,
+        within,
+        |client, options, queue| {
+            // SAFETY: the options are alive.
+            unsafe {
+                bindings::rd_kafka_AdminOptions_set_operation_timeout(
+                    options,
+                    millis(within),
+                    ptr::null_mut(),
+                    0,
+                );
+            }
+            send(client, options, queue);
+        },
+    );
+    response(&queue, within).map_err(failure)
+}
+
+/// Calls `send` with the client, options that time out after `within`, and the reply queue. All
+/// three pointers are valid during the call.
+pub(super) fn send_request<C: ClientContext>(
+    client: &Client<C>,
+    queue: &Queue,
+    operation: rd_kafka_admin_op_t,
+    within: Duration,
+    send: impl FnOnce(*mut rd_kafka_t, *mut rd_kafka_AdminOptions_t, *mut rd_kafka_queue_t),
+) {
+    let client = client.native_ptr();
+    // SAFETY: the client is alive, and the options are destroyed once. The error buffer is optional.
     unsafe {
-        let options = bindings::rd_kafka_AdminOptions_new(client, RD_KAFKA_ADMIN_OP_ANY);
+        let options = bindings::rd_kafka_AdminOptions_new(client, operation);
         bindings::rd_kafka_AdminOptions_set_request_timeout(
-            options,
-            millis(within),
-            ptr::null_mut(),
-            0,
-        );
-        bindings::rd_kafka_AdminOptions_set_operation_timeout(
             options,
             millis(within),
             ptr::null_mut(),
@@ -112,10 +143,15 @@ fn request(
         );
         send(client, options, queue.0.as_ptr());
         bindings::rd_kafka_AdminOptions_destroy(options);
-        let event = queue.poll(within).ok_or_else(|| failure(Code::OperationTimedOut))?;
-        result(code::rd_kafka_event_error(event.0.as_ptr())).map_err(failure)?;
-        Ok(event)
     }
+}
+
+/// Waits for the next response on `queue`. Fails if its request did.
+pub(super) fn response(queue: &Queue, within: Duration) -> Result<Event, Code> {
+    let event = queue.poll(within).ok_or(Code::OperationTimedOut)?;
+    // SAFETY: the event is alive.
+    result(unsafe { code::rd_kafka_event_error(event.0.as_ptr()) })?;
+    Ok(event)
 }
 
 fn terminate(text: &str) -> Result<CString, Failure> {

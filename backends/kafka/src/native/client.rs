@@ -11,11 +11,8 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::types::RDKafkaType;
 
 use super::code::{self, RawCode};
-use super::event::{log_level, result, text};
-use super::{array, millis};
-use crate::config::Config;
-use crate::context;
-use crate::oauth::{OAuthToken, Tokens};
+use super::ffi::{array, logged, millis, result, text};
+use crate::config::{Config, OAuthToken, Tokens};
 
 /// The state that a client's callbacks receive.
 pub(super) trait Context: ClientContext {
@@ -96,6 +93,12 @@ pub(super) fn metadata<C: ClientContext>(
     }
 }
 
+/// The controller's broker id, from cached metadata.
+pub(crate) fn controller<C: ClientContext>(client: &Client<C>) -> i32 {
+    // SAFETY: the client is alive. The call does not block, and returns -1 without a controller.
+    unsafe { bindings::rd_kafka_controllerid(client.native_ptr(), 0) }
+}
+
 /// The error that has made the client unusable, if any.
 pub(super) fn fatal_error<C: ClientContext>(client: &Client<C>) -> Option<(Code, String)> {
     let mut reason = [0; 512];
@@ -134,16 +137,6 @@ impl Drop for Topic {
         // SAFETY: the reference that `new` took is given back once.
         unsafe { bindings::rd_kafka_topic_destroy(self.0.as_ptr()) }
     }
-}
-
-pub(super) unsafe extern "C" fn logged(
-    _client: *const rd_kafka_t,
-    level: c_int,
-    facility: *const c_char,
-    line: *const c_char,
-) {
-    // SAFETY: librdkafka provides terminated strings.
-    unsafe { context::log(log_level(level), &text(facility), &text(line)) }
 }
 
 /// Runs at start, after 80 % of a token's remaining lifetime, and 10 s after a failure.

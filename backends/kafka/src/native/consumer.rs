@@ -2,7 +2,7 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use rdkafka::TopicPartitionList;
@@ -13,12 +13,14 @@ use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, Metadata, metadata, start};
 use super::code::{self, RawCode};
-use super::event::{places, result, text};
-use super::{Lifeline, Queue, array, millis};
-use crate::config::Config;
-use crate::context::passing;
-use crate::errors::{is_auth_failure, is_unanswered};
-use crate::oauth::Tokens;
+use super::event::places;
+use super::ffi::{array, millis, result, text};
+use super::lifeline::Lifeline;
+use super::queue::Queue;
+use crate::config::{Config, Tokens};
+use crate::support::errors::{is_auth_failure, is_unanswered};
+use crate::support::lock;
+use crate::support::logging::passing;
 
 /// It need not be polled: librdkafka's background thread serves its errors, logs and statistics.
 pub(crate) struct Consumer(Client<Monitor>);
@@ -79,14 +81,19 @@ impl Consumer {
         &self.0
     }
 
+    /// The queue of fetched records. The client must have a `group.id`.
+    pub(crate) fn queue(&self) -> Queue {
+        Queue::consumer(&self.0)
+    }
+
     /// Why the last connection attempt failed.
     pub(crate) fn last_failure(&self) -> Option<String> {
-        self.0.context().lock().last.clone()
+        lock(&self.0.context().failures).last.clone()
     }
 
     /// Why the TLS handshake or SASL authentication fails, if it does.
     pub(crate) fn auth_failure(&self) -> Option<String> {
-        let (at, reason) = self.0.context().lock().auth.clone()?;
+        let (at, reason) = lock(&self.0.context().failures).auth.clone()?;
         (at.elapsed() < AUTH_FAILURE_AGE_MAX).then_some(reason)
     }
 
@@ -101,7 +108,7 @@ impl Consumer {
             Err(code) if is_unanswered(code) && self.auth_failure().is_some() => {
                 Err(Code::Authentication)
             }
-            answer => answer.inspect(|_| *self.0.context().lock() = Failures::default()),
+            answer => answer.inspect(|_| *lock(&self.0.context().failures) = Failures::default()),
         };
         if within <= AUTH_CHECK_AFTER || !self.0.context().authenticates {
             return attempt(within);
@@ -208,12 +215,6 @@ impl Consumer {
     }
 }
 
-impl Monitor {
-    fn lock(&self) -> MutexGuard<'_, Failures> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl ClientContext for Monitor {}
 
 impl Context for Monitor {
@@ -238,9 +239,9 @@ unsafe extern "C" fn failed(
     passing(Some(code), &reason);
     if is_auth_failure(code, &reason) {
         monitor.tokens().inspect(|tokens| tokens.invalidate());
-        monitor.lock().auth = Some((Instant::now(), reason.clone()));
+        lock(&monitor.failures).auth = Some((Instant::now(), reason.clone()));
     }
-    monitor.lock().last = Some(reason);
+    lock(&monitor.failures).last = Some(reason);
 }
 
 unsafe extern "C" fn counted(

@@ -1,16 +1,13 @@
 //! Events from librdkafka's queues, and copies of its partition lists.
 
-use std::ffi::{CStr, c_char};
 use std::ptr::{self, NonNull};
 
-use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{TopicPartitionList, bindings};
 
-use super::client::logged;
 use super::code::{self, RawCode};
-use super::message::lent;
-use super::{Message, array};
+use super::ffi::{array, lent, logged, result, text};
+use super::message::Message;
 
 /// One event, freed when it is dropped.
 #[derive(Debug)]
@@ -136,33 +133,6 @@ unsafe fn elements<'a>(
 ) -> &'a [bindings::rd_kafka_topic_partition_t] {
     // SAFETY: promised by the caller; `cnt` elements lie at `elems`.
     unsafe { list.as_ref().map_or(&[], |list| array(list.elems, list.cnt)) }
-}
-
-pub(super) fn result(code: impl Into<Code>) -> Result<(), Code> {
-    match code.into() {
-        Code::NoError => Ok(()),
-        code => Err(code),
-    }
-}
-
-/// # Safety
-/// `string` is null or ends with a zero.
-pub(super) unsafe fn text(string: *const c_char) -> String {
-    if string.is_null() {
-        return String::new();
-    }
-    // SAFETY: promised by the caller.
-    unsafe { CStr::from_ptr(string) }.to_string_lossy().trim().to_owned()
-}
-
-/// Converts a syslog level.
-pub(super) const fn log_level(level: i32) -> RDKafkaLogLevel {
-    match level {
-        ..=3 => RDKafkaLogLevel::Error,
-        4 => RDKafkaLogLevel::Warning,
-        5 | 6 => RDKafkaLogLevel::Info,
-        _ => RDKafkaLogLevel::Debug,
-    }
 }
 
 /// A committed offset (negative if there is none), its metadata, and the partition's error.

@@ -1,16 +1,22 @@
 //! A member's records and callback events, in arrival order. Records are polled in batches.
 
+use std::collections::VecDeque;
 use std::ptr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rdkafka::bindings;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::code::RawCode;
-use super::event::text;
-use super::member::Ear;
-use super::{Kind, Message, Place, Queue};
+use super::event::{Kind, Place};
+use super::ffi::{millis, text};
+use super::message::Message;
+use super::queue::Queue;
+use crate::support::lock;
+
+/// Events that callbacks have received and the feed has not returned yet.
+pub(super) type Callbacks = Arc<Mutex<VecDeque<Kind<'static>>>>;
 
 /// The most records in one batch.
 const RECORDS_MAX: usize = 512;
@@ -19,7 +25,7 @@ const RECORDS_MAX: usize = 512;
 pub(crate) struct Feed {
     queue: Queue,
     /// Events other than records.
-    ear: Arc<Ear>,
+    callbacks: Callbacks,
     /// Records from `next` on have not been returned yet. The caller borrows the one before.
     records: Vec<*mut bindings::rd_kafka_message_t>,
     next: usize,
@@ -29,8 +35,8 @@ pub(crate) struct Feed {
 unsafe impl Send for Feed {}
 
 impl Feed {
-    pub(super) fn new(queue: Queue, ear: Arc<Ear>) -> Self {
-        Self { queue, ear, records: Vec::with_capacity(RECORDS_MAX), next: 0 }
+    pub(super) fn new(queue: Queue, callbacks: Callbacks) -> Self {
+        Self { queue, callbacks, records: Vec::with_capacity(RECORDS_MAX), next: 0 }
     }
 
     /// Interrupts the current or next wait in [`next`](Self::next).
@@ -48,12 +54,12 @@ impl Feed {
     /// `batch_max`.
     pub(crate) fn next(&mut self, timeout: Duration, batch_max: usize) -> Option<Kind<'_>> {
         if !self.holds_records() {
-            if let Some(heard) = self.ear.next() {
-                return Some(heard);
+            if let Some(event) = lock(&self.callbacks).pop_front() {
+                return Some(event);
             }
             self.fetch(timeout, batch_max);
             if self.records.is_empty() {
-                return self.ear.next();
+                return lock(&self.callbacks).pop_front();
             }
         }
         self.free_lent();
@@ -70,13 +76,12 @@ impl Feed {
         self.records.clear();
         self.next = 0;
         let max = if timeout.is_zero() { batch_max.min(RECORDS_MAX) } else { 1 };
-        let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
         // SAFETY: the queue is alive. `records` has capacity for `max`, and the call initializes
         // `count`.
         unsafe {
             let room = self.records.as_mut_ptr();
             let queue = self.queue.0.as_ptr();
-            let count = bindings::rd_kafka_consume_batch_queue(queue, millis, room, max);
+            let count = bindings::rd_kafka_consume_batch_queue(queue, millis(timeout), room, max);
             self.records.set_len(usize::try_from(count).unwrap_or(0));
         }
     }

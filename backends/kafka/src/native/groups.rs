@@ -1,16 +1,21 @@
 //! Admin requests about consumer groups.
 
 use std::ffi::CString;
-use std::ptr::NonNull;
+use std::ptr;
 use std::time::{Duration, Instant};
 
 use rdkafka::TopicPartitionList;
+use rdkafka::bindings::rd_kafka_consumer_group_state_t::RD_KAFKA_CONSUMER_GROUP_STATE_EMPTY as EMPTY;
 use rdkafka::bindings::{self, rd_kafka_admin_op_t};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::event::{Found, found, result};
-use super::{Consumer, Event, Queue, code};
+use super::admin::{response, send_request};
+use super::code;
+use super::consumer::Consumer;
+use super::event::{Event, Found, found};
+use super::queue::Queue;
+use crate::support::time_left;
 
 /// What each of `groups` has committed for `partitions`. Sends one request per group, concurrently,
 /// and fails if any times out.
@@ -22,86 +27,74 @@ pub(crate) fn committed_by(
 ) -> Result<Vec<Vec<Found>>, Code> {
     let deadline = Instant::now() + within;
     let queue = Queue::new(client.client());
+    let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
     for (id, group) in groups.iter().enumerate() {
-        queue.ask(client, group, partitions, id, within)?;
+        let group = CString::new(*group).map_err(|_| Code::InvalidArgument)?;
+        // SAFETY: the calls copy their arguments, and `request` is destroyed once. The opaque
+        // pointer only carries `id` and is never dereferenced.
+        send_request(client.client(), &queue, operation, within, |client, options, queue| unsafe {
+            bindings::rd_kafka_AdminOptions_set_opaque(options, ptr::without_provenance_mut(id));
+            let mut request =
+                bindings::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr());
+            bindings::rd_kafka_ListConsumerGroupOffsets(client, &mut request, 1, options, queue);
+            bindings::rd_kafka_ListConsumerGroupOffsets_destroy(request);
+        });
     }
     let mut answers = vec![Vec::new(); groups.len()];
-    let mut open = groups.len();
-    while open > 0 {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let Some(event) = queue.poll(left) else { return Err(Code::OperationTimedOut) };
-        let (id, answer) = event.answer()?;
+    for _ in groups {
+        let (id, answer) = group_offsets(&response(&queue, time_left(deadline))?)?;
         answers[id] = answer;
-        open -= 1;
     }
     Ok(answers)
 }
 
-impl Queue {
-    /// A new, private queue.
-    pub(super) fn new<C: ClientContext>(client: &Client<C>) -> Self {
-        // SAFETY: the client is alive. The queue is ours, and given back when it is dropped.
-        let queue = unsafe { bindings::rd_kafka_queue_new(client.native_ptr()) };
-        Self(NonNull::new(queue).expect("librdkafka aborts if it cannot allocate a queue"))
-    }
-
-    fn ask(
-        &self,
-        client: &Consumer,
-        group: &str,
-        partitions: &TopicPartitionList,
-        id: usize,
-        within: Duration,
-    ) -> Result<(), Code> {
-        let client = client.client().native_ptr();
-        let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
-        let group = CString::new(group).map_err(|_| Code::InvalidArgument)?;
-        let millis = i32::try_from(within.as_millis()).unwrap_or(i32::MAX);
-        // SAFETY: client, name, list and queue are alive during the calls, which copy what they need;
-        // what is made here is destroyed here, once. The opaque pointer is never followed: it carries
-        // a number there and back. Without a buffer for its text an error has none.
-        unsafe {
-            let options = bindings::rd_kafka_AdminOptions_new(client, operation);
-            let text = std::ptr::null_mut();
-            bindings::rd_kafka_AdminOptions_set_request_timeout(options, millis, text, 0);
-            let opaque = std::ptr::without_provenance_mut(id);
-            bindings::rd_kafka_AdminOptions_set_opaque(options, opaque);
-            let partitions = partitions.ptr();
-            let mut ask =
-                bindings::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions);
-            let queue = self.0.as_ptr();
-            bindings::rd_kafka_ListConsumerGroupOffsets(client, &mut ask, 1, options, queue);
-            bindings::rd_kafka_ListConsumerGroupOffsets_destroy(ask);
-            bindings::rd_kafka_AdminOptions_destroy(options);
+/// The request id and the committed offsets of a response.
+fn group_offsets(event: &Event) -> Result<(usize, Vec<Found>), Code> {
+    let event = event.0.as_ptr();
+    // SAFETY: the event is alive and owns its result. For another event type the result is null.
+    unsafe {
+        let answer = bindings::rd_kafka_event_ListConsumerGroupOffsets_result(event);
+        if answer.is_null() {
+            return Err(Code::Fail);
         }
-        Ok(())
+        let mut count = 0;
+        let groups = bindings::rd_kafka_ListConsumerGroupOffsets_result_groups(answer, &mut count);
+        if groups.is_null() || count == 0 {
+            return Err(Code::Fail);
+        }
+        let error = bindings::rd_kafka_group_result_error(*groups);
+        if !error.is_null() {
+            return Err(Code::from(code::rd_kafka_error_code(error)));
+        }
+        let partitions = bindings::rd_kafka_group_result_partitions(*groups);
+        Ok((bindings::rd_kafka_event_opaque(event).addr(), found(partitions)))
     }
 }
 
-impl Event {
-    /// The request id and the committed offsets of a response.
-    fn answer(&self) -> Result<(usize, Vec<Found>), Code> {
-        let event = self.0.as_ptr();
-        // SAFETY: the event is alive, and so is the one group that was asked for. On an event of
-        // another type the accessors return null.
-        unsafe {
-            result(code::rd_kafka_event_error(event))?;
-            let answer = bindings::rd_kafka_event_ListConsumerGroupOffsets_result(event);
-            if answer.is_null() {
-                return Err(Code::Fail);
-            }
-            let mut count = 0;
-            let groups =
-                bindings::rd_kafka_ListConsumerGroupOffsets_result_groups(answer, &mut count);
-            if groups.is_null() || count == 0 {
-                return Err(Code::Fail);
-            }
-            let error = bindings::rd_kafka_group_result_error(*groups);
-            if !error.is_null() {
-                return Err(Code::from(code::rd_kafka_error_code(error)));
-            }
-            let partitions = bindings::rd_kafka_group_result_partitions(*groups);
-            Ok((bindings::rd_kafka_event_opaque(event).addr(), found(partitions)))
+/// Whether the group exists only because offsets were committed for it; `false` without an answer.
+pub(crate) fn is_simple_group<C: ClientContext>(
+    client: &Client<C>,
+    group: &str,
+    within: Duration,
+) -> bool {
+    let Ok(group) = CString::new(group) else { return false };
+    let queue = Queue::new(client);
+    let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS;
+    // SAFETY: the call copies its arguments.
+    send_request(client, &queue, operation, within, |client, options, queue| unsafe {
+        bindings::rd_kafka_DescribeConsumerGroups(client, &mut group.as_ptr(), 1, options, queue);
+    });
+    let Some(event) = queue.poll(within) else { return false };
+    // SAFETY: the event is alive, and owns the result and its `count` descriptions.
+    unsafe {
+        let answer = bindings::rd_kafka_event_DescribeConsumerGroups_result(event.0.as_ptr());
+        if answer.is_null() {
+            return false;
         }
+        let mut count = 0;
+        let groups = bindings::rd_kafka_DescribeConsumerGroups_result_groups(answer, &mut count);
+        count == 1
+            && bindings::rd_kafka_ConsumerGroupDescription_state(*groups) == EMPTY
+            && bindings::rd_kafka_ConsumerGroupDescription_is_simple_consumer_group(*groups) != 0
     }
 }

@@ -9,7 +9,7 @@ use std::ffi::{CStr, CString};
 use rdkafka::bindings;
 use rdkafka::client::{Client, ClientContext};
 
-use super::Event;
+use super::event::Event;
 use crate::config::Config;
 
 /// A client's bootstrap servers. Only for clients that are polled continuously: otherwise

@@ -4,11 +4,11 @@
 //! batches, which saves a fifth of its per-record cost. Callbacks run on the polling thread and
 //! enqueue their event, which the [`Feed`] returns after the records that preceded it.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rdkafka::TopicPartitionList;
@@ -20,10 +20,14 @@ use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, fatal_error, metadata, start};
 use super::code::{self, RawCode};
-use super::event::{places, result, text};
-use super::{Feed, Kind, Lifeline, Queue, TopicId, millis, topic_ids};
-use crate::config::Config;
-use crate::oauth::Tokens;
+use super::event::{Kind, places};
+use super::feed::{Callbacks, Feed};
+use super::ffi::{millis, result, text};
+use super::lifeline::Lifeline;
+use super::queue::Queue;
+use super::topics::{TopicId, topic_ids};
+use crate::config::{Config, Tokens};
+use crate::support::lock;
 
 /// Dropping it leaves the group, which blocks on the coordinator.
 pub(crate) struct GroupClient {
@@ -45,8 +49,8 @@ pub(crate) struct View {
 
 /// The context of a member's callbacks.
 #[derive(Default)]
-pub(super) struct Ear {
-    heard: Mutex<VecDeque<Kind<'static>>>,
+struct Ear {
+    events: Callbacks,
     /// The client is closing, so the callback answers rebalances itself.
     deaf: AtomicBool,
     lifeline: Lifeline,
@@ -86,15 +90,13 @@ impl GroupClient {
         // SAFETY: both are alive, and the list is copied.
         result(unsafe { bindings::rd_kafka_subscribe(member.native(), list.ptr()) })
             .map_err(|code| KafkaError::Subscription(code.to_string()))?;
-        let feed = Feed::new(member.queue(), Arc::clone(member.client.context()));
+        let feed = Feed::new(member.queue(), Arc::clone(&member.client.context().events));
         Ok((member, feed))
     }
 
     /// A handle that can wake the [`Feed`]. Must be dropped before the client.
     pub(crate) fn queue(&self) -> Queue {
-        // SAFETY: the client is alive; the call adds a reference, which the queue gives back.
-        let queue = unsafe { bindings::rd_kafka_queue_get_consumer(self.native()) };
-        Queue(NonNull::new(queue).expect("a client with a group has a queue"))
+        Queue::consumer(&self.client)
     }
 
     /// Whether rebalancing is incremental, as opposed to eager.
@@ -166,9 +168,8 @@ impl GroupClient {
         partitions: &TopicPartitionList,
         within: Duration,
     ) -> Result<(), Code> {
-        let millis = i32::try_from(within.as_millis()).unwrap_or(i32::MAX);
         // SAFETY: both are alive.
-        result(unsafe { code::rd_kafka_committed(self.native(), partitions.ptr(), millis) })
+        result(unsafe { code::rd_kafka_committed(self.native(), partitions.ptr(), millis(within)) })
     }
 
     /// The ids of these topics.
@@ -258,7 +259,7 @@ impl Drop for GroupClient {
     fn drop(&mut self) {
         let ear = self.client.context();
         ear.deaf.store(true, Ordering::SeqCst);
-        let unanswered = std::mem::take(&mut *ear.lock());
+        let unanswered = std::mem::take(&mut *lock(&ear.events));
         // SAFETY: the client is alive until this returns. If closing fails, the session expires
         // instead.
         unsafe {
@@ -289,18 +290,6 @@ impl std::fmt::Debug for GroupClient {
     }
 }
 
-impl Ear {
-    /// Takes the oldest event.
-    pub(super) fn next(&self) -> Option<Kind<'static>> {
-        self.lock().pop_front()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Kind<'static>>> {
-        // Nothing panics while it is held.
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 // ---- Callbacks -------------------------------------------------------------------------------
 
 /// Enqueues an event and wakes the poll, which would otherwise wait for a record.
@@ -311,7 +300,7 @@ unsafe fn hear(client: *mut bindings::rd_kafka_t, kind: Kind<'static>) {
     // SAFETY: promised by the caller; the queue is given back.
     unsafe {
         let ear = &*bindings::rd_kafka_opaque(client).cast::<Ear>();
-        ear.lock().push_back(kind);
+        lock(&ear.events).push_back(kind);
         if let Some(queue) = NonNull::new(bindings::rd_kafka_queue_get_consumer(client)) {
             Queue(queue).wake();
         }

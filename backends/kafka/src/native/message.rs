@@ -1,14 +1,15 @@
 //! A record borrowed from librdkafka, and its conversion to an owned [`Record`].
 
-use std::ffi::{CStr, c_void};
-use std::{ptr, slice};
+use std::ffi::CStr;
+use std::ptr;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use procession_core::{GroupKey, Headers, Record, Timestamp};
 use rdkafka::bindings;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use crate::time::reveal;
+use super::ffi::lent;
+use crate::support::timestamps::reveal;
 
 /// Valid until its event is dropped, or until the next call on its feed.
 #[derive(Clone, Copy, Debug)]
@@ -109,11 +110,4 @@ impl<'a> Message<'a> {
         }
         Headers::decode(encoded.freeze()).unwrap_or_default()
     }
-}
-
-/// # Safety
-/// `data` is null, or `length` bytes lie there for as long as `'a`.
-pub(super) unsafe fn lent<'a>(data: *const c_void, length: usize) -> Option<&'a [u8]> {
-    // SAFETY: promised by the caller.
-    (!data.is_null()).then(|| unsafe { slice::from_raw_parts(data.cast(), length) })
 }

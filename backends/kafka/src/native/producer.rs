@@ -1,12 +1,13 @@
 //! A librdkafka producer, and its delivery reports.
 
 use std::ffi::{c_char, c_int, c_void};
+use std::marker::PhantomData;
 use std::ptr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use procession_core::{ErrorKind, Headers, Offset};
+use procession_core::{ErrorKind, Headers, Offset, Record};
 use rdkafka::bindings::rd_kafka_msg_status_t::RD_KAFKA_MSG_STATUS_NOT_PERSISTED as NOT_PERSISTED;
 use rdkafka::bindings::{self, rd_kafka_resp_err_t, rd_kafka_t, rd_kafka_vtype_t as arg};
 use rdkafka::client::{Client, ClientContext};
@@ -15,15 +16,28 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaType};
 
 use super::client::{Context, Topic, fatal_error, metadata, start};
 use super::code::{self, RawCode};
-use super::{Event, Kind, Lifeline, Queue};
-use crate::append::Letter;
-use crate::config::Config;
-use crate::context::passing;
-use crate::errors::{is_auth_failure, kind_of};
-use crate::oauth::Tokens;
+use super::event::{Event, Kind};
+use super::lifeline::Lifeline;
+use super::queue::Queue;
+use crate::config::{Config, Tokens};
+use crate::support::errors::{is_auth_failure, kind_of};
+use crate::support::logging::passing;
+
+/// A record that a [`Producer`] holds until its delivery report.
+pub(crate) trait Outgoing: Send + Sync {
+    /// Where the producer notes how many Produce requests it had sent when it took the record.
+    fn requests_before(&self) -> &AtomicU64;
+
+    /// Calls `send` with the partition, the record and its time in milliseconds (0 for "now").
+    /// The payload is not copied, so it must stay in place until the record is reported.
+    fn lend(&self, send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>) -> Result<(), Code>;
+
+    /// Receives the report if the producer is dropped first.
+    fn purged(&self, report: Report);
+}
 
 /// A client that sends records to one topic.
-pub(crate) struct Producer {
+pub(crate) struct Producer<T: Outgoing> {
     // Fields drop in order, and those that refer to the client must go first.
     topic: Topic,
     queue: Queue,
@@ -31,6 +45,8 @@ pub(crate) struct Producer {
     lifeline: Lifeline,
     /// Treated as fatal: librdkafka would retry until every record has timed out.
     auth_failure: OnceLock<(Code, String)>,
+    /// librdkafka holds one reference for each unreported record.
+    records: PhantomData<Arc<T>>,
 }
 
 /// The state that librdkafka's threads use.
@@ -56,7 +72,7 @@ pub(crate) enum Report {
     Unknown(Code),
 }
 
-impl Producer {
+impl<T: Outgoing> Producer<T> {
     pub(crate) fn new(config: &Config, topic: &str) -> KafkaResult<Self> {
         let (config, lifeline) = Lifeline::tie(config);
         let native = config.create_native_config()?;
@@ -77,12 +93,19 @@ impl Producer {
         let client = start(&config, native, RDKafkaType::RD_KAFKA_PRODUCER, shared)?;
         let topic = Topic::new(&client, topic).map_err(KafkaError::Global)?;
         let queue = Queue::main(&client);
-        Ok(Self { topic, queue, client, lifeline, auth_failure: OnceLock::new() })
+        Ok(Self {
+            topic,
+            queue,
+            client,
+            lifeline,
+            auth_failure: OnceLock::new(),
+            records: PhantomData,
+        })
     }
 
     /// Enqueues a record after all earlier ones. [`poll`](Self::poll) reports it exactly once.
-    pub(crate) fn send(&self, letter: &Arc<Letter>) -> Result<(), Code> {
-        letter.requests_before.store(self.requests(), Ordering::Relaxed);
+    pub(crate) fn send(&self, letter: &Arc<T>) -> Result<(), Code> {
+        letter.requests_before().store(self.requests(), Ordering::Relaxed);
         letter.lend(|partition, record, millis| {
             let headers = HeaderList::new(record.headers())?;
             // A zero-length slice has an address too, so an empty value is not an absent one.
@@ -122,7 +145,7 @@ impl Producer {
                 code => {
                     // SAFETY: the record was not enqueued, so librdkafka does not hold this
                     // reference.
-                    drop(unsafe { Arc::from_raw(opaque.cast_const().cast::<Letter>()) });
+                    drop(unsafe { Arc::from_raw(opaque.cast_const().cast::<T>()) });
                     Err(code)
                 }
             }
@@ -130,7 +153,7 @@ impl Producer {
     }
 
     /// Waits up to `timeout`, or until [`wake`](Self::wake), and passes delivery reports to `each`.
-    pub(crate) fn poll(&self, timeout: Duration, mut each: impl FnMut(Arc<Letter>, Report)) {
+    pub(crate) fn poll(&self, timeout: Duration, mut each: impl FnMut(Arc<T>, Report)) {
         let Some(event) = self.queue.poll(timeout) else { return };
         self.lifeline.hold(&self.client, &event);
         event.log();
@@ -147,7 +170,7 @@ impl Producer {
         event.reports(|message| {
             // SAFETY: every record of this client was given a reference in `send`, which is taken
             // back here, once: a record is reported once.
-            let letter = unsafe { Arc::from_raw(message._private.cast_const().cast::<Letter>()) };
+            let letter = unsafe { Arc::from_raw(message._private.cast_const().cast::<T>()) };
             let placed = *placed.get_or_insert(message.offset >= 0);
             let report = self.report(message, &letter, placed);
             each(letter, report);
@@ -191,12 +214,7 @@ impl Producer {
     }
 
     /// Interprets a delivery report. Its offset is valid only if it is `placed`.
-    fn report(
-        &self,
-        message: &bindings::rd_kafka_message_t,
-        letter: &Letter,
-        placed: bool,
-    ) -> Report {
+    fn report(&self, message: &bindings::rd_kafka_message_t, letter: &T, placed: bool) -> Report {
         // SAFETY: the message is alive, and it is a report.
         let (code, status) = unsafe {
             (RawCode::read(&raw const message.err), bindings::rd_kafka_message_status(message))
@@ -215,14 +233,14 @@ impl Producer {
 
     /// librdkafka reports "not persisted" after `NOT_LEADER_OR_FOLLOWER` and unexpected errors, although a broker can
     /// send those after appending. Only a rejection, or that nothing was sent, proves that a record is not stored.
-    fn may_be_stored(&self, letter: &Letter, code: Code) -> bool {
+    fn may_be_stored(&self, letter: &T, code: Code) -> bool {
         let inconclusive = match code {
             Code::InvalidDifferentRecord => false,
             // After a fatal error, queued records are passed to the next client.
             Code::PurgeQueue | Code::Fatal => fatal_error(&self.client).is_none(),
             _ => matches!(kind_of(code), ErrorKind::Timeout | ErrorKind::Unavailable),
         };
-        inconclusive && self.requests() > letter.requests_before.load(Ordering::Relaxed)
+        inconclusive && self.requests() > letter.requests_before().load(Ordering::Relaxed)
     }
 
     fn requests(&self) -> u64 {
@@ -230,7 +248,7 @@ impl Producer {
     }
 }
 
-impl Drop for Producer {
+impl<T: Outgoing> Drop for Producer<T> {
     /// Gives every remaining record its outcome.
     fn drop(&mut self) {
         let all = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_INFLIGHT;
@@ -238,9 +256,7 @@ impl Drop for Producer {
         unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), all) };
         let deadline = Instant::now() + PURGE_WITHIN;
         while !self.is_idle() && Instant::now() < deadline {
-            self.poll(Duration::from_millis(100), |letter, report| {
-                drop(letter.settle(report, None));
-            });
+            self.poll(Duration::from_millis(100), |letter, report| letter.purged(report));
         }
     }
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use rdkafka::bindings;
 use rdkafka::client::{Client, ClientContext};
 
-use super::{Consumer, Event};
+use super::event::Event;
+use super::ffi::millis;
 
 /// Must be dropped before its client.
 #[derive(Debug)]
@@ -18,12 +19,18 @@ unsafe impl Send for Queue {}
 unsafe impl Sync for Queue {}
 
 impl Queue {
+    /// A new, private queue.
+    pub(super) fn new<C: ClientContext>(client: &Client<C>) -> Self {
+        // SAFETY: the client is alive; the call returns a reference, which `drop` releases.
+        let queue = unsafe { bindings::rd_kafka_queue_new(client.native_ptr()) };
+        Self(NonNull::new(queue).expect("librdkafka aborts if it cannot allocate a queue"))
+    }
+
     /// The queue of fetched records. The client must have a `group.id`.
-    pub(crate) fn of(consumer: &Consumer) -> Option<Self> {
-        let client = consumer.client().native_ptr();
-        // SAFETY: the client lives as long as `consumer`; the call adds a reference, which `drop`
-        // gives back, or returns null.
-        NonNull::new(unsafe { bindings::rd_kafka_queue_get_consumer(client) }).map(Self)
+    pub(super) fn consumer<C: ClientContext>(client: &Client<C>) -> Self {
+        // SAFETY: the client is alive; the call adds a reference, which `drop` releases.
+        let queue = unsafe { bindings::rd_kafka_queue_get_consumer(client.native_ptr()) };
+        Self(NonNull::new(queue).expect("a client with a group id has a consumer queue"))
     }
 
     /// The queue of a client's errors, logs, statistics and delivery reports.
@@ -35,9 +42,8 @@ impl Queue {
 
     /// The next event, or `None` after `timeout`, or once [`wake`](Self::wake) was called.
     pub(crate) fn poll(&self, timeout: Duration) -> Option<Event> {
-        let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
         // SAFETY: the queue is alive; the event is ours, or null.
-        Event::new(unsafe { bindings::rd_kafka_queue_poll(self.0.as_ptr(), millis) })
+        Event::new(unsafe { bindings::rd_kafka_queue_poll(self.0.as_ptr(), millis(timeout)) })
     }
 
     /// Interrupts the current or next wait in [`poll`](Self::poll).

@@ -7,11 +7,10 @@ use procession_core::{Error, ErrorKind, Offset, Partition, Position, Timestamp};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
-use crate::KafkaOptions;
-use crate::config::Config;
-use crate::errors::error;
-use crate::inquiry::may_ask_again;
+use crate::cluster::may_ask_again;
+use crate::config::{Config, KafkaOptions};
 use crate::native::{Consumer, Event, Lifeline, Queue};
+use crate::support::errors::error;
 
 pub(super) struct Client {
     // Fields drop in order, and the queue must go before the consumer.
@@ -36,7 +35,7 @@ impl Client {
         let topic = options.topic.clone();
         let failed = |cause| error(format!("read log \"{topic}\""), cause);
         let consumer = Consumer::new(config).map_err(failed)?;
-        let queue = Queue::of(&consumer).expect("a consumer with a group has a queue");
+        let queue = consumer.queue();
         Ok(Self { queue, consumer, topic, patience: options.connect_within })
     }
 
@@ -170,6 +169,6 @@ fn is_young(cause: &KafkaError) -> bool {
 }
 
 /// Kafka counts partitions in 31 bits.
-pub(super) fn number(partition: Partition) -> i32 {
+fn number(partition: Partition) -> i32 {
     i32::try_from(partition.get()).unwrap_or(i32::MAX)
 }

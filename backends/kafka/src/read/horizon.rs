@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::task::{Context, Poll, Waker};
 
 use procession_core::{Error, Offset, Partition, Version};
+
+use crate::support::lock;
 
 /// Updated by reads, which query ends, and by the watch thread, which sees them advance.
 #[derive(Debug)]
@@ -42,22 +44,22 @@ impl Horizon {
 
     /// Partitions were added.
     pub(crate) fn widen(&self, partitions: usize) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let count = state.ends.len().max(partitions);
         state.ends.resize(count, Offset::ZERO);
     }
 
     pub(super) fn partitions(&self) -> usize {
-        self.lock().ends.len()
+        lock(&self.0).ends.len()
     }
 
     pub(super) fn end(&self, partition: Partition) -> Offset {
-        self.lock().ends.get(partition.get() as usize).copied().unwrap_or_default()
+        lock(&self.0).ends.get(partition.get() as usize).copied().unwrap_or_default()
     }
 
     /// Everything below `end` can be read.
     pub(super) fn raise(&self, partition: Partition, end: Offset) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let Some(known) = state.ends.get_mut(partition.get() as usize) else { return };
         if end <= *known {
             return;
@@ -71,7 +73,7 @@ impl Horizon {
 
     /// The watch thread failed. Current waiters get the error; the next one starts a new thread.
     pub(super) fn fail(&self, error: Error) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.failed = Some(error);
         state.watched = false;
         let waiting = std::mem::take(&mut state.waiting);
@@ -80,38 +82,33 @@ impl Horizon {
     }
 
     pub(super) fn is_awaited(&self) -> bool {
-        !self.lock().waiting.is_empty()
+        !lock(&self.0).waiting.is_empty()
     }
 
     /// Marks the watch thread as running, and returns whether the caller must spawn it.
     pub(super) fn must_be_watched(&self) -> bool {
-        !std::mem::replace(&mut self.lock().watched, true)
+        !std::mem::replace(&mut lock(&self.0).watched, true)
     }
 
     /// Marks the watch thread as stopped and returns `true`, unless there are waiters.
     pub(super) fn may_be_left(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.watched = !state.waiting.is_empty();
         !state.watched
     }
 
     /// The log was dropped, so the watch thread must stop.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
+        lock(&self.0).closed = true;
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.lock().closed
+        lock(&self.0).closed
     }
 
     /// Resolves when the version is above `seen`.
     pub(super) const fn changed(&self, seen: Version) -> Changed<'_> {
         Changed { horizon: self, seen, id: None }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it is held; were it so, the numbers would still be right.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -127,7 +124,7 @@ impl Future for Changed<'_> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let horizon = self.horizon;
         // Check and register under one lock, so that no change is missed.
-        let mut state = horizon.lock();
+        let mut state = lock(&horizon.0);
         if state.version > self.seen.0 {
             return Poll::Ready(Ok(Version(state.version)));
         }
@@ -147,7 +144,7 @@ impl Future for Changed<'_> {
 impl Drop for Changed<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.horizon.lock().waiting.remove(&id);
+            lock(&self.horizon.0).waiting.remove(&id);
         }
     }
 }

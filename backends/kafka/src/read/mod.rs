@@ -15,8 +15,7 @@ mod writers;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
@@ -26,11 +25,12 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use crate::KafkaOptions;
-use crate::buffers::join;
-use crate::errors::{error, kind_of};
-use crate::inquiry::may_ask_again;
+use crate::cluster::may_ask_again;
+use crate::config::KafkaOptions;
 use crate::native::{Kind, Message};
+use crate::support::buffers::join;
+use crate::support::errors::{error, kind_of, spawn_failed};
+use crate::support::{lock, partition_id, spawn, time_left};
 use client::Client;
 use harvest::Harvest;
 use horizon::Horizon;
@@ -158,11 +158,15 @@ impl Reader {
             answered
         };
         self.send(Box::new(job))?;
-        answer.await.unwrap_or_else(|_| Err(self.gone("the reader thread panicked; see stderr")))
+        let panicked = |_| {
+            let error = Error::new(ErrorKind::Unavailable, self.operation());
+            Err(error.with_hint("the reader thread panicked; see stderr"))
+        };
+        answer.await.unwrap_or_else(panicked)
     }
 
     fn send(&self, job: Job) -> Result<(), Error> {
-        let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut jobs = lock(&self.jobs);
         let job = match &*jobs {
             Some(sender) => match sender.send(job) {
                 Ok(()) => return Ok(()),
@@ -200,17 +204,15 @@ impl Reader {
                 }
             }
         };
-        let thread = thread::Builder::new().name("procession-kafka-read".to_owned());
-        thread.spawn(serve).map_err(|e| self.gone(&format!("no thread could be started ({e})")))?;
+        spawn("read", serve).map_err(|cause| spawn_failed(self.operation(), &cause))?;
         // The receiver is alive: the thread has just started.
         let _ = sender.send(job);
         *jobs = Some(sender);
         Ok(())
     }
 
-    fn gone(&self, hint: &str) -> Error {
-        let operation = format!("read log \"{}\"", self.options.topic);
-        Error::new(ErrorKind::Unavailable, operation).with_hint(hint.to_owned())
+    fn operation(&self) -> String {
+        format!("read log \"{}\"", self.options.topic)
     }
 }
 
@@ -283,7 +285,7 @@ fn gather(
         let patience = match harvest.has_records() {
             true if wants.len() > 1 => LINGER,
             true => Duration::ZERO,
-            false => deadline.saturating_duration_since(Instant::now()),
+            false => time_left(deadline),
         };
         let Some(event) = client.poll(patience.min(Duration::from_secs(1))) else {
             if harvest.has_records() {
@@ -313,8 +315,7 @@ fn gather(
                 if matches!(code, Code::AutoOffsetReset | Code::OffsetOutOfRange) {
                     return Err(Lost::Place(Partition::new(place.partition as u32)));
                 }
-                let partition =
-                    PartitionId::new(LogId::new(0), Partition::new(place.partition as u32));
+                let partition = partition_id(0, place.partition);
                 let mut error = Error::new(kind_of(code), operation())
                     .in_partition(partition)
                     .with_hint(reason);

@@ -2,16 +2,16 @@
 //! and discards a copy of all new records.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind, Offset, Partition, Position};
 
 use super::client::Client;
 use super::horizon::Horizon;
-use crate::KafkaOptions;
-use crate::errors::kind_of;
+use crate::config::KafkaOptions;
 use crate::native::Kind;
+use crate::support::errors::{error, kind_of, spawn_failed};
+use crate::support::spawn;
 
 /// How long the thread keeps running without waiters, since restarting costs a connection.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -24,10 +24,8 @@ pub(super) fn start(options: &KafkaOptions, horizon: &Arc<Horizon>) {
             watched.fail(error);
         }
     };
-    let name = "procession-kafka-watch".to_owned();
-    if let Err(e) = thread::Builder::new().name(name).spawn(watch) {
-        let error = Error::new(ErrorKind::Unavailable, "watch a log for changes");
-        horizon.fail(error.with_hint(format!("no thread could be started ({e})")));
+    if let Err(cause) = spawn("watch", watch) {
+        horizon.fail(spawn_failed("watch a log for changes", &cause));
     }
 }
 
@@ -41,7 +39,7 @@ fn watch(options: &KafkaOptions, horizon: &Horizon) -> Result<(), Error> {
             Ok(ends) => {
                 let places = partitions.into_iter().zip(ends);
                 places.clone().for_each(|(partition, end)| horizon.raise(partition, end));
-                let failed = |cause| crate::errors::error("watch a log for changes", cause);
+                let failed = |cause| error("watch a log for changes", cause);
                 client.assign(places).map_err(failed)?;
             }
             Err(error) if error.is_retryable() && !horizon.is_closed() => {

@@ -8,8 +8,9 @@ use rdkafka::TopicPartitionList;
 use rdkafka::error::KafkaResult;
 
 use super::client::config;
-use crate::KafkaOptions;
-use crate::native::{Consumer, Kind, Queue};
+use crate::config::KafkaOptions;
+use crate::native::{Consumer, Kind};
+use crate::support::time_left;
 
 /// A topic name and partition number.
 pub(crate) type Place = (String, i32);
@@ -24,7 +25,7 @@ pub(crate) fn writers(
 ) -> KafkaResult<HashMap<Place, i32>> {
     let few = [("fetch.wait.max.ms", "10"), ("queued.min.messages", "1")];
     let consumer = Consumer::new(&config(options, &few))?;
-    let queue = Queue::of(&consumer).expect("a consumer with a group has a queue");
+    let queue = consumer.queue();
     let mut list = TopicPartitionList::new();
     for ((topic, number), offset) in &records {
         let offset = rdkafka::Offset::Offset(offset.get().cast_signed());
@@ -33,7 +34,7 @@ pub(crate) fn writers(
     consumer.assign(&list)?;
     let (deadline, mut found) = (Instant::now() + within, HashMap::new());
     while !records.is_empty() {
-        let Some(event) = queue.poll(deadline.saturating_duration_since(Instant::now())) else {
+        let Some(event) = queue.poll(time_left(deadline)) else {
             break;
         };
         // A partition's first event is either the record or shows that it is gone.

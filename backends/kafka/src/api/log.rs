@@ -1,0 +1,137 @@
+//! [`KafkaLog`]: a topic as a [`Log`].
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use procession_core::{
+    Appending, Batch, Budget, Chunk, CleanupPolicy, Error, Log, LogInfo, Offset, Partition,
+    Position, Producer, Version, Want,
+};
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::known::Known;
+use crate::append::Sender;
+use crate::cluster::{Inquiry, name_of};
+use crate::config::KafkaOptions;
+
+/// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
+///
+/// # Ordering
+/// One idempotent producer sends all records in call order. Retries do not reorder them.
+///
+/// # Durability
+/// [`Durability::Replicated`]: a receipt means that all in-sync replicas have the record. A record
+/// that is not acknowledged within librdkafka's `delivery.timeout.ms` (5 minutes by default, see
+/// [`KafkaOptions::set`]) is refused and handed back, or has an unknown outcome if it may have been
+/// written.
+///
+/// # Reading
+/// Records of open and aborted transactions are not read, unless you change `isolation.level`.
+///
+/// [`Stored::log_time`](procession_core::Stored::log_time) and [`Position::Time`] use the Kafka
+/// timestamp. The broker sets it on topics with `message.timestamp.type=LogAppendTime`. Otherwise
+/// the producer sets it, and it can decrease within a partition if producers' clocks differ.
+///
+/// # Dropping
+/// Dropping the last handle blocks until every appended record has an outcome, for about ten
+/// seconds at most.
+#[derive(Clone)]
+pub struct KafkaLog(pub(super) Arc<Shared>);
+
+pub(super) struct Shared {
+    pub(super) known: Arc<Known>,
+    /// The cluster id.
+    pub(super) cluster: String,
+    pub(super) sender: Sender,
+    /// As of connecting, or why the topic's properties could not be read.
+    pub(super) cleanup: Result<CleanupPolicy, Code>,
+}
+
+impl KafkaLog {
+    /// Returns the options for connecting to `topic`. Await them to connect.
+    ///
+    /// `brokers` is a comma-separated list of `host:port` bootstrap servers. Other Kafka clients
+    /// may read and write the topic at the same time.
+    ///
+    /// ```no_run
+    /// # use procession_kafka::KafkaLog;
+    /// # async fn f() -> Result<(), procession_core::Error> {
+    /// let log = KafkaLog::connect("localhost:9092", "permits").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn connect(brokers: impl Into<String>, topic: impl Into<String>) -> KafkaOptions {
+        KafkaOptions::new(brokers.into(), topic.into())
+    }
+
+    /// Creates a producer with default settings. Use [`Producer::builder`] to change them.
+    #[must_use]
+    pub fn producer(&self) -> Producer {
+        Producer::new(self.clone())
+    }
+
+    pub(super) fn options(&self) -> &KafkaOptions {
+        &self.0.known.options
+    }
+
+    pub(super) fn inquiry(&self) -> &Arc<Inquiry> {
+        &self.0.known.inquiry
+    }
+
+    pub(super) fn topic(&self) -> &str {
+        &self.options().topic
+    }
+
+    /// Whether a log is a topic of this cluster.
+    pub(super) fn is_in_cluster(&self, info: &LogInfo) -> bool {
+        info.uuid.as_u128() as u64 == name_of(&self.0.cluster, &info.name)
+    }
+}
+
+#[async_trait]
+impl Log for KafkaLog {
+    fn info(&self) -> Arc<LogInfo> {
+        self.0.known.info()
+    }
+
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        self.0.cleanup.unwrap_or_else(|code| {
+            tracing::warn!(
+                target: "procession::kafka",
+                "cannot check retention and compaction of topic \"{}\": {code}; this requires \
+                 the DescribeConfigs permission",
+                self.topic()
+            );
+            CleanupPolicy::default()
+        })
+    }
+
+    fn append(&self, batch: Batch) -> Appending {
+        self.0.sender.append(&self.info(), batch)
+    }
+
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        self.0.known.reader.read(self.info(), wants, max).await
+    }
+
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        // Refresh first, so that the result covers added partitions.
+        let known = Arc::clone(&self.0.known);
+        self.0.known.reader.ends(move || known.refresh(), at).await
+    }
+
+    async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
+        let known = Arc::clone(&self.0.known);
+        self.0.known.reader.end(move || known.refresh(), partition, at).await
+    }
+
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        self.0.known.reader.changed(seen).await
+    }
+}
+
+impl fmt::Debug for KafkaLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KafkaLog").field("info", &self.info()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,226 @@
+//! A consumer group member, as the consumer's [`Membership`] and [`OffsetStore`].
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use procession_core::{
+    Claim, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Inlet, Key, LogId,
+    LogInfo, LogUuid, Membership, Offset, OffsetStore, PartitionId, Progress, Seat, Subscription,
+};
+
+use super::log::KafkaLog;
+use super::offset_client::{adopt_copies, keys_of};
+use super::seat::KafkaSeat;
+use crate::group::{ClaimAsk, CommitAsk, Desk, Joining, Manner, Owner, home};
+use crate::offsets::progress_bytes_max;
+use crate::support::errors::spawn_failed;
+use crate::support::{on_a_thread, spawn};
+
+/// A commit costs a round trip to the group's coordinator.
+const COMMIT_EVERY: Duration = Duration::from_millis(250);
+
+impl KafkaLog {
+    /// Returns a builder for one member of the subscription `name`, which is the Kafka consumer
+    /// group of that name.
+    ///
+    /// Members may run on any machine. Kafka divides the partitions among them and any other
+    /// clients in the group that use the same [`Protocol`](crate::Protocol).
+    ///
+    /// By default, progress is committed to the group every 250 ms while it changes. A commit holds
+    /// the offset of the first unfinished record and, in its metadata, the finished ranges above
+    /// it.
+    ///
+    /// ```no_run
+    /// # use procession_kafka::KafkaLog;
+    /// # async fn archive(_: &[u8]) -> Result<(), std::io::Error> { Ok(()) }
+    /// # async fn f() -> Result<(), procession_core::Error> {
+    /// let log = KafkaLog::connect("localhost:9092", "permits").await?;
+    /// log.subscribe("archive").run(|turn| async move { archive(turn.payload()).await }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Ordering
+    /// Records are ordered per key *within a partition*. A key that producers have spread over
+    /// several partitions forms several independent groups.
+    pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
+        let member = Member::new(self.clone());
+        ConsumerBuilder::new(name, self.clone(), member.clone())
+            .membership(member)
+            .commit_every(COMMIT_EVERY)
+            .progress_bytes_max(progress_bytes_max(self.options().progress_bytes_max))
+    }
+}
+
+/// One member of a consumer group. It is also the store, because brokers accept commits only from
+/// members. Each consumer has its own.
+#[derive(Clone)]
+struct Member(Arc<Inner>);
+
+struct Inner {
+    log: KafkaLog,
+    desk: Arc<Desk>,
+    /// The subscription's logs, indexed by [`LogId`]. Set when joining.
+    logs: OnceLock<Vec<LogUuid>>,
+    /// Progress is stored in Kafka, and not in a user's store.
+    keeps_progress: Arc<AtomicBool>,
+}
+
+impl Member {
+    fn new(log: KafkaLog) -> Self {
+        let (desk, logs) = (Arc::default(), OnceLock::new());
+        Self(Arc::new(Inner { log, desk, logs, keeps_progress: Arc::default() }))
+    }
+
+    fn partition(&self, key: &Key) -> Result<PartitionId, Error> {
+        let logs = self.0.logs.get().map_or(&[][..], Vec::as_slice);
+        let log = logs.iter().position(|log| *log == key.log);
+        let Some(log) = log else {
+            let hint = "this member stores progress only for the logs that it subscribes to";
+            return Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint));
+        };
+        Ok(PartitionId::new(LogId::new(log as u32), key.partition))
+    }
+
+    fn gone(doing: &'static str) -> Error {
+        Error::new(ErrorKind::Closed, doing).with_hint("the member has left its consumer group")
+    }
+}
+
+#[async_trait]
+impl Membership for Member {
+    async fn join(
+        &self,
+        subscription: &Subscription,
+        inlet: Arc<dyn Inlet>,
+    ) -> Result<Box<dyn Seat>, Error> {
+        let Inner { log, desk, logs, keeps_progress } = &*self.0;
+        let operation = || format!("join subscription \"{}\"", subscription.name);
+        let refused =
+            |hint: String| Err(Error::new(ErrorKind::Config, operation()).with_hint(hint));
+        let infos: Vec<_> = subscription.logs.iter().map(|log| log.info()).collect();
+        if let Some(other) = infos.iter().find(|info| !log.is_in_cluster(info)) {
+            let hint = format!(
+                "log \"{}\" is not a topic of this Kafka cluster; all logs of a subscription \
+                 must be in one cluster",
+                other.name
+            );
+            return refused(hint);
+        }
+        if logs.set(infos.iter().map(|info| info.uuid).collect()).is_err() {
+            let hint = "this member has already joined; call `subscribe` once for each consumer";
+            return refused(hint.to_owned());
+        }
+        let topics: Vec<_> = infos.iter().map(|info| info.name.clone()).collect();
+        let group = subscription.name.to_string();
+        let joining = Joining {
+            options: log.options().clone(),
+            group: group.clone(),
+            topics: topics.clone(),
+            partitions: infos.iter().map(|info| info.partitions.get()).sum(),
+            uuids: infos.iter().map(|info| info.uuid).collect(),
+            cluster: log.0.cluster.clone(),
+            inquiry: Arc::clone(log.inquiry()),
+        };
+        let mut told = false;
+        loop {
+            let joining = joining.clone();
+            match on_a_thread("join the consumer group", move || joining.check_topics()).await {
+                Err(error) if error.is_retryable() => {
+                    if !std::mem::replace(&mut told, true) {
+                        inlet.event(Event::Waits(error.to_string()));
+                    }
+                }
+                answer => break answer?,
+            }
+        }
+        let (own, own_group) = (log.clone(), group.clone());
+        let adopt = move || adopt_copies(own, &own_group, &infos);
+        if let Err(error) = on_a_thread("join the consumer group", adopt).await {
+            // Usually another member has adopted them and joined. If not, the claims log what they discard.
+            tracing::info!(target:
+                "cannot adopt mirrored commits; another member may already have done so: \
+                 {error}", "{error}");
+        }
+        let (client, feed) = joining.join()?;
+        desk.open(client.queue());
+        let manner = Manner::new(log.options(), subscription.out_of_range);
+        let (home, errands) = home();
+        let owner = Owner::new(client, feed, joining, (inlet, home), Arc::clone(desk), manner);
+        let (alive, ended) = oneshot::channel::<()>();
+        let run = move || {
+            owner.run();
+            drop(alive);
+        };
+        if let Err(cause) = spawn("member", run) {
+            drop(desk.close());
+            return Err(spawn_failed(operation(), &cause));
+        }
+        Ok(Box::new(KafkaSeat {
+            desk: Arc::clone(desk),
+            ended: ended.shared(),
+            errands,
+            log: log.clone(),
+            group,
+            topics,
+            keeps_progress: Arc::clone(keeps_progress),
+        }))
+    }
+}
+
+#[async_trait]
+impl OffsetStore for Member {
+    async fn claim(
+        &self,
+        key: &Key,
+        floor: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        let partition = self.partition(key)?;
+        self.0.keeps_progress.store(true, Ordering::SeqCst);
+        let (answer, answered) = oneshot::channel();
+        let ask = ClaimAsk { partition, floor, start, answer };
+        self.0.desk.order(|orders| orders.claims.push(ask));
+        answered.await.unwrap_or_else(|_| Err(Self::gone("claim a partition")))
+    }
+
+    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        let claimed = |commit: &Commit<'_>| {
+            let claim = Claim { partition: self.partition(commit.key)?, epoch: commit.epoch };
+            Ok((claim, commit.progress.clone()))
+        };
+        let commits = batch.iter().map(claimed).collect::<Result<_, Error>>()?;
+        let (answer, answered) = oneshot::channel();
+        let ask = CommitAsk { commits, answer };
+        self.0.desk.order(|orders| orders.commits.push(ask));
+        answered.await.map_err(|_| Self::gone("commit to Kafka"))
+    }
+
+    async fn list(&self) -> Result<Vec<Key>, Error> {
+        self.0.log.store().list().await
+    }
+
+    /// May be asked before the member joins. What is no topic of this cluster is refused then.
+    async fn list_of(&self, subscription: &str, logs: &[Arc<LogInfo>]) -> Result<Vec<Key>, Error> {
+        let log = &self.0.log;
+        let topics = logs.iter().filter(|info| log.is_in_cluster(info)).cloned().collect();
+        keys_of(log, subscription, topics).await
+    }
+
+    async fn forget(&self, key: &Key) -> Result<(), Error> {
+        self.0.log.store().forget(key).await
+    }
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member").field("log", &self.0.log).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,221 @@
+//! Reads and writes a consumer group's commits without joining it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use procession_core::{Error, ErrorKind, Key, Log, LogId, LogInfo, Offset, Partition, PartitionId};
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::{Offset as Start, TopicPartitionList};
+
+use super::log::KafkaLog;
+use crate::cluster::{Evidence, is_of};
+use crate::config::check_subscription;
+use crate::native::{Consumer, Found, Place, committed, topic_ids};
+use crate::offsets::{Decoded, Ignored, Note};
+use crate::support::errors::{error, kind_of};
+use crate::support::on_a_thread;
+
+/// The timeout of one request.
+pub(super) const ASK_WITHIN: Duration = Duration::from_secs(10);
+
+/// The partitions of `topics` in which the subscription has progress. Queries only its group.
+pub(super) async fn keys_of(
+    log: &KafkaLog,
+    subscription: &str,
+    topics: Vec<Arc<LogInfo>>,
+) -> Result<Vec<Key>, Error> {
+    let (log, subscription): (_, Arc<str>) = (log.clone(), subscription.into());
+    let doing = "look up the progress";
+    on_a_thread(doing, move || {
+        let outsider = Outsider::new(log, &subscription, doing)?;
+        let mut keys = Vec::new();
+        for topic in topics {
+            let notes = outsider.committed(partitions_of(&topic))?;
+            let begun = notes.into_iter().filter(|(_, found)| found.note.progress.is_some());
+            keys.extend(begun.map(|(partition, _)| Key {
+                subscription: Arc::clone(&subscription),
+                log: topic.uuid,
+                partition,
+            }));
+        }
+        Ok(keys)
+    })
+    .await
+}
+
+/// Rewrites the commits that were copied into a group without members as commits of these topics. Must be called
+/// before joining, which destroys the [`Evidence`] that they are copies.
+pub(super) fn adopt_copies(
+    log: KafkaLog,
+    group: &str,
+    topics: &[Arc<LogInfo>],
+) -> Result<(), Error> {
+    if !Evidence::new(log.inquiry(), group).is_imported() {
+        return Ok(());
+    }
+    let doing = "adopt mirrored commits";
+    let outsider = Outsider::new(log, group, doing)?;
+    let mut list = TopicPartitionList::new();
+    for topic in topics {
+        let commits = outsider.committed(partitions_of(topic))?;
+        for (partition, Decoded { note, ignored, .. }) in outsider.in_topic(topic, commits)? {
+            if let (Some(Ignored::Copied), Some(progress)) = (ignored, &note.progress) {
+                let number = partition.get().cast_signed();
+                Ignored::Copied.log(group, &topic.name, number, progress.next);
+                outsider.add(&mut list, (topic, partition), &note, progress.next);
+            }
+        }
+    }
+    if list.count() == 0 {
+        return Ok(());
+    }
+    outsider.consumer.commit(&list).map_err(|cause| error(doing, cause))
+}
+
+/// The subscription's committed offsets in these partitions; zero where there is none.
+pub(super) async fn committed_at(
+    log: &KafkaLog,
+    subscription: &str,
+    partitions: Vec<(String, i32)>,
+) -> Result<Vec<Offset>, Error> {
+    let (log, subscription) = (log.clone(), subscription.to_owned());
+    let doing = "look up the progress";
+    on_a_thread(doing, move || {
+        let outsider = Outsider::new(log, &subscription, doing)?;
+        let mut list = TopicPartitionList::new();
+        for (topic, partition) in partitions {
+            list.add_partition(&topic, partition);
+        }
+        let failed = |cause| error(doing, cause);
+        let found = outsider.consumer.committed_offsets(list, ASK_WITHIN).map_err(failed)?;
+        let offset = |place: &Place| Offset::new(u64::try_from(place.offset).unwrap_or(0));
+        Ok(committed(&found).iter().map(|(place, ..)| offset(place)).collect())
+    })
+    .await
+}
+
+pub(super) fn all_partitions(log: &KafkaLog) -> TopicPartitionList {
+    partitions_of(&log.info())
+}
+
+fn partitions_of(topic: &LogInfo) -> TopicPartitionList {
+    let mut list = TopicPartitionList::new();
+    list.add_partition_range(&topic.name, 0, topic.partitions.get().cast_signed() - 1);
+    list
+}
+
+/// Decodes the partitions that have a commit or an error.
+pub(super) fn notes(
+    found: Vec<Found>,
+) -> impl Iterator<Item = Result<(Partition, Decoded), (Partition, Code)>> {
+    found.into_iter().filter_map(|(place, text, result)| {
+        let partition = Partition::new(place.partition.unsigned_abs());
+        match result {
+            Err(code) => Some(Err((partition, code))),
+            Ok(()) => {
+                let offset = Offset::new(u64::try_from(place.offset).ok()?);
+                Some(Ok((partition, Decoded::new(offset, &text))))
+            }
+        }
+    })
+}
+
+/// Reads and writes a consumer group's offsets without joining it.
+pub(super) struct Outsider {
+    consumer: Consumer,
+    pub(super) log: KafkaLog,
+    pub(super) group: String,
+    doing: &'static str,
+}
+
+impl Outsider {
+    pub(super) fn new(log: KafkaLog, group: &str, doing: &'static str) -> Result<Self, Error> {
+        check_subscription(group, doing)?;
+        let fixed = [("group.id", group), ("enable.auto.commit", "false")];
+        let config = log.options().settings.client(&[], &fixed);
+        let consumer = Consumer::new(&config).map_err(|cause| error(doing, cause))?;
+        Ok(Self { consumer, log, group: group.to_owned(), doing })
+    }
+
+    pub(super) fn error(&self, kind: ErrorKind, partition: Partition) -> Error {
+        Error::new(kind, format!("{} of subscription \"{}\"", self.doing, self.group))
+            .in_partition(PartitionId::new(LogId::new(0), partition))
+    }
+
+    pub(super) fn read(&self, partition: Partition) -> Result<Decoded, Error> {
+        let mut list = TopicPartitionList::new();
+        list.add_partition(self.log.topic(), partition.get().cast_signed());
+        let found = self.committed(list)?.pop().map(|(_, found)| found).unwrap_or_default();
+        Ok(self.in_topic(&self.log.info(), vec![(partition, found)])?.remove(0).1)
+    }
+
+    pub(super) fn read_all(&self) -> Result<Vec<(Partition, Decoded)>, Error> {
+        self.in_topic(&self.log.info(), self.committed(all_partitions(&self.log))?)
+    }
+
+    /// Interprets commits for the topic that currently has this name.
+    fn in_topic(
+        &self,
+        LogInfo { name, uuid, .. }: &LogInfo,
+        commits: Vec<(Partition, Decoded)>,
+    ) -> Result<Vec<(Partition, Decoded)>, Error> {
+        let ids = topic_ids(self.consumer.client(), &[name], ASK_WITHIN);
+        let here = ((*uuid).into(), ids.ok().and_then(|mut ids| ids.remove(name)?));
+        let evidence = Evidence::new(self.log.inquiry(), &self.group);
+        let is_connected = |topic| is_of(*uuid, &self.log.0.cluster, name, topic);
+        let resolve =
+            |(of, found): (Partition, Decoded)| match found
+                .in_topic(here, is_connected, |topic| evidence.is_source(topic))
+            {
+                Ok(found) => Ok((of, found)),
+                Err(code) => Err(self.error(kind_of(code), of).with_hint(code.to_string())),
+            };
+        commits.into_iter().map(resolve).collect()
+    }
+
+    fn committed(&self, list: TopicPartitionList) -> Result<Vec<(Partition, Decoded)>, Error> {
+        let failed = |cause| error(self.doing, cause);
+        let found = self.consumer.committed_offsets(list, ASK_WITHIN).map_err(failed)?;
+        let refused = |(partition, code)| self.error(kind_of(code), partition);
+        notes(committed(&found)).map(|note| note.map_err(refused)).collect()
+    }
+
+    fn add(
+        &self,
+        list: &mut TopicPartitionList,
+        (topic, partition): (&LogInfo, Partition),
+        note: &Note,
+        offset: Offset,
+    ) {
+        let mut element = list.add_partition(&topic.name, partition.get().cast_signed());
+        // Never negative.
+        let _ = element.set_offset(Start::Offset(Note::place(offset)));
+        let characters_max = self.log.options().progress_bytes_max;
+        element.set_metadata(note.encode(offset, topic.uuid.into(), characters_max));
+    }
+
+    pub(super) fn write(
+        &self,
+        partition: Partition,
+        note: &Note,
+        offset: Offset,
+    ) -> Result<(), Error> {
+        let mut list = TopicPartitionList::new();
+        self.add(&mut list, (&self.log.info(), partition), note, offset);
+        self.consumer.commit(&list).map_err(|cause| match cause.rdkafka_error_code() {
+            Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
+                self.error(ErrorKind::Locked, partition).with_hint(
+                    "the subscription has active members, and the broker accepts only their \
+                     commits; stop them first",
+                )
+            }
+            Some(Code::OffsetMetadataTooLarge) => {
+                self.error(ErrorKind::TooLarge, partition).with_hint(
+                    "the progress exceeds the broker's `offset.metadata.max.bytes`; raise that \
+                     setting",
+                )
+            }
+            _ => error(self.doing, cause),
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! [`KafkaStore`]: committed progress, accessed without joining the consumer group.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use async_trait::async_trait;
+use procession_core::{
+    Commit, Committed, Epoch, Error, ErrorKind, Key, Log, LogInfo, Offset, OffsetStore, Partition,
+    Progress,
+};
+
+use super::log::KafkaLog;
+use super::offset_client::{ASK_WITHIN, Outsider, all_partitions, keys_of, notes};
+use crate::native::{Consumer, committed_by};
+use crate::offsets::{Decoded, Note, next_claim};
+use crate::support::errors::{error, from_code};
+use crate::support::{lock, on_a_thread};
+
+/// Reads and changes the committed progress of a topic's subscriptions without joining them.
+/// Returned by [`KafkaLog::store`].
+///
+/// While a consumer group has members, the broker accepts only their commits, and writes through
+/// this store fail with [`Locked`](ErrorKind::Locked). Members do not need this store:
+/// [`KafkaLog::subscribe`] gives them their own.
+///
+/// # Ordering
+/// Claims and commits are serialized within one process. Brokers do not compare epochs, so
+/// concurrent claims from different processes may get the same epoch.
+///
+/// # Durability
+/// A write succeeds only after the group coordinator has acknowledged it.
+///
+/// # Cancel safety
+/// Requests run on a background thread, so a write may still take effect after its future is
+/// dropped.
+#[derive(Clone)]
+pub struct KafkaStore(KafkaLog);
+
+/// Serializes store operations, because a claim or commit reads and then writes.
+static ONE_BY_ONE: Mutex<()> = Mutex::new(());
+
+impl KafkaLog {
+    /// Returns a store that reads and changes the progress of this topic's subscriptions without
+    /// joining them.
+    #[must_use]
+    pub fn store(&self) -> KafkaStore {
+        KafkaStore(self.clone())
+    }
+}
+
+impl KafkaStore {
+    /// Runs `request` on a new thread, under [`ONE_BY_ONE`].
+    async fn ask<T: Send + 'static>(
+        &self,
+        subscription: &str,
+        doing: &'static str,
+        ask: impl FnOnce(&Outsider) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (log, group) = (self.0.clone(), subscription.to_owned());
+        on_a_thread(doing, move || {
+            let _one = lock(&ONE_BY_ONE);
+            ask(&Outsider::new(log, &group, doing)?)
+        })
+        .await
+    }
+
+    /// What the subscription has committed, by partition number.
+    pub(super) async fn progress(
+        &self,
+        subscription: &str,
+    ) -> Result<Vec<Option<Progress>>, Error> {
+        let notes = self.ask(subscription, "read progress", Outsider::read_all).await?;
+        let mut progress = Vec::new();
+        for (partition, Decoded { note, .. }) in notes {
+            let partition = partition.get() as usize;
+            progress.resize(progress.len().max(partition + 1), None);
+            progress[partition] = note.progress;
+        }
+        Ok(progress)
+    }
+
+    fn partition(&self, key: &Key) -> Result<Partition, Error> {
+        if key.log == self.0.info().uuid {
+            return Ok(key.partition);
+        }
+        let hint = format!("this store holds only the progress of topic \"{}\"", self.0.topic());
+        Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint))
+    }
+}
+
+#[async_trait]
+impl OffsetStore for KafkaStore {
+    async fn claim(
+        &self,
+        key: &Key,
+        floor: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        let partition = self.partition(key)?;
+        self.ask(&key.subscription, "claim a partition", move |outsider| {
+            let Decoded { note: found, ignored, .. } = outsider.read(partition)?;
+            let topic = found.topic;
+            let Some((epoch, progress)) = next_claim(found, floor, start)? else {
+                return Ok(None);
+            };
+            let note = Note { epoch: Some(epoch), progress: Some(progress.clone()), topic };
+            outsider.write(partition, &note, progress.next)?;
+            if let Some(ignored) = ignored {
+                let number = partition.get().cast_signed();
+                ignored.log(&outsider.group, outsider.log.topic(), number, progress.next);
+            }
+            Ok(Some((epoch, progress)))
+        })
+        .await
+    }
+
+    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        let mut answers = Vec::new();
+        for Commit { key, epoch, progress } in batch {
+            let (partition, epoch, progress) = (self.partition(key)?, *epoch, (*progress).clone());
+            let answer = self.ask(&key.subscription, "commit progress", move |outsider| {
+                let found = outsider.read(partition)?.note;
+                let claimed = found.epoch;
+                if let Some(newer) = claimed.filter(|claimed| *claimed > epoch) {
+                    return Ok(Committed::Fenced(newer));
+                }
+                if found.progress.is_none() || claimed.is_none() {
+                    let error = outsider.error(ErrorKind::NotFound, partition);
+                    let hint =
+                        "the partition was never claimed, or its progress was forgotten; claim \
+                         it first";
+                    return Ok(Committed::Unknown(error.with_hint(hint)));
+                }
+                let next = progress.next;
+                let note = Note { epoch: Some(epoch), progress: Some(progress), ..found };
+                outsider.write(partition, &note, next)?;
+                Ok(Committed::Done)
+            });
+            answers.push(answer.await.unwrap_or_else(Committed::Unknown));
+        }
+        Ok(answers)
+    }
+
+    async fn list(&self) -> Result<Vec<Key>, Error> {
+        let log = self.0.clone();
+        on_a_thread("list subscriptions", move || {
+            let failed = |cause| error("list subscriptions", cause);
+            let groups = log.inquiry().client().group_names(ASK_WITHIN).map_err(failed)?;
+            let names: Vec<_> = groups.iter().map(String::as_str).collect();
+            let names: Vec<_> = names.into_iter().filter(|name| !name.is_empty()).collect();
+            // Use a new client: an old one may only know brokers that are gone.
+            let client = Consumer::new(&log.options().settings.client(&[], &[])).map_err(failed)?;
+            let found = committed_by(&client, &names, &all_partitions(&log), ASK_WITHIN);
+            let found = found.map_err(|code| from_code("list subscriptions", code))?;
+            let mut keys = Vec::new();
+            for (name, found) in names.into_iter().zip(found) {
+                for (partition, Decoded { note, .. }) in notes(found).filter_map(Result::ok) {
+                    if note.progress.is_some() {
+                        let (subscription, log) = (name.into(), log.info().uuid);
+                        keys.push(Key { subscription, log, partition });
+                    }
+                }
+            }
+            Ok(keys)
+        })
+        .await
+    }
+
+    async fn list_of(&self, subscription: &str, logs: &[Arc<LogInfo>]) -> Result<Vec<Key>, Error> {
+        let own = |info: &&Arc<LogInfo>| info.uuid == self.0.info().uuid;
+        let own: Vec<_> = logs.iter().filter(own).cloned().collect();
+        keys_of(&self.0, subscription, own).await
+    }
+
+    async fn forget(&self, key: &Key) -> Result<(), Error> {
+        let partition = self.partition(key)?;
+        self.ask(&key.subscription, "forget progress", move |outsider| {
+            let note = outsider.read(partition)?.note;
+            let Some(progress) = &note.progress else { return Ok(()) };
+            let (epoch, next) = (note.epoch.unwrap_or(Epoch::FIRST), progress.next);
+            let forgotten = Note { epoch: Some(epoch), progress: None, ..note };
+            outsider.write(partition, &forgotten, next)
+        })
+        .await
+    }
+}
+
+impl fmt::Debug for KafkaStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("KafkaStore").field(&self.0).finish()
+    }
+}

@@ -1,0 +1,81 @@
+//! A client for metadata requests that survives a temporary loss of all brokers.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
+
+use crate::config::Config;
+use crate::native::{Consumer, Metadata};
+use crate::support::errors::is_unanswered;
+use crate::support::{lock, time_left};
+
+/// Joins no group and fetches no records, so its requests never queue behind a fetch.
+pub(crate) struct Inquiry {
+    config: Config,
+    client: Mutex<Arc<Consumer>>,
+}
+
+/// The minimum timeout of one request, even past the deadline.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+impl Inquiry {
+    pub(crate) fn new(config: Config) -> KafkaResult<Self> {
+        let client = Mutex::new(Arc::new(Consumer::new(&config)?));
+        Ok(Self { config, client })
+    }
+
+    pub(crate) fn client(&self) -> Arc<Consumer> {
+        Arc::clone(&lock(&self.client))
+    }
+
+    /// Fetches a topic's metadata, retrying while the response lists no brokers. After a timeout
+    /// the client is replaced, because it may never reconnect (see `native::Rebootstrap`).
+    pub(crate) fn metadata(&self, topic: &str, deadline: Instant) -> KafkaResult<Metadata> {
+        loop {
+            let left = time_left(deadline);
+            let within = (left / 2).max(ANSWER_WITHIN);
+            match self.client().fetch_metadata(Some(topic), within) {
+                Ok(found) if found.brokers.is_empty() && may_ask_again(deadline) => {}
+                Err(cause) => match cause.rdkafka_error_code() {
+                    Some(code) if is_unanswered(code) && Instant::now() < deadline => {
+                        self.renew()?;
+                    }
+                    // The next call starts without a reconnect back-off, and with a new token.
+                    Some(Code::Authentication) => return self.renew().and(Err(cause)),
+                    _ => return Err(cause),
+                },
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Replaces the client.
+    pub(crate) fn renew(&self) -> KafkaResult<()> {
+        let next = Arc::new(Consumer::new(&self.config)?);
+        let old = std::mem::replace(&mut *lock(&self.client), next);
+        // Outside the lock: closing a client waits for its threads.
+        drop(old);
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Inquiry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Omits the configuration, which may contain passwords.
+        f.debug_struct("Inquiry").finish_non_exhaustive()
+    }
+}
+
+/// Sleeps briefly and returns `true`, unless `deadline` has passed. Brokers do not announce
+/// metadata changes, so callers have to poll.
+pub(crate) fn may_ask_again(deadline: Instant) -> bool {
+    const AGAIN_AFTER: Duration = Duration::from_millis(20);
+    let in_time = Instant::now() < deadline;
+    if in_time {
+        thread::sleep(AGAIN_AFTER);
+    }
+    in_time
+}

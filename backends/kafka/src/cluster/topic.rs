@@ -1,0 +1,144 @@
+//! Describes, identifies and creates topics.
+
+use std::collections::HashMap;
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use procession_core::{CleanupPolicy, Error, ErrorKind};
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::inquiry::{Inquiry, may_ask_again};
+use crate::config::KafkaOptions;
+use crate::native::{TopicId, controller, create_topic, topic_config, topic_ids};
+use crate::support::errors::{error, kind_of};
+use crate::support::time_left;
+
+/// The properties of a topic, by Kafka's names.
+#[derive(Debug)]
+pub(crate) struct TopicConfig(HashMap<String, String>);
+
+impl TopicConfig {
+    /// The largest batch that the topic accepts, after compression.
+    pub(crate) fn batch_bytes_max(&self) -> Option<usize> {
+        self.0.get("max.message.bytes")?.parse().ok()
+    }
+
+    pub(crate) fn cleanup_policy(&self) -> CleanupPolicy {
+        let policies = self.0.get("cleanup.policy").map_or("delete", String::as_str);
+        // Both -1 and `Long.MAX_VALUE` are used for "unlimited".
+        let limit = |name: &str| {
+            let value = self.0.get(name)?.parse::<i64>().ok()?;
+            u64::try_from(value).ok().filter(|_| value < i64::MAX)
+        };
+        let mut policy = CleanupPolicy::default();
+        policy.compacts = policies.contains("compact");
+        if policies.contains("delete") {
+            policy.retain_for = limit("retention.ms").map(Duration::from_millis);
+            policy.retain_bytes = limit("retention.bytes");
+        }
+        policy
+    }
+}
+
+/// Reads the topic's properties. Fails with [`Code::NotController`] if the cluster has no admin API.
+pub(crate) fn describe(
+    inquiry: &Inquiry,
+    topic: &str,
+    deadline: Instant,
+) -> Result<TopicConfig, Code> {
+    let metadata = inquiry.metadata(topic, deadline);
+    let metadata = metadata.map_err(|cause| cause.rdkafka_error_code().unwrap_or(Code::Fail))?;
+    // The request would wait for a controller until it times out.
+    if !metadata.brokers.contains(&controller(inquiry.client().client())) {
+        return Err(Code::NotController);
+    }
+    loop {
+        let left = time_left(deadline);
+        match topic_config(&inquiry.client(), topic, left).map_err(|(code, _)| code) {
+            // A new topic reaches the brokers one by one.
+            Err(Code::UnknownTopicOrPartition | Code::BrokerTransportFailure)
+                if may_ask_again(deadline) => {}
+            answer => return answer.map(TopicConfig),
+        }
+    }
+}
+
+/// How many partitions the topic has. One that was `just_created` may take a moment to be known.
+pub(crate) fn count_partitions(
+    inquiry: &Inquiry,
+    topic: &str,
+    deadline: Instant,
+    just_created: bool,
+) -> Result<NonZeroU32, Error> {
+    let operation = format!("connect to topic \"{topic}\"");
+    loop {
+        let metadata =
+            inquiry.metadata(topic, deadline).map_err(|cause| error(operation.clone(), cause))?;
+        let found = metadata.topics.iter().find(|(name, _)| name == topic);
+        let count = found.map_or(Ok(0), |(_, count)| *count);
+        match (count.err(), count.ok().and_then(NonZeroU32::new)) {
+            (None, Some(count)) => return Ok(count),
+            (Some(Code::LeaderNotAvailable | Code::UnknownTopicOrPartition), _) | (None, None)
+                if just_created && may_ask_again(deadline) => {}
+            (Some(code), _) => {
+                let error = Error::new(kind_of(code), operation);
+                return Err(match kind_of(code) {
+                    ErrorKind::NotFound => error.with_hint(
+                        "the topic does not exist; create it first, or call \
+                         `KafkaOptions::create`",
+                    ),
+                    _ => error.with_hint(code.to_string()),
+                });
+            }
+            (None, None) => return Err(Error::new(ErrorKind::NotFound, operation)),
+        }
+    }
+}
+
+/// The current ids of these topics, in order; `None` before Kafka 2.8. Retries until all are known,
+/// because dead letters and progress are keyed by them.
+pub(crate) fn identify(
+    inquiry: &Inquiry,
+    topics: &[&str],
+    deadline: Instant,
+) -> Result<Vec<Option<TopicId>>, Code> {
+    loop {
+        let left = time_left(deadline).max(Duration::from_secs(1));
+        let client = inquiry.client();
+        let answer = client.request(left, |within| topic_ids(client.client(), topics, within));
+        let code =
+            match answer.map(|ids| topics.iter().map(|name| ids.get(*name).copied()).collect()) {
+                Ok(Some(ids)) => return Ok(ids),
+                // This broker does not know one of the topics yet.
+                Ok(None) => Code::UnknownTopicOrPartition,
+                Err(code) => code,
+            };
+        if kind_of(code) == ErrorKind::Denied || !may_ask_again(deadline) {
+            // The client may never reconnect (see `native::Rebootstrap`). If replacing it fails,
+            // the next request reports the error.
+            let _ = inquiry.renew();
+            return Err(code);
+        }
+    }
+}
+
+/// Creates the topic unless it exists.
+pub(crate) fn create(
+    inquiry: &Inquiry,
+    options: &KafkaOptions,
+    partitions: NonZeroU32,
+    replicas: u16,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let KafkaOptions { topic, topic_config, .. } = options;
+    let size = (i32::try_from(partitions.get()).unwrap_or(i32::MAX), i32::from(replicas));
+    let left = time_left(deadline);
+    match create_topic(&inquiry.client(), topic, size, topic_config, left) {
+        Ok(()) | Err((Code::TopicAlreadyExists, _)) => Ok(()),
+        // Brokers check the Create right before they check whether the topic exists.
+        Err(_) if count_partitions(inquiry, topic, deadline, false).is_ok() => Ok(()),
+        Err((code, reason)) => Err(Error::new(kind_of(code), format!("create topic \"{topic}\""))
+            .with_hint(reason)
+            .caused_by(code)),
+    }
+}

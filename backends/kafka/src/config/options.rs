@@ -1,0 +1,205 @@
+//! [`KafkaOptions`]: the settings for connecting to a topic.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use procession_core::{BoxError, Error, ErrorKind, Router};
+
+use super::oauth::{OAuthToken, Tokens};
+use super::protocol::Protocol;
+use super::reserved;
+use super::settings::Settings;
+use crate::router::Murmur2;
+
+/// Options for connecting to a topic, returned by [`KafkaLog::connect`](crate::KafkaLog::connect).
+/// They apply to all producers and members of the log.
+///
+/// Await the options or call [`connect_blocking`](Self::connect_blocking), which lists the errors.
+/// Invalid settings are reported then, not by the setters.
+#[derive(Clone)]
+#[must_use = "nothing is connected until the options are awaited"]
+pub struct KafkaOptions {
+    pub(crate) topic: String,
+    pub(crate) settings: Settings,
+    /// The first invalid property, reported when connecting.
+    refused: Option<Error>,
+    pub(crate) router: Arc<dyn Router>,
+    pub(crate) create: Option<(NonZeroU32, u16)>,
+    pub(crate) topic_config: BTreeMap<String, String>,
+    pub(crate) protocol: Protocol,
+    pub(crate) progress_bytes_max: usize,
+    pub(crate) connect_within: Duration,
+}
+
+impl KafkaOptions {
+    pub(crate) fn new(brokers: String, topic: String) -> Self {
+        Self {
+            topic,
+            settings: Settings::new(brokers),
+            refused: None,
+            router: Arc::new(Murmur2),
+            create: None,
+            topic_config: BTreeMap::new(),
+            protocol: Protocol::default(),
+            progress_bytes_max: 4096,
+            connect_within: Duration::from_secs(10),
+        }
+    }
+
+    /// Sets a librdkafka property, such as `security.protocol`, `client.rack` or `fetch.min.bytes`,
+    /// for every client of this log.
+    ///
+    /// Properties that this crate sets itself are accepted only with the same value (`acks=all`,
+    /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused with the
+    /// reason when connecting.
+    pub fn set(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        if let Err(error) = self.settings.set(name.into(), value.into()) {
+            self.refused.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Authenticates with SASL/OAUTHBEARER, as used for OIDC and Amazon MSK IAM.
+    /// `security.protocol` then defaults to `SASL_SSL`. Requires the feature `ssl` (`kafka-ssl` of
+    /// `procession`).
+    ///
+    /// `provider` is called when connecting, and then on a background thread in the second half of each token's
+    /// lifetime. All clients created from these options and their clones share the token. The provider may block,
+    /// but needs a timeout of its own: connecting and closing a client wait for it.
+    ///
+    /// If the first call fails, connecting fails with [`Denied`](ErrorKind::Denied). Later failures are logged and
+    /// retried, and the current token stays in use until a broker rejects it.
+    ///
+    /// ```no_run
+    /// # use std::time::{Duration, SystemTime};
+    /// # use procession_kafka::{KafkaLog, OAuthToken};
+    /// # fn request_jwt() -> std::io::Result<(String, Duration)> { Ok(Default::default()) }
+    /// # async fn f() -> Result<(), procession_core::Error> {
+    /// let log = KafkaLog::connect("localhost:9093", "orders")
+    ///     .oauth_token(|| {
+    ///         let (jwt, expires_in) = request_jwt()?;
+    ///         Ok(OAuthToken::new(jwt, SystemTime::now() + expires_in))
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn oauth_token(
+        mut self,
+        provider: impl Fn() -> Result<OAuthToken, BoxError> + Send + Sync + 'static,
+    ) -> Self {
+        self.settings.tokens = Some(Arc::new(Tokens::new(Box::new(provider))));
+        self
+    }
+
+    /// Sets the partitioner that maps keys to partitions when sending. It does not affect reading.
+    ///
+    /// The default is [`Murmur2`], as in the Java client. Choose the one that the topic's other
+    /// producers use, so that all records of a key share a partition.
+    pub fn router(mut self, router: impl Router + 'static) -> Self {
+        self.router = Arc::new(router);
+        self
+    }
+
+    /// Creates the topic with this partition count and replication factor if it does not exist. An
+    /// existing topic is used unchanged and needs no Create permission.
+    pub const fn create(mut self, partitions: NonZeroU32, replicas: u16) -> Self {
+        self.create = Some((partitions, replicas));
+        self
+    }
+
+    /// Sets a Kafka topic property for the topic that [`create`](Self::create) creates. An existing
+    /// topic is not changed. A dead-letter or park topic should have unlimited retention:
+    ///
+    /// ```no_run
+    /// # use std::num::NonZeroU32;
+    /// # use procession_kafka::KafkaLog;
+    /// # async fn f() -> Result<(), procession_core::Error> {
+    /// let parked = KafkaLog::connect("localhost:9092", "orders-parked")
+    ///     .create(NonZeroU32::MIN, 3)
+    ///     .topic_config("retention.ms", "-1")
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn topic_config(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.topic_config.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets the rebalance protocol. The default is [`Protocol::Cooperative`].
+    pub const fn protocol(mut self, protocol: Protocol) -> Self {
+        self.protocol = protocol;
+        self
+    }
+
+    /// Sets the size limit of commit metadata, in bytes. It must not exceed the broker's
+    /// `offset.metadata.max.bytes`. Both default to 4096.
+    ///
+    /// The metadata records the finished ranges above the committed offset; 4096 bytes hold about
+    /// 1,000 gaps. When it is full, the partition runs only records that add no gap.
+    pub const fn progress_bytes_max(mut self, bytes: usize) -> Self {
+        self.progress_bytes_max = bytes;
+        self
+    }
+
+    /// Sets how long connecting, reads and offset queries wait for the brokers. The default is 10
+    /// s.
+    pub const fn connect_within(mut self, limit: Duration) -> Self {
+        self.connect_within = limit;
+        self
+    }
+
+    /// Validates the broker list and the properties, as far as possible without a client.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let hint = if self.settings.brokers.trim().is_empty() {
+            Some("the broker list is empty; pass `host:port` addresses, separated by commas")
+        } else if self.settings.brokers.contains('\0') {
+            Some("the broker list contains a zero byte")
+        } else {
+            None
+        };
+        if let Some(hint) = hint {
+            let operation = format!("connect to topic {:?}", self.topic);
+            return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
+        }
+        self.refused.clone().map_or(Ok(()), Err)?;
+        let agrees = |name: &str, value: &str| {
+            reserved::agrees(name, value, &self.settings.brokers, self.protocol, &*self.router)
+        };
+        self.settings.check_reserved(agrees)?;
+        if self.protocol != Protocol::Consumer {
+            self.settings.check_session()?;
+        }
+        self.settings.check_tokens()
+    }
+}
+
+impl fmt::Debug for KafkaOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Omits the properties, which may contain passwords.
+        f.debug_struct("KafkaOptions")
+            .field("brokers", &self.settings.brokers)
+            .field("topic", &self.topic)
+            .field("protocol", &self.protocol)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn properties_with_promises_are_refused_with_the_reason() {
+        let options = || KafkaOptions::new("127.0.0.1:1".to_owned(), "topic".to_owned());
+        for (name, reason) in reserved::RESERVED {
+            let error = options().set(*name, "7").check().unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Config);
+            assert!([name, reason].iter().all(|part| error.to_string().contains(*part)), "{error}");
+        }
+        let settings = options().set("client.rack", "a").settings;
+        assert_eq!(settings.client(&[("client.rack", "b")], &[]).get("client.rack"), Some("a"));
+    }
+}

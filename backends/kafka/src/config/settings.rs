@@ -1,0 +1,163 @@
+//! The user's librdkafka properties, and how they combine with this crate's.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use procession_core::{Error, ErrorKind};
+
+use super::client::{Config, canonical};
+use super::oauth::Tokens;
+use super::reserved;
+
+/// Brokers and properties. Cheap enough to clone for each client.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) brokers: String,
+    pub(crate) tokens: Option<Arc<Tokens>>,
+    properties: BTreeMap<String, String>,
+    /// Checked when the options are complete, and never passed to librdkafka.
+    reserved: BTreeMap<String, String>,
+    /// `message.max.bytes`, for the producer only: it would raise the fetch size of consumers.
+    message_bytes_max: Option<usize>,
+}
+
+impl Settings {
+    pub(crate) fn new(brokers: String) -> Self {
+        Self {
+            brokers,
+            tokens: None,
+            properties: BTreeMap::new(),
+            reserved: BTreeMap::new(),
+            message_bytes_max: None,
+        }
+    }
+
+    /// Stores a property. Unknown names are detected when a client is created.
+    pub(crate) fn set(&mut self, name: String, value: String) -> Result<(), Error> {
+        // Without the value: it may be a password.
+        if name.contains('\0') || value.contains('\0') {
+            return refuse(&name, "the name or value contains a zero byte");
+        }
+        if name == "message.max.bytes" {
+            let Ok(bytes @ 1000..) = value.trim().parse() else {
+                return refuse(&name, "the value must be a number of bytes, at least 1000");
+            };
+            self.message_bytes_max = Some(bytes);
+        } else if reserved::reason(&name).is_some() {
+            self.reserved.insert(name, value);
+        } else {
+            self.properties.insert(canonical(&name).to_owned(), value);
+        }
+        Ok(())
+    }
+
+    /// Refuses a reserved property unless its value `agrees` with ours.
+    pub(crate) fn check_reserved(&self, agrees: impl Fn(&str, &str) -> bool) -> Result<(), Error> {
+        for (name, value) in &self.reserved {
+            if let Some(reason) = reserved::reason(name).filter(|_| !agrees(name, value)) {
+                return refuse(name, &format!("{value:?} is not allowed: {reason}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches the first token. Without one, librdkafka would wait and never connect.
+    pub(crate) fn check_tokens(&self) -> Result<(), Error> {
+        let Some(tokens) = &self.tokens else {
+            let has = |name, part| {
+                self.get(name).is_some_and(|value| value.to_uppercase().contains(part))
+            };
+            let built_in = has("sasl.oauthbearer.method", "OIDC")
+                || self.get("enable.sasl.oauthbearer.unsecure.jwt").is_some();
+            if has("security.protocol", "SASL") && has("sasl.mechanism", "OAUTHBEARER") && !built_in
+            {
+                return refuse(
+                    "sasl.mechanism",
+                    "OAUTHBEARER requires `KafkaOptions::oauth_token`",
+                );
+            }
+            return Ok(());
+        };
+        if self.get("sasl.mechanism").is_some_and(|chosen| chosen != "OAUTHBEARER") {
+            return refuse("sasl.mechanism", "`KafkaOptions::oauth_token` requires OAUTHBEARER");
+        }
+        tokens.get().map(drop).map_err(|cause| {
+            let hint = format!("the `oauth_token` provider failed: {cause}");
+            Error::new(ErrorKind::Denied, "get an OAuth token").with_hint(hint).caused_by(cause)
+        })
+    }
+
+    pub(crate) const fn message_bytes_max(&self) -> Option<usize> {
+        self.message_bytes_max
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.properties.get(canonical(name)).map(String::as_str)
+    }
+
+    /// A property in milliseconds. librdkafka rejects values that are not numbers.
+    pub(crate) fn millis(&self, name: &str, default: u64) -> Duration {
+        let chosen = self.get(name).and_then(|value| value.parse().ok());
+        Duration::from_millis(chosen.unwrap_or(default))
+    }
+
+    /// `session.timeout.ms`.
+    pub(crate) fn session(&self) -> Duration {
+        self.millis("session.timeout.ms", 45_000)
+    }
+
+    /// Refuses a heartbeat interval that is not below the session timeout. The member would be
+    /// evicted repeatedly, without an explanation.
+    pub(crate) fn check_session(&self) -> Result<(), Error> {
+        let session = self.session();
+        let heartbeat = self.millis("heartbeat.interval.ms", 3_000);
+        if heartbeat < session {
+            return Ok(());
+        }
+        let operation = "set the librdkafka property \"heartbeat.interval.ms\"";
+        Err(Error::new(ErrorKind::Config, operation).with_hint(format!(
+            "{} is not below `session.timeout.ms` ({}), so the session would expire between \
+             heartbeats; use at most a third of the session timeout",
+            heartbeat.as_millis(),
+            session.as_millis()
+        )))
+    }
+
+    /// The configuration of a client: `defaults`, then what the user chose, then what is `fixed`.
+    pub(crate) fn client(&self, defaults: &[(&str, &str)], fixed: &[(&str, &str)]) -> Config {
+        // By default OpenSSL cleans up at exit while librdkafka's threads still use it, which can
+        // cause SIGSEGV. The first initialization decides, and this one disables the cleanup.
+        #[cfg(feature = "ssl")]
+        openssl_sys::init();
+        let mut config = Config::new(self.tokens.clone());
+        // Every client that fetches has a group. Brokers do not verify what they read from disk.
+        if fixed.iter().any(|(name, _)| *name == "group.id") {
+            config.set("check.crcs", "true");
+        }
+        if self.tokens.is_some() {
+            config.set("security.protocol", "SASL_SSL").set("sasl.mechanism", "OAUTHBEARER");
+        }
+        // librdkafka refuses a `fetch.max.bytes` below `message.max.bytes`. Producers set their own.
+        let fetch_bytes = self.get("fetch.max.bytes").and_then(|bytes| bytes.parse::<u32>().ok());
+        if fetch_bytes.is_some_and(|bytes| bytes < 1_000_000) {
+            config.set("message.max.bytes", "1000");
+        }
+        for (name, value) in defaults {
+            config.set(name, *value);
+        }
+        for (name, value) in &self.properties {
+            config.set(name, value);
+        }
+        config.set("bootstrap.servers", &self.brokers);
+        for (name, value) in fixed {
+            config.set(name, *value);
+        }
+        config
+    }
+}
+
+fn refuse(name: &str, hint: &str) -> Result<(), Error> {
+    let operation = format!("set the librdkafka property {name:?}");
+    Err(Error::new(ErrorKind::Config, operation).with_hint(hint.to_owned()))
+}

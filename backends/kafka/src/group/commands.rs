@@ -1,0 +1,162 @@
+//! Commands for the poll thread, and the mailbox that delivers them.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use futures::channel::oneshot;
+use futures::task::ArcWake;
+use procession_core::{
+    Budget, Claim, Committed, Epoch, Error, ErrorKind, Offset, PartitionId, Progress,
+};
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use crate::native::{Place, Queue};
+use crate::offsets::Decoded;
+use crate::support::{clock, lock, time_left};
+
+/// Shared by the seat, the member's store, lookup threads and the poll thread. Lock order: `queue`,
+/// then `commands`.
+#[derive(Debug, Default)]
+pub(crate) struct Desk {
+    orders: Mutex<Orders>,
+    /// Signalled when `commands` becomes non-empty.
+    ordered: Condvar,
+    /// The librdkafka queue that the poll thread blocks on. Must be dropped before its client.
+    queue: Mutex<Option<Queue>>,
+    /// Turns may start until this time of [`clock::now`].
+    live_until_ms: AtomicU64,
+    /// Bytes in the read-ahead buffers of all partitions.
+    buffered_bytes: AtomicU64,
+}
+
+/// Pending commands, each kind in arrival order. Bounded by the partition count and one commit at a
+/// time.
+#[derive(Debug, Default)]
+pub(crate) struct Orders {
+    pub(crate) starts: Vec<(Claim, Offset)>,
+    pub(crate) windows: Vec<(Claim, Budget)>,
+    pub(crate) claims: Vec<ClaimAsk>,
+    pub(crate) commits: Vec<CommitAsk>,
+    pub(crate) found: Vec<Sight>,
+    /// Dropped when the member has left.
+    pub(crate) leave: Option<oneshot::Sender<()>>,
+    /// The poll thread has been woken for these commands.
+    any: bool,
+}
+
+pub(crate) type Claimed = Result<Option<(Epoch, Progress)>, Error>;
+
+/// A request to claim a partition.
+#[derive(Debug)]
+pub(crate) struct ClaimAsk {
+    pub(crate) partition: PartitionId,
+    pub(crate) floor: Epoch,
+    pub(crate) start: Option<Offset>,
+    pub(crate) answer: oneshot::Sender<Claimed>,
+}
+
+/// A request to commit progress.
+#[derive(Debug)]
+pub(crate) struct CommitAsk {
+    pub(crate) commits: Vec<(Claim, Progress)>,
+    pub(crate) answer: oneshot::Sender<Vec<Committed>>,
+}
+
+/// The result of a request that ran on a lookup thread.
+#[derive(Debug)]
+pub(crate) enum Sight {
+    /// The commits for the tracker's fetch with this id.
+    Committed(usize, Result<Vec<Looked>, Code>),
+    /// A claim's position when the request was sent, and its partition's low and high watermarks.
+    Bounds((Claim, Offset), Result<(Offset, Offset), Code>),
+    /// The topics that a broker knows; `None` without a response.
+    Topics(Option<BTreeSet<String>>),
+    /// The request that wakes fetchers has ended.
+    Woken,
+    /// This topic was deleted and recreated since its log was connected.
+    Recreated(String),
+}
+
+/// A partition and its decoded commit.
+pub(crate) type Looked = (Place, Result<Decoded, Code>);
+
+impl ClaimAsk {
+    /// Refuses the claim of a revoked partition, which would fence its new owner.
+    pub(crate) fn refuse_revoked(self) {
+        let error = Error::new(ErrorKind::Fenced, "claim a partition").in_partition(self.partition);
+        let hint = "the partition is no longer assigned to this member";
+        let _ = self.answer.send(Err(error.with_hint(hint)));
+    }
+}
+
+impl Desk {
+    /// Starts accepting commands, which wake `queue`.
+    pub(crate) fn open(&self, queue: Queue) {
+        *lock(&self.queue) = Some(queue);
+    }
+
+    /// Stops accepting commands and returns the pending ones. Later requests are dropped; callers
+    /// see a closed reply channel.
+    pub(crate) fn close(&self) -> Orders {
+        lock(&self.queue).take();
+        self.set_buffered_bytes(0);
+        self.set_live_until(Duration::ZERO);
+        self.take()
+    }
+
+    /// Adds a command and wakes the poll thread. Returns `None` if the mailbox is closed.
+    pub(crate) fn order<T>(&self, change: impl FnOnce(&mut Orders) -> T) -> Option<T> {
+        let queue = lock(&self.queue);
+        let queue = queue.as_ref()?;
+        let (result, woken) = {
+            let mut orders = lock(&self.orders);
+            let woken = std::mem::replace(&mut orders.any, true);
+            (change(&mut orders), woken)
+        };
+        // Only the first command wakes the thread, which then takes all of them.
+        if !woken {
+            self.ordered.notify_one();
+            queue.wake();
+        }
+        Some(result)
+    }
+
+    /// Blocks until there are commands, without serving librdkafka.
+    pub(crate) fn wait_until(&self, deadline: Instant) {
+        let left = time_left(deadline);
+        let orders = lock(&self.orders);
+        let none = |orders: &mut Orders| !orders.any;
+        drop(self.ordered.wait_timeout_while(orders, left, none));
+    }
+
+    pub(crate) fn take(&self) -> Orders {
+        std::mem::take(&mut *lock(&self.orders))
+    }
+
+    pub(crate) fn is_live(&self) -> bool {
+        let now = u64::try_from(clock::now().as_millis()).unwrap_or(u64::MAX);
+        now < self.live_until_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_live_until(&self, until: Duration) {
+        let until = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
+        self.live_until_ms.store(until, Ordering::Relaxed);
+    }
+
+    pub(crate) fn buffered_bytes(&self) -> u64 {
+        self.buffered_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_buffered_bytes(&self, bytes: u64) {
+        self.buffered_bytes.store(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Wakes the poll thread for the futures that it polls, such as a drain.
+impl ArcWake for Desk {
+    fn wake_by_ref(desk: &Arc<Self>) {
+        desk.order(|_| ());
+    }
+}

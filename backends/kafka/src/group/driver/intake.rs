@@ -1,0 +1,51 @@
+//! Copies fetched records into the read-ahead buffer of their partition.
+
+use procession_core::{Offset, RoutingEpoch, Stored};
+
+use crate::group::state::Readers;
+use crate::native::Message;
+use crate::support::buffers::Buffers;
+use crate::support::partition_id;
+
+#[derive(Debug)]
+pub(super) struct Intake {
+    /// Caches the log index for each address of a librdkafka topic handle.
+    topic_ids: Vec<(usize, usize)>,
+    buffers: Buffers,
+}
+
+impl Intake {
+    pub(super) fn new() -> Self {
+        Self { topic_ids: Vec::new(), buffers: Buffers::new() }
+    }
+
+    /// Buffers a record if its partition wants it. `topics` is indexed by log.
+    pub(super) fn take(&mut self, message: Message<'_>, topics: &[String], readers: &mut Readers) {
+        let Some(log) = self.log_of(message, topics) else { return };
+        let partition = partition_id(log, message.partition());
+        // Offsets of records are never negative.
+        let offset = Offset::new(message.offset().unsigned_abs());
+        if readers.wants(partition, offset) {
+            let record = message.copy(|key, payload| self.buffers.join(key, payload));
+            let log_time = record.timestamp().unwrap_or_default();
+            let routing = RoutingEpoch::new(1);
+            let stored = Stored { offset, sequence: None, log_time, routing, record };
+            readers.take(partition, stored, message.writer());
+        }
+    }
+
+    /// Clears the cache, because librdkafka may reuse an address for another topic.
+    pub(super) fn forget_topic_ids(&mut self) {
+        self.topic_ids.clear();
+    }
+
+    fn log_of(&mut self, message: Message<'_>, topics: &[String]) -> Option<usize> {
+        let id = message.topic_id();
+        if let Some((_, log)) = self.topic_ids.iter().find(|(known, _)| *known == id) {
+            return Some(*log);
+        }
+        let log = topics.iter().position(|topic| topic == message.topic())?;
+        self.topic_ids.push((id, log));
+        Some(log)
+    }
+}

@@ -1,0 +1,114 @@
+//! Configures and creates the client that joins a consumer group.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use procession_core::{Error, ErrorKind, LogUuid};
+
+use crate::cluster::{Inquiry, identify, is_of};
+use crate::config::{KafkaOptions, Protocol};
+use crate::native::{Feed, GroupClient, TopicId};
+use crate::offsets::Origin;
+use crate::support::errors::{error, from_code};
+
+/// What a client needs to join a consumer group.
+#[derive(Clone, Debug)]
+pub(crate) struct Joining {
+    pub(crate) options: KafkaOptions,
+    pub(crate) group: String,
+    pub(crate) topics: Vec<String>,
+    /// The total over all topics, when their logs connected.
+    pub(crate) partitions: u32,
+    /// The identity of each topic when its log connected.
+    pub(crate) uuids: Vec<LogUuid>,
+    pub(crate) cluster: String,
+    pub(crate) inquiry: Arc<Inquiry>,
+}
+
+/// The hint for a recreated topic.
+pub(super) const MADE_ANEW: &str = "the topic was deleted and recreated after this log connected; connect again to read it \
+     from its first record";
+
+impl Joining {
+    /// Whether `id` belongs to the topic that the log connected to.
+    pub(crate) fn is_same(&self, topic: &str, id: TopicId) -> bool {
+        let at = self.topics.iter().position(|known| known == topic);
+        at.is_some_and(|at| is_of(self.uuids[at], &self.cluster, topic, id))
+    }
+
+    pub(crate) fn origin(&self, topic: &str) -> Option<Origin> {
+        let at = self.topics.iter().position(|known| known == topic)?;
+        Some((*self.uuids.get(at)?).into())
+    }
+
+    /// Fails if a topic was recreated since its log connected. A user's store would apply the old
+    /// progress to it.
+    pub(crate) fn check_topics(&self) -> Result<(), Error> {
+        let operation = || format!("join subscription \"{}\"", self.group);
+        let names: Vec<_> = self.topics.iter().map(String::as_str).collect();
+        let deadline = Instant::now() + self.options.connect_within;
+        let ids = identify(&self.inquiry, &names, deadline)
+            .map_err(|code| from_code(operation(), code))?;
+        let is_other =
+            |(name, id): &(&&str, Option<TopicId>)| id.is_some_and(|id| !self.is_same(name, id));
+        match names.iter().zip(ids).find(is_other) {
+            Some((name, _)) => {
+                let error = Error::new(ErrorKind::NotFound, operation());
+                Err(error.with_hint(format!("topic \"{name}\": {MADE_ANEW}")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Creates a client that joins the group.
+    pub(crate) fn join(&self) -> Result<(GroupClient, Feed), Error> {
+        let Self { options, group, topics, .. } = self;
+        let mut fixed = vec![
+            ("group.id", group.as_str()),
+            ("enable.auto.commit", "false"),
+            ("enable.auto.offset.store", "false"),
+            // The subscription's `out_of_range` policy decides, not librdkafka.
+            ("auto.offset.reset", "error"),
+            ("enable.partition.eof", "true"),
+        ];
+        fixed.push(match options.protocol {
+            Protocol::Cooperative => ("partition.assignment.strategy", "cooperative-sticky"),
+            Protocol::Eager => ("partition.assignment.strategy", "range"),
+            Protocol::Consumer => ("group.protocol", "consumer"),
+        });
+        let [fetch_bytes, partition_bytes] = fetch_limits(self.partitions).map(|n| n.to_string());
+        let mut defaults = vec![
+            // A commit is retried after a connection loss. If that happens before the coordinator
+            // is rediscovered, about 500 ms later, librdkafka sees another loss and loops until the
+            // session expires.
+            ("retry.backoff.ms", "1000"),
+            // The backoff after the fetch queue was full. The default of 1 s leaves a fast consumer
+            // idle.
+            ("fetch.queue.backoff.ms", "10"),
+            ("queued.max.messages.kbytes", "16384"),
+            // A newly started partition is not fetched until the pending fetch returns. The default
+            // of 500 ms would dominate a handoff.
+            ("fetch.wait.max.ms", "100"),
+        ];
+        let chosen = |name| options.settings.get(name);
+        // Both name the limit for one partition. With any chosen limit, the others keep librdkafka's defaults.
+        let limits = ["fetch.message.max.bytes", "max.partition.fetch.bytes"];
+        if limits.into_iter().chain(["fetch.max.bytes"]).all(|name| chosen(name).is_none()) {
+            defaults.extend([("fetch.max.bytes", &*fetch_bytes), (limits[0], &*partition_bytes)]);
+        }
+        let config = options.settings.client(&defaults, &fixed);
+        GroupClient::join(&config, topics)
+            .map_err(|cause| error(format!("join subscription \"{group}\""), cause))
+    }
+}
+
+/// The defaults of `fetch.max.bytes` and `max.partition.fetch.bytes` for so many partitions.
+///
+/// They count compressed bytes, and librdkafka decompresses a whole response at once, so small is safe. But each
+/// request names every partition, which costs the broker about as much as sending a few KiB of each.
+fn fetch_limits(partitions: u32) -> [u32; 2] {
+    let response = partitions.saturating_mul(32 << 10).clamp(2 << 20, 16 << 20);
+    // A few partitions share each response, so that one backlog does not delay the others.
+    let partition = if partitions <= 16 { response / partitions.clamp(2, 8) } else { 1 << 20 };
+    [response, partition]
+}

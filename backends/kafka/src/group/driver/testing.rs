@@ -1,0 +1,44 @@
+//! A test double for the consumer.
+
+use std::sync::{Condvar, Mutex};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use procession_core::{Drain, Error, Event, Inlet, PartitionId};
+
+/// An [`Inlet`] for tests that records partition events.
+#[derive(Default)]
+pub(crate) struct Ear(Mutex<Vec<Event>>, Condvar);
+
+impl Ear {
+    /// The next event. Panics after a minute without one.
+    pub(crate) fn hear(&self) -> Event {
+        let patience = Duration::from_secs(60);
+        let events = self.0.lock().unwrap();
+        let (mut events, _) =
+            self.1.wait_timeout_while(events, patience, |e| e.is_empty()).unwrap();
+        assert!(!events.is_empty(), "nothing was told for {patience:?}");
+        events.remove(0)
+    }
+}
+
+impl Inlet for Ear {
+    fn event(&self, event: Event) {
+        if !matches!(event, Event::Live | Event::Waits(_)) {
+            self.0.lock().unwrap().push(event);
+            self.1.notify_all();
+        }
+    }
+
+    fn revoking(&self, _: &[PartitionId], _: Duration) -> Drain {
+        unreachable!("nobody else joins")
+    }
+
+    fn settle(&self, _: &[PartitionId]) -> BoxFuture<'static, Result<(), Error>> {
+        unreachable!("nobody else joins")
+    }
+
+    fn is_over(&self) -> bool {
+        false
+    }
+}

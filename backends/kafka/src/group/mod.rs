@@ -1,0 +1,13 @@
+//! Membership in a Kafka consumer group.
+//!
+//! The consumer sends [`commands`] to the poll thread. That thread is the [`driver`]: it feeds
+//! commands and librdkafka's events to the components in [`state`] and performs their decisions.
+
+mod commands;
+mod driver;
+mod state;
+
+pub(crate) use commands::{ClaimAsk, CommitAsk, Desk};
+#[cfg(test)]
+pub(crate) use driver::testing::Ear;
+pub(crate) use driver::{Errands, Joining, Manner, Owner, home};

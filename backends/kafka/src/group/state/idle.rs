@@ -1,0 +1,85 @@
+//! Decides when to report that a member has no partitions.
+
+use std::time::{Duration, Instant};
+
+use procession_core::Event;
+
+/// Tracks how long a member has had no partitions.
+#[derive(Debug)]
+pub(crate) struct Idle(Phase);
+
+#[derive(Debug)]
+enum Phase {
+    /// Waiting for the first assignment since this time.
+    Joining(Instant),
+    /// The assignment has been empty since this time. Under the cooperative protocol a new member's
+    /// first assignment is empty until the others have released partitions.
+    Empty(Instant),
+    /// The member has partitions, or was already reported.
+    Quiet,
+}
+
+impl Idle {
+    pub(crate) const fn joining(now: Instant) -> Self {
+        Self(Phase::Joining(now))
+    }
+
+    /// An assignment has arrived.
+    pub(crate) const fn assigned(&mut self) {
+        self.0 = Phase::Quiet;
+    }
+
+    /// The assignment has left the member without partitions.
+    pub(crate) const fn empty(&mut self, now: Instant) {
+        self.0 = Phase::Empty(now);
+    }
+
+    /// Returns the event to report, once, if the member has been idle for long. Other members may
+    /// take `drain` to release partitions.
+    pub(crate) fn news(
+        &mut self,
+        now: Instant,
+        session: Duration,
+        drain: Duration,
+    ) -> Option<Event> {
+        let news = match self.0 {
+            Phase::Joining(since) if now.duration_since(since) >= session / 8 => {
+                Event::Waits(format!(
+                    "no partitions are assigned yet; other members are still draining, a \
+                     killed member's session (`session.timeout.ms`, {session:?}) has not \
+                     expired, or the group coordinator is not responding"
+                ))
+            }
+            Phase::Empty(since) if now.duration_since(since) >= drain + session / 4 => {
+                Event::Assigned(Vec::new())
+            }
+            _ => return None,
+        };
+        self.0 = Phase::Quiet;
+        Some(news)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_joins_is_not_told_that_there_is_nothing_before_others_could_let_go_of_something() {
+        let (session, begun) = (Duration::from_secs(40), Instant::now());
+        let at = |seconds| begun + Duration::from_secs(seconds);
+        let drain = Duration::from_secs(30);
+        let mut idle = Idle::joining(begun);
+        assert!(idle.news(at(4), session, drain).is_none());
+        assert!(
+            matches!(idle.news(at(5), session, drain), Some(Event::Waits(why)) if why.contains("40s"))
+        );
+        assert!(idle.news(at(60), session, drain).is_none(), "told once");
+        idle.empty(at(60));
+        assert!(idle.news(at(99), session, drain).is_none());
+        assert!(
+            matches!(idle.news(at(100), session, drain), Some(Event::Assigned(none)) if none.is_empty())
+        );
+        assert!(idle.news(at(999), session, drain).is_none(), "told once");
+    }
+}

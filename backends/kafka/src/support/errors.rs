@@ -1,0 +1,225 @@
+//! Converts librdkafka and broker errors to [`Error`].
+
+use procession_core::{Error, ErrorKind};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+
+/// Fragments of librdkafka's configuration errors, and the advice to append. The first match wins.
+const ADVICE: &[(&str, &str)] = &[
+    (
+        "enable.idempotence",
+        "idempotence is always enabled, because retries could otherwise reorder records; \
+         remove the conflicting property",
+    ),
+    (
+        "SASL mechanism GSSAPI",
+        "GSSAPI (Kerberos) is the default `sasl.mechanism`; set another mechanism, or enable \
+         the feature `kafka-gssapi` of `procession` (`gssapi` of `procession-kafka`)",
+    ),
+    (
+        "No provider for SASL mechanism",
+        "enable the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
+    ),
+    (
+        "OpenSSL not available",
+        "TLS requires the feature `kafka-ssl` of `procession` (`ssl` of `procession-kafka`)",
+    ),
+    (
+        "libzstd not available",
+        "the dynamically linked librdkafka lacks zstd; use the bundled one or another codec",
+    ),
+    ("OIDC depends on libcurl", "fetch the token in `KafkaOptions::oauth_token` instead"),
+    (
+        "No SASL mechanism using callbacks",
+        "`oauth_token` needs `security.protocol` SASL_SSL or SASL_PLAINTEXT",
+    ),
+];
+
+/// The error of an operation that failed with `cause`.
+pub(crate) fn error(operation: impl Into<String>, cause: KafkaError) -> Error {
+    let kind = cause.rdkafka_error_code().map_or(
+        match cause {
+            KafkaError::ClientConfig(..) | KafkaError::ClientCreation(_) | KafkaError::Nul(_) => {
+                ErrorKind::Config
+            }
+            KafkaError::Canceled => ErrorKind::Closed,
+            _ => ErrorKind::Unavailable,
+        },
+        kind_of,
+    );
+    let error = Error::new(kind, operation.into());
+    let error = match &cause {
+        // Both name the property.
+        KafkaError::ClientConfig(_, why, ..) | KafkaError::ClientCreation(why) => {
+            error.with_hint(match ADVICE.iter().find(|(said, _)| why.contains(said)) {
+                Some((_, advice)) => format!("{why}; {advice}"),
+                None => why.clone(),
+            })
+        }
+        _ => match cause.rdkafka_error_code() {
+            Some(code) => error.with_hint(explain(code)),
+            None => error,
+        },
+    };
+    match cause {
+        // It would print the value as well, which may be a password.
+        KafkaError::ClientConfig(..) => error,
+        _ => error.caused_by(cause),
+    }
+}
+
+/// The error of an operation that failed with a bare error code.
+pub(crate) fn from_code(operation: impl Into<String>, code: Code) -> Error {
+    Error::new(kind_of(code), operation.into()).with_hint(explain(code))
+}
+
+/// The error of an operation whose thread could not be spawned.
+pub(crate) fn spawn_failed(operation: impl Into<String>, cause: &std::io::Error) -> Error {
+    let hint = format!("cannot spawn a thread: {cause}");
+    Error::new(ErrorKind::Unavailable, operation.into()).with_hint(hint)
+}
+
+/// The hint for an error of which only the code is known.
+fn explain(code: Code) -> String {
+    match code {
+        Code::Authentication => {
+            "TLS or SASL authentication failed; check the credentials and certificates (the \
+             broker's reason is logged)"
+                .to_owned()
+        }
+        _ => code.to_string(),
+    }
+}
+
+/// Classifies a broker or librdkafka code. A broker's error is permanent unless it is listed as
+/// transient.
+pub(crate) const fn kind_of(code: Code) -> ErrorKind {
+    match code {
+        Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::UnknownPartition => {
+            ErrorKind::NotFound
+        }
+        Code::TopicAuthorizationFailed
+        | Code::GroupAuthorizationFailed
+        | Code::ClusterAuthorizationFailed
+        | Code::Authentication
+        | Code::SaslAuthenticationFailed
+        | Code::UnsupportedSASLMechanism
+        | Code::IllegalSASLState
+        | Code::TransactionalIdAuthorizationFailed
+        | Code::DelegationTokenAuthorizationFailed
+        | Code::DelegationTokenExpired
+        | Code::SSL => ErrorKind::Denied,
+        Code::MessageSizeTooLarge
+        | Code::MessageBatchTooLarge
+        | Code::InvalidMessageSize
+        | Code::OffsetMetadataTooLarge
+        | Code::InvalidCommitOffsetSize => ErrorKind::TooLarge,
+        Code::OffsetOutOfRange => ErrorKind::Trimmed,
+        Code::OperationTimedOut | Code::MessageTimedOut | Code::RequestTimedOut => {
+            ErrorKind::Timeout
+        }
+        Code::QueueFull => ErrorKind::Full,
+        Code::UnknownMemberId
+        | Code::IllegalGeneration
+        | Code::FencedInstanceId
+        | Code::AssignmentLost
+        | Code::StaleMemberEpoch
+        | Code::FencedMemberEpoch => ErrorKind::Fenced,
+        Code::InvalidArgument => ErrorKind::Config,
+        Code::InvalidMessage | Code::BadCompression | Code::BadMessage => ErrorKind::Corrupt,
+        Code::UnsupportedVersion
+        | Code::UnsupportedFeature
+        | Code::UnsupportedCompressionType
+        | Code::UnsupportedForMessageFormat
+        | Code::NotImplemented => ErrorKind::Unsupported,
+        _ if is_transient(code) => ErrorKind::Unavailable,
+        _ => ErrorKind::Config,
+    }
+}
+
+const fn is_transient(code: Code) -> bool {
+    match code {
+        // Leaders, replicas and controllers change.
+        Code::LeaderNotAvailable
+        | Code::NotLeaderForPartition
+        | Code::BrokerNotAvailable
+        | Code::ReplicaNotAvailable
+        | Code::StaleControllerEpoch
+        | Code::NetworkException
+        | Code::NotEnoughReplicas
+        | Code::NotEnoughReplicasAfterAppend
+        | Code::NotController
+        | Code::OperationNotAttempted
+        | Code::KafkaStorageError
+        | Code::ReassignmentInProgress
+        | Code::FetchSessionIdNotFound
+        | Code::InvalidFetchSessionEpoch
+        | Code::ListenerNotFound
+        | Code::FencedLeaderEpoch
+        | Code::UnknownLeaderEpoch
+        | Code::StaleBrokerEpoch
+        | Code::OffsetNotAvailable
+        | Code::PreferredLeaderNotAvailable
+        | Code::EligibleLeadersNotAvailable
+        | Code::ThrottlingQuotaExceeded
+        | Code::UnknownTopicId
+        | Code::InconsistentTopicId
+        | Code::RebootstrapRequired => true,
+        // Coordinators move, and groups rebalance.
+        Code::CoordinatorLoadInProgress
+        | Code::CoordinatorNotAvailable
+        | Code::NotCoordinator
+        | Code::RebalanceInProgress
+        | Code::GroupIdNotFound
+        | Code::MemberIdRequired
+        | Code::UnreleasedInstanceId
+        | Code::UnstableOffsetCommit
+        | Code::ConcurrentTransactions => true,
+        // A new producer id resolves these.
+        Code::OutOfOrderSequenceNumber
+        | Code::DuplicateSequenceNumber
+        | Code::InvalidProducerEpoch
+        | Code::InvalidProducerIdMapping
+        | Code::UnknownProducerId
+        | Code::ProducerFenced => true,
+        // librdkafka's own states, and UNKNOWN_SERVER_ERROR.
+        _ => (code as i32) < 0,
+    }
+}
+
+/// Whether a request failed because its answer did not arrive in time.
+pub(crate) const fn is_unanswered(code: Code) -> bool {
+    matches!(
+        code,
+        Code::BrokerTransportFailure
+            | Code::AllBrokersDown
+            | Code::OperationTimedOut
+            | Code::TimedOutQueue
+            | Code::WaitingForCoordinator
+            | Code::Partial
+    )
+}
+
+/// Whether a connection failed on credentials or certificates.
+pub(crate) fn is_auth_failure(code: Code, reason: &str) -> bool {
+    matches!(
+        code,
+        Code::Authentication
+            | Code::SaslAuthenticationFailed
+            | Code::UnsupportedSASLMechanism
+            | Code::SSL
+    ) && !is_cut_off(code, reason)
+}
+
+/// Whether librdkafka reports a transient failure as an authentication error: the connection ended during the
+/// handshake, or a token refresh failed and will be retried. Only the text tells them apart.
+pub(crate) fn is_cut_off(code: Code, reason: &str) -> bool {
+    let transient = [
+        "handshake failed: Local: ",
+        "Disconnected",
+        "Connection reset",
+        "Broken pipe",
+        "Failed to acquire SASL OAUTHBEARER token",
+    ];
+    matches!(code, Code::Authentication | Code::SSL)
+        && transient.iter().any(|part| reason.contains(part))
+}
