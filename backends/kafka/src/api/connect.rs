@@ -9,18 +9,18 @@ use procession_core::{Durability, Error, ErrorKind, LogInfo, RoutingEpoch};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use regex_lite::Regex;
 
-use super::known::Known;
 use super::log::{KafkaLog, Shared};
-use crate::append::{DEFAULT_BATCH_BYTES, Limits, Line, Sender, check_sending};
-use crate::cluster::{Inquiry, count_partitions, create, describe, identify, uuid_of};
+use super::topic_state::TopicState;
+use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
+use crate::cluster::{MetadataClient, count_partitions, create, describe, identify, log_uuid};
 use crate::config::{KafkaOptions, check_pattern, check_topic};
 use crate::native::Consumer;
 use crate::read::Reader;
 use crate::support::errors::{error, from_code};
-use crate::support::{on_a_thread, time_left};
+use crate::support::{run_blocking, time_left};
 
 /// How often connecting checks for an authentication failure.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const AUTH_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 impl KafkaOptions {
     /// Connects to the topic, blocking the current thread. In async code, await the options
@@ -37,7 +37,7 @@ impl KafkaOptions {
     pub fn connect_blocking(self) -> Result<KafkaLog, Error> {
         check(&self)?;
         check_topic(&self.topic)?;
-        enter(self)
+        open(self)
     }
 
     /// Treats the topic name as a regular expression, such as `orders-.*`, and connects to every
@@ -72,7 +72,7 @@ impl KafkaOptions {
     /// Those of [`connect_blocking`](Self::connect_blocking), [`Config`](ErrorKind::Config) for an
     /// invalid pattern, and [`NotFound`](ErrorKind::NotFound) if no topic matches.
     pub async fn matching(self) -> Result<Vec<KafkaLog>, Error> {
-        on_a_thread("connect to the matching topics", move || connect_to_all(self)).await
+        run_blocking("connect to the matching topics", move || connect_to_all(self)).await
     }
 }
 
@@ -83,30 +83,30 @@ impl IntoFuture for KafkaOptions {
     /// Runs [`connect_blocking`](KafkaOptions::connect_blocking) on a background thread. If the
     /// future is dropped, connecting continues, so the topic may still be created.
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(on_a_thread("connect to the topic", move || self.connect_blocking()))
+        Box::pin(run_blocking("connect to the topic", move || self.connect_blocking()))
     }
 }
 
 /// Validates the options without contacting a broker.
 fn check(options: &KafkaOptions) -> Result<(), Error> {
     options.check()?;
-    check_sending(options)
+    check_producer(options)
 }
 
 /// Connects to the topic, creating it if requested. The options must have been validated.
-fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
+fn open(options: KafkaOptions) -> Result<KafkaLog, Error> {
     let operation = format!("connect to topic \"{}\"", options.topic);
     let failed = |cause| error(operation.clone(), cause);
     let config = options.settings.client(&[], &[]);
-    let inquiry = Inquiry::new(config).map_err(failed)?;
+    let metadata_client = MetadataClient::new(config).map_err(failed)?;
     let deadline = Instant::now() + options.connect_within;
-    let cluster = cluster_of(&inquiry.client(), &operation, &options, deadline)?;
+    let cluster = cluster_id(&metadata_client.client(), &operation, &options, deadline)?;
     if let Some((partitions, replicas)) = options.create {
-        create(&inquiry, &options, partitions, replicas, deadline)?;
+        create(&metadata_client, &options, partitions, replicas, deadline)?;
     }
     let partitions =
-        count_partitions(&inquiry, &options.topic, deadline, options.create.is_some())?;
-    let described = describe(&inquiry, &options.topic, deadline);
+        count_partitions(&metadata_client, &options.topic, deadline, options.create.is_some())?;
+    let described = describe(&metadata_client, &options.topic, deadline);
     let topic_bytes = match &described {
         Ok(topic) => topic.batch_bytes_max(),
         Err(Code::NotController) if options.settings.message_bytes_max().is_none() => {
@@ -128,10 +128,10 @@ fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
     };
     let limits = Limits::new(&options.settings, topic_bytes);
     let cleanup = described.map(|topic| topic.cleanup_policy());
-    let id = identify(&inquiry, &[&options.topic], deadline)
+    let id = identify(&metadata_client, &[&options.topic], deadline)
         .map_err(|code| from_code(operation.clone(), code))?;
     let info = LogInfo {
-        uuid: uuid_of(&cluster, &options.topic, id[0]),
+        uuid: log_uuid(&cluster, &options.topic, id[0]),
         name: options.topic.clone(),
         partitions,
         routing: RoutingEpoch::new(1),
@@ -142,30 +142,30 @@ fn enter(options: KafkaOptions) -> Result<KafkaLog, Error> {
         absorbs: false,
         record_bytes_max: limits.record_bytes_max(),
     };
-    let known = Arc::new_cyclic(|known: &Weak<Known>| {
-        let (known, config) = (Weak::clone(known), limits.config(&options.settings));
-        let look = Box::new(move || Known::refresh_aside(&known));
-        Known {
-            line: Arc::new(Line::new(
+    let state = Arc::new_cyclic(|state: &Weak<TopicState>| {
+        let (state, config) = (Weak::clone(state), limits.config(&options.settings));
+        let refresh = Box::new(move || TopicState::refresh_in_background(&state));
+        TopicState {
+            producer: Arc::new(SharedProducer::new(
                 config,
                 limits,
                 options.topic.clone(),
-                look_every(&options),
-                look,
+                refresh_interval(&options),
+                refresh,
             )),
             reader: Reader::new(options.clone(), partitions.get() as usize),
             info: Mutex::new(Arc::new(info)),
-            looking: Mutex::default(),
-            inquiry: Arc::new(inquiry),
+            refreshing: Mutex::default(),
+            metadata_client: Arc::new(metadata_client),
             options,
         }
     });
-    let sender = Sender::new(Arc::clone(&known.line));
-    Ok(KafkaLog(Arc::new(Shared { known, cluster, sender, cleanup })))
+    let sender = Sender::new(Arc::clone(&state.producer));
+    Ok(KafkaLog(Arc::new(Shared { state, cluster, sender, cleanup })))
 }
 
 /// librdkafka's metadata refresh interval. A negative value disables refreshing.
-fn look_every(options: &KafkaOptions) -> Duration {
+fn refresh_interval(options: &KafkaOptions) -> Duration {
     let chosen = options.settings.get("topic.metadata.refresh.interval.ms");
     let millis = chosen.and_then(|millis| millis.parse::<i64>().ok()).unwrap_or(300_000);
     u64::try_from(millis).map_or(Duration::MAX, Duration::from_millis)
@@ -173,7 +173,7 @@ fn look_every(options: &KafkaOptions) -> Duration {
 
 /// Fetches the cluster id. Fails early on a wrong password or certificate, which librdkafka would
 /// retry until the deadline.
-fn cluster_of(
+fn cluster_id(
     client: &Consumer,
     operation: &str,
     options: &KafkaOptions,
@@ -181,21 +181,21 @@ fn cluster_of(
 ) -> Result<String, Error> {
     loop {
         let left = time_left(deadline);
-        if let Some(cluster) = client.client().fetch_cluster_id(left.min(LOOK_EVERY)) {
+        if let Some(cluster) = client.client().fetch_cluster_id(left.min(AUTH_CHECK_EVERY)) {
             return Ok(cluster);
         }
         // After all brokers have hung, a response may list no brokers and no cluster id. If that
         // was the first response, librdkafka sends no further request, so force one.
-        let _ = client.fetch_metadata(Some(&options.topic), left.min(LOOK_EVERY));
+        let _ = client.fetch_metadata(Some(&options.topic), left.min(AUTH_CHECK_EVERY));
         if let Some(reason) = client.auth_failure() {
             return Err(Error::new(ErrorKind::Denied, operation.to_owned()).with_hint(reason));
         }
-        if left <= LOOK_EVERY {
-            let trouble =
+        if left <= AUTH_CHECK_EVERY {
+            let reason =
                 client.last_failure().map(|reason| format!(": {reason}")).unwrap_or_default();
             return Err(Error::new(ErrorKind::Unavailable, operation.to_owned()).with_hint(
                 format!(
-                    "no broker responded at {} within {:?}{trouble}; check the addresses and \
+                    "no broker responded at {} within {:?}{reason}; check the addresses and \
                      `security.protocol`",
                     options.settings.brokers, options.connect_within
                 ),

@@ -29,8 +29,8 @@ impl KafkaLog {
         let ends = self.ends(Position::End).await?;
         let of_partition = |(partition, end): (usize, &Offset)| {
             let earliest = earliest.get(partition).copied().unwrap_or_default();
-            let known = progress.get(partition).and_then(Option::as_ref);
-            unfinished(known, earliest, *end)
+            let committed = progress.get(partition).and_then(Option::as_ref);
+            unfinished(committed, earliest, *end)
         };
         Ok(ends.iter().enumerate().map(of_partition).collect())
     }
@@ -51,7 +51,7 @@ mod tests {
     use procession_core::Ranges;
 
     #[test]
-    fn what_is_finished_or_gone_does_not_count() {
+    fn finished_and_deleted_offsets_are_not_lag() {
         let at = Offset::new;
         let mut done = Ranges::default();
         done.push(at(12), at(15));

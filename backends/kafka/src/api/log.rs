@@ -10,9 +10,9 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::known::Known;
+use super::topic_state::TopicState;
 use crate::append::Sender;
-use crate::cluster::{Inquiry, name_of};
+use crate::cluster::{MetadataClient, name_hash};
 use crate::config::KafkaOptions;
 
 /// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
@@ -40,7 +40,7 @@ use crate::config::KafkaOptions;
 pub struct KafkaLog(pub(super) Arc<Shared>);
 
 pub(super) struct Shared {
-    pub(super) known: Arc<Known>,
+    pub(super) state: Arc<TopicState>,
     /// The cluster id.
     pub(super) cluster: String,
     pub(super) sender: Sender,
@@ -71,11 +71,11 @@ impl KafkaLog {
     }
 
     pub(super) fn options(&self) -> &KafkaOptions {
-        &self.0.known.options
+        &self.0.state.options
     }
 
-    pub(super) fn inquiry(&self) -> &Arc<Inquiry> {
-        &self.0.known.inquiry
+    pub(super) fn metadata_client(&self) -> &Arc<MetadataClient> {
+        &self.0.state.metadata_client
     }
 
     pub(super) fn topic(&self) -> &str {
@@ -84,14 +84,14 @@ impl KafkaLog {
 
     /// Whether a log is a topic of this cluster.
     pub(super) fn is_in_cluster(&self, info: &LogInfo) -> bool {
-        info.uuid.as_u128() as u64 == name_of(&self.0.cluster, &info.name)
+        info.uuid.as_u128() as u64 == name_hash(&self.0.cluster, &info.name)
     }
 }
 
 #[async_trait]
 impl Log for KafkaLog {
     fn info(&self) -> Arc<LogInfo> {
-        self.0.known.info()
+        self.0.state.info()
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
@@ -111,22 +111,22 @@ impl Log for KafkaLog {
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.known.reader.read(self.info(), wants, max).await
+        self.0.state.reader.read(self.info(), wants, max).await
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
         // Refresh first, so that the result covers added partitions.
-        let known = Arc::clone(&self.0.known);
-        self.0.known.reader.ends(move || known.refresh(), at).await
+        let state = Arc::clone(&self.0.state);
+        self.0.state.reader.ends(move || state.refresh(), at).await
     }
 
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
-        let known = Arc::clone(&self.0.known);
-        self.0.known.reader.end(move || known.refresh(), partition, at).await
+        let state = Arc::clone(&self.0.state);
+        self.0.state.reader.end(move || state.refresh(), partition, at).await
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.known.reader.changed(seen).await
+        self.0.state.reader.changed(seen).await
     }
 }
 

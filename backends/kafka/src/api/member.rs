@@ -16,10 +16,12 @@ use procession_core::{
 use super::log::KafkaLog;
 use super::offset_client::{adopt_copies, keys_of};
 use super::seat::KafkaSeat;
-use crate::group::{ClaimAsk, CommitAsk, Desk, Joining, Manner, Owner, home};
+use crate::group::{
+    ClaimRequest, CommitRequest, JoinConfig, LoopConfig, Mailbox, PollLoop, job_channel,
+};
 use crate::offsets::progress_bytes_max;
 use crate::support::errors::spawn_failed;
-use crate::support::{on_a_thread, spawn};
+use crate::support::{run_blocking, spawn};
 
 /// A commit costs a round trip to the group's coordinator.
 const COMMIT_EVERY: Duration = Duration::from_millis(250);
@@ -63,7 +65,7 @@ struct Member(Arc<Inner>);
 
 struct Inner {
     log: KafkaLog,
-    desk: Arc<Desk>,
+    mailbox: Arc<Mailbox>,
     /// The subscription's logs, indexed by [`LogId`]. Set when joining.
     logs: OnceLock<Vec<LogUuid>>,
     /// Progress is stored in Kafka, and not in a user's store.
@@ -72,8 +74,8 @@ struct Inner {
 
 impl Member {
     fn new(log: KafkaLog) -> Self {
-        let (desk, logs) = (Arc::default(), OnceLock::new());
-        Self(Arc::new(Inner { log, desk, logs, keeps_progress: Arc::default() }))
+        let (mailbox, logs) = (Arc::default(), OnceLock::new());
+        Self(Arc::new(Inner { log, mailbox, logs, keeps_progress: Arc::default() }))
     }
 
     fn partition(&self, key: &Key) -> Result<PartitionId, Error> {
@@ -86,8 +88,8 @@ impl Member {
         Ok(PartitionId::new(LogId::new(log as u32), key.partition))
     }
 
-    fn gone(doing: &'static str) -> Error {
-        Error::new(ErrorKind::Closed, doing).with_hint("the member has left its consumer group")
+    fn closed(operation: &'static str) -> Error {
+        Error::new(ErrorKind::Closed, operation).with_hint("the member has left its consumer group")
     }
 }
 
@@ -98,7 +100,7 @@ impl Membership for Member {
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        let Inner { log, desk, logs, keeps_progress } = &*self.0;
+        let Inner { log, mailbox, logs, keeps_progress } = &*self.0;
         let operation = || format!("join subscription \"{}\"", subscription.name);
         let refused =
             |hint: String| Err(Error::new(ErrorKind::Config, operation()).with_hint(hint));
@@ -117,53 +119,52 @@ impl Membership for Member {
         }
         let topics: Vec<_> = infos.iter().map(|info| info.name.clone()).collect();
         let group = subscription.name.to_string();
-        let joining = Joining {
+        let config = JoinConfig {
             options: log.options().clone(),
             group: group.clone(),
             topics: topics.clone(),
             partitions: infos.iter().map(|info| info.partitions.get()).sum(),
             uuids: infos.iter().map(|info| info.uuid).collect(),
             cluster: log.0.cluster.clone(),
-            inquiry: Arc::clone(log.inquiry()),
+            metadata_client: Arc::clone(log.metadata_client()),
         };
-        let mut told = false;
+        let mut reported = false;
         loop {
-            let joining = joining.clone();
-            match on_a_thread("join the consumer group", move || joining.check_topics()).await {
+            let config = config.clone();
+            match run_blocking("join the consumer group", move || config.check_topics()).await {
                 Err(error) if error.is_retryable() => {
-                    if !std::mem::replace(&mut told, true) {
+                    if !std::mem::replace(&mut reported, true) {
                         inlet.event(Event::Waits(error.to_string()));
                     }
                 }
-                answer => break answer?,
+                reply => break reply?,
             }
         }
         let (own, own_group) = (log.clone(), group.clone());
         let adopt = move || adopt_copies(own, &own_group, &infos);
-        if let Err(error) = on_a_thread("join the consumer group", adopt).await {
+        if let Err(error) = run_blocking("join the consumer group", adopt).await {
             // Usually another member has adopted them and joined. If not, the claims log what they discard.
-            tracing::info!(target:
-                "cannot adopt mirrored commits; another member may already have done so: \
-                 {error}", "{error}");
+            tracing::info!(target: "procession::kafka", "cannot adopt mirrored commits: {error}");
         }
-        let (client, feed) = joining.join()?;
-        desk.open(client.queue());
-        let manner = Manner::new(log.options(), subscription.out_of_range);
-        let (home, errands) = home();
-        let owner = Owner::new(client, feed, joining, (inlet, home), Arc::clone(desk), manner);
+        let (client, feed) = config.join()?;
+        mailbox.open(client.queue());
+        let loop_config = LoopConfig::new(log.options(), subscription.out_of_range);
+        let (task, jobs) = job_channel();
+        let poll_loop =
+            PollLoop::new(client, feed, config, (inlet, task), Arc::clone(mailbox), loop_config);
         let (alive, ended) = oneshot::channel::<()>();
         let run = move || {
-            owner.run();
+            poll_loop.run();
             drop(alive);
         };
         if let Err(cause) = spawn("member", run) {
-            drop(desk.close());
+            drop(mailbox.close());
             return Err(spawn_failed(operation(), &cause));
         }
         Ok(Box::new(KafkaSeat {
-            desk: Arc::clone(desk),
+            mailbox: Arc::clone(mailbox),
             ended: ended.shared(),
-            errands,
+            jobs,
             log: log.clone(),
             group,
             topics,
@@ -182,10 +183,10 @@ impl OffsetStore for Member {
     ) -> Result<Option<(Epoch, Progress)>, Error> {
         let partition = self.partition(key)?;
         self.0.keeps_progress.store(true, Ordering::SeqCst);
-        let (answer, answered) = oneshot::channel();
-        let ask = ClaimAsk { partition, floor, start, answer };
-        self.0.desk.order(|orders| orders.claims.push(ask));
-        answered.await.unwrap_or_else(|_| Err(Self::gone("claim a partition")))
+        let (reply, response) = oneshot::channel();
+        let request = ClaimRequest { partition, floor, start, reply };
+        self.0.mailbox.send(|commands| commands.claims.push(request));
+        response.await.unwrap_or_else(|_| Err(Self::closed("claim a partition")))
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
@@ -194,17 +195,17 @@ impl OffsetStore for Member {
             Ok((claim, commit.progress.clone()))
         };
         let commits = batch.iter().map(claimed).collect::<Result<_, Error>>()?;
-        let (answer, answered) = oneshot::channel();
-        let ask = CommitAsk { commits, answer };
-        self.0.desk.order(|orders| orders.commits.push(ask));
-        answered.await.map_err(|_| Self::gone("commit to Kafka"))
+        let (reply, response) = oneshot::channel();
+        let request = CommitRequest { commits, reply };
+        self.0.mailbox.send(|commands| commands.commits.push(request));
+        response.await.map_err(|_| Self::closed("commit to Kafka"))
     }
 
     async fn list(&self) -> Result<Vec<Key>, Error> {
         self.0.log.store().list().await
     }
 
-    /// May be asked before the member joins. What is no topic of this cluster is refused then.
+    /// May be called before joining. Skips logs of other clusters, which `join` refuses.
     async fn list_of(&self, subscription: &str, logs: &[Arc<LogInfo>]) -> Result<Vec<Key>, Error> {
         let log = &self.0.log;
         let topics = logs.iter().filter(|info| log.is_in_cluster(info)).cloned().collect();

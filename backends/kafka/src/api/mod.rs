@@ -1,7 +1,6 @@
 //! The public handles, and their implementations of the core traits.
 
 mod connect;
-mod known;
 mod lag;
 mod log;
 mod member;
@@ -10,6 +9,7 @@ mod seat;
 mod store;
 #[cfg(test)]
 mod tests;
+mod topic_state;
 
 pub use log::KafkaLog;
 pub use store::KafkaStore;

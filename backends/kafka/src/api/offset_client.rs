@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use procession_core::{Error, ErrorKind, Key, Log, LogId, LogInfo, Offset, Partition, PartitionId};
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::{Offset as Start, TopicPartitionList};
+use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::log::KafkaLog;
-use crate::cluster::{Evidence, is_of};
+use crate::cluster::{MirrorEvidence, identifies};
 use crate::config::check_subscription;
-use crate::native::{Consumer, Found, Place, committed, topic_ids};
-use crate::offsets::{Decoded, Ignored, Note};
+use crate::native::{CommittedOffset, Consumer, PartitionOffset, committed, topic_ids};
+use crate::offsets::{CommitMetadata, DecodedCommit, Ignored};
 use crate::support::errors::{error, kind_of};
-use crate::support::on_a_thread;
+use crate::support::run_blocking;
 
 /// The timeout of one request.
-pub(super) const ASK_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The partitions of `topics` in which the subscription has progress. Queries only its group.
 pub(super) async fn keys_of(
@@ -25,14 +25,15 @@ pub(super) async fn keys_of(
     topics: Vec<Arc<LogInfo>>,
 ) -> Result<Vec<Key>, Error> {
     let (log, subscription): (_, Arc<str>) = (log.clone(), subscription.into());
-    let doing = "look up the progress";
-    on_a_thread(doing, move || {
-        let outsider = Outsider::new(log, &subscription, doing)?;
+    let operation = "look up the progress";
+    run_blocking(operation, move || {
+        let client = OffsetClient::new(log, &subscription, operation)?;
         let mut keys = Vec::new();
         for topic in topics {
-            let notes = outsider.committed(partitions_of(&topic))?;
-            let begun = notes.into_iter().filter(|(_, found)| found.note.progress.is_some());
-            keys.extend(begun.map(|(partition, _)| Key {
+            let decode_commits = client.committed(partitions_of(&topic))?;
+            let with_progress =
+                decode_commits.into_iter().filter(|(_, found)| found.metadata.progress.is_some());
+            keys.extend(with_progress.map(|(partition, _)| Key {
                 subscription: Arc::clone(&subscription),
                 log: topic.uuid,
                 partition,
@@ -44,32 +45,34 @@ pub(super) async fn keys_of(
 }
 
 /// Rewrites the commits that were copied into a group without members as commits of these topics. Must be called
-/// before joining, which destroys the [`Evidence`] that they are copies.
+/// before joining, which destroys the [`MirrorEvidence`] that they are copies.
 pub(super) fn adopt_copies(
     log: KafkaLog,
     group: &str,
     topics: &[Arc<LogInfo>],
 ) -> Result<(), Error> {
-    if !Evidence::new(log.inquiry(), group).is_imported() {
+    if !MirrorEvidence::new(log.metadata_client(), group).is_imported() {
         return Ok(());
     }
-    let doing = "adopt mirrored commits";
-    let outsider = Outsider::new(log, group, doing)?;
+    let operation = "adopt mirrored commits";
+    let client = OffsetClient::new(log, group, operation)?;
     let mut list = TopicPartitionList::new();
     for topic in topics {
-        let commits = outsider.committed(partitions_of(topic))?;
-        for (partition, Decoded { note, ignored, .. }) in outsider.in_topic(topic, commits)? {
-            if let (Some(Ignored::Copied), Some(progress)) = (ignored, &note.progress) {
+        let commits = client.committed(partitions_of(topic))?;
+        for (partition, DecodedCommit { metadata, ignored, .. }) in
+            client.in_topic(topic, commits)?
+        {
+            if let (Some(Ignored::Copied), Some(progress)) = (ignored, &metadata.progress) {
                 let number = partition.get().cast_signed();
                 Ignored::Copied.log(group, &topic.name, number, progress.next);
-                outsider.add(&mut list, (topic, partition), &note, progress.next);
+                client.add(&mut list, (topic, partition), &metadata, progress.next);
             }
         }
     }
     if list.count() == 0 {
         return Ok(());
     }
-    outsider.consumer.commit(&list).map_err(|cause| error(doing, cause))
+    client.consumer.commit(&list).map_err(|cause| error(operation, cause))
 }
 
 /// The subscription's committed offsets in these partitions; zero where there is none.
@@ -79,17 +82,18 @@ pub(super) async fn committed_at(
     partitions: Vec<(String, i32)>,
 ) -> Result<Vec<Offset>, Error> {
     let (log, subscription) = (log.clone(), subscription.to_owned());
-    let doing = "look up the progress";
-    on_a_thread(doing, move || {
-        let outsider = Outsider::new(log, &subscription, doing)?;
+    let operation = "look up the progress";
+    run_blocking(operation, move || {
+        let client = OffsetClient::new(log, &subscription, operation)?;
         let mut list = TopicPartitionList::new();
         for (topic, partition) in partitions {
             list.add_partition(&topic, partition);
         }
-        let failed = |cause| error(doing, cause);
-        let found = outsider.consumer.committed_offsets(list, ASK_WITHIN).map_err(failed)?;
-        let offset = |place: &Place| Offset::new(u64::try_from(place.offset).unwrap_or(0));
-        Ok(committed(&found).iter().map(|(place, ..)| offset(place)).collect())
+        let failed = |cause| error(operation, cause);
+        let found = client.consumer.committed_offsets(list, REQUEST_TIMEOUT).map_err(failed)?;
+        let offset =
+            |location: &PartitionOffset| Offset::new(u64::try_from(location.offset).unwrap_or(0));
+        Ok(committed(&found).iter().map(|(location, ..)| offset(location)).collect())
     })
     .await
 }
@@ -105,51 +109,51 @@ fn partitions_of(topic: &LogInfo) -> TopicPartitionList {
 }
 
 /// Decodes the partitions that have a commit or an error.
-pub(super) fn notes(
-    found: Vec<Found>,
-) -> impl Iterator<Item = Result<(Partition, Decoded), (Partition, Code)>> {
-    found.into_iter().filter_map(|(place, text, result)| {
-        let partition = Partition::new(place.partition.unsigned_abs());
+pub(super) fn decode_commits(
+    found: Vec<CommittedOffset>,
+) -> impl Iterator<Item = Result<(Partition, DecodedCommit), (Partition, Code)>> {
+    found.into_iter().filter_map(|(location, text, result)| {
+        let partition = Partition::new(location.partition.unsigned_abs());
         match result {
             Err(code) => Some(Err((partition, code))),
             Ok(()) => {
-                let offset = Offset::new(u64::try_from(place.offset).ok()?);
-                Some(Ok((partition, Decoded::new(offset, &text))))
+                let offset = Offset::new(u64::try_from(location.offset).ok()?);
+                Some(Ok((partition, DecodedCommit::new(offset, &text))))
             }
         }
     })
 }
 
 /// Reads and writes a consumer group's offsets without joining it.
-pub(super) struct Outsider {
+pub(super) struct OffsetClient {
     consumer: Consumer,
     pub(super) log: KafkaLog,
     pub(super) group: String,
-    doing: &'static str,
+    operation: &'static str,
 }
 
-impl Outsider {
-    pub(super) fn new(log: KafkaLog, group: &str, doing: &'static str) -> Result<Self, Error> {
-        check_subscription(group, doing)?;
+impl OffsetClient {
+    pub(super) fn new(log: KafkaLog, group: &str, operation: &'static str) -> Result<Self, Error> {
+        check_subscription(group, operation)?;
         let fixed = [("group.id", group), ("enable.auto.commit", "false")];
         let config = log.options().settings.client(&[], &fixed);
-        let consumer = Consumer::new(&config).map_err(|cause| error(doing, cause))?;
-        Ok(Self { consumer, log, group: group.to_owned(), doing })
+        let consumer = Consumer::new(&config).map_err(|cause| error(operation, cause))?;
+        Ok(Self { consumer, log, group: group.to_owned(), operation })
     }
 
     pub(super) fn error(&self, kind: ErrorKind, partition: Partition) -> Error {
-        Error::new(kind, format!("{} of subscription \"{}\"", self.doing, self.group))
+        Error::new(kind, format!("{} of subscription \"{}\"", self.operation, self.group))
             .in_partition(PartitionId::new(LogId::new(0), partition))
     }
 
-    pub(super) fn read(&self, partition: Partition) -> Result<Decoded, Error> {
+    pub(super) fn read(&self, partition: Partition) -> Result<DecodedCommit, Error> {
         let mut list = TopicPartitionList::new();
         list.add_partition(self.log.topic(), partition.get().cast_signed());
         let found = self.committed(list)?.pop().map(|(_, found)| found).unwrap_or_default();
         Ok(self.in_topic(&self.log.info(), vec![(partition, found)])?.remove(0).1)
     }
 
-    pub(super) fn read_all(&self) -> Result<Vec<(Partition, Decoded)>, Error> {
+    pub(super) fn read_all(&self) -> Result<Vec<(Partition, DecodedCommit)>, Error> {
         self.in_topic(&self.log.info(), self.committed(all_partitions(&self.log))?)
     }
 
@@ -157,51 +161,55 @@ impl Outsider {
     fn in_topic(
         &self,
         LogInfo { name, uuid, .. }: &LogInfo,
-        commits: Vec<(Partition, Decoded)>,
-    ) -> Result<Vec<(Partition, Decoded)>, Error> {
-        let ids = topic_ids(self.consumer.client(), &[name], ASK_WITHIN);
+        commits: Vec<(Partition, DecodedCommit)>,
+    ) -> Result<Vec<(Partition, DecodedCommit)>, Error> {
+        let ids = topic_ids(self.consumer.client(), &[name], REQUEST_TIMEOUT);
         let here = ((*uuid).into(), ids.ok().and_then(|mut ids| ids.remove(name)?));
-        let evidence = Evidence::new(self.log.inquiry(), &self.group);
-        let is_connected = |topic| is_of(*uuid, &self.log.0.cluster, name, topic);
-        let resolve =
-            |(of, found): (Partition, Decoded)| match found
-                .in_topic(here, is_connected, |topic| evidence.is_source(topic))
-            {
-                Ok(found) => Ok((of, found)),
-                Err(code) => Err(self.error(kind_of(code), of).with_hint(code.to_string())),
-            };
+        let evidence = MirrorEvidence::new(self.log.metadata_client(), &self.group);
+        let is_connected = |topic| identifies(*uuid, &self.log.0.cluster, name, topic);
+        let resolve = |(of, found): (Partition, DecodedCommit)| match found.in_topic(
+            here,
+            is_connected,
+            |topic| evidence.is_source(topic),
+        ) {
+            Ok(found) => Ok((of, found)),
+            Err(code) => Err(self.error(kind_of(code), of).with_hint(code.to_string())),
+        };
         commits.into_iter().map(resolve).collect()
     }
 
-    fn committed(&self, list: TopicPartitionList) -> Result<Vec<(Partition, Decoded)>, Error> {
-        let failed = |cause| error(self.doing, cause);
-        let found = self.consumer.committed_offsets(list, ASK_WITHIN).map_err(failed)?;
+    fn committed(
+        &self,
+        list: TopicPartitionList,
+    ) -> Result<Vec<(Partition, DecodedCommit)>, Error> {
+        let failed = |cause| error(self.operation, cause);
+        let found = self.consumer.committed_offsets(list, REQUEST_TIMEOUT).map_err(failed)?;
         let refused = |(partition, code)| self.error(kind_of(code), partition);
-        notes(committed(&found)).map(|note| note.map_err(refused)).collect()
+        decode_commits(committed(&found)).map(|metadata| metadata.map_err(refused)).collect()
     }
 
     fn add(
         &self,
         list: &mut TopicPartitionList,
         (topic, partition): (&LogInfo, Partition),
-        note: &Note,
+        metadata: &CommitMetadata,
         offset: Offset,
     ) {
         let mut element = list.add_partition(&topic.name, partition.get().cast_signed());
         // Never negative.
-        let _ = element.set_offset(Start::Offset(Note::place(offset)));
+        let _ = element.set_offset(KafkaOffset::Offset(CommitMetadata::kafka_offset(offset)));
         let characters_max = self.log.options().progress_bytes_max;
-        element.set_metadata(note.encode(offset, topic.uuid.into(), characters_max));
+        element.set_metadata(metadata.encode(offset, topic.uuid.into(), characters_max));
     }
 
     pub(super) fn write(
         &self,
         partition: Partition,
-        note: &Note,
+        metadata: &CommitMetadata,
         offset: Offset,
     ) -> Result<(), Error> {
         let mut list = TopicPartitionList::new();
-        self.add(&mut list, (&self.log.info(), partition), note, offset);
+        self.add(&mut list, (&self.log.info(), partition), metadata, offset);
         self.consumer.commit(&list).map_err(|cause| match cause.rdkafka_error_code() {
             Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
                 self.error(ErrorKind::Locked, partition).with_hint(
@@ -215,7 +223,7 @@ impl Outsider {
                      setting",
                 )
             }
-            _ => error(self.doing, cause),
+            _ => error(self.operation, cause),
         })
     }
 }

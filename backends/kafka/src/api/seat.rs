@@ -13,18 +13,18 @@ use procession_core::{Budget, Claim, Error, ErrorKind, Offset, PartitionId, Seat
 
 use super::log::KafkaLog;
 use super::offset_client::committed_at;
-use crate::group::{Desk, Errands};
+use crate::group::{Jobs, Mailbox};
 use crate::support::{number, sleep_until};
 
 /// The interval for polling other members' commits, which Kafka does not announce.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Dropping it leaves the group in the background.
 pub(super) struct KafkaSeat {
-    pub(super) desk: Arc<Desk>,
+    pub(super) mailbox: Arc<Mailbox>,
     /// Resolves when the poll thread has ended.
     pub(super) ended: Shared<oneshot::Receiver<()>>,
-    pub(super) errands: Errands,
+    pub(super) jobs: Jobs,
     pub(super) log: KafkaLog,
     pub(super) group: String,
     pub(super) topics: Vec<String>,
@@ -35,24 +35,24 @@ pub(super) struct KafkaSeat {
 #[async_trait]
 impl Seat for KafkaSeat {
     fn start(&self, claim: Claim, from: Offset) {
-        self.desk.order(|orders| orders.starts.push((claim, from)));
+        self.mailbox.send(|commands| commands.starts.push((claim, from)));
     }
 
     fn credit(&self, claim: Claim, window: Budget) {
-        self.desk.order(|orders| orders.windows.push((claim, window)));
+        self.mailbox.send(|commands| commands.windows.push((claim, window)));
     }
 
     fn live(&self) -> bool {
-        self.desk.is_live()
+        self.mailbox.is_live()
     }
 
     fn buffered_bytes(&self) -> u64 {
-        self.desk.buffered_bytes()
+        self.mailbox.buffered_bytes()
     }
 
     /// Runs handoff jobs. Returns only if the poll thread ends, which means that it panicked.
     async fn drive(&self) -> Error {
-        select(self.ended.clone(), pin!(self.errands.run())).await;
+        select(self.ended.clone(), pin!(self.jobs.run())).await;
         Error::new(ErrorKind::Unknown, "consume from Kafka").with_hint(
             "the Kafka poll thread panicked and the member left its consumer group; see stderr \
              for the panic message",
@@ -71,26 +71,26 @@ impl Seat for KafkaSeat {
             (self.topics[partition.log.get() as usize].clone(), number(*partition))
         };
         let (log, partitions) = (&self.log, ends.iter().map(locate).collect::<Vec<_>>());
-        let patience = 2 * log.options().settings.session();
+        let stall_timeout = 2 * log.options().settings.session();
         let (mut last, mut moved) = (Vec::new(), Instant::now());
         loop {
             let now = committed_at(log, &self.group, partitions.clone()).await.unwrap_or_default();
-            let are_there = now.iter().zip(ends).filter(|(at, (_, end))| *at >= end).count();
-            if are_there == ends.len() {
+            let reached = now.iter().zip(ends).filter(|(at, (_, end))| *at >= end).count();
+            if reached == ends.len() {
                 return;
             }
             if !now.is_empty() && now != last {
                 (last, moved) = (now, Instant::now());
-            } else if moved.elapsed() > patience {
+            } else if moved.elapsed() > stall_timeout {
                 return;
             }
-            sleep_until(Instant::now() + ASK_EVERY).await;
+            sleep_until(Instant::now() + POLL_EVERY).await;
         }
     }
 
     async fn leave(&self, deadline: Instant) -> Result<(), Error> {
         let (leave, left) = oneshot::channel();
-        if self.desk.order(|orders| orders.leave = Some(leave)).is_none() {
+        if self.mailbox.send(|commands| commands.leave = Some(leave)).is_none() {
             return Ok(());
         }
         match select(left, pin!(sleep_until(deadline))).await {
@@ -107,8 +107,8 @@ impl Seat for KafkaSeat {
 
 impl Drop for KafkaSeat {
     fn drop(&mut self) {
-        self.desk.order(|orders| {
-            orders.leave.get_or_insert_with(|| oneshot::channel().0);
+        self.mailbox.send(|commands| {
+            commands.leave.get_or_insert_with(|| oneshot::channel().0);
         });
     }
 }

@@ -10,11 +10,13 @@ use procession_core::{
 };
 
 use super::log::KafkaLog;
-use super::offset_client::{ASK_WITHIN, Outsider, all_partitions, keys_of, notes};
+use super::offset_client::{
+    OffsetClient, REQUEST_TIMEOUT, all_partitions, decode_commits, keys_of,
+};
 use crate::native::{Consumer, committed_by};
-use crate::offsets::{Decoded, Note, next_claim};
+use crate::offsets::{CommitMetadata, DecodedCommit, next_claim};
 use crate::support::errors::{error, from_code};
-use crate::support::{lock, on_a_thread};
+use crate::support::{lock, run_blocking};
 
 /// Reads and changes the committed progress of a topic's subscriptions without joining them.
 /// Returned by [`KafkaLog::store`].
@@ -37,7 +39,7 @@ use crate::support::{lock, on_a_thread};
 pub struct KafkaStore(KafkaLog);
 
 /// Serializes store operations, because a claim or commit reads and then writes.
-static ONE_BY_ONE: Mutex<()> = Mutex::new(());
+static STORE_LOCK: Mutex<()> = Mutex::new(());
 
 impl KafkaLog {
     /// Returns a store that reads and changes the progress of this topic's subscriptions without
@@ -49,17 +51,17 @@ impl KafkaLog {
 }
 
 impl KafkaStore {
-    /// Runs `request` on a new thread, under [`ONE_BY_ONE`].
-    async fn ask<T: Send + 'static>(
+    /// Runs `request` on a new thread, under [`STORE_LOCK`].
+    async fn request<T: Send + 'static>(
         &self,
         subscription: &str,
-        doing: &'static str,
-        ask: impl FnOnce(&Outsider) -> Result<T, Error> + Send + 'static,
+        operation: &'static str,
+        request: impl FnOnce(&OffsetClient) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (log, group) = (self.0.clone(), subscription.to_owned());
-        on_a_thread(doing, move || {
-            let _one = lock(&ONE_BY_ONE);
-            ask(&Outsider::new(log, &group, doing)?)
+        run_blocking(operation, move || {
+            let _one = lock(&STORE_LOCK);
+            request(&OffsetClient::new(log, &group, operation)?)
         })
         .await
     }
@@ -69,12 +71,13 @@ impl KafkaStore {
         &self,
         subscription: &str,
     ) -> Result<Vec<Option<Progress>>, Error> {
-        let notes = self.ask(subscription, "read progress", Outsider::read_all).await?;
+        let decode_commits =
+            self.request(subscription, "read progress", OffsetClient::read_all).await?;
         let mut progress = Vec::new();
-        for (partition, Decoded { note, .. }) in notes {
+        for (partition, DecodedCommit { metadata, .. }) in decode_commits {
             let partition = partition.get() as usize;
             progress.resize(progress.len().max(partition + 1), None);
-            progress[partition] = note.progress;
+            progress[partition] = metadata.progress;
         }
         Ok(progress)
     }
@@ -97,17 +100,17 @@ impl OffsetStore for KafkaStore {
         start: Option<Offset>,
     ) -> Result<Option<(Epoch, Progress)>, Error> {
         let partition = self.partition(key)?;
-        self.ask(&key.subscription, "claim a partition", move |outsider| {
-            let Decoded { note: found, ignored, .. } = outsider.read(partition)?;
+        self.request(&key.subscription, "claim a partition", move |client| {
+            let DecodedCommit { metadata: found, ignored, .. } = client.read(partition)?;
             let topic = found.topic;
             let Some((epoch, progress)) = next_claim(found, floor, start)? else {
                 return Ok(None);
             };
-            let note = Note { epoch: Some(epoch), progress: Some(progress.clone()), topic };
-            outsider.write(partition, &note, progress.next)?;
+            let metadata = CommitMetadata::new(epoch, progress.clone(), topic);
+            client.write(partition, &metadata, progress.next)?;
             if let Some(ignored) = ignored {
                 let number = partition.get().cast_signed();
-                ignored.log(&outsider.group, outsider.log.topic(), number, progress.next);
+                ignored.log(&client.group, client.log.topic(), number, progress.next);
             }
             Ok(Some((epoch, progress)))
         })
@@ -118,22 +121,22 @@ impl OffsetStore for KafkaStore {
         let mut answers = Vec::new();
         for Commit { key, epoch, progress } in batch {
             let (partition, epoch, progress) = (self.partition(key)?, *epoch, (*progress).clone());
-            let answer = self.ask(&key.subscription, "commit progress", move |outsider| {
-                let found = outsider.read(partition)?.note;
+            let answer = self.request(&key.subscription, "commit progress", move |client| {
+                let found = client.read(partition)?.metadata;
                 let claimed = found.epoch;
                 if let Some(newer) = claimed.filter(|claimed| *claimed > epoch) {
                     return Ok(Committed::Fenced(newer));
                 }
                 if found.progress.is_none() || claimed.is_none() {
-                    let error = outsider.error(ErrorKind::NotFound, partition);
+                    let error = client.error(ErrorKind::NotFound, partition);
                     let hint =
                         "the partition was never claimed, or its progress was forgotten; claim \
                          it first";
                     return Ok(Committed::Unknown(error.with_hint(hint)));
                 }
                 let next = progress.next;
-                let note = Note { epoch: Some(epoch), progress: Some(progress), ..found };
-                outsider.write(partition, &note, next)?;
+                let metadata = CommitMetadata::new(epoch, progress, found.topic);
+                client.write(partition, &metadata, next)?;
                 Ok(Committed::Done)
             });
             answers.push(answer.await.unwrap_or_else(Committed::Unknown));
@@ -143,19 +146,22 @@ impl OffsetStore for KafkaStore {
 
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let log = self.0.clone();
-        on_a_thread("list subscriptions", move || {
+        run_blocking("list subscriptions", move || {
             let failed = |cause| error("list subscriptions", cause);
-            let groups = log.inquiry().client().group_names(ASK_WITHIN).map_err(failed)?;
+            let groups =
+                log.metadata_client().client().group_names(REQUEST_TIMEOUT).map_err(failed)?;
             let names: Vec<_> = groups.iter().map(String::as_str).collect();
             let names: Vec<_> = names.into_iter().filter(|name| !name.is_empty()).collect();
             // Use a new client: an old one may only know brokers that are gone.
             let client = Consumer::new(&log.options().settings.client(&[], &[])).map_err(failed)?;
-            let found = committed_by(&client, &names, &all_partitions(&log), ASK_WITHIN);
+            let found = committed_by(&client, &names, &all_partitions(&log), REQUEST_TIMEOUT);
             let found = found.map_err(|code| from_code("list subscriptions", code))?;
             let mut keys = Vec::new();
             for (name, found) in names.into_iter().zip(found) {
-                for (partition, Decoded { note, .. }) in notes(found).filter_map(Result::ok) {
-                    if note.progress.is_some() {
+                for (partition, DecodedCommit { metadata, .. }) in
+                    decode_commits(found).filter_map(Result::ok)
+                {
+                    if metadata.progress.is_some() {
                         let (subscription, log) = (name.into(), log.info().uuid);
                         keys.push(Key { subscription, log, partition });
                     }
@@ -174,12 +180,12 @@ impl OffsetStore for KafkaStore {
 
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         let partition = self.partition(key)?;
-        self.ask(&key.subscription, "forget progress", move |outsider| {
-            let note = outsider.read(partition)?.note;
-            let Some(progress) = &note.progress else { return Ok(()) };
-            let (epoch, next) = (note.epoch.unwrap_or(Epoch::FIRST), progress.next);
-            let forgotten = Note { epoch: Some(epoch), progress: None, ..note };
-            outsider.write(partition, &forgotten, next)
+        self.request(&key.subscription, "forget progress", move |client| {
+            let metadata = client.read(partition)?.metadata;
+            let Some(progress) = &metadata.progress else { return Ok(()) };
+            let (epoch, next) = (metadata.epoch.unwrap_or(Epoch::FIRST), progress.next);
+            let forgotten = CommitMetadata { epoch: Some(epoch), progress: None, ..metadata };
+            client.write(partition, &forgotten, next)
         })
         .await
     }

@@ -11,9 +11,9 @@
 //! first drains the old client's reports. The new client gets the unsent records, then the held
 //! ones.
 
-mod letter;
 mod limits;
-mod line;
+mod producer;
+mod record;
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -23,26 +23,26 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use letter::Letter;
-use letter::{Share, appending, error};
 pub(crate) use limits::{DEFAULT_BATCH_BYTES, Limits};
-pub(crate) use line::Line;
-use line::State;
+pub(crate) use producer::SharedProducer;
+use producer::State;
+use record::InFlightRecord;
+use record::{PermitShare, appending, error};
 
 use crate::config::KafkaOptions;
 use crate::native::Producer;
-use crate::support::timestamps::disguise;
+use crate::support::timestamps::encode_timestamp;
 use crate::support::{errors, lock, spawn};
 
 /// Sends the records of one log.
 pub(crate) struct Sender {
-    line: Arc<Line>,
+    shared: Arc<SharedProducer>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Sender {
-    pub(crate) fn new(line: Arc<Line>) -> Self {
-        Self { line, thread: Mutex::default() }
+    pub(crate) fn new(shared: Arc<SharedProducer>) -> Self {
+        Self { shared, thread: Mutex::default() }
     }
 
     /// Enqueues a batch in call order. Never blocks on the brokers.
@@ -51,45 +51,48 @@ impl Sender {
         let mut share = shares(permit, records.len());
         // Refuse them after unlocking: a waker or a released permit may call `append` again.
         let mut refused = Vec::new();
-        let mut line = self.line.lock();
-        let letters = records.into_iter().map(|(partition, record)| {
-            let compressed = self.line.compress_if_needed(&mut line, &record);
-            let objection =
-                objection(info, durability, stamp.is_some(), partition, &record, compressed);
-            let (number, info) = (self.line.number(), Arc::clone(info));
-            let letter = Letter::new(number, info, partition, disguise(record), share());
-            let taken = match objection {
+        let mut state = self.shared.lock();
+        let queued = records.into_iter().map(|(partition, record)| {
+            let compressed = self.shared.compress_if_needed(&mut state, &record);
+            let refusal =
+                refusal(info, durability, stamp.is_some(), partition, &record, compressed);
+            let (number, info) = (self.shared.number(), Arc::clone(info));
+            let in_flight =
+                InFlightRecord::new(number, info, partition, encode_timestamp(record), share());
+            let taken = match refusal {
                 Some(error) => Err(error),
-                None => self.send(&mut line, &letter).map_err(|code| letter.because(code, None)),
+                None => self
+                    .send(&mut state, &in_flight)
+                    .map_err(|code| in_flight.delivery_error(code, None)),
             };
             if let Err(error) = taken {
-                refused.push((Arc::clone(&letter), error));
+                refused.push((Arc::clone(&in_flight), error));
             }
-            letter
+            in_flight
         });
-        let letters = letters.collect();
-        drop(line);
-        for (letter, error) in refused {
-            drop(letter.refuse(error));
+        let queued = queued.collect();
+        drop(state);
+        for (in_flight, error) in refused {
+            drop(in_flight.refuse(error));
         }
         drop(share);
-        appending(letters)
+        appending(queued)
     }
 
-    fn send(&self, line: &mut State, letter: &Arc<Letter>) -> Result<(), Code> {
-        match line {
-            State::Open(producer) => match producer.send(letter) {
+    fn send(&self, state: &mut State, in_flight: &Arc<InFlightRecord>) -> Result<(), Code> {
+        match state {
+            State::Open(producer) => match producer.send(in_flight) {
                 // The producer thread is about to notice and replace the client.
-                Err(Code::Fatal) => *line = State::Held(vec![Arc::clone(letter)]),
+                Err(Code::Fatal) => *state = State::Held(vec![Arc::clone(in_flight)]),
                 other => return other,
             },
-            State::Held(letters) => letters.push(Arc::clone(letter)),
+            State::Held(queued) => queued.push(Arc::clone(in_flight)),
             State::Idle => {
-                let shared = Arc::clone(&self.line);
+                let shared = Arc::clone(&self.shared);
                 let started = spawn("append", move || shared.run());
                 let started = started.map_err(|_| Code::CriticalSystemResource)?;
                 *lock(&self.thread) = Some(started);
-                *line = State::Held(vec![Arc::clone(letter)]);
+                *state = State::Held(vec![Arc::clone(in_flight)]);
             }
         }
         Ok(())
@@ -99,7 +102,7 @@ impl Sender {
 impl Drop for Sender {
     /// Waits, up to a deadline, until every accepted record has an outcome.
     fn drop(&mut self) {
-        self.line.close();
+        self.shared.close();
         let thread = lock(&self.thread).take();
         // A waker on the producer thread may drop the last handle; that thread cannot join itself.
         if let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) {
@@ -111,14 +114,14 @@ impl Drop for Sender {
 
 /// Validates the producer's properties with a client that has no brokers. librdkafka checks them
 /// only on creation, and the real client is not created until the first record.
-pub(crate) fn check_sending(options: &KafkaOptions) -> Result<(), Error> {
+pub(crate) fn check_producer(options: &KafkaOptions) -> Result<(), Error> {
     let config = Limits::new(&options.settings, None).config(&options.settings).offline();
     let refused = |cause| errors::error(format!("connect to topic {:?}", options.topic), cause);
-    Producer::<Letter>::new(&config, "none").map(drop).map_err(refused)
+    Producer::<InFlightRecord>::new(&config, "none").map(drop).map_err(refused)
 }
 
 /// Why the record must be refused, if it must.
-fn objection(
+fn refusal(
     info: &LogInfo,
     durability: Option<Durability>,
     stamped: bool,
@@ -157,10 +160,10 @@ fn objection(
 }
 
 /// Returns a function that yields one share of the batch's permit per record.
-fn shares(permit: Option<Permit>, records: usize) -> impl FnMut() -> Option<Share> {
+fn shares(permit: Option<Permit>, records: usize) -> impl FnMut() -> Option<PermitShare> {
     let (mut whole, parts) = match permit {
         Some(permit) if records == 1 => (Some(permit), None),
         permit => (None, permit.map(Arc::new)),
     };
-    move || whole.take().map(Share::Whole).or_else(|| parts.clone().map(Share::Part))
+    move || whole.take().map(PermitShare::Whole).or_else(|| parts.clone().map(PermitShare::Part))
 }

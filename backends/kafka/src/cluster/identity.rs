@@ -9,8 +9,8 @@ use crate::native::TopicId;
 
 /// A log's identity. It includes the topic id, so that dead letters and progress of a deleted topic
 /// do not apply to its successor. The low half is [`name_hash`].
-pub(crate) fn uuid_of(cluster: &str, topic: &str, id: Option<TopicId>) -> LogUuid {
-    let name = name_of(cluster, topic);
+pub(crate) fn log_uuid(cluster: &str, topic: &str, id: Option<TopicId>) -> LogUuid {
+    let name = name_hash(cluster, topic);
     let mut hasher = SipHasher13::new();
     hasher.write_u64(name);
     hasher.write_u32(id.map_or(0, |TopicId(id)| id));
@@ -19,11 +19,11 @@ pub(crate) fn uuid_of(cluster: &str, topic: &str, id: Option<TopicId>) -> LogUui
 
 /// Whether `log` identifies this topic. A log that connected before its brokers had topic ids
 /// matches any id.
-pub(crate) fn is_of(log: LogUuid, cluster: &str, topic: &str, id: TopicId) -> bool {
-    [Some(id), None].iter().any(|id| uuid_of(cluster, topic, *id) == log)
+pub(crate) fn identifies(log: LogUuid, cluster: &str, topic: &str, id: TopicId) -> bool {
+    [Some(id), None].iter().any(|id| log_uuid(cluster, topic, *id) == log)
 }
 
-pub(crate) fn name_of(cluster: &str, topic: &str) -> u64 {
+pub(crate) fn name_hash(cluster: &str, topic: &str) -> u64 {
     let mut hasher = SipHasher13::new();
     hasher.write(cluster.as_bytes());
     hasher.write_u8(0);

@@ -7,27 +7,28 @@
 use std::cell::OnceCell;
 use std::time::Duration;
 
-use super::inquiry::Inquiry;
+use super::client::MetadataClient;
 use crate::native::{TopicId, is_simple_group, topic_ids};
 
-const ASK_WITHIN: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Queries the brokers when first needed. A failed request counts as no evidence.
-pub(crate) struct Evidence<'a> {
-    inquiry: &'a Inquiry,
+pub(crate) struct MirrorEvidence<'a> {
+    metadata_client: &'a MetadataClient,
     group: &'a str,
     is_imported: OnceCell<bool>,
     topics: OnceCell<Vec<TopicId>>,
 }
 
-impl<'a> Evidence<'a> {
-    pub(crate) const fn new(inquiry: &'a Inquiry, group: &'a str) -> Self {
-        Self { inquiry, group, is_imported: OnceCell::new(), topics: OnceCell::new() }
+impl<'a> MirrorEvidence<'a> {
+    pub(crate) const fn new(metadata_client: &'a MetadataClient, group: &'a str) -> Self {
+        Self { metadata_client, group, is_imported: OnceCell::new(), topics: OnceCell::new() }
     }
 
     /// Whether the group has commits but has never had a member.
     pub(crate) fn is_imported(&self) -> bool {
-        let ask = || is_simple_group(self.inquiry.client().client(), self.group, ASK_WITHIN);
+        let ask =
+            || is_simple_group(self.metadata_client.client().client(), self.group, REQUEST_TIMEOUT);
         *self.is_imported.get_or_init(ask)
     }
 
@@ -38,9 +39,15 @@ impl<'a> Evidence<'a> {
     }
 
     fn all_topics(&self) -> Option<Vec<TopicId>> {
-        let client = self.inquiry.client();
-        let metadata = client.fetch_metadata(None, ASK_WITHIN).ok()?;
+        let client = self.metadata_client.client();
+        let metadata = client.fetch_metadata(None, REQUEST_TIMEOUT).ok()?;
         let names: Vec<_> = metadata.topics.iter().map(|(name, _)| name.as_str()).collect();
-        Some(topic_ids(client.client(), &names, ASK_WITHIN).ok()?.into_values().flatten().collect())
+        Some(
+            topic_ids(client.client(), &names, REQUEST_TIMEOUT)
+                .ok()?
+                .into_values()
+                .flatten()
+                .collect(),
+        )
     }
 }

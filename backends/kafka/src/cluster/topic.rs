@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use procession_core::{CleanupPolicy, Error, ErrorKind};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::inquiry::{Inquiry, may_ask_again};
+use super::client::{MetadataClient, sleep_before_retry};
 use crate::config::KafkaOptions;
 use crate::native::{TopicId, controller, create_topic, topic_config, topic_ids};
 use crate::support::errors::{error, kind_of};
@@ -42,22 +42,22 @@ impl TopicConfig {
 
 /// Reads the topic's properties. Fails with [`Code::NotController`] if the cluster has no admin API.
 pub(crate) fn describe(
-    inquiry: &Inquiry,
+    metadata_client: &MetadataClient,
     topic: &str,
     deadline: Instant,
 ) -> Result<TopicConfig, Code> {
-    let metadata = inquiry.metadata(topic, deadline);
+    let metadata = metadata_client.metadata(topic, deadline);
     let metadata = metadata.map_err(|cause| cause.rdkafka_error_code().unwrap_or(Code::Fail))?;
     // The request would wait for a controller until it times out.
-    if !metadata.brokers.contains(&controller(inquiry.client().client())) {
+    if !metadata.brokers.contains(&controller(metadata_client.client().client())) {
         return Err(Code::NotController);
     }
     loop {
         let left = time_left(deadline);
-        match topic_config(&inquiry.client(), topic, left).map_err(|(code, _)| code) {
+        match topic_config(&metadata_client.client(), topic, left).map_err(|(code, _)| code) {
             // A new topic reaches the brokers one by one.
             Err(Code::UnknownTopicOrPartition | Code::BrokerTransportFailure)
-                if may_ask_again(deadline) => {}
+                if sleep_before_retry(deadline) => {}
             answer => return answer.map(TopicConfig),
         }
     }
@@ -65,21 +65,22 @@ pub(crate) fn describe(
 
 /// How many partitions the topic has. One that was `just_created` may take a moment to be known.
 pub(crate) fn count_partitions(
-    inquiry: &Inquiry,
+    metadata_client: &MetadataClient,
     topic: &str,
     deadline: Instant,
     just_created: bool,
 ) -> Result<NonZeroU32, Error> {
     let operation = format!("connect to topic \"{topic}\"");
     loop {
-        let metadata =
-            inquiry.metadata(topic, deadline).map_err(|cause| error(operation.clone(), cause))?;
+        let metadata = metadata_client
+            .metadata(topic, deadline)
+            .map_err(|cause| error(operation.clone(), cause))?;
         let found = metadata.topics.iter().find(|(name, _)| name == topic);
         let count = found.map_or(Ok(0), |(_, count)| *count);
         match (count.err(), count.ok().and_then(NonZeroU32::new)) {
             (None, Some(count)) => return Ok(count),
             (Some(Code::LeaderNotAvailable | Code::UnknownTopicOrPartition), _) | (None, None)
-                if just_created && may_ask_again(deadline) => {}
+                if just_created && sleep_before_retry(deadline) => {}
             (Some(code), _) => {
                 let error = Error::new(kind_of(code), operation);
                 return Err(match kind_of(code) {
@@ -98,13 +99,13 @@ pub(crate) fn count_partitions(
 /// The current ids of these topics, in order; `None` before Kafka 2.8. Retries until all are known,
 /// because dead letters and progress are keyed by them.
 pub(crate) fn identify(
-    inquiry: &Inquiry,
+    metadata_client: &MetadataClient,
     topics: &[&str],
     deadline: Instant,
 ) -> Result<Vec<Option<TopicId>>, Code> {
     loop {
         let left = time_left(deadline).max(Duration::from_secs(1));
-        let client = inquiry.client();
+        let client = metadata_client.client();
         let answer = client.request(left, |within| topic_ids(client.client(), topics, within));
         let code =
             match answer.map(|ids| topics.iter().map(|name| ids.get(*name).copied()).collect()) {
@@ -113,10 +114,10 @@ pub(crate) fn identify(
                 Ok(None) => Code::UnknownTopicOrPartition,
                 Err(code) => code,
             };
-        if kind_of(code) == ErrorKind::Denied || !may_ask_again(deadline) {
+        if kind_of(code) == ErrorKind::Denied || !sleep_before_retry(deadline) {
             // The client may never reconnect (see `native::Rebootstrap`). If replacing it fails,
             // the next request reports the error.
-            let _ = inquiry.renew();
+            let _ = metadata_client.reconnect();
             return Err(code);
         }
     }
@@ -124,7 +125,7 @@ pub(crate) fn identify(
 
 /// Creates the topic unless it exists.
 pub(crate) fn create(
-    inquiry: &Inquiry,
+    metadata_client: &MetadataClient,
     options: &KafkaOptions,
     partitions: NonZeroU32,
     replicas: u16,
@@ -133,10 +134,10 @@ pub(crate) fn create(
     let KafkaOptions { topic, topic_config, .. } = options;
     let size = (i32::try_from(partitions.get()).unwrap_or(i32::MAX), i32::from(replicas));
     let left = time_left(deadline);
-    match create_topic(&inquiry.client(), topic, size, topic_config, left) {
+    match create_topic(&metadata_client.client(), topic, size, topic_config, left) {
         Ok(()) | Err((Code::TopicAlreadyExists, _)) => Ok(()),
         // Brokers check the Create right before they check whether the topic exists.
-        Err(_) if count_partitions(inquiry, topic, deadline, false).is_ok() => Ok(()),
+        Err(_) if count_partitions(metadata_client, topic, deadline, false).is_ok() => Ok(()),
         Err((code, reason)) => Err(Error::new(kind_of(code), format!("create topic \"{topic}\""))
             .with_hint(reason)
             .caused_by(code)),

@@ -38,8 +38,8 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), Error> {
     refuse(format!("connect to topics matching {pattern:?}"), why)
 }
 
-/// Validates a consumer group id. `doing` names the operation for the error.
-pub(crate) fn check_subscription(name: &str, doing: &str) -> Result<(), Error> {
+/// Validates a consumer group id. `operation` names the operation for the error.
+pub(crate) fn check_subscription(name: &str, operation: &str) -> Result<(), Error> {
     let why = if name.is_empty() {
         "the subscription name is empty"
     } else if name.contains('\0') {
@@ -47,7 +47,7 @@ pub(crate) fn check_subscription(name: &str, doing: &str) -> Result<(), Error> {
     } else {
         return Ok(());
     };
-    refuse(format!("{doing} of subscription {name:?}"), why)
+    refuse(format!("{operation} of subscription {name:?}"), why)
 }
 
 fn refuse(operation: String, why: impl Into<Cow<'static, str>>) -> Result<(), Error> {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_may_have_every_name_that_kafka_allows_and_no_other() {
+    fn topic_names_follow_the_brokers_rules() {
         let longest = "a".repeat(249);
         for name in ["orders", "Orders.v2_eu-west", "...", "0", "__consumer_offsets", &longest] {
             check_topic(name).unwrap();
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_shows_what_cannot_be_seen() {
+    fn errors_escape_control_characters() {
         let error = check_topic("orders\0").unwrap_err().to_string();
         assert!(error.contains(r#""orders\0""#) && !error.contains('\0'), "{error}");
     }

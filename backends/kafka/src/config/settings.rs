@@ -52,7 +52,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Refuses a reserved property unless its value `agrees` with ours.
+    /// Refuses a reserved property unless its value `agrees` with this crate's.
     pub(crate) fn check_reserved(&self, agrees: impl Fn(&str, &str) -> bool) -> Result<(), Error> {
         for (name, value) in &self.reserved {
             if let Some(reason) = reserved::reason(name).filter(|_| !agrees(name, value)) {

@@ -12,17 +12,17 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use crate::native::{Place, Queue};
-use crate::offsets::Decoded;
+use crate::native::{PartitionOffset, Queue};
+use crate::offsets::DecodedCommit;
 use crate::support::{clock, lock, time_left};
 
 /// Shared by the seat, the member's store, lookup threads and the poll thread. Lock order: `queue`,
 /// then `commands`.
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
-    orders: Mutex<Orders>,
+pub(crate) struct Mailbox {
+    commands: Mutex<Commands>,
     /// Signalled when `commands` becomes non-empty.
-    ordered: Condvar,
+    non_empty: Condvar,
     /// The librdkafka queue that the poll thread blocks on. Must be dropped before its client.
     queue: Mutex<Option<Queue>>,
     /// Turns may start until this time of [`clock::now`].
@@ -34,43 +34,43 @@ pub(crate) struct Desk {
 /// Pending commands, each kind in arrival order. Bounded by the partition count and one commit at a
 /// time.
 #[derive(Debug, Default)]
-pub(crate) struct Orders {
+pub(crate) struct Commands {
     pub(crate) starts: Vec<(Claim, Offset)>,
     pub(crate) windows: Vec<(Claim, Budget)>,
-    pub(crate) claims: Vec<ClaimAsk>,
-    pub(crate) commits: Vec<CommitAsk>,
-    pub(crate) found: Vec<Sight>,
+    pub(crate) claims: Vec<ClaimRequest>,
+    pub(crate) commits: Vec<CommitRequest>,
+    pub(crate) lookups: Vec<LookupResult>,
     /// Dropped when the member has left.
     pub(crate) leave: Option<oneshot::Sender<()>>,
     /// The poll thread has been woken for these commands.
-    any: bool,
+    notified: bool,
 }
 
 pub(crate) type Claimed = Result<Option<(Epoch, Progress)>, Error>;
 
 /// A request to claim a partition.
 #[derive(Debug)]
-pub(crate) struct ClaimAsk {
+pub(crate) struct ClaimRequest {
     pub(crate) partition: PartitionId,
     pub(crate) floor: Epoch,
     pub(crate) start: Option<Offset>,
-    pub(crate) answer: oneshot::Sender<Claimed>,
+    pub(crate) reply: oneshot::Sender<Claimed>,
 }
 
 /// A request to commit progress.
 #[derive(Debug)]
-pub(crate) struct CommitAsk {
+pub(crate) struct CommitRequest {
     pub(crate) commits: Vec<(Claim, Progress)>,
-    pub(crate) answer: oneshot::Sender<Vec<Committed>>,
+    pub(crate) reply: oneshot::Sender<Vec<Committed>>,
 }
 
 /// The result of a request that ran on a lookup thread.
 #[derive(Debug)]
-pub(crate) enum Sight {
+pub(crate) enum LookupResult {
     /// The commits for the tracker's fetch with this id.
-    Committed(usize, Result<Vec<Looked>, Code>),
+    Committed(usize, Result<Vec<FetchedCommit>, Code>),
     /// A claim's position when the request was sent, and its partition's low and high watermarks.
-    Bounds((Claim, Offset), Result<(Offset, Offset), Code>),
+    Watermarks((Claim, Offset), Result<(Offset, Offset), Code>),
     /// The topics that a broker knows; `None` without a response.
     Topics(Option<BTreeSet<String>>),
     /// The request that wakes fetchers has ended.
@@ -80,18 +80,18 @@ pub(crate) enum Sight {
 }
 
 /// A partition and its decoded commit.
-pub(crate) type Looked = (Place, Result<Decoded, Code>);
+pub(crate) type FetchedCommit = (PartitionOffset, Result<DecodedCommit, Code>);
 
-impl ClaimAsk {
+impl ClaimRequest {
     /// Refuses the claim of a revoked partition, which would fence its new owner.
     pub(crate) fn refuse_revoked(self) {
         let error = Error::new(ErrorKind::Fenced, "claim a partition").in_partition(self.partition);
         let hint = "the partition is no longer assigned to this member";
-        let _ = self.answer.send(Err(error.with_hint(hint)));
+        let _ = self.reply.send(Err(error.with_hint(hint)));
     }
 }
 
-impl Desk {
+impl Mailbox {
     /// Starts accepting commands, which wake `queue`.
     pub(crate) fn open(&self, queue: Queue) {
         *lock(&self.queue) = Some(queue);
@@ -99,7 +99,7 @@ impl Desk {
 
     /// Stops accepting commands and returns the pending ones. Later requests are dropped; callers
     /// see a closed reply channel.
-    pub(crate) fn close(&self) -> Orders {
+    pub(crate) fn close(&self) -> Commands {
         lock(&self.queue).take();
         self.set_buffered_bytes(0);
         self.set_live_until(Duration::ZERO);
@@ -107,17 +107,17 @@ impl Desk {
     }
 
     /// Adds a command and wakes the poll thread. Returns `None` if the mailbox is closed.
-    pub(crate) fn order<T>(&self, change: impl FnOnce(&mut Orders) -> T) -> Option<T> {
+    pub(crate) fn send<T>(&self, change: impl FnOnce(&mut Commands) -> T) -> Option<T> {
         let queue = lock(&self.queue);
         let queue = queue.as_ref()?;
         let (result, woken) = {
-            let mut orders = lock(&self.orders);
-            let woken = std::mem::replace(&mut orders.any, true);
-            (change(&mut orders), woken)
+            let mut commands = lock(&self.commands);
+            let woken = std::mem::replace(&mut commands.notified, true);
+            (change(&mut commands), woken)
         };
         // Only the first command wakes the thread, which then takes all of them.
         if !woken {
-            self.ordered.notify_one();
+            self.non_empty.notify_one();
             queue.wake();
         }
         Some(result)
@@ -126,13 +126,13 @@ impl Desk {
     /// Blocks until there are commands, without serving librdkafka.
     pub(crate) fn wait_until(&self, deadline: Instant) {
         let left = time_left(deadline);
-        let orders = lock(&self.orders);
-        let none = |orders: &mut Orders| !orders.any;
-        drop(self.ordered.wait_timeout_while(orders, left, none));
+        let commands = lock(&self.commands);
+        let none = |commands: &mut Commands| !commands.notified;
+        drop(self.non_empty.wait_timeout_while(commands, left, none));
     }
 
-    pub(crate) fn take(&self) -> Orders {
-        std::mem::take(&mut *lock(&self.orders))
+    pub(crate) fn take(&self) -> Commands {
+        std::mem::take(&mut *lock(&self.commands))
     }
 
     pub(crate) fn is_live(&self) -> bool {
@@ -155,8 +155,8 @@ impl Desk {
 }
 
 /// Wakes the poll thread for the futures that it polls, such as a drain.
-impl ArcWake for Desk {
-    fn wake_by_ref(desk: &Arc<Self>) {
-        desk.order(|_| ());
+impl ArcWake for Mailbox {
+    fn wake_by_ref(mailbox: &Arc<Self>) {
+        mailbox.send(|_| ());
     }
 }

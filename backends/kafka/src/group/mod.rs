@@ -7,7 +7,7 @@ mod commands;
 mod driver;
 mod state;
 
-pub(crate) use commands::{ClaimAsk, CommitAsk, Desk};
+pub(crate) use commands::{ClaimRequest, CommitRequest, Mailbox};
 #[cfg(test)]
-pub(crate) use driver::testing::Ear;
-pub(crate) use driver::{Errands, Joining, Manner, Owner, home};
+pub(crate) use driver::testing::RecordingInlet;
+pub(crate) use driver::{Jobs, JoinConfig, LoopConfig, PollLoop, job_channel};

@@ -34,7 +34,7 @@ pub(crate) fn create_topic(
     let config = config.collect::<Result<Vec<_>, Failure>>()?;
     let (mut reason, mut count) = ([0; 512], 0);
     // SAFETY: the calls copy their arguments, and `topic` is destroyed once. The event answers this request and
-    // outlives what it lends.
+    // owns its result.
     unsafe {
         let mut topic = bindings::rd_kafka_NewTopic_new(
             name.as_ptr(),
@@ -70,7 +70,7 @@ pub(crate) fn topic_config(
 ) -> Result<HashMap<String, String>, Failure> {
     let (name, mut count) = (terminate(name)?, 0);
     // SAFETY: the calls copy their arguments, and `topic` is destroyed once. The event answers this request and
-    // outlives what it lends.
+    // owns its result.
     unsafe {
         let mut topic =
             bindings::rd_kafka_ConfigResource_new(RD_KAFKA_RESOURCE_TOPIC, name.as_ptr());

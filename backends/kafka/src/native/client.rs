@@ -102,7 +102,7 @@ pub(crate) fn controller<C: ClientContext>(client: &Client<C>) -> i32 {
 /// The error that has made the client unusable, if any.
 pub(super) fn fatal_error<C: ClientContext>(client: &Client<C>) -> Option<(Code, String)> {
     let mut reason = [0; 512];
-    // SAFETY: the client is alive; the call writes a terminated string of at most the given size.
+    // SAFETY: the client is alive; the call writes a NUL-terminated string of at most the given size.
     unsafe {
         let code =
             code::rd_kafka_fatal_error(client.native_ptr(), reason.as_mut_ptr(), reason.len());
@@ -134,7 +134,7 @@ impl Topic {
 
 impl Drop for Topic {
     fn drop(&mut self) {
-        // SAFETY: the reference that `new` took is given back once.
+        // SAFETY: the reference that `new` took is released once.
         unsafe { bindings::rd_kafka_topic_destroy(self.0.as_ptr()) }
     }
 }
@@ -171,7 +171,7 @@ unsafe fn set_token(client: *mut rd_kafka_t, token: &OAuthToken) -> Result<(), S
     // librdkafka converts it to microseconds.
     let expiry_ms = expiry_ms.min(i64::MAX as u128 / 1000) as i64;
     let mut reason = [0; 512];
-    // SAFETY: promised by the caller; all strings are terminated and are copied.
+    // SAFETY: guaranteed by the caller; all strings are terminated and are copied.
     unsafe {
         // The principal is only used in librdkafka's debug log: brokers take it from the token.
         let code = bindings::rd_kafka_oauthbearer_set_token(

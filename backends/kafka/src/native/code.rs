@@ -22,7 +22,7 @@ impl RawCode {
     /// # Safety
     /// `field` points into a live struct.
     pub(super) const unsafe fn read(field: *const rd_kafka_resp_err_t) -> Self {
-        // SAFETY: promised by the caller; the enum is `repr(i32)`.
+        // SAFETY: guaranteed by the caller; the enum is `repr(i32)`.
         unsafe { field.cast::<Self>().read() }
     }
 }

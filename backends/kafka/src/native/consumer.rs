@@ -1,6 +1,6 @@
 //! A consumer that sends requests and reads manually assigned partitions, but joins no group.
 
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,14 +13,14 @@ use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, Metadata, metadata, start};
 use super::code::{self, RawCode};
-use super::event::places;
+use super::event::locations;
 use super::ffi::{array, millis, result, text};
-use super::lifeline::Lifeline;
 use super::queue::Queue;
+use super::rebootstrap::Rebootstrap;
 use crate::config::{Config, Tokens};
-use crate::support::errors::{is_auth_failure, is_unanswered};
+use crate::support::errors::{is_auth_failure, is_no_response};
 use crate::support::lock;
-use crate::support::logging::passing;
+use crate::support::logging::log_transient;
 
 /// It need not be polled: librdkafka's background thread serves its errors, logs and statistics.
 pub(crate) struct Consumer(Client<Monitor>);
@@ -30,7 +30,7 @@ pub(crate) struct Monitor {
     failures: Mutex<Failures>,
     /// Whether TLS or SASL is in use.
     authenticates: bool,
-    lifeline: Lifeline,
+    rebootstrap: Rebootstrap,
     tokens: Option<Arc<Tokens>>,
 }
 
@@ -52,18 +52,18 @@ impl Consumer {
         // SAFETY: the configuration is ours until the client takes it. The callbacks receive a `Monitor`.
         unsafe {
             bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
-            bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(counted));
+            bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(on_statistics));
         }
         let monitor = Monitor {
             failures: Mutex::default(),
             authenticates: config
                 .get("security.protocol")
                 .is_some_and(|name| !name.eq_ignore_ascii_case("plaintext")),
-            lifeline: Lifeline::new(config),
+            rebootstrap: Rebootstrap::new(config),
             tokens: config.tokens(),
         };
         let client = start(config, native, RDKafkaType::RD_KAFKA_CONSUMER, monitor)?;
-        // SAFETY: the client is alive; each `Queue` gives its reference back.
+        // SAFETY: the client is alive; each `Queue` releases its reference.
         unsafe {
             let background =
                 NonNull::new(bindings::rd_kafka_queue_get_background(client.native_ptr()));
@@ -105,7 +105,7 @@ impl Consumer {
         mut send: impl FnMut(Duration) -> Result<T, Code>,
     ) -> Result<T, Code> {
         let mut attempt = |timeout| match send(timeout) {
-            Err(code) if is_unanswered(code) && self.auth_failure().is_some() => {
+            Err(code) if is_no_response(code) && self.auth_failure().is_some() => {
                 Err(Code::Authentication)
             }
             answer => answer.inspect(|_| *lock(&self.0.context().failures) = Failures::default()),
@@ -115,7 +115,7 @@ impl Consumer {
         }
         let started = Instant::now();
         match attempt(AUTH_CHECK_AFTER) {
-            Err(code) if is_unanswered(code) => attempt(within.saturating_sub(started.elapsed())),
+            Err(code) if is_no_response(code) => attempt(within.saturating_sub(started.elapsed())),
             answer => answer,
         }
     }
@@ -149,7 +149,7 @@ impl Consumer {
         within: Duration,
     ) -> KafkaResult<TopicPartitionList> {
         let send = |timeout| {
-            // A partial answer overwrites some of the timestamps.
+            // A partial response overwrites some of the timestamps.
             let list = times.clone();
             // SAFETY: client and list are alive.
             unsafe {
@@ -158,7 +158,7 @@ impl Consumer {
                     list.ptr(),
                     millis(timeout),
                 ))?;
-                places(list.ptr()).into_iter().try_for_each(|(_, status)| status)?;
+                locations(list.ptr()).into_iter().try_for_each(|(_, status)| status)?;
             }
             Ok(list)
         };
@@ -179,7 +179,7 @@ impl Consumer {
         Ok(list)
     }
 
-    /// Commits and waits for the answer.
+    /// Commits and waits for the response.
     pub(crate) fn commit(&self, list: &TopicPartitionList) -> KafkaResult<()> {
         // SAFETY: client and list are alive.
         result(unsafe { code::rd_kafka_commit(self.native(), list.ptr(), 0) })
@@ -229,14 +229,14 @@ unsafe extern "C" fn failed(
     reason: *const c_char,
     monitor: *mut c_void,
 ) {
-    // SAFETY: librdkafka passes a terminated string and the client's context.
+    // SAFETY: librdkafka passes a NUL-terminated string and the client's context.
     let (reason, monitor) = unsafe { (text(reason), &*monitor.cast::<Monitor>()) };
     let code = Code::from(RawCode(code));
     // This one only follows from the failures of single brokers.
     if code == Code::AllBrokersDown {
         return;
     }
-    passing(Some(code), &reason);
+    log_transient(Some(code), &reason);
     if is_auth_failure(code, &reason) {
         monitor.tokens().inspect(|tokens| tokens.invalidate());
         lock(&monitor.failures).auth = Some((Instant::now(), reason.clone()));
@@ -244,14 +244,14 @@ unsafe extern "C" fn failed(
     lock(&monitor.failures).last = Some(reason);
 }
 
-unsafe extern "C" fn counted(
+unsafe extern "C" fn on_statistics(
     client: *mut rd_kafka_t,
     statistics: *mut c_char,
     _length: usize,
     monitor: *mut c_void,
 ) -> c_int {
-    // SAFETY: librdkafka passes a live client, a terminated string and the client's context.
-    unsafe { (*monitor.cast::<Monitor>()).lifeline.look(client, CStr::from_ptr(statistics)) };
+    // SAFETY: librdkafka passes a live client, a NUL-terminated string and the client's context.
+    unsafe { (*monitor.cast::<Monitor>()).rebootstrap.check(client, statistics) };
     // librdkafka frees the string.
     0
 }

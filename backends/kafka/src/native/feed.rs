@@ -9,14 +9,14 @@ use rdkafka::bindings;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::code::RawCode;
-use super::event::{Kind, Place};
+use super::event::{EventKind, PartitionOffset};
 use super::ffi::{millis, text};
 use super::message::Message;
 use super::queue::Queue;
 use crate::support::lock;
 
 /// Events that callbacks have received and the feed has not returned yet.
-pub(super) type Callbacks = Arc<Mutex<VecDeque<Kind<'static>>>>;
+pub(super) type Callbacks = Arc<Mutex<VecDeque<EventKind<'static>>>>;
 
 /// The most records in one batch.
 const RECORDS_MAX: usize = 512;
@@ -52,7 +52,7 @@ impl Feed {
 
     /// The next event, or `None` after `timeout` or a wake-up. If no records remain, polls up to
     /// `batch_max`.
-    pub(crate) fn next(&mut self, timeout: Duration, batch_max: usize) -> Option<Kind<'_>> {
+    pub(crate) fn next(&mut self, timeout: Duration, batch_max: usize) -> Option<EventKind<'_>> {
         if !self.holds_records() {
             if let Some(event) = lock(&self.callbacks).pop_front() {
                 return Some(event);
@@ -116,21 +116,21 @@ impl std::fmt::Debug for Feed {
 
 /// # Safety
 /// `message` is one of librdkafka's: a record, or an error in the shape of one.
-unsafe fn kind(message: &bindings::rd_kafka_message_t) -> Kind<'_> {
+unsafe fn kind(message: &bindings::rd_kafka_message_t) -> EventKind<'_> {
     // SAFETY: the message is alive.
     let code = match Code::from(unsafe { RawCode::read(&raw const message.err) }) {
-        Code::NoError => return Kind::Message(Message::new(message)),
+        Code::NoError => return EventKind::Message(Message::new(message)),
         code => code,
     };
-    // SAFETY: promised by the caller; the text lives as long as the message, and is copied.
+    // SAFETY: guaranteed by the caller; the text lives as long as the message, and is copied.
     let reason = unsafe { text(bindings::rd_kafka_message_errstr(message)) };
     let (partition, offset) = (message.partition, message.offset);
-    let place = (!message.rkt.is_null() && partition >= 0).then(|| {
+    let location = (!message.rkt.is_null() && partition >= 0).then(|| {
         let topic = Message::new(message).topic().to_owned();
-        Place { topic, partition, offset }
+        PartitionOffset { topic, partition, offset }
     });
-    match place {
-        Some(place) if code == Code::PartitionEOF => Kind::End(place),
-        place => Kind::Failed { code, reason, place },
+    match location {
+        Some(location) if code == Code::PartitionEOF => EventKind::End(location),
+        location => EventKind::Failed { code, reason, location },
     }
 }

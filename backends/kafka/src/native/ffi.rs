@@ -15,19 +15,19 @@ pub(super) fn millis(timeout: Duration) -> i32 {
 }
 
 /// # Safety
-/// If `count` is positive, that many elements lie at `first` for as long as `'a`.
+/// If `count` is positive, that many elements are valid at `first` for as long as `'a`.
 pub(super) unsafe fn array<'a, T>(first: *const T, count: impl TryInto<usize>) -> &'a [T] {
     match count.try_into() {
-        // SAFETY: promised by the caller.
+        // SAFETY: guaranteed by the caller.
         Ok(count @ 1..) => unsafe { slice::from_raw_parts(first, count) },
         _ => &[],
     }
 }
 
 /// # Safety
-/// `data` is null, or `length` bytes lie there for as long as `'a`.
+/// `data` is null, or `length` bytes are valid for as long as `'a`.
 pub(super) unsafe fn lent<'a>(data: *const c_void, length: usize) -> Option<&'a [u8]> {
-    // SAFETY: promised by the caller.
+    // SAFETY: guaranteed by the caller.
     (!data.is_null()).then(|| unsafe { slice::from_raw_parts(data.cast(), length) })
 }
 
@@ -39,12 +39,12 @@ pub(super) fn result(code: impl Into<Code>) -> Result<(), Code> {
 }
 
 /// # Safety
-/// `string` is null or ends with a zero.
+/// `string` is null or is NUL-terminated.
 pub(super) unsafe fn text(string: *const c_char) -> String {
     if string.is_null() {
         return String::new();
     }
-    // SAFETY: promised by the caller.
+    // SAFETY: guaranteed by the caller.
     unsafe { CStr::from_ptr(string) }.to_string_lossy().trim().to_owned()
 }
 
@@ -55,7 +55,7 @@ pub(super) unsafe extern "C" fn logged(
     facility: *const c_char,
     line: *const c_char,
 ) {
-    // SAFETY: librdkafka provides terminated strings.
+    // SAFETY: librdkafka provides NUL-terminated strings.
     unsafe { logging::log(log_level(level), &text(facility), &text(line)) }
 }
 

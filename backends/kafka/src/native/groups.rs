@@ -13,7 +13,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::admin::{response, send_request};
 use super::code;
 use super::consumer::Consumer;
-use super::event::{Event, Found, found};
+use super::event::{CommittedOffset, Event, found};
 use super::queue::Queue;
 use crate::support::time_left;
 
@@ -24,7 +24,7 @@ pub(crate) fn committed_by(
     groups: &[&str],
     partitions: &TopicPartitionList,
     within: Duration,
-) -> Result<Vec<Vec<Found>>, Code> {
+) -> Result<Vec<Vec<CommittedOffset>>, Code> {
     let deadline = Instant::now() + within;
     let queue = Queue::new(client.client());
     let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPOFFSETS;
@@ -49,7 +49,7 @@ pub(crate) fn committed_by(
 }
 
 /// The request id and the committed offsets of a response.
-fn group_offsets(event: &Event) -> Result<(usize, Vec<Found>), Code> {
+fn group_offsets(event: &Event) -> Result<(usize, Vec<CommittedOffset>), Code> {
     let event = event.0.as_ptr();
     // SAFETY: the event is alive and owns its result. For another event type the result is null.
     unsafe {
@@ -71,7 +71,7 @@ fn group_offsets(event: &Event) -> Result<(usize, Vec<Found>), Code> {
     }
 }
 
-/// Whether the group exists only because offsets were committed for it; `false` without an answer.
+/// Whether the group exists only because offsets were committed for it; `false` without a response.
 pub(crate) fn is_simple_group<C: ClientContext>(
     client: &Client<C>,
     group: &str,

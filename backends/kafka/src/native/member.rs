@@ -20,27 +20,27 @@ use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, fatal_error, metadata, start};
 use super::code::{self, RawCode};
-use super::event::{Kind, places};
+use super::event::{EventKind, locations};
 use super::feed::{Callbacks, Feed};
 use super::ffi::{millis, result, text};
-use super::lifeline::Lifeline;
 use super::queue::Queue;
+use super::rebootstrap::Rebootstrap;
 use super::topics::{TopicId, topic_ids};
 use crate::config::{Config, Tokens};
 use crate::support::lock;
 
 /// Dropping it leaves the group, which blocks on the coordinator.
 pub(crate) struct GroupClient {
-    client: Client<Ear>,
+    client: Client<MemberContext>,
     /// It has a `group.instance.id`.
     is_static: bool,
 }
 
 /// A snapshot of the client's membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct View {
+pub(crate) struct MemberInfo {
     /// The member id. It is cleared on eviction, and a rejoin assigns a new one.
-    pub(crate) name: Option<String>,
+    pub(crate) member_id: Option<String>,
     /// The group generation.
     pub(crate) generation: Option<i32>,
     /// The partitions were reassigned without a revocation.
@@ -49,17 +49,17 @@ pub(crate) struct View {
 
 /// The context of a member's callbacks.
 #[derive(Default)]
-struct Ear {
+struct MemberContext {
     events: Callbacks,
     /// The client is closing, so the callback answers rebalances itself.
-    deaf: AtomicBool,
-    lifeline: Lifeline,
+    is_closing: AtomicBool,
+    rebootstrap: Rebootstrap,
     tokens: Option<Arc<Tokens>>,
 }
 
-impl ClientContext for Ear {}
+impl ClientContext for MemberContext {}
 
-impl Context for Ear {
+impl Context for MemberContext {
     fn tokens(&self) -> Option<&Tokens> {
         self.tokens.as_deref()
     }
@@ -68,17 +68,18 @@ impl Context for Ear {
 impl GroupClient {
     /// Joins the group that `config` names and subscribes to `topics`.
     pub(crate) fn join(config: &Config, topics: &[String]) -> KafkaResult<(Self, Feed)> {
-        let (config, lifeline) = Lifeline::tie(config);
+        let (config, rebootstrap) = Rebootstrap::enable(config);
         let native = config.create_native_config()?;
         // SAFETY: the configuration is ours until the client takes it over. Each callback is given the
-        // context of the client, an `Ear`, which lives as long as the client.
+        // context of the client, an `MemberContext`, which lives as long as the client.
         unsafe {
             bindings::rd_kafka_conf_set_rebalance_cb(native.ptr(), Some(rebalance));
             bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
-            bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(counted));
+            bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(on_statistics));
         }
-        let ear = Ear { lifeline, tokens: config.tokens(), ..Ear::default() };
-        let client = start(&config, native, RDKafkaType::RD_KAFKA_CONSUMER, ear)?;
+        let context =
+            MemberContext { rebootstrap, tokens: config.tokens(), ..MemberContext::default() };
+        let client = start(&config, native, RDKafkaType::RD_KAFKA_CONSUMER, context)?;
         // SAFETY: the client is alive. The call redirects the main queue to the consumer queue.
         unsafe { bindings::rd_kafka_poll_set_consumer(client.native_ptr()) };
         let is_static = config.get("group.instance.id").is_some_and(|id| !id.is_empty());
@@ -101,7 +102,7 @@ impl GroupClient {
 
     /// Whether rebalancing is incremental, as opposed to eager.
     pub(crate) fn is_incremental(&self) -> bool {
-        // SAFETY: the client is alive; the answer is null or a text that is never freed.
+        // SAFETY: the client is alive; the result is null or a static string.
         unsafe { is_incremental(self.native()) }
     }
 
@@ -145,12 +146,12 @@ impl GroupClient {
         result(unsafe { bindings::rd_kafka_resume_partitions(self.native(), partitions.ptr()) })
     }
 
-    /// Commits asynchronously. The feed returns the response as [`Kind::Committed`] with the same
+    /// Commits asynchronously. The feed returns the response as [`EventKind::Committed`] with the same
     /// `id`.
     pub(crate) fn commit(&self, offsets: &TopicPartitionList, id: usize) -> Result<(), Code> {
         let queue = self.queue();
         // SAFETY: all are alive during the call, which copies the list and keeps the queue. The opaque
-        // pointer is never followed: it carries a number there and back.
+        // pointer is never dereferenced: it only carries the id.
         result(unsafe {
             code::rd_kafka_commit_queue(
                 self.native(),
@@ -203,21 +204,21 @@ impl GroupClient {
         result(code).map(|()| (low, high)).map_err(KafkaError::MetadataFetch)
     }
 
-    /// The next offsets of these partitions, with one request for each leader. Those without an answer are left out.
+    /// The next offsets of these partitions, with one request for each leader. Those without a response are left out.
     pub(crate) fn ends(
         &self,
         mut partitions: TopicPartitionList,
         within: Duration,
     ) -> HashMap<(String, i32), u64> {
-        // `End` is always valid. It is negative, and stays in the list where there is no answer.
+        // `End` is always valid. It is negative, and stays in the list where there is no response.
         let _ = partitions.set_all_offsets(rdkafka::Offset::End);
         // SAFETY: both are alive.
         let found = unsafe {
             code::rd_kafka_offsets_for_times(self.native(), partitions.ptr(), millis(within));
-            places(partitions.ptr())
+            locations(partitions.ptr())
         };
         let answered =
-            found.into_iter().filter(|(place, result)| result.is_ok() && place.offset >= 0);
+            found.into_iter().filter(|(location, result)| result.is_ok() && location.offset >= 0);
         answered.map(|(at, _)| ((at.topic, at.partition), at.offset.unsigned_abs())).collect()
     }
 
@@ -234,20 +235,20 @@ impl GroupClient {
     }
 
     /// The current membership. librdkafka's main thread answers without a broker request.
-    pub(crate) fn view(&self) -> View {
-        let mut view = View { is_lost: self.assignment_lost(), ..View::default() };
+    pub(crate) fn member_info(&self) -> MemberInfo {
+        let mut member = MemberInfo { is_lost: self.assignment_lost(), ..MemberInfo::default() };
         // SAFETY: the client is alive. What it gives is ours, or null, and freed once; the name is copied before.
         unsafe {
             let group = bindings::rd_kafka_consumer_group_metadata(self.native());
             if !group.is_null() {
                 let name = text(bindings::rd_kafka_consumer_group_metadata_member_id(group));
-                view.name = Some(name).filter(|name| !name.is_empty());
+                member.member_id = Some(name).filter(|name| !name.is_empty());
                 let generation = bindings::rd_kafka_consumer_group_metadata_generation_id(group);
-                view.generation = Some(generation);
+                member.generation = Some(generation);
                 bindings::rd_kafka_consumer_group_metadata_destroy(group);
             }
         }
-        view
+        member
     }
 
     fn native(&self) -> *mut bindings::rd_kafka_t {
@@ -257,19 +258,19 @@ impl GroupClient {
 
 impl Drop for GroupClient {
     fn drop(&mut self) {
-        let ear = self.client.context();
-        ear.deaf.store(true, Ordering::SeqCst);
-        let unanswered = std::mem::take(&mut *lock(&ear.events));
+        let context = self.client.context();
+        context.is_closing.store(true, Ordering::SeqCst);
+        let unanswered = std::mem::take(&mut *lock(&context.events));
         // SAFETY: the client is alive until this returns. If closing fails, the session expires
         // instead.
         unsafe {
             for kind in &unanswered {
                 match kind {
                     // Refusing an assignment triggers a rejoin, which would block LeaveGroup.
-                    Kind::Assign(_) if self.is_incremental() => {
+                    EventKind::Assign(_) if self.is_incremental() => {
                         let _ = self.incremental_assign(&TopicPartitionList::new());
                     }
-                    Kind::Assign(_) | Kind::Revoke(_) => answer(self.native()),
+                    EventKind::Assign(_) | EventKind::Revoke(_) => unassign_all(self.native()),
                     _ => {}
                 }
             }
@@ -295,12 +296,12 @@ impl std::fmt::Debug for GroupClient {
 /// Enqueues an event and wakes the poll, which would otherwise wait for a record.
 ///
 /// # Safety
-/// `client` is a client whose context is an [`Ear`].
-unsafe fn hear(client: *mut bindings::rd_kafka_t, kind: Kind<'static>) {
-    // SAFETY: promised by the caller; the queue is given back.
+/// `client` is a client whose context is an [`MemberContext`].
+unsafe fn enqueue(client: *mut bindings::rd_kafka_t, kind: EventKind<'static>) {
+    // SAFETY: guaranteed by the caller; the queue is released.
     unsafe {
-        let ear = &*bindings::rd_kafka_opaque(client).cast::<Ear>();
-        lock(&ear.events).push_back(kind);
+        let context = &*bindings::rd_kafka_opaque(client).cast::<MemberContext>();
+        lock(&context.events).push_back(kind);
         if let Some(queue) = NonNull::new(bindings::rd_kafka_queue_get_consumer(client)) {
             Queue(queue).wake();
         }
@@ -312,17 +313,17 @@ unsafe extern "C" fn rebalance(
     client: *mut bindings::rd_kafka_t,
     code: rd_kafka_resp_err_t,
     partitions: *mut rd_kafka_topic_partition_list_t,
-    ear: *mut c_void,
+    context: *mut c_void,
 ) {
-    // SAFETY: librdkafka calls this with a live client, a whole list, and the client's context.
+    // SAFETY: librdkafka calls this with a live client, a valid list, and the client's context.
     unsafe {
-        if (*ear.cast::<Ear>()).deaf.load(Ordering::SeqCst) {
-            return answer(client);
+        if (*context.cast::<MemberContext>()).is_closing.load(Ordering::SeqCst) {
+            return unassign_all(client);
         }
-        let places = places(partitions).into_iter().map(|(place, _)| place).collect();
+        let locations = locations(partitions).into_iter().map(|(location, _)| location).collect();
         match Code::from(code) {
-            Code::AssignPartitions => hear(client, Kind::Assign(places)),
-            _ => hear(client, Kind::Revoke(places)),
+            Code::AssignPartitions => enqueue(client, EventKind::Assign(locations)),
+            _ => enqueue(client, EventKind::Revoke(locations)),
         }
     }
 }
@@ -334,8 +335,8 @@ unsafe extern "C" fn committed(
     partitions: *mut rd_kafka_topic_partition_list_t,
     id: *mut c_void,
 ) {
-    // SAFETY: librdkafka calls this with a live client, and a whole list or none.
-    unsafe { hear(client, Kind::Committed(id.addr(), places(partitions), result(code))) }
+    // SAFETY: librdkafka calls this with a live client, and a valid list or none.
+    unsafe { enqueue(client, EventKind::Committed(id.addr(), locations(partitions), result(code))) }
 }
 
 /// The error callback, for errors that concern no partition.
@@ -345,23 +346,23 @@ unsafe extern "C" fn failed(
     reason: *const c_char,
     _ear: *mut c_void,
 ) {
-    // SAFETY: librdkafka calls this with a live client and a text that ends with a zero.
+    // SAFETY: librdkafka calls this with a live client and a NUL-terminated string.
     unsafe {
         let code = Code::from(RawCode(code));
-        hear(client, Kind::Failed { code, reason: text(reason), place: None });
+        enqueue(client, EventKind::Failed { code, reason: text(reason), location: None });
     }
 }
 
 /// The statistics callback.
-unsafe extern "C" fn counted(
+unsafe extern "C" fn on_statistics(
     client: *mut bindings::rd_kafka_t,
     statistics: *mut c_char,
     _length: usize,
-    ear: *mut c_void,
+    context: *mut c_void,
 ) -> c_int {
-    // SAFETY: librdkafka calls this with a live client, a text that ends with a zero, and the client's context.
-    unsafe { (*ear.cast::<Ear>()).lifeline.look(client, CStr::from_ptr(statistics)) };
-    // The text is librdkafka's to free.
+    // SAFETY: librdkafka calls this with a live client, a NUL-terminated string, and the client's context.
+    unsafe { (*context.cast::<MemberContext>()).rebootstrap.check(client, statistics) };
+    // librdkafka frees the string.
     0
 }
 
@@ -369,7 +370,7 @@ unsafe extern "C" fn counted(
 ///
 /// # Safety
 /// The client is alive.
-unsafe fn answer(client: *mut bindings::rd_kafka_t) {
+unsafe fn unassign_all(client: *mut bindings::rd_kafka_t) {
     // SAFETY: guaranteed by the caller; the list is freed once. Errors are ignored, because the
     // client is closing.
     unsafe {
@@ -388,7 +389,7 @@ unsafe fn answer(client: *mut bindings::rd_kafka_t) {
 /// # Safety
 /// The client is alive.
 unsafe fn is_incremental(client: *mut bindings::rd_kafka_t) -> bool {
-    // SAFETY: promised by the caller; the answer is null or a text that is never freed.
+    // SAFETY: guaranteed by the caller; the result is null or a static string.
     unsafe {
         let protocol = bindings::rd_kafka_rebalance_protocol(client);
         !protocol.is_null() && CStr::from_ptr(protocol) == c"COOPERATIVE"
@@ -396,12 +397,12 @@ unsafe fn is_incremental(client: *mut bindings::rd_kafka_t) -> bool {
 }
 
 /// # Safety
-/// `error` is null, or an error that nobody else frees.
+/// `error` is null, or an error that the caller owns.
 unsafe fn outcome(error: *mut bindings::rd_kafka_error_t) -> Result<(), Code> {
     if error.is_null() {
         return Ok(());
     }
-    // SAFETY: promised by the caller.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let code = Code::from(code::rd_kafka_error_code(error));
         bindings::rd_kafka_error_destroy(error);

@@ -9,7 +9,7 @@ use rdkafka::bindings;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::ffi::lent;
-use crate::support::timestamps::reveal;
+use crate::support::timestamps::decode_timestamp;
 
 /// Valid until its event is dropped, or until the next call on its feed.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ impl<'a> Message<'a> {
     }
 
     /// The leader epoch of the record's batch; negative if unknown.
-    pub(crate) fn writer(self) -> i32 {
+    pub(crate) fn leader_epoch(self) -> i32 {
         // SAFETY: the message is alive.
         unsafe { bindings::rd_kafka_message_leader_epoch(self.0) }
     }
@@ -72,7 +72,7 @@ impl<'a> Message<'a> {
         let mut rest = join(key.unwrap_or_default(), payload.unwrap_or_default());
         let key = key.map(|key| GroupKey::from(rest.split_to(key.len())));
         let payload = payload.map(|_| rest);
-        reveal(Record::from_parts(key, payload, self.headers(), self.timestamp().0))
+        decode_timestamp(Record::from_parts(key, payload, self.headers(), self.timestamp().0))
     }
 
     fn headers(self) -> Headers {
@@ -98,7 +98,7 @@ impl<'a> Message<'a> {
             if Code::from(code) != Code::NoError {
                 break;
             }
-            // SAFETY: a name ends with a zero; `length` bytes lie at `value`, or it is null.
+            // SAFETY: a name is NUL-terminated; `length` bytes are valid at `value`, or it is null.
             let (name, value) = unsafe { (CStr::from_ptr(name), lent(value, length)) };
             let name = name.to_string_lossy();
             let Ok(name_length) = u16::try_from(name.len()) else { continue };

@@ -16,12 +16,12 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaType};
 
 use super::client::{Context, Topic, fatal_error, metadata, start};
 use super::code::{self, RawCode};
-use super::event::{Event, Kind};
-use super::lifeline::Lifeline;
+use super::event::{Event, EventKind};
 use super::queue::Queue;
+use super::rebootstrap::Rebootstrap;
 use crate::config::{Config, Tokens};
 use crate::support::errors::{is_auth_failure, kind_of};
-use crate::support::logging::passing;
+use crate::support::logging::log_transient;
 
 /// A record that a [`Producer`] holds until its delivery report.
 pub(crate) trait Outgoing: Send + Sync {
@@ -30,10 +30,13 @@ pub(crate) trait Outgoing: Send + Sync {
 
     /// Calls `send` with the partition, the record and its time in milliseconds (0 for "now").
     /// The payload is not copied, so it must stay in place until the record is reported.
-    fn lend(&self, send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>) -> Result<(), Code>;
+    fn with_record(
+        &self,
+        send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>,
+    ) -> Result<(), Code>;
 
     /// Receives the report if the producer is dropped first.
-    fn purged(&self, report: Report);
+    fn purged(&self, report: DeliveryReport);
 }
 
 /// A client that sends records to one topic.
@@ -42,7 +45,7 @@ pub(crate) struct Producer<T: Outgoing> {
     topic: Topic,
     queue: Queue,
     client: Client<Shared>,
-    lifeline: Lifeline,
+    rebootstrap: Rebootstrap,
     /// Treated as fatal: librdkafka would retry until every record has timed out.
     auth_failure: OnceLock<(Code, String)>,
     /// librdkafka holds one reference for each unreported record.
@@ -61,11 +64,11 @@ const PURGE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The outcome of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Report {
+pub(crate) enum DeliveryReport {
     /// The in-sync replicas have it, at this offset.
     Stored(Offset),
     /// It is stored at an unknown offset: a late retry was acknowledged as a duplicate.
-    Somewhere,
+    StoredWithoutOffset,
     /// It was certainly not written.
     Refused(Code),
     /// It may have been written.
@@ -74,7 +77,7 @@ pub(crate) enum Report {
 
 impl<T: Outgoing> Producer<T> {
     pub(crate) fn new(config: &Config, topic: &str) -> KafkaResult<Self> {
-        let (config, lifeline) = Lifeline::tie(config);
+        let (config, rebootstrap) = Rebootstrap::enable(config);
         let native = config.create_native_config()?;
         let events = bindings::RD_KAFKA_EVENT_DR
             | bindings::RD_KAFKA_EVENT_STATS
@@ -97,21 +100,21 @@ impl<T: Outgoing> Producer<T> {
             topic,
             queue,
             client,
-            lifeline,
+            rebootstrap,
             auth_failure: OnceLock::new(),
             records: PhantomData,
         })
     }
 
     /// Enqueues a record after all earlier ones. [`poll`](Self::poll) reports it exactly once.
-    pub(crate) fn send(&self, letter: &Arc<T>) -> Result<(), Code> {
-        letter.requests_before().store(self.requests(), Ordering::Relaxed);
-        letter.lend(|partition, record, millis| {
+    pub(crate) fn send(&self, outgoing: &Arc<T>) -> Result<(), Code> {
+        outgoing.requests_before().store(self.requests(), Ordering::Relaxed);
+        outgoing.with_record(|partition, record, millis| {
             let headers = HeaderList::new(record.headers())?;
             // A zero-length slice has an address too, so an empty value is not an absent one.
             let (value, value_len) = parts(record.payload().map(|payload| &payload[..]));
             let (key, key_len) = parts(record.key().map(|key| &key.as_bytes()[..]));
-            let opaque = Arc::into_raw(Arc::clone(letter)).cast_mut().cast::<c_void>();
+            let opaque = Arc::into_raw(Arc::clone(outgoing)).cast_mut().cast::<c_void>();
             // SAFETY: client and topic are alive. Key and headers are copied or taken over. The
             // payload is not copied: `Outgoing` keeps it in place until the report, and `opaque`
             // holds a reference. The arguments have the types that their tags name.
@@ -153,12 +156,12 @@ impl<T: Outgoing> Producer<T> {
     }
 
     /// Waits up to `timeout`, or until [`wake`](Self::wake), and passes delivery reports to `each`.
-    pub(crate) fn poll(&self, timeout: Duration, mut each: impl FnMut(Arc<T>, Report)) {
+    pub(crate) fn poll(&self, timeout: Duration, mut each: impl FnMut(Arc<T>, DeliveryReport)) {
         let Some(event) = self.queue.poll(timeout) else { return };
-        self.lifeline.hold(&self.client, &event);
+        self.rebootstrap.on_event(&self.client, &event);
         event.log();
-        if let Kind::Failed { code, reason, .. } = event.kind() {
-            passing(Some(code), &reason);
+        if let EventKind::Failed { code, reason, .. } = event.kind() {
+            log_transient(Some(code), &reason);
             if is_auth_failure(code, &reason) {
                 self.client.context().tokens().inspect(|tokens| tokens.invalidate());
                 self.auth_failure.get_or_init(|| (code, reason));
@@ -166,14 +169,14 @@ impl<T: Outgoing> Producer<T> {
         }
         // An event covers one batch. librdkafka counts up from the first record's offset even if
         // that is -1, so the later offsets are then invalid too.
-        let mut placed = None;
+        let mut has_offset = None;
         event.reports(|message| {
             // SAFETY: every record of this client was given a reference in `send`, which is taken
             // back here, once: a record is reported once.
-            let letter = unsafe { Arc::from_raw(message._private.cast_const().cast::<T>()) };
-            let placed = *placed.get_or_insert(message.offset >= 0);
-            let report = self.report(message, &letter, placed);
-            each(letter, report);
+            let outgoing = unsafe { Arc::from_raw(message._private.cast_const().cast::<T>()) };
+            let has_offset = *has_offset.get_or_insert(message.offset >= 0);
+            let report = self.report(message, &outgoing, has_offset);
+            each(outgoing, report);
         });
     }
 
@@ -189,7 +192,7 @@ impl<T: Outgoing> Producer<T> {
     }
 
     /// Sends lingering records now.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn flush(&self) {
         // SAFETY: the client is alive. The call blocks for 10 ms at most; reports show what was
         // sent.
         let _ = unsafe { bindings::rd_kafka_flush(self.client.native_ptr(), 10) };
@@ -197,14 +200,14 @@ impl<T: Outgoing> Producer<T> {
 
     /// Fails the queued records now. A record that was enqueued during a fatal error would
     /// otherwise wait for the delivery timeout.
-    pub(crate) fn give_up_queued(&self) {
+    pub(crate) fn purge_queued(&self) {
         let what = bindings::RD_KAFKA_PURGE_F_QUEUE | bindings::RD_KAFKA_PURGE_F_NON_BLOCKING;
         // SAFETY: the client is alive. What is purged is reported like anything else.
         let _ = unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), what) };
     }
 
     /// Refreshes the topic's metadata, to learn of added partitions.
-    pub(crate) fn learn(&self, topic: &str, timeout: Duration) -> KafkaResult<()> {
+    pub(crate) fn refresh_metadata(&self, topic: &str, timeout: Duration) -> KafkaResult<()> {
         metadata(&self.client, Some(topic), timeout).map(drop).map_err(KafkaError::MetadataFetch)
     }
 
@@ -213,34 +216,39 @@ impl<T: Outgoing> Producer<T> {
         fatal_error(&self.client).or_else(|| self.auth_failure.get().cloned())
     }
 
-    /// Interprets a delivery report. Its offset is valid only if it is `placed`.
-    fn report(&self, message: &bindings::rd_kafka_message_t, letter: &T, placed: bool) -> Report {
+    /// Interprets a delivery report. Its offset is valid only if it is `has_offset`.
+    fn report(
+        &self,
+        message: &bindings::rd_kafka_message_t,
+        outgoing: &T,
+        has_offset: bool,
+    ) -> DeliveryReport {
         // SAFETY: the message is alive, and it is a report.
         let (code, status) = unsafe {
             (RawCode::read(&raw const message.err), bindings::rd_kafka_message_status(message))
         };
         match Code::from(code) {
             Code::NoError => match u64::try_from(message.offset) {
-                Ok(offset) if placed => Report::Stored(Offset::new(offset)),
-                _ => Report::Somewhere,
+                Ok(offset) if has_offset => DeliveryReport::Stored(Offset::new(offset)),
+                _ => DeliveryReport::StoredWithoutOffset,
             },
-            code if status == NOT_PERSISTED && !self.may_be_stored(letter, code) => {
-                Report::Refused(code)
+            code if status == NOT_PERSISTED && !self.may_be_stored(outgoing, code) => {
+                DeliveryReport::Refused(code)
             }
-            code => Report::Unknown(code),
+            code => DeliveryReport::Unknown(code),
         }
     }
 
     /// librdkafka reports "not persisted" after `NOT_LEADER_OR_FOLLOWER` and unexpected errors, although a broker can
     /// send those after appending. Only a rejection, or that nothing was sent, proves that a record is not stored.
-    fn may_be_stored(&self, letter: &T, code: Code) -> bool {
+    fn may_be_stored(&self, outgoing: &T, code: Code) -> bool {
         let inconclusive = match code {
             Code::InvalidDifferentRecord => false,
             // After a fatal error, queued records are passed to the next client.
             Code::PurgeQueue | Code::Fatal => fatal_error(&self.client).is_none(),
             _ => matches!(kind_of(code), ErrorKind::Timeout | ErrorKind::Unavailable),
         };
-        inconclusive && self.requests() > letter.requests_before().load(Ordering::Relaxed)
+        inconclusive && self.requests() > outgoing.requests_before().load(Ordering::Relaxed)
     }
 
     fn requests(&self) -> u64 {
@@ -256,7 +264,7 @@ impl<T: Outgoing> Drop for Producer<T> {
         unsafe { bindings::rd_kafka_purge(self.client.native_ptr(), all) };
         let deadline = Instant::now() + PURGE_WITHIN;
         while !self.is_idle() && Instant::now() < deadline {
-            self.poll(Duration::from_millis(100), |letter, report| letter.purged(report));
+            self.poll(Duration::from_millis(100), |outgoing, report| outgoing.purged(report));
         }
     }
 }
@@ -319,7 +327,7 @@ impl HeaderList {
         let list = Self(unsafe { bindings::rd_kafka_headers_new(headers.iter().count()) });
         for (name, value) in headers {
             let (value, length) = parts(value);
-            // SAFETY: name and value lie there for as long as given, and are copied.
+            // SAFETY: name and value are valid for as long as given, and are copied.
             let code = unsafe {
                 bindings::rd_kafka_header_add(
                     list.0,

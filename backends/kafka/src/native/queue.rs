@@ -35,7 +35,7 @@ impl Queue {
 
     /// The queue of a client's errors, logs, statistics and delivery reports.
     pub(super) fn main<C: ClientContext>(client: &Client<C>) -> Self {
-        // SAFETY: the client is alive; the call adds a reference, which `drop` gives back.
+        // SAFETY: the client is alive; the call adds a reference, which `drop` releases.
         let queue = unsafe { bindings::rd_kafka_queue_get_main(client.native_ptr()) };
         Self(NonNull::new(queue).expect("every client has a main queue"))
     }

@@ -50,7 +50,7 @@ pub(crate) struct Origin(u32);
 
 impl From<LogUuid> for Origin {
     fn from(log: LogUuid) -> Self {
-        // See `uuid_of`.
+        // See `log_uuid`.
         Self(log.as_u128() as u32)
     }
 }
@@ -75,10 +75,10 @@ impl Origin {
 
 /// A commit as it was read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Decoded {
-    pub(crate) note: Note,
+pub(crate) struct DecodedCommit {
+    pub(crate) metadata: CommitMetadata,
     origin: Option<Origin>,
-    /// Why `note` has less than what was committed.
+    /// Why `metadata` has less than what was committed.
     pub(crate) ignored: Option<Ignored>,
 }
 
@@ -126,7 +126,7 @@ impl Ignored {
 
 /// The decoded metadata of one partition's commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Note {
+pub(crate) struct CommitMetadata {
     /// The latest claim; `None` if this library never claimed the partition.
     pub(crate) epoch: Option<Epoch>,
     /// `None` once it was forgotten.
@@ -135,14 +135,13 @@ pub(crate) struct Note {
     pub(crate) topic: Option<TopicId>,
 }
 
-impl Note {
-    #[cfg(test)]
-    pub(crate) const fn new(epoch: Epoch, progress: Progress) -> Self {
-        Self { epoch: Some(epoch), progress: Some(progress), topic: None }
+impl CommitMetadata {
+    pub(crate) const fn new(epoch: Epoch, progress: Progress, topic: Option<TopicId>) -> Self {
+        Self { epoch: Some(epoch), progress: Some(progress), topic }
     }
 
     /// Converts to Kafka's signed offset, saturating.
-    pub(crate) fn place(next: Offset) -> i64 {
+    pub(crate) fn kafka_offset(next: Offset) -> i64 {
         i64::try_from(next.get()).unwrap_or(i64::MAX)
     }
 
@@ -174,13 +173,14 @@ impl Note {
     }
 }
 
-impl Decoded {
+impl DecodedCommit {
     /// Decodes the commit at `offset`. Foreign, newer or damaged metadata is ignored: records that
     /// finished above the offset run again, and none is lost.
     pub(crate) fn new(offset: Offset, text: &str) -> Self {
-        let note = Note { progress: Some(Progress::at(offset)), ..Note::default() };
+        let metadata =
+            CommitMetadata { progress: Some(Progress::at(offset)), ..CommitMetadata::default() };
         let ignored = (!text.is_empty()).then_some(Ignored::Unreadable);
-        let foreign = Self { note, origin: None, ignored };
+        let foreign = Self { metadata, origin: None, ignored };
         let Some(bytes) = text.strip_prefix(VERSION).and_then(|text| BASE64.decode(text).ok())
         else {
             return foreign;
@@ -201,14 +201,17 @@ impl Decoded {
         };
         let origin = Origin::split_off(&mut progress);
         let (progress, ignored) = match (Progress::from_bytes(progress), state & !NAMED) {
-            (Ok(progress), _) if Note::place(progress.next) != Note::place(offset) => {
-                (foreign.note.progress, Some(Ignored::Moved))
+            (Ok(progress), _)
+                if CommitMetadata::kafka_offset(progress.next)
+                    != CommitMetadata::kafka_offset(offset) =>
+            {
+                (foreign.metadata.progress, Some(Ignored::Moved))
             }
             (Ok(progress), LIVE) => (Some(progress), None),
             (Ok(_), FORGOTTEN) => (None, None),
-            _ => (foreign.note.progress, foreign.ignored),
+            _ => (foreign.metadata.progress, foreign.ignored),
         };
-        Self { note: Note { epoch, progress, topic }, origin, ignored }
+        Self { metadata: CommitMetadata { epoch, progress, topic }, origin, ignored }
     }
 
     /// Interprets the commit for the topic `here`, whose current id is `now`.
@@ -226,7 +229,7 @@ impl Decoded {
         is_connected: impl Fn(TopicId) -> bool,
         is_source: impl Fn(TopicId) -> bool,
     ) -> Result<Self, Code> {
-        let Note { topic, progress, .. } = &mut self.note;
+        let CommitMetadata { topic, progress, .. } = &mut self.metadata;
         let ignored = match (*topic, now) {
             (Some(then), Some(now)) if then == now => None,
             (Some(then), None) if !is_connected(then) => return Err(Code::OperationTimedOut),
@@ -252,38 +255,42 @@ impl Decoded {
 
 /// A partition's progress at the time it was lost.
 #[derive(Clone, Debug)]
-pub(crate) struct Finished {
+pub(crate) struct UncommittedProgress {
     /// The epoch of the lost claim.
     pub(crate) epoch: Epoch,
     /// Covers nothing above `last`.
     pub(crate) progress: Progress,
     /// The offset and leader epoch of the last fetched record.
     pub(crate) last: Offset,
-    pub(crate) writer: i32,
+    pub(crate) leader_epoch: i32,
 }
 
-impl Finished {
+impl UncommittedProgress {
     /// `None` if the progress has a finished range above the last record. That range was a gap, and
     /// after truncation it may hold records.
     pub(crate) fn new(
         (claim, mut progress): (Claim, Progress),
-        (last, writer): (Offset, i32),
+        (last, leader_epoch): (Offset, i32),
     ) -> Option<Self> {
         if progress.done.is_empty() {
             progress.next = progress.next.min(last.after());
         }
         let is_known = progress.end() <= last.after();
-        is_known.then_some(Self { epoch: claim.epoch, progress, last, writer })
+        is_known.then_some(Self { epoch: claim.epoch, progress, last, leader_epoch })
     }
 }
 
-impl Note {
+impl CommitMetadata {
     /// Restores uncommitted progress, unless the partition has been claimed since or its log was
     /// truncated. `leader_epoch` is that of the record now at `finished.last`.
-    pub(crate) fn and_finished(mut self, finished: &Finished, writer: i32) -> Self {
-        let Finished { epoch, progress, writer: then, .. } = finished;
+    pub(crate) fn with_uncommitted(
+        mut self,
+        finished: &UncommittedProgress,
+        leader_epoch: i32,
+    ) -> Self {
+        let UncommittedProgress { epoch, progress, leader_epoch: then, .. } = finished;
         // The same leader epoch at the same offset means that the log is unchanged up to there.
-        let is_there = *then == writer;
+        let is_there = *then == leader_epoch;
         if let Some(committed) = self.progress.as_mut()
             && self.epoch == Some(*epoch)
             && committed.next <= progress.next
@@ -295,7 +302,7 @@ impl Note {
     }
 
     /// Whether there are finished ranges above the committed offset.
-    pub(crate) fn is_above_its_offset(&self) -> bool {
+    pub(crate) fn has_finished_ranges(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| !progress.done.is_empty())
     }
 
@@ -315,11 +322,11 @@ impl Note {
 /// The epoch is at least the wall clock in milliseconds, so that it grows even if the group's
 /// offsets were deleted.
 pub(crate) fn next_claim(
-    found: Note,
+    found: CommitMetadata,
     floor: Epoch,
     start: Option<Offset>,
 ) -> Result<Option<(Epoch, Progress)>, Error> {
-    let Note { epoch, progress, .. } = found;
+    let CommitMetadata { epoch, progress, .. } = found;
     let Some(progress) = progress.or_else(|| start.map(Progress::at)) else { return Ok(None) };
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = u64::try_from(since.as_millis()).unwrap_or(0);

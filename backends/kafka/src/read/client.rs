@@ -7,9 +7,9 @@ use procession_core::{Error, ErrorKind, Offset, Partition, Position, Timestamp};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
-use crate::cluster::may_ask_again;
+use crate::cluster::sleep_before_retry;
 use crate::config::{Config, KafkaOptions};
-use crate::native::{Consumer, Event, Lifeline, Queue};
+use crate::native::{Consumer, Event, Queue, Rebootstrap};
 use crate::support::errors::error;
 
 pub(super) struct Client {
@@ -17,7 +17,7 @@ pub(super) struct Client {
     queue: Queue,
     consumer: Consumer,
     topic: String,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Client {
@@ -28,7 +28,7 @@ impl Client {
 
     /// A client that will be polled continuously.
     pub(super) fn watching(options: &KafkaOptions) -> Result<Self, Error> {
-        Self::start(options, &Lifeline::tie(&config(options, &[])).0)
+        Self::start(options, &Rebootstrap::enable(&config(options, &[])).0)
     }
 
     fn start(options: &KafkaOptions, config: &Config) -> Result<Self, Error> {
@@ -36,16 +36,16 @@ impl Client {
         let failed = |cause| error(format!("read log \"{topic}\""), cause);
         let consumer = Consumer::new(config).map_err(failed)?;
         let queue = consumer.queue();
-        Ok(Self { queue, consumer, topic, patience: options.connect_within })
+        Ok(Self { queue, consumer, topic, timeout: options.connect_within })
     }
 
     /// Replaces the assignment and discards prefetched records.
     pub(super) fn assign(
         &self,
-        places: impl IntoIterator<Item = (Partition, Offset)>,
+        locations: impl IntoIterator<Item = (Partition, Offset)>,
     ) -> KafkaResult<()> {
         let mut list = TopicPartitionList::new();
-        for (partition, offset) in places {
+        for (partition, offset) in locations {
             let offset = KafkaOffset::Offset(i64::try_from(offset.get()).unwrap_or(i64::MAX));
             list.add_partition_offset(&self.topic, number(partition), offset)?;
         }
@@ -69,7 +69,7 @@ impl Client {
 
     /// The deadline for a request that starts now.
     pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + self.patience
+        Instant::now() + self.timeout
     }
 
     /// The offset at `at` in each partition. With `read_committed`, the end is the last stable
@@ -88,12 +88,12 @@ impl Client {
             Position::Time(time) => KafkaOffset::Offset(time.as_millis()),
             _ => return Err(Error::new(ErrorKind::Unsupported, operation())),
         };
-        let ask = || -> KafkaResult<Vec<KafkaOffset>> {
+        let request = || -> KafkaResult<Vec<KafkaOffset>> {
             let mut list = TopicPartitionList::new();
             for partition in partitions {
                 list.add_partition_offset(&self.topic, number(*partition), asked)?;
             }
-            let answers = self.consumer.offsets_for_times(list, self.patience)?;
+            let answers = self.consumer.offsets_for_times(list, self.timeout)?;
             let answers: HashMap<_, _> =
                 answers.elements().into_iter().map(|e| (e.partition(), e)).collect();
             let offset = |partition: &Partition| {
@@ -104,10 +104,10 @@ impl Client {
         };
         let deadline = self.deadline();
         let answers = loop {
-            match ask() {
+            match request() {
                 Ok(answers) => break answers,
-                Err(cause) if is_young(&cause) => match self.knows_topic() {
-                    Ok(true) if may_ask_again(deadline) => {}
+                Err(cause) if is_stale_metadata(&cause) => match self.knows_topic() {
+                    Ok(true) if sleep_before_retry(deadline) => {}
                     // The topic exists, so this is an outage or stale metadata.
                     Ok(true) => {
                         let error = Error::new(ErrorKind::Unavailable, operation());
@@ -116,7 +116,7 @@ impl Client {
                         ));
                     }
                     Ok(false) => return Err(error(operation(), cause)),
-                    Err(silence) => return Err(error(operation(), silence)),
+                    Err(no_response) => return Err(error(operation(), no_response)),
                 },
                 Err(cause) => return Err(error(operation(), cause)),
             }
@@ -143,7 +143,7 @@ impl Client {
 
     /// Fetches metadata, which also tells this client of new partitions.
     fn knows_topic(&self) -> KafkaResult<bool> {
-        let metadata = self.consumer.fetch_metadata(Some(&self.topic), self.patience)?;
+        let metadata = self.consumer.fetch_metadata(Some(&self.topic), self.timeout)?;
         Ok(metadata.topics.iter().any(|(name, found)| *name == self.topic && found.is_ok()))
     }
 }
@@ -161,7 +161,7 @@ pub(super) fn config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Confi
 }
 
 /// Errors for a partition that was just added, while its metadata propagates.
-fn is_young(cause: &KafkaError) -> bool {
+fn is_stale_metadata(cause: &KafkaError) -> bool {
     matches!(
         cause.rdkafka_error_code(),
         Some(Code::UnknownPartition | Code::UnknownTopicOrPartition | Code::LeaderNotAvailable)

@@ -6,11 +6,11 @@
 //!  leader_epochs ──> a temporary client           detects truncation after an outage
 //! ```
 
+mod batch;
 mod client;
-mod harvest;
-mod horizon;
+mod end_offsets;
+mod leader_epochs;
 mod watch;
-mod writers;
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -25,21 +25,21 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use crate::cluster::may_ask_again;
+use crate::cluster::sleep_before_retry;
 use crate::config::KafkaOptions;
-use crate::native::{Kind, Message};
+use crate::native::{EventKind, Message};
 use crate::support::buffers::join;
 use crate::support::errors::{error, kind_of, spawn_failed};
 use crate::support::{lock, partition_id, spawn, time_left};
+use batch::ReadBatch;
 use client::Client;
-use harvest::Harvest;
-use horizon::Horizon;
-pub(crate) use writers::{Place, writers};
+use end_offsets::EndOffsets;
+pub(crate) use leader_epochs::{TopicPartition, leader_epochs};
 
 /// Serves the reads and offset queries of one log.
 pub(crate) struct Reader {
     options: KafkaOptions,
-    horizon: Arc<Horizon>,
+    end_offsets: Arc<EndOffsets>,
     /// The reader thread's queue, once it has started.
     jobs: Mutex<Option<Sender<Job>>>,
 }
@@ -65,13 +65,13 @@ const DEFAULTS: [(&str, &str); 4] = [
 
 impl Reader {
     pub(crate) fn new(options: KafkaOptions, partitions: usize) -> Self {
-        let horizon = Arc::new(Horizon::new(partitions));
-        Self { options, horizon, jobs: Mutex::default() }
+        let end_offsets = Arc::new(EndOffsets::new(partitions));
+        Self { options, end_offsets, jobs: Mutex::default() }
     }
 
     /// Partitions were added.
-    pub(crate) fn widen(&self, partitions: usize) {
-        self.horizon.widen(partitions);
+    pub(crate) fn add_partitions(&self, partitions: usize) {
+        self.end_offsets.add_partitions(partitions);
     }
 
     pub(crate) async fn read(
@@ -80,22 +80,22 @@ impl Reader {
         wants: &[Want],
         max: Budget,
     ) -> Result<Vec<Chunk>, Error> {
-        let (wants, horizon) = (wants.to_vec(), Arc::clone(&self.horizon));
-        self.ask(move |client| read(client, &horizon, &info, &wants, max)).await
+        let (wants, end_offsets) = (wants.to_vec(), Arc::clone(&self.end_offsets));
+        self.request(move |client| read(client, &end_offsets, &info, &wants, max)).await
     }
 
     /// The offset at `at` in every partition. `refresh` runs on the reader thread and may block.
     pub(crate) async fn ends(
         &self,
-        look: impl FnOnce() -> Result<Arc<LogInfo>, Error> + Send + 'static,
+        refresh: impl FnOnce() -> Result<Arc<LogInfo>, Error> + Send + 'static,
         at: Position,
     ) -> Result<Vec<Offset>, Error> {
-        let horizon = Arc::clone(&self.horizon);
-        self.ask(move |client| {
-            let partitions: Vec<_> = (0..look()?.partitions.get()).map(Partition::new).collect();
+        let end_offsets = Arc::clone(&self.end_offsets);
+        self.request(move |client| {
+            let partitions: Vec<_> = (0..refresh()?.partitions.get()).map(Partition::new).collect();
             let ends = client.ends(&partitions, at)?;
             if at == Position::End {
-                partitions.into_iter().zip(&ends).for_each(|(p, end)| horizon.raise(p, *end));
+                partitions.into_iter().zip(&ends).for_each(|(p, end)| end_offsets.advance(p, *end));
             }
             Ok(ends)
         })
@@ -106,23 +106,23 @@ impl Reader {
     /// broker with newer metadata, so `refresh` is retried until the deadline.
     pub(crate) async fn end(
         &self,
-        look: impl Fn() -> Result<Arc<LogInfo>, Error> + Send + 'static,
+        refresh: impl Fn() -> Result<Arc<LogInfo>, Error> + Send + 'static,
         partition: Partition,
         at: Position,
     ) -> Result<Option<Offset>, Error> {
-        let known = self.horizon.partitions() as u32;
-        let horizon = Arc::clone(&self.horizon);
-        self.ask(move |client| {
+        let known = self.end_offsets.partitions() as u32;
+        let end_offsets = Arc::clone(&self.end_offsets);
+        self.request(move |client| {
             let deadline = client.deadline();
             // Metadata grows with the topic, so it is requested only for a partition that is not known yet.
-            while partition.get() >= known && partition.get() >= look()?.partitions.get() {
-                if !may_ask_again(deadline) {
+            while partition.get() >= known && partition.get() >= refresh()?.partitions.get() {
+                if !sleep_before_retry(deadline) {
                     return Ok(None);
                 }
             }
             let end = client.ends(&[partition], at)?.pop();
             if let (Position::End, Some(end)) = (at, end) {
-                horizon.raise(partition, end);
+                end_offsets.advance(partition, end);
             }
             Ok(end)
         })
@@ -130,13 +130,13 @@ impl Reader {
     }
 
     pub(crate) async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        let mut changed = pin!(self.horizon.changed(seen));
+        let mut changed = pin!(self.end_offsets.changed(seen));
         poll_fn(|cx| {
             let polled = changed.as_mut().poll(cx);
             // Registered first, so a stopping watch thread either sees this waiter or is replaced
             // here.
-            if polled.is_pending() && self.horizon.must_be_watched() {
-                watch::start(&self.options, &self.horizon);
+            if polled.is_pending() && self.end_offsets.start_watching() {
+                watch::start(&self.options, &self.end_offsets);
             }
             polled
         })
@@ -144,17 +144,17 @@ impl Reader {
     }
 
     /// Runs `request` on the reader thread, starting that if necessary.
-    async fn ask<T: Send + 'static>(
+    async fn request<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
+        request: impl FnOnce(&Client) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (tell, answer) = oneshot::channel();
+        let (reply, answer) = oneshot::channel();
         let job = move |client: Result<&Client, Error>| {
-            let answer = client.and_then(question);
-            let silence = [ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Denied];
-            let answered = !answer.as_ref().is_err_and(|error| silence.contains(&error.kind()));
+            let answer = client.and_then(request);
+            let no_response = [ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Denied];
+            let answered = !answer.as_ref().is_err_and(|error| no_response.contains(&error.kind()));
             // The future may have been dropped.
-            drop(tell.send(answer));
+            drop(reply.send(answer));
             answered
         };
         self.send(Box::new(job))?;
@@ -218,13 +218,13 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.horizon.close();
+        self.end_offsets.close();
     }
 }
 
 fn read(
     client: &Client,
-    horizon: &Horizon,
+    end_offsets: &EndOffsets,
     info: &LogInfo,
     wants: &[Want],
     max: Budget,
@@ -238,104 +238,109 @@ fn read(
         return Err(refused(want, ErrorKind::NotFound));
     }
     // Query the end only for reads at or beyond the known one.
-    let ahead = |want: &&Want| want.from >= horizon.end(want.partition);
-    let unsure: Vec<_> = wants.iter().filter(ahead).map(|want| want.partition).collect();
-    if !unsure.is_empty() {
-        let ends = client.ends(&unsure, Position::End)?;
-        unsure.into_iter().zip(ends).for_each(|(partition, end)| horizon.raise(partition, end));
+    let ahead = |want: &&Want| want.from >= end_offsets.end(want.partition);
+    let unknown: Vec<_> = wants.iter().filter(ahead).map(|want| want.partition).collect();
+    if !unknown.is_empty() {
+        let ends = client.ends(&unknown, Position::End)?;
+        unknown
+            .into_iter()
+            .zip(ends)
+            .for_each(|(partition, end)| end_offsets.advance(partition, end));
     }
-    if let Some(want) = wants.iter().find(|want| want.from > horizon.end(want.partition)) {
+    if let Some(want) = wants.iter().find(|want| want.from > end_offsets.end(want.partition)) {
         return Err(refused(want, ErrorKind::NotYetWritten));
     }
-    let wants = wants.iter().map(|want| (*want, horizon.end(want.partition)));
+    let wants = wants.iter().map(|want| (*want, end_offsets.end(want.partition)));
     let wants: Vec<_> = wants.filter(|(want, end)| want.from < *end).collect();
     if wants.is_empty() {
         return Ok(Vec::new());
     }
-    let harvest = gather(client, info, &wants, max).map_err(|lost| match lost {
-        Lost::Place(partition) => judge(client, &wants, partition, refused),
-        Lost::Error(error) => error,
+    let batch = fetch(client, info, &wants, max).map_err(|error| match error {
+        FetchError::OutOfRange(partition) => out_of_range(client, &wants, partition, refused),
+        FetchError::Error(error) => error,
     });
     // Nothing is fetched between reads.
     client.assign([]).map_err(|cause| error(format!("read log \"{}\"", info.name), cause))?;
-    Ok(harvest?.into_chunks())
+    Ok(batch?.into_chunks())
 }
 
 /// Why a fetch failed.
-enum Lost {
+enum FetchError {
     /// The offset is out of range in this partition.
-    Place(Partition),
+    OutOfRange(Partition),
     Error(Error),
 }
 
-fn gather(
+fn fetch(
     client: &Client,
     info: &LogInfo,
     wants: &[(Want, Offset)],
     max: Budget,
-) -> Result<Harvest, Lost> {
+) -> Result<ReadBatch, FetchError> {
     let operation = || format!("read log \"{}\"", info.name);
-    let places = wants.iter().map(|(want, _)| (want.partition, want.from));
-    client.assign(places).map_err(|cause| Lost::Error(error(operation(), cause)))?;
-    let mut harvest = Harvest::new(wants.iter().copied(), max);
+    let locations = wants.iter().map(|(want, _)| (want.partition, want.from));
+    client.assign(locations).map_err(|cause| FetchError::Error(error(operation(), cause)))?;
+    let mut batch = ReadBatch::new(wants.iter().copied(), max);
     let deadline = client.deadline();
-    let mut trouble = None;
-    while !harvest.is_done() {
+    let mut last_error = None;
+    while !batch.is_done() {
         // Once there are records, add only those that arrive promptly.
-        let patience = match harvest.has_records() {
+        let timeout = match batch.has_records() {
             true if wants.len() > 1 => LINGER,
             true => Duration::ZERO,
             false => time_left(deadline),
         };
-        let Some(event) = client.poll(patience.min(Duration::from_secs(1))) else {
-            if harvest.has_records() {
+        let Some(event) = client.poll(timeout.min(Duration::from_secs(1))) else {
+            if batch.has_records() {
                 break;
             }
-            client.check_auth().map_err(Lost::Error)?;
+            client.check_auth().map_err(FetchError::Error)?;
             if Instant::now() < deadline {
                 continue;
             }
-            let trouble = trouble.or_else(|| client.last_failure());
-            let hint =
-                trouble.unwrap_or_else(|| "no broker responded within `connect_within`".to_owned());
-            return Err(Lost::Error(Error::new(ErrorKind::Timeout, operation()).with_hint(hint)));
+            let last_error = last_error.or_else(|| client.last_failure());
+            let hint = last_error
+                .unwrap_or_else(|| "no broker responded within `connect_within`".to_owned());
+            return Err(FetchError::Error(
+                Error::new(ErrorKind::Timeout, operation()).with_hint(hint),
+            ));
         };
         match event.kind() {
-            Kind::Message(message) => {
+            EventKind::Message(message) => {
                 let partition = Partition::new(message.partition() as u32);
-                if harvest.is_open(partition) {
-                    harvest.offer(partition, stored(message, info));
+                if batch.is_open(partition) {
+                    batch.offer(partition, stored(message, info));
                 }
             }
-            Kind::End(place) => {
-                let partition = Partition::new(place.partition as u32);
-                harvest.ended(partition, Offset::new(place.offset as u64));
+            EventKind::End(location) => {
+                let partition = Partition::new(location.partition as u32);
+                batch.ended(partition, Offset::new(location.offset as u64));
             }
-            Kind::Failed { code, reason, place: Some(place), .. } => {
+            EventKind::Failed { code, reason, location: Some(location), .. } => {
                 if matches!(code, Code::AutoOffsetReset | Code::OffsetOutOfRange) {
-                    return Err(Lost::Place(Partition::new(place.partition as u32)));
+                    return Err(FetchError::OutOfRange(Partition::new(location.partition as u32)));
                 }
-                let partition = partition_id(0, place.partition);
+                let partition = partition_id(0, location.partition);
                 let mut error = Error::new(kind_of(code), operation())
                     .in_partition(partition)
                     .with_hint(reason);
-                if let Ok(offset) = u64::try_from(place.offset) {
+                if let Ok(offset) = u64::try_from(location.offset) {
                     error = error.at_offset(Offset::new(offset));
                 }
                 if !error.is_retryable() {
-                    return Err(Lost::Error(error));
+                    return Err(FetchError::Error(error));
                 }
-                trouble = Some(error.to_string());
+                last_error = Some(error.to_string());
             }
-            Kind::Failed { reason, .. } => trouble = Some(reason),
+            EventKind::Failed { reason, .. } => last_error = Some(reason),
             _ => {}
         }
     }
-    Ok(harvest)
+    Ok(batch)
 }
 
 /// Determines whether an out-of-range offset is below or above the log.
-fn judge(
+fn out_of_range(
     client: &Client,
     wants: &[(Want, Offset)],
     partition: Partition,

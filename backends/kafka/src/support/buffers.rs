@@ -15,28 +15,28 @@ const COUNT_MAX: usize = 256;
 /// Larger records get their own allocation.
 const RECORD_MAX: usize = BYTES / 8;
 /// How many pinned buffers one search examines.
-const LOOKS: usize = 4;
+const SEARCH_MAX: usize = 4;
 /// After a failed search, this many records get their own allocation before the next search.
-const PAUSE: u32 = 64;
+const SEARCH_BACKOFF: u32 = 64;
 
 #[derive(Debug)]
-pub(crate) struct Buffers {
+pub(crate) struct BufferPool {
     /// The unused part of the current buffer.
     open: BytesMut,
     /// The other buffers, oldest first, because those are most likely to be free.
     filled: VecDeque<BytesMut>,
-    pause: u32,
+    backoff: u32,
 }
 
-impl Buffers {
+impl BufferPool {
     pub(crate) fn new() -> Self {
-        Self { open: BytesMut::with_capacity(BYTES), filled: VecDeque::new(), pause: 0 }
+        Self { open: BytesMut::with_capacity(BYTES), filled: VecDeque::new(), backoff: 0 }
     }
 
     /// Concatenates both slices, in a shared buffer if possible.
     pub(crate) fn join(&mut self, first: &[u8], second: &[u8]) -> Bytes {
         let bytes = first.len() + second.len();
-        if bytes > RECORD_MAX || self.open.capacity() < bytes && !self.turn_over() {
+        if bytes > RECORD_MAX || self.open.capacity() < bytes && !self.rotate() {
             return join(first, second);
         }
         self.open.extend_from_slice(first);
@@ -45,12 +45,12 @@ impl Buffers {
     }
 
     /// Switches to a free or new buffer. Returns `false` if the pool is exhausted.
-    fn turn_over(&mut self) -> bool {
-        if self.pause > 0 {
-            self.pause -= 1;
+    fn rotate(&mut self) -> bool {
+        if self.backoff > 0 {
+            self.backoff -= 1;
             return false;
         }
-        for _ in 0..LOOKS.min(self.filled.len()) {
+        for _ in 0..SEARCH_MAX.min(self.filled.len()) {
             let Some(mut next) = self.filled.pop_front() else { break };
             let free = next.try_reclaim(BYTES);
             if free {
@@ -66,7 +66,7 @@ impl Buffers {
             self.filled.push_back(full);
             return true;
         }
-        self.pause = PAUSE;
+        self.backoff = SEARCH_BACKOFF;
         false
     }
 }
@@ -85,8 +85,8 @@ mod tests {
 
     /// Holds one record in sixteen, which pins every buffer.
     #[test]
-    fn records_that_are_held_keep_only_so_many_buffers_and_the_others_have_their_own() {
-        let mut buffers = Buffers::new();
+    fn pinned_buffers_are_bounded_and_further_records_allocate() {
+        let mut buffers = BufferPool::new();
         let mut held = Vec::new();
         for n in 0..COUNT_MAX * 32 {
             let record = buffers.join(&[n as u8; 24], &[!(n as u8); 1000]);
@@ -101,7 +101,7 @@ mod tests {
         for (n, record) in held {
             assert!(record[..24] == [n; 24] && record[24..] == [!n; 1000], "written over");
         }
-        for _ in 0..PAUSE {
+        for _ in 0..SEARCH_BACKOFF {
             buffers.join(b"key", b"value");
         }
         assert!(!buffers.join(b"key", b"value").is_unique(), "shared again");
@@ -109,8 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_with_in_time_needs_few_buffers() {
-        let mut buffers = Buffers::new();
+    fn short_lived_records_reuse_few_buffers() {
+        let mut buffers = BufferPool::new();
         let mut held = VecDeque::new();
         for n in 0..20_000_u32 {
             held.push_back((n, buffers.join(&n.to_le_bytes(), &[0; 200])));
@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn a_large_record_has_its_own_and_an_empty_one_is_none_the_worse() {
-        let mut buffers = Buffers::new();
+    fn large_records_bypass_the_pool_and_empty_ones_work() {
+        let mut buffers = BufferPool::new();
         assert!(buffers.join(b"key", &[0; RECORD_MAX]).is_unique());
         assert!(buffers.join(b"", b"").is_empty());
     }

@@ -186,8 +186,8 @@ const fn is_transient(code: Code) -> bool {
     }
 }
 
-/// Whether a request failed because its answer did not arrive in time.
-pub(crate) const fn is_unanswered(code: Code) -> bool {
+/// Whether a request failed because its response did not arrive in time.
+pub(crate) const fn is_no_response(code: Code) -> bool {
     matches!(
         code,
         Code::BrokerTransportFailure
@@ -207,12 +207,12 @@ pub(crate) fn is_auth_failure(code: Code, reason: &str) -> bool {
             | Code::SaslAuthenticationFailed
             | Code::UnsupportedSASLMechanism
             | Code::SSL
-    ) && !is_cut_off(code, reason)
+    ) && !is_transient_auth_error(code, reason)
 }
 
 /// Whether librdkafka reports a transient failure as an authentication error: the connection ended during the
 /// handshake, or a token refresh failed and will be retried. Only the text tells them apart.
-pub(crate) fn is_cut_off(code: Code, reason: &str) -> bool {
+pub(crate) fn is_transient_auth_error(code: Code, reason: &str) -> bool {
     let transient = [
         "handshake failed: Local: ",
         "Disconnected",

@@ -16,7 +16,7 @@ pub(crate) fn log_level() -> RDKafkaLogLevel {
 }
 
 /// Logs an error that librdkafka retries. It already logs connection failures, so those are debug.
-pub(crate) fn passing(code: Option<Code>, reason: &str) {
+pub(crate) fn log_transient(code: Option<Code>, reason: &str) {
     match code {
         Some(Code::BrokerTransportFailure | Code::Resolve) => {
             tracing::debug!(target: "procession::kafka", "{reason}");

@@ -29,7 +29,7 @@ pub(crate) fn spawn(
 }
 
 /// Runs blocking work on a new thread. The work continues if the future is dropped.
-pub(crate) async fn on_a_thread<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     operation: &'static str,
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

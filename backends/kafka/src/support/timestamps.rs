@@ -4,13 +4,13 @@
 use procession_core::{Headers, Record, Timestamp};
 
 const HEADER: &str = "procession-time";
-const STAND_IN: Timestamp = Timestamp::from_millis(1);
+const PLACEHOLDER: Timestamp = Timestamp::from_millis(1);
 
 /// The record as it is sent.
-pub(crate) fn disguise(record: Record) -> Record {
+pub(crate) fn encode_timestamp(record: Record) -> Record {
     match record.timestamp().map(Timestamp::as_millis) {
         Some(millis @ (0 | -1)) => {
-            record.with_header(HEADER, millis.to_string()).with_timestamp(STAND_IN)
+            record.with_header(HEADER, millis.to_string()).with_timestamp(PLACEHOLDER)
         }
         _ => record,
     }
@@ -18,12 +18,12 @@ pub(crate) fn disguise(record: Record) -> Record {
 
 /// The original record.
 #[inline]
-pub(crate) fn reveal(record: Record) -> Record {
-    if record.timestamp() == Some(STAND_IN) { unmask(record) } else { record }
+pub(crate) fn decode_timestamp(record: Record) -> Record {
+    if record.timestamp() == Some(PLACEHOLDER) { restore(record) } else { record }
 }
 
 #[cold]
-fn unmask(record: Record) -> Record {
+fn restore(record: Record) -> Record {
     let time = match record.headers().iter().last() {
         Some((HEADER, Some(b"0"))) => 0,
         Some((HEADER, Some(b"-1"))) => -1,
@@ -41,14 +41,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_time_comes_back() {
+    fn every_timestamp_round_trips() {
         for headers in [Headers::EMPTY, Headers::EMPTY.with("a", None).with(HEADER, Some(b"7"))] {
             for millis in [i64::MIN, -2, -1, 0, 1, 2, i64::MAX] {
                 let time = Some(Timestamp::from_millis(millis));
                 let record = Record::from_parts(None, None, headers.clone(), time);
-                let travels = disguise(record.clone());
+                let travels = encode_timestamp(record.clone());
                 assert!(!matches!(travels.timestamp().unwrap().as_millis(), 0 | -1));
-                assert_eq!(reveal(travels), record);
+                assert_eq!(decode_timestamp(travels), record);
             }
         }
     }

@@ -11,7 +11,7 @@ use rdkafka::mocking::MockCluster;
 
 use super::Member;
 use crate::api::log::KafkaLog;
-use crate::group::Ear;
+use crate::group::RecordingInlet;
 
 /// A consumer whose executor panics.
 struct Broken;
@@ -57,10 +57,10 @@ fn a_claim_is_read_from_its_own_place_whatever_was_started_before() {
     let send =
         |n: usize| log.append(Batch::one(Partition::new(0), Record::new("a", n.to_string())));
     (0..10).for_each(|n| assert!(matches!(block_on(send(n)).as_slice(), [Outcome::Stored(_)])));
-    let ear = Arc::new(Ear::default());
+    let recorder = Arc::new(RecordingInlet::default());
     let subscription = Subscription::new("late", vec![Arc::new(log.clone())]);
-    let seat = block_on(Member::new(log).join(&subscription, Arc::clone(&ear) as _)).unwrap();
-    let partitions = match ear.hear() {
+    let seat = block_on(Member::new(log).join(&subscription, Arc::clone(&recorder) as _)).unwrap();
+    let partitions = match recorder.next_event() {
         Event::Assigned(partitions) => partitions,
         other => panic!("{other:?}"),
     };
@@ -70,7 +70,7 @@ fn a_claim_is_read_from_its_own_place_whatever_was_started_before() {
         seat.credit(claim, Budget::MAX);
         let mut next = from;
         while next < 10 {
-            match ear.hear() {
+            match recorder.next_event() {
                 Event::Records(of, chunk) => {
                     assert_eq!(of, claim);
                     let offsets = chunk.records.iter().map(|stored| stored.offset.get());

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use futures::future::join;
 use procession_core::{BoxFuture, Error, Inlet, PartitionId};
 
-use super::home::Home;
+use super::consumer_task::ConsumerTask;
 use crate::support::sleep_until;
 
 /// Time allowed for the final commit, after the drain has ended or timed out.
-const SETTLE_WITHIN: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The backoff after a transient commit failure.
-const SETTLE_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const COMMIT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Runs until the turns have ended and the commit has a response, or until the deadline.
 ///
@@ -30,7 +30,7 @@ impl Handoff {
     /// `any_thread`: whether the poll thread may run the commit if the consumer's task does not.
     pub(super) fn begin(
         inlet: Arc<dyn Inlet>,
-        (home, anywhere): (Home, bool),
+        (task, any_thread): (ConsumerTask, bool),
         partitions: Vec<PartitionId>,
         within: Duration,
     ) -> Self {
@@ -38,11 +38,11 @@ impl Handoff {
             // The first commit completes pending claims during the drain. The consumer reports
             // store errors itself.
             let drain = inlet.revoking(&partitions, within);
-            let commit = || home.settle(&inlet, &partitions, anywhere);
+            let commit = || task.settle(&inlet, &partitions, any_thread);
             let _ = join(drain, commit()).await;
-            settle(commit, Instant::now() + SETTLE_WITHIN).await;
+            settle(commit, Instant::now() + COMMIT_TIMEOUT).await;
         };
-        let deadline = Instant::now() + within + SETTLE_WITHIN;
+        let deadline = Instant::now() + within + COMMIT_TIMEOUT;
         Self { work: Box::pin(work), deadline }
     }
 
@@ -59,7 +59,7 @@ impl Handoff {
 /// Commits, retrying transient failures so that a busy coordinator causes no redelivery.
 async fn settle<F: Future<Output = Result<(), Error>>>(commit: impl Fn() -> F, deadline: Instant) {
     while let Err(error) = commit().await {
-        let again = Instant::now() + SETTLE_AGAIN_AFTER;
+        let again = Instant::now() + COMMIT_BACKOFF;
         if !error.is_retryable() || again > deadline {
             return;
         }
@@ -87,8 +87,8 @@ mod tests {
     fn commits(answers: &[ErrorKind], within: Duration) -> usize {
         let made = Cell::new(0);
         let commit = || {
-            let answer = answers.get(made.replace(made.get() + 1));
-            ready(answer.map_or(Ok(()), |kind| Err(Error::new(*kind, "commit"))))
+            let reply = answers.get(made.replace(made.get() + 1));
+            ready(reply.map_or(Ok(()), |kind| Err(Error::new(*kind, "commit"))))
         };
         block_on(settle(commit, Instant::now() + within));
         made.get()
@@ -97,9 +97,9 @@ mod tests {
     #[test]
     fn a_commit_that_is_refused_for_a_moment_is_made_again_before_a_partition_is_let_go() {
         let busy = [ErrorKind::Unavailable, ErrorKind::Timeout];
-        assert_eq!(commits(&[], SETTLE_WITHIN), 1);
-        assert_eq!(commits(&busy, SETTLE_WITHIN), 3);
+        assert_eq!(commits(&[], COMMIT_TIMEOUT), 1);
+        assert_eq!(commits(&busy, COMMIT_TIMEOUT), 3);
         assert_eq!(commits(&busy, Duration::ZERO), 1, "the group does not wait for ever");
-        assert_eq!(commits(&[ErrorKind::Denied], SETTLE_WITHIN), 1, "no waiting mends that");
+        assert_eq!(commits(&[ErrorKind::Denied], COMMIT_TIMEOUT), 1, "no waiting mends that");
     }
 }

@@ -2,35 +2,40 @@
 
 use procession_core::{Offset, RoutingEpoch, Stored};
 
-use crate::group::state::Readers;
+use crate::group::state::FetchBuffers;
 use crate::native::Message;
-use crate::support::buffers::Buffers;
+use crate::support::buffers::BufferPool;
 use crate::support::partition_id;
 
 #[derive(Debug)]
-pub(super) struct Intake {
+pub(super) struct RecordIntake {
     /// Caches the log index for each address of a librdkafka topic handle.
     topic_ids: Vec<(usize, usize)>,
-    buffers: Buffers,
+    pool: BufferPool,
 }
 
-impl Intake {
+impl RecordIntake {
     pub(super) fn new() -> Self {
-        Self { topic_ids: Vec::new(), buffers: Buffers::new() }
+        Self { topic_ids: Vec::new(), pool: BufferPool::new() }
     }
 
     /// Buffers a record if its partition wants it. `topics` is indexed by log.
-    pub(super) fn take(&mut self, message: Message<'_>, topics: &[String], readers: &mut Readers) {
+    pub(super) fn take(
+        &mut self,
+        message: Message<'_>,
+        topics: &[String],
+        buffers: &mut FetchBuffers,
+    ) {
         let Some(log) = self.log_of(message, topics) else { return };
         let partition = partition_id(log, message.partition());
         // Offsets of records are never negative.
         let offset = Offset::new(message.offset().unsigned_abs());
-        if readers.wants(partition, offset) {
-            let record = message.copy(|key, payload| self.buffers.join(key, payload));
+        if buffers.wants(partition, offset) {
+            let record = message.copy(|key, payload| self.pool.join(key, payload));
             let log_time = record.timestamp().unwrap_or_default();
             let routing = RoutingEpoch::new(1);
             let stored = Stored { offset, sequence: None, log_time, routing, record };
-            readers.take(partition, stored, message.writer());
+            buffers.push(partition, stored, message.leader_epoch());
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use procession_core::{Error, ErrorKind, LogUuid};
 
-use crate::cluster::{Inquiry, identify, is_of};
+use crate::cluster::{MetadataClient, identifies, identify};
 use crate::config::{KafkaOptions, Protocol};
 use crate::native::{Feed, GroupClient, TopicId};
 use crate::offsets::Origin;
@@ -13,7 +13,7 @@ use crate::support::errors::{error, from_code};
 
 /// What a client needs to join a consumer group.
 #[derive(Clone, Debug)]
-pub(crate) struct Joining {
+pub(crate) struct JoinConfig {
     pub(crate) options: KafkaOptions,
     pub(crate) group: String,
     pub(crate) topics: Vec<String>,
@@ -22,18 +22,18 @@ pub(crate) struct Joining {
     /// The identity of each topic when its log connected.
     pub(crate) uuids: Vec<LogUuid>,
     pub(crate) cluster: String,
-    pub(crate) inquiry: Arc<Inquiry>,
+    pub(crate) metadata_client: Arc<MetadataClient>,
 }
 
 /// The hint for a recreated topic.
-pub(super) const MADE_ANEW: &str = "the topic was deleted and recreated after this log connected; connect again to read it \
+pub(super) const RECREATED_HINT: &str = "the topic was deleted and recreated after this log connected; connect again to read it \
      from its first record";
 
-impl Joining {
+impl JoinConfig {
     /// Whether `id` belongs to the topic that the log connected to.
     pub(crate) fn is_same(&self, topic: &str, id: TopicId) -> bool {
         let at = self.topics.iter().position(|known| known == topic);
-        at.is_some_and(|at| is_of(self.uuids[at], &self.cluster, topic, id))
+        at.is_some_and(|at| identifies(self.uuids[at], &self.cluster, topic, id))
     }
 
     pub(crate) fn origin(&self, topic: &str) -> Option<Origin> {
@@ -47,14 +47,14 @@ impl Joining {
         let operation = || format!("join subscription \"{}\"", self.group);
         let names: Vec<_> = self.topics.iter().map(String::as_str).collect();
         let deadline = Instant::now() + self.options.connect_within;
-        let ids = identify(&self.inquiry, &names, deadline)
+        let ids = identify(&self.metadata_client, &names, deadline)
             .map_err(|code| from_code(operation(), code))?;
         let is_other =
             |(name, id): &(&&str, Option<TopicId>)| id.is_some_and(|id| !self.is_same(name, id));
         match names.iter().zip(ids).find(is_other) {
             Some((name, _)) => {
                 let error = Error::new(ErrorKind::NotFound, operation());
-                Err(error.with_hint(format!("topic \"{name}\": {MADE_ANEW}")))
+                Err(error.with_hint(format!("topic \"{name}\": {RECREATED_HINT}")))
             }
             None => Ok(()),
         }

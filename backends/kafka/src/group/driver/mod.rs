@@ -1,14 +1,14 @@
 //! A member's I/O: the poll loop, and the requests and futures that it runs.
 
+mod consumer_task;
 mod handoff;
-mod home;
 mod intake;
 mod join;
-mod owner;
+mod poll_loop;
 mod progress;
 #[cfg(test)]
 pub(super) mod testing;
 
-pub(crate) use home::{Errands, home};
-pub(crate) use join::Joining;
-pub(crate) use owner::{Manner, Owner};
+pub(crate) use consumer_task::{Jobs, job_channel};
+pub(crate) use join::JoinConfig;
+pub(crate) use poll_loop::{LoopConfig, PollLoop};

@@ -8,21 +8,20 @@ use procession_core::{Drain, Error, Event, Inlet, PartitionId};
 
 /// An [`Inlet`] for tests that records partition events.
 #[derive(Default)]
-pub(crate) struct Ear(Mutex<Vec<Event>>, Condvar);
+pub(crate) struct RecordingInlet(Mutex<Vec<Event>>, Condvar);
 
-impl Ear {
+impl RecordingInlet {
     /// The next event. Panics after a minute without one.
-    pub(crate) fn hear(&self) -> Event {
-        let patience = Duration::from_secs(60);
+    pub(crate) fn next_event(&self) -> Event {
+        let timeout = Duration::from_secs(60);
         let events = self.0.lock().unwrap();
-        let (mut events, _) =
-            self.1.wait_timeout_while(events, patience, |e| e.is_empty()).unwrap();
-        assert!(!events.is_empty(), "nothing was told for {patience:?}");
+        let (mut events, _) = self.1.wait_timeout_while(events, timeout, |e| e.is_empty()).unwrap();
+        assert!(!events.is_empty(), "no event within {timeout:?}");
         events.remove(0)
     }
 }
 
-impl Inlet for Ear {
+impl Inlet for RecordingInlet {
     fn event(&self, event: Event) {
         if !matches!(event, Event::Live | Event::Waits(_)) {
             self.0.lock().unwrap().push(event);
@@ -31,11 +30,11 @@ impl Inlet for Ear {
     }
 
     fn revoking(&self, _: &[PartitionId], _: Duration) -> Drain {
-        unreachable!("nobody else joins")
+        unreachable!("no other member joins")
     }
 
     fn settle(&self, _: &[PartitionId]) -> BoxFuture<'static, Result<(), Error>> {
-        unreachable!("nobody else joins")
+        unreachable!("no other member joins")
     }
 
     fn is_over(&self) -> bool {

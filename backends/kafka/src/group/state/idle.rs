@@ -20,7 +20,7 @@ enum Phase {
 }
 
 impl Idle {
-    pub(crate) const fn joining(now: Instant) -> Self {
+    pub(crate) const fn join_config(now: Instant) -> Self {
         Self(Phase::Joining(now))
     }
 
@@ -36,13 +36,13 @@ impl Idle {
 
     /// Returns the event to report, once, if the member has been idle for long. Other members may
     /// take `drain` to release partitions.
-    pub(crate) fn news(
+    pub(crate) fn event(
         &mut self,
         now: Instant,
         session: Duration,
         drain: Duration,
     ) -> Option<Event> {
-        let news = match self.0 {
+        let event = match self.0 {
             Phase::Joining(since) if now.duration_since(since) >= session / 8 => {
                 Event::Waits(format!(
                     "no partitions are assigned yet; other members are still draining, a \
@@ -56,7 +56,7 @@ impl Idle {
             _ => return None,
         };
         self.0 = Phase::Quiet;
-        Some(news)
+        Some(event)
     }
 }
 
@@ -65,21 +65,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_joins_is_not_told_that_there_is_nothing_before_others_could_let_go_of_something() {
+    fn idleness_is_reported_once_and_only_after_others_could_drain() {
         let (session, begun) = (Duration::from_secs(40), Instant::now());
         let at = |seconds| begun + Duration::from_secs(seconds);
         let drain = Duration::from_secs(30);
-        let mut idle = Idle::joining(begun);
-        assert!(idle.news(at(4), session, drain).is_none());
+        let mut idle = Idle::join_config(begun);
+        assert!(idle.event(at(4), session, drain).is_none());
         assert!(
-            matches!(idle.news(at(5), session, drain), Some(Event::Waits(why)) if why.contains("40s"))
+            matches!(idle.event(at(5), session, drain), Some(Event::Waits(why)) if why.contains("40s"))
         );
-        assert!(idle.news(at(60), session, drain).is_none(), "told once");
+        assert!(idle.event(at(60), session, drain).is_none(), "reported once");
         idle.empty(at(60));
-        assert!(idle.news(at(99), session, drain).is_none());
+        assert!(idle.event(at(99), session, drain).is_none());
         assert!(
-            matches!(idle.news(at(100), session, drain), Some(Event::Assigned(none)) if none.is_empty())
+            matches!(idle.event(at(100), session, drain), Some(Event::Assigned(none)) if none.is_empty())
         );
-        assert!(idle.news(at(999), session, drain).is_none(), "told once");
+        assert!(idle.event(at(999), session, drain).is_none(), "reported once");
     }
 }

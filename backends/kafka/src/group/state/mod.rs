@@ -1,15 +1,15 @@
 //! A member's decisions. These components take the time as an argument and do no I/O.
 
+mod assignment;
+mod commits;
+mod fetch_buffers;
 mod idle;
-mod ledger;
+mod lease;
 mod missing;
-mod pulse;
-mod readers;
-mod standing;
 
+pub(super) use assignment::{Action, AssignmentState};
+pub(super) use commits::{CommitEntry, CommitTracker, PendingClaim};
+pub(super) use fetch_buffers::{FetchBuffers, FlowControl};
 pub(super) use idle::Idle;
-pub(super) use ledger::{Ledger, Line, Raise};
-pub(super) use missing::Missing;
-pub(super) use pulse::Pulse;
-pub(super) use readers::{Readers, Step};
-pub(super) use standing::{Act, Standing};
+pub(super) use lease::SessionLease;
+pub(super) use missing::MissingTopics;

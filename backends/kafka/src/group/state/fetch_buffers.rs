@@ -6,7 +6,7 @@
 //! its share, and then the partition is paused.
 //!
 //! Memory must not grow with the partition count or record size. Once all buffers hold
-//! [`RESERVES`], memory is *low*: polls take few records, and a partition is paused before a record
+//! [`ALL_BUFFERS`], memory is *low*: polls take few records, and a partition is paused before a record
 //! can exceed its share. Polled records are never dropped, so there is no seek.
 
 use std::collections::VecDeque;
@@ -16,12 +16,12 @@ use procession_core::{Budget, Chunk, Claim, Offset, PartitionId, Stored};
 
 /// The normal size of one buffer, on top of the consumer's budget. It always fits one record. A
 /// larger buffer would only cause cache misses.
-const RESERVE: Budget = Budget::new(1024, 256 << 10);
+const BUFFER: Budget = Budget::new(1024, 256 << 10);
 /// How long polling stops for a full buffer, once each time it fills. This delays all partitions.
-const PATIENCE: Duration = Duration::from_millis(50);
+const FULL_WAIT: Duration = Duration::from_millis(50);
 /// A slow partition may hold an equal share of this. It is paused above its share and resumed at
 /// half, which must last until the pending fetch returns (up to `fetch.wait.max.ms`).
-const RESERVES: Budget = Budget::new(64 << 10, 16 << 20);
+const ALL_BUFFERS: Budget = Budget::new(64 << 10, 16 << 20);
 /// The most that is polled between two flow control decisions.
 const BATCH: Budget = Budget::new(512, 4 << 20);
 /// After a wait for room has timed out, this much is polled before the next wait.
@@ -30,9 +30,9 @@ const BETWEEN_WAITS: Budget = Budget::new(512, 16 << 20);
 const OTHERS_FIRST_FOR: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
-pub(crate) struct Readers {
+pub(crate) struct FetchBuffers {
     /// By log, then by partition number.
-    logs: Vec<Vec<Option<Reader>>>,
+    logs: Vec<Vec<Option<PartitionBuffer>>>,
     /// The number of started partitions.
     count: u64,
     /// Partitions that may need to be paused or resumed.
@@ -47,7 +47,7 @@ pub(crate) struct Readers {
     held: Budget,
     /// The expected size of the next record: a maximum that decays with each record.
     record_bytes: u64,
-    /// Set when `held` reaches [`RESERVES`], and cleared at half of that.
+    /// Set when `held` reaches [`ALL_BUFFERS`], and cleared at half of that.
     is_low: bool,
     fetching: Fetching,
 }
@@ -77,7 +77,7 @@ struct Limits {
 
 /// The buffer and position of one started claim.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct PartitionBuffer {
     claim: Claim,
     /// The fetch position.
     next: Offset,
@@ -85,11 +85,11 @@ pub(crate) struct Reader {
     last: Option<(Offset, i32)>,
     /// The cumulative credit, and how much of it has been used.
     window: Budget,
-    given: Budget,
+    used: Budget,
     /// Everything below this offset has been delivered.
-    told: Offset,
-    reserve: VecDeque<Stored>,
-    reserve_bytes: u64,
+    delivered: Offset,
+    records: VecDeque<Stored>,
+    bytes: u64,
     paused: bool,
     /// Since when polling has been waiting for room in this buffer.
     full_since: Option<Instant>,
@@ -103,29 +103,29 @@ pub(crate) struct Reader {
 
 /// A flow control call to make on the client.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum FlowControl {
     Pause(PartitionId),
     Resume(PartitionId),
 }
 
-impl Readers {
+impl FetchBuffers {
     /// Starts a claim at `from`, replacing an older one. Returns `false` if the claim is not newer.
     pub(crate) fn start(&mut self, claim: Claim, from: Offset) -> bool {
         let slot = self.slot(claim.partition);
-        if slot.as_ref().is_some_and(|reader| reader.claim.epoch >= claim.epoch) {
+        if slot.as_ref().is_some_and(|buffer| buffer.claim.epoch >= claim.epoch) {
             return false;
         }
-        let paused = slot.as_ref().is_some_and(|reader| reader.paused);
+        let paused = slot.as_ref().is_some_and(|buffer| buffer.paused);
         self.stop(claim.partition);
-        *self.slot(claim.partition) = Some(Reader {
+        *self.slot(claim.partition) = Some(PartitionBuffer {
             claim,
             next: from,
             last: None,
             window: Budget::ZERO,
-            given: Budget::ZERO,
-            told: from,
-            reserve: VecDeque::new(),
-            reserve_bytes: 0,
+            used: Budget::ZERO,
+            delivered: from,
+            records: VecDeque::new(),
+            bytes: 0,
             // librdkafka keeps a pause across assignments.
             paused,
             full_since: None,
@@ -140,21 +140,21 @@ impl Readers {
 
     /// Raises a claim's cumulative window. It never shrinks.
     pub(crate) fn credit(&mut self, claim: Claim, window: Budget) {
-        if let Some(reader) = self.get_mut(claim.partition)
-            && reader.claim == claim
+        if let Some(buffer) = self.get_mut(claim.partition)
+            && buffer.claim == claim
         {
-            reader.window.records = reader.window.records.max(window.records);
-            reader.window.bytes = reader.window.bytes.max(window.bytes);
+            buffer.window.records = buffer.window.records.max(window.records);
+            buffer.window.bytes = buffer.window.bytes.max(window.bytes);
             self.touch(claim.partition);
         }
     }
 
     /// Discards a partition's buffer. Returns whether it was started.
     pub(crate) fn stop(&mut self, partition: PartitionId) -> bool {
-        let Some(reader) = self.slot(partition).take() else { return false };
+        let Some(buffer) = self.slot(partition).take() else { return false };
         self.count -= 1;
-        self.held = self.held.minus(reader.held());
-        if reader.is_ready {
+        self.held = self.held.minus(buffer.held());
+        if buffer.is_ready {
             self.ready.retain(|ready| *ready != partition);
         }
         true
@@ -165,7 +165,7 @@ impl Readers {
         self.held.bytes
     }
 
-    /// How many records may be polled before [`steps`](Self::steps) is called again; at least one.
+    /// How many records may be polled before [`flow_control`](Self::flow_control) is called again; at least one.
     pub(crate) fn batch_max(&self) -> usize {
         let max = self.low_share().map_or(BATCH, |share| divide(share, 2));
         let fit = max.bytes.min(BATCH.bytes).checked_div(self.record_bytes).unwrap_or(1);
@@ -173,31 +173,31 @@ impl Readers {
     }
 
     fn low_share(&self) -> Option<Budget> {
-        self.is_low.then(|| divide(RESERVES.plus(RESERVES), self.count.max(1)))
+        self.is_low.then(|| divide(ALL_BUFFERS.plus(ALL_BUFFERS), self.count.max(1)))
     }
 
     /// What a slow partition may hold.
     fn share(&self) -> Budget {
         let count = self.count.max(1);
         Budget::new(
-            (RESERVES.records / count).max(RESERVE.records),
-            (RESERVES.bytes / count).max(RESERVE.bytes),
+            (ALL_BUFFERS.records / count).max(BUFFER.records),
+            (ALL_BUFFERS.bytes / count).max(BUFFER.bytes),
         )
     }
 
     /// Whether the partition is started and `offset` is not below its position.
     pub(crate) fn wants(&self, partition: PartitionId, offset: Offset) -> bool {
-        self.get(partition).is_some_and(|reader| offset >= reader.next)
+        self.get(partition).is_some_and(|buffer| offset >= buffer.next)
     }
 
     /// Buffers a [wanted](Self::wants) record.
-    pub(crate) fn take(&mut self, partition: PartitionId, record: Stored, writer: i32) {
-        let Some(reader) = self.get_mut(partition) else { return };
-        reader.last = Some((record.offset, writer));
-        reader.next = record.offset.after();
+    pub(crate) fn push(&mut self, partition: PartitionId, record: Stored, leader_epoch: i32) {
+        let Some(buffer) = self.get_mut(partition) else { return };
+        buffer.last = Some((record.offset, leader_epoch));
+        buffer.next = record.offset.after();
         let size = Budget::new(1, record.record.size_bytes() as u64);
-        reader.reserve_bytes += size.bytes;
-        reader.reserve.push_back(record);
+        buffer.bytes += size.bytes;
+        buffer.records.push_back(record);
         self.held = self.held.plus(size);
         self.before_next_wait = self.before_next_wait.minus(size);
         let decayed = self.record_bytes - self.record_bytes.div_ceil(1024);
@@ -206,38 +206,38 @@ impl Readers {
     }
 
     /// Advances the position to `next`, past a gap.
-    pub(crate) fn pass(&mut self, partition: PartitionId, next: Offset) {
-        if let Some(reader) = self.get_mut(partition)
-            && next > reader.next
+    pub(crate) fn advance(&mut self, partition: PartitionId, next: Offset) {
+        if let Some(buffer) = self.get_mut(partition)
+            && next > buffer.next
         {
-            reader.next = next;
+            buffer.next = next;
             self.touch(partition);
         }
     }
 
     /// The next chunk that its window allows, if the consumer `accepts` one.
-    pub(crate) fn give(&mut self, accepts: impl FnOnce() -> bool) -> Option<(Claim, Chunk)> {
+    pub(crate) fn next_chunk(&mut self, accepts: impl FnOnce() -> bool) -> Option<(Claim, Chunk)> {
         if self.ready.is_empty() || !accepts() {
             return None;
         }
         let partition = self.ready.pop_front()?;
-        let capacity_max = (RESERVES.records / self.count) as usize;
-        let reader = self.get_mut(partition)?;
-        let (claim, before) = (reader.claim, reader.held());
-        let chunk = reader.give(capacity_max);
-        let given = before.minus(reader.held());
-        self.held = self.held.minus(given);
+        let capacity_max = (ALL_BUFFERS.records / self.count) as usize;
+        let buffer = self.get_mut(partition)?;
+        let (claim, before) = (buffer.claim, buffer.held());
+        let chunk = buffer.next_chunk(capacity_max);
+        let used = before.minus(buffer.held());
+        self.held = self.held.minus(used);
         self.touch(partition);
         Some((claim, chunk))
     }
 
-    /// Appends the partitions to pause or resume. Call it after [`give`](Self::give) returns
+    /// Appends the partitions to pause or resume. Call it after [`next_chunk`](Self::next_chunk) returns
     /// `None`.
-    pub(crate) fn steps(&mut self, now: Instant, steps: &mut Vec<Step>) {
+    pub(crate) fn flow_control(&mut self, now: Instant, flow_control: &mut Vec<FlowControl>) {
         if self.full_until.take().is_some_and(|until| until <= now) {
             self.before_next_wait = BETWEEN_WAITS;
         }
-        self.follow_memory(now);
+        self.update_memory_state(now);
         let limits = Limits {
             share: self.share(),
             low_share: self.low_share(),
@@ -246,11 +246,11 @@ impl Readers {
             fetching: self.fetching,
         };
         for partition in std::mem::take(&mut self.touched) {
-            let Some(reader) = self.get_mut(partition) else { continue };
-            reader.touched = false;
-            steps.extend(reader.pause_or_resume(limits, now));
-            if let Some(since) = reader.full_since {
-                let until = since + PATIENCE;
+            let Some(buffer) = self.get_mut(partition) else { continue };
+            buffer.touched = false;
+            flow_control.extend(buffer.pause_or_resume(limits, now));
+            if let Some(since) = buffer.full_since {
+                let until = since + FULL_WAIT;
                 self.full_until = Some(self.full_until.map_or(until, |other| other.min(until)));
                 self.touch(partition);
             }
@@ -258,12 +258,13 @@ impl Readers {
     }
 
     /// Updates the state that all partitions share. They are visited only when it changes.
-    fn follow_memory(&mut self, now: Instant) {
+    fn update_memory_state(&mut self, now: Instant) {
         let before = (self.is_low, self.fetching);
-        self.is_low = reaches(self.held, if self.is_low { divide(RESERVES, 2) } else { RESERVES });
+        self.is_low =
+            reaches(self.held, if self.is_low { divide(ALL_BUFFERS, 2) } else { ALL_BUFFERS });
         self.fetching = match self.fetching {
             _ if self.is_low && !self.ready.is_empty() => Fetching::None,
-            Fetching::None if self.all().any(|reader| !reader.has_exceeded) => {
+            Fetching::None if self.all().any(|buffer| !buffer.has_exceeded) => {
                 Fetching::Others(now + OTHERS_FIRST_FOR)
             }
             Fetching::Others(until) if now < until => self.fetching,
@@ -273,15 +274,15 @@ impl Readers {
             return;
         }
         let is_new_round = self.fetching == Fetching::All && before.1 != Fetching::All;
-        for reader in self.logs.iter_mut().flatten().flatten() {
-            reader.has_exceeded &= !is_new_round;
-            if !std::mem::replace(&mut reader.touched, true) {
-                self.touched.push(reader.claim.partition);
+        for buffer in self.logs.iter_mut().flatten().flatten() {
+            buffer.has_exceeded &= !is_new_round;
+            if !std::mem::replace(&mut buffer.touched, true) {
+                self.touched.push(buffer.claim.partition);
             }
         }
     }
 
-    /// When [`steps`](Self::steps) is due even if nothing else happens.
+    /// When [`flow_control`](Self::flow_control) is due even if nothing else happens.
     pub(crate) const fn resumes_at(&self) -> Option<Instant> {
         match self.fetching {
             Fetching::Others(until) => Some(until),
@@ -296,33 +297,33 @@ impl Readers {
 
     /// The fetch position of each partition.
     pub(crate) fn positions(&self) -> impl Iterator<Item = (PartitionId, Offset)> + '_ {
-        self.all().map(|reader| (reader.claim.partition, reader.next))
+        self.all().map(|buffer| (buffer.claim.partition, buffer.next))
     }
 
     pub(crate) fn position(&self, partition: PartitionId) -> Option<(Claim, Offset)> {
-        self.get(partition).map(|reader| (reader.claim, reader.next))
+        self.get(partition).map(|buffer| (buffer.claim, buffer.next))
     }
 
     /// The offset and leader epoch of the last fetched record, if both are known.
     pub(crate) fn last(&self, partition: PartitionId) -> Option<(Offset, i32)> {
-        self.get(partition)?.last.filter(|(_, writer)| *writer >= 0)
+        self.get(partition)?.last.filter(|(_, leader_epoch)| *leader_epoch >= 0)
     }
 
-    fn all(&self) -> impl Iterator<Item = &Reader> + '_ {
+    fn all(&self) -> impl Iterator<Item = &PartitionBuffer> + '_ {
         self.logs.iter().flatten().flatten()
     }
 
-    fn get(&self, partition: PartitionId) -> Option<&Reader> {
+    fn get(&self, partition: PartitionId) -> Option<&PartitionBuffer> {
         let log = self.logs.get(partition.log.get() as usize)?;
         log.get(partition.partition.get() as usize)?.as_ref()
     }
 
-    fn get_mut(&mut self, partition: PartitionId) -> Option<&mut Reader> {
+    fn get_mut(&mut self, partition: PartitionId) -> Option<&mut PartitionBuffer> {
         let log = self.logs.get_mut(partition.log.get() as usize)?;
         log.get_mut(partition.partition.get() as usize)?.as_mut()
     }
 
-    fn slot(&mut self, partition: PartitionId) -> &mut Option<Reader> {
+    fn slot(&mut self, partition: PartitionId) -> &mut Option<PartitionBuffer> {
         let (log, number) = (partition.log.get() as usize, partition.partition.get() as usize);
         if self.logs.len() <= log {
             self.logs.resize_with(log + 1, Vec::new);
@@ -335,10 +336,10 @@ impl Readers {
     }
 
     fn touch(&mut self, partition: PartitionId) {
-        let Some(reader) = self.get_mut(partition) else { return };
-        let becomes_ready = !reader.is_ready && reader.can_give();
-        reader.is_ready |= becomes_ready;
-        if !std::mem::replace(&mut reader.touched, true) {
+        let Some(buffer) = self.get_mut(partition) else { return };
+        let becomes_ready = !buffer.is_ready && buffer.has_chunk();
+        buffer.is_ready |= becomes_ready;
+        if !std::mem::replace(&mut buffer.touched, true) {
             self.touched.push(partition);
         }
         if becomes_ready {
@@ -347,54 +348,54 @@ impl Readers {
     }
 }
 
-impl Reader {
+impl PartitionBuffer {
     const fn is_spent(&self) -> bool {
-        self.window.minus(self.given).is_spent()
+        self.window.minus(self.used).is_spent()
     }
 
-    fn can_give(&self) -> bool {
-        if self.reserve.is_empty() { self.next > self.told } else { !self.is_spent() }
+    fn has_chunk(&self) -> bool {
+        if self.records.is_empty() { self.next > self.delivered } else { !self.is_spent() }
     }
 
-    fn give(&mut self, capacity_max: usize) -> Chunk {
+    fn next_chunk(&mut self, capacity_max: usize) -> Chunk {
         self.is_ready = false;
-        let records = self.open_reserve(capacity_max);
-        self.has_exceeded |= self.given.bytes > self.window.bytes;
+        let records = self.take_window(capacity_max);
+        self.has_exceeded |= self.used.bytes > self.window.bytes;
         // A gap may follow the last record.
-        self.told = match self.reserve.front() {
+        self.delivered = match self.records.front() {
             None => self.next,
-            Some(_) => records.last().map_or(self.told, |last| last.offset.after()),
+            Some(_) => records.last().map_or(self.delivered, |last| last.offset.after()),
         };
-        Chunk { partition: self.claim.partition.partition, records, next: self.told }
+        Chunk { partition: self.claim.partition.partition, records, next: self.delivered }
     }
 
     /// Takes as many records as the window allows; at least one unless it is spent.
-    fn open_reserve(&mut self, capacity_max: usize) -> Vec<Stored> {
-        let (all, room) = (self.held(), self.window.minus(self.given));
+    fn take_window(&mut self, capacity_max: usize) -> Vec<Stored> {
+        let (all, room) = (self.held(), self.window.minus(self.used));
         if all.records <= room.records && all.bytes <= room.bytes {
-            self.given = self.given.plus(all);
-            self.reserve_bytes = 0;
+            self.used = self.used.plus(all);
+            self.bytes = 0;
             // The next chunk will probably be no larger.
-            let next = VecDeque::with_capacity(self.reserve.len().min(capacity_max));
-            return std::mem::replace(&mut self.reserve, next).into();
+            let next = VecDeque::with_capacity(self.records.len().min(capacity_max));
+            return std::mem::replace(&mut self.records, next).into();
         }
         let mut records = Vec::new();
         while !self.is_spent()
-            && let Some(record) = self.reserve.pop_front()
+            && let Some(record) = self.records.pop_front()
         {
             let bytes = record.record.size_bytes() as u64;
-            self.reserve_bytes -= bytes;
-            self.given = self.given.plus(Budget::new(1, bytes));
+            self.bytes -= bytes;
+            self.used = self.used.plus(Budget::new(1, bytes));
             records.push(record);
         }
         records
     }
 
     fn held(&self) -> Budget {
-        Budget::new(self.reserve.len() as u64, self.reserve_bytes)
+        Budget::new(self.records.len() as u64, self.bytes)
     }
 
-    fn pause_or_resume(&mut self, limits: Limits, now: Instant) -> Option<Step> {
+    fn pause_or_resume(&mut self, limits: Limits, now: Instant) -> Option<FlowControl> {
         let held = self.held();
         // A paused partition resumes at half of what paused it.
         let parts = if self.paused { 2 } else { 1 };
@@ -403,8 +404,8 @@ impl Reader {
             && limits.low_share.is_some_and(|share| reaches(with_next, divide(share, parts)));
         self.is_slow &= held.records > 0 || lacks_room;
         let since = self.full_since.take().unwrap_or(now);
-        if !self.is_slow && (lacks_room || reaches(held, RESERVE)) {
-            if limits.may_wait && !self.paused && now < since + PATIENCE {
+        if !self.is_slow && (lacks_room || reaches(held, BUFFER)) {
+            if limits.may_wait && !self.paused && now < since + FULL_WAIT {
                 self.full_since = Some(since);
                 return None;
             }
@@ -417,8 +418,8 @@ impl Reader {
         };
         let pauses = !is_fetched || lacks_room || reaches(held, divide(limits.share, parts));
         match (std::mem::replace(&mut self.paused, pauses), pauses) {
-            (false, true) => Some(Step::Pause(self.claim.partition)),
-            (true, false) => Some(Step::Resume(self.claim.partition)),
+            (false, true) => Some(FlowControl::Pause(self.claim.partition)),
+            (true, false) => Some(FlowControl::Resume(self.claim.partition)),
             _ => None,
         }
     }

@@ -9,20 +9,20 @@ use rdkafka::error::KafkaResult;
 
 use super::client::config;
 use crate::config::KafkaOptions;
-use crate::native::{Consumer, Kind};
+use crate::native::{Consumer, EventKind};
 use crate::support::time_left;
 
 /// A topic name and partition number.
-pub(crate) type Place = (String, i32);
+pub(crate) type TopicPartition = (String, i32);
 
 /// The leader epoch of the record at each offset. Records that are gone or time out are left out.
 ///
 /// If a record still has the same leader epoch, the log is unchanged up to that offset.
-pub(crate) fn writers(
+pub(crate) fn leader_epochs(
     options: &KafkaOptions,
-    mut records: HashMap<Place, Offset>,
+    mut records: HashMap<TopicPartition, Offset>,
     within: Duration,
-) -> KafkaResult<HashMap<Place, i32>> {
+) -> KafkaResult<HashMap<TopicPartition, i32>> {
     let few = [("fetch.wait.max.ms", "10"), ("queued.min.messages", "1")];
     let consumer = Consumer::new(&config(options, &few))?;
     let queue = consumer.queue();
@@ -39,15 +39,15 @@ pub(crate) fn writers(
         };
         // A partition's first event is either the record or shows that it is gone.
         match event.kind() {
-            Kind::Message(message) => {
-                let place = (message.topic().to_owned(), message.partition());
+            EventKind::Message(message) => {
+                let location = (message.topic().to_owned(), message.partition());
                 let offset = Offset::new(message.offset().unsigned_abs());
-                if records.remove(&place) == Some(offset) {
-                    found.insert(place, message.writer());
+                if records.remove(&location) == Some(offset) {
+                    found.insert(location, message.leader_epoch());
                 }
             }
-            Kind::End(place) | Kind::Failed { place: Some(place), .. } => {
-                records.remove(&(place.topic, place.partition));
+            EventKind::End(location) | EventKind::Failed { location: Some(location), .. } => {
+                records.remove(&(location.topic, location.partition));
             }
             _ => {}
         }

@@ -6,7 +6,7 @@ use procession_core::{Budget, Chunk, Offset, Partition, Stored, Want};
 
 /// The result of a read in progress.
 #[derive(Debug)]
-pub(super) struct Harvest {
+pub(super) struct ReadBatch {
     rows: Vec<Row>,
     /// The rows that take more records, by partition.
     open: HashMap<Partition, usize>,
@@ -25,7 +25,7 @@ struct Row {
     chunk: Chunk,
 }
 
-impl Harvest {
+impl ReadBatch {
     /// Each want must begin below the end offset that it is paired with.
     pub(super) fn new(wants: impl IntoIterator<Item = (Want, Offset)>, max: Budget) -> Self {
         let rows = wants.into_iter().map(|(want, end)| {
@@ -109,13 +109,13 @@ mod tests {
         Stored { offset: Offset::new(offset), sequence: None, log_time, routing, record }
     }
 
-    fn harvest(max: Budget, whole: Budget, end: u64) -> Harvest {
+    fn batch(max: Budget, whole: Budget, end: u64) -> ReadBatch {
         let want = Want { partition: P, from: Offset::new(5), max };
-        Harvest::new([(want, Offset::new(end))], whole)
+        ReadBatch::new([(want, Offset::new(end))], whole)
     }
 
-    fn offsets(harvest: Harvest) -> (Vec<u64>, u64) {
-        let [chunk] = &harvest.into_chunks()[..] else { return (Vec::new(), 0) };
+    fn offsets(batch: ReadBatch) -> (Vec<u64>, u64) {
+        let [chunk] = &batch.into_chunks()[..] else { return (Vec::new(), 0) };
         (chunk.records.iter().map(|r| r.offset.get()).collect(), chunk.next.get())
     }
 
@@ -128,30 +128,30 @@ mod tests {
             (Budget::ZERO, 1),
         ] {
             for (own, whole) in [(budget, ALL), (ALL, budget)] {
-                let mut harvest = harvest(own, whole, 100);
-                (5..20).for_each(|offset| harvest.offer(P, stored(offset)));
-                assert!(harvest.is_done());
-                assert_eq!(offsets(harvest), ((5..5 + taken).collect(), 5 + taken));
+                let mut batch = batch(own, whole, 100);
+                (5..20).for_each(|offset| batch.offer(P, stored(offset)));
+                assert!(batch.is_done());
+                assert_eq!(offsets(batch), ((5..5 + taken).collect(), 5 + taken));
             }
         }
     }
 
     #[test]
     fn the_last_record_before_the_end_ends_the_read() {
-        let mut harvest = harvest(ALL, ALL, 8);
-        harvest.offer(P, stored(5));
-        assert!(!harvest.is_done() && harvest.has_records());
-        harvest.offer(P, stored(7));
-        assert!(harvest.is_done());
-        assert_eq!(offsets(harvest), (vec![5, 7], 8));
+        let mut batch = batch(ALL, ALL, 8);
+        batch.offer(P, stored(5));
+        assert!(!batch.is_done() && batch.has_records());
+        batch.offer(P, stored(7));
+        assert!(batch.is_done());
+        assert_eq!(offsets(batch), (vec![5, 7], 8));
     }
 
     #[test]
     fn a_gap_up_to_the_end_is_passed() {
-        let mut harvest = harvest(ALL, ALL, 8);
-        harvest.ended(P, Offset::new(8));
-        assert!(harvest.is_done() && !harvest.has_records());
-        let chunks = harvest.into_chunks();
+        let mut batch = batch(ALL, ALL, 8);
+        batch.ended(P, Offset::new(8));
+        assert!(batch.is_done() && !batch.has_records());
+        let chunks = batch.into_chunks();
         assert_eq!((chunks[0].records.len(), chunks[0].next), (0, Offset::new(8)));
     }
 
@@ -162,13 +162,13 @@ mod tests {
             (want, Offset::new(50))
         };
         let other = Partition::new(0);
-        let mut harvest = Harvest::new([want(P, 1), want(other, 2)], ALL);
-        harvest.offer(P, stored(0));
-        assert!(!harvest.is_open(P) && harvest.is_open(other) && !harvest.is_done());
-        harvest.offer(P, stored(1));
-        harvest.offer(other, stored(0));
-        harvest.offer(other, stored(1));
-        assert!(harvest.is_done());
-        assert_eq!(harvest.into_chunks().iter().map(|c| c.records.len()).sum::<usize>(), 3);
+        let mut batch = ReadBatch::new([want(P, 1), want(other, 2)], ALL);
+        batch.offer(P, stored(0));
+        assert!(!batch.is_open(P) && batch.is_open(other) && !batch.is_done());
+        batch.offer(P, stored(1));
+        batch.offer(other, stored(0));
+        batch.offer(other, stored(1));
+        assert!(batch.is_done());
+        assert_eq!(batch.into_chunks().iter().map(|c| c.records.len()).sum::<usize>(), 3);
     }
 }

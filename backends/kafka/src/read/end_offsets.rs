@@ -12,7 +12,7 @@ use crate::support::lock;
 
 /// Updated by reads, which query ends, and by the watch thread, which sees them advance.
 #[derive(Debug)]
-pub(crate) struct Horizon(Mutex<State>);
+pub(crate) struct EndOffsets(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -28,7 +28,7 @@ struct State {
     closed: bool,
 }
 
-impl Horizon {
+impl EndOffsets {
     /// All ends start at zero, so the first query of a non-empty partition counts as a change.
     pub(crate) fn new(partitions: usize) -> Self {
         Self(Mutex::new(State {
@@ -43,7 +43,7 @@ impl Horizon {
     }
 
     /// Partitions were added.
-    pub(crate) fn widen(&self, partitions: usize) {
+    pub(crate) fn add_partitions(&self, partitions: usize) {
         let mut state = lock(&self.0);
         let count = state.ends.len().max(partitions);
         state.ends.resize(count, Offset::ZERO);
@@ -58,7 +58,7 @@ impl Horizon {
     }
 
     /// Everything below `end` can be read.
-    pub(super) fn raise(&self, partition: Partition, end: Offset) {
+    pub(super) fn advance(&self, partition: Partition, end: Offset) {
         let mut state = lock(&self.0);
         let Some(known) = state.ends.get_mut(partition.get() as usize) else { return };
         if end <= *known {
@@ -86,12 +86,12 @@ impl Horizon {
     }
 
     /// Marks the watch thread as running, and returns whether the caller must spawn it.
-    pub(super) fn must_be_watched(&self) -> bool {
+    pub(super) fn start_watching(&self) -> bool {
         !std::mem::replace(&mut lock(&self.0).watched, true)
     }
 
     /// Marks the watch thread as stopped and returns `true`, unless there are waiters.
-    pub(super) fn may_be_left(&self) -> bool {
+    pub(super) fn stop_watching(&self) -> bool {
         let mut state = lock(&self.0);
         state.watched = !state.waiting.is_empty();
         !state.watched
@@ -108,12 +108,12 @@ impl Horizon {
 
     /// Resolves when the version is above `seen`.
     pub(super) const fn changed(&self, seen: Version) -> Changed<'_> {
-        Changed { horizon: self, seen, id: None }
+        Changed { end_offsets: self, seen, id: None }
     }
 }
 
 pub(super) struct Changed<'a> {
-    horizon: &'a Horizon,
+    end_offsets: &'a EndOffsets,
     seen: Version,
     id: Option<u64>,
 }
@@ -122,9 +122,9 @@ impl Future for Changed<'_> {
     type Output = Result<Version, Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let horizon = self.horizon;
+        let end_offsets = self.end_offsets;
         // Check and register under one lock, so that no change is missed.
-        let mut state = lock(&horizon.0);
+        let mut state = lock(&end_offsets.0);
         if state.version > self.seen.0 {
             return Poll::Ready(Ok(Version(state.version)));
         }
@@ -144,7 +144,7 @@ impl Future for Changed<'_> {
 impl Drop for Changed<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            lock(&self.horizon.0).waiting.remove(&id);
+            lock(&self.end_offsets.0).waiting.remove(&id);
         }
     }
 }

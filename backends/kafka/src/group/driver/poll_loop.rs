@@ -9,9 +9,9 @@
 //! a future that it polls between events.
 
 mod claims;
-mod group;
-mod looks;
-mod trouble;
+mod failures;
+mod lookups;
+mod rebalance;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -24,16 +24,18 @@ use futures::channel::oneshot;
 use futures::task::waker_ref;
 use procession_core::{Claim, Event, Inlet, Offset, OutOfRange, PartitionId};
 use rdkafka::error::RDKafkaErrorCode as Code;
-use rdkafka::{Offset as Start, TopicPartitionList};
+use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
+use super::consumer_task::ConsumerTask;
 use super::handoff::Handoff;
-use super::home::Home;
-use super::intake::Intake;
-use super::join::Joining;
+use super::intake::RecordIntake;
+use super::join::JoinConfig;
 use crate::config::KafkaOptions;
-use crate::group::commands::{Desk, Orders, Sight};
-use crate::group::state::{Idle, Ledger, Missing, Pulse, Readers, Standing, Step};
-use crate::native::{Feed, GroupClient, Kind, Place};
+use crate::group::commands::{Commands, LookupResult, Mailbox};
+use crate::group::state::{
+    AssignmentState, CommitTracker, FetchBuffers, FlowControl, Idle, MissingTopics, SessionLease,
+};
+use crate::native::{EventKind, Feed, GroupClient, PartitionOffset};
 use crate::support::errors::from_code;
 use crate::support::{clock, number, partition_id, time_left};
 
@@ -42,52 +44,52 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long leaving waits for a pending join: two default heartbeat intervals, since the other
 /// members learn of the rebalance with their next heartbeat.
-const ANSWER_WITHIN: Duration = Duration::from_secs(6);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 
-pub(crate) struct Owner {
+pub(crate) struct PollLoop {
     /// Declared first, so that it is dropped before the client.
     feed: Feed,
     client: Arc<GroupClient>,
     /// Lookup threads. Their requests time out within seconds.
-    looks: Vec<JoinHandle<()>>,
-    desk: Arc<Desk>,
+    lookups: Vec<JoinHandle<()>>,
+    mailbox: Arc<Mailbox>,
     inlet: Arc<dyn Inlet>,
-    home: Home,
-    joining: Joining,
+    task: ConsumerTask,
+    join_config: JoinConfig,
     out_of_range: OutOfRange,
     drain_within: Duration,
     idle: Idle,
-    standing: Standing,
-    readers: Readers,
-    intake: Intake,
-    steps: Vec<Step>,
+    assignment: AssignmentState,
+    buffers: FetchBuffers,
+    intake: RecordIntake,
+    flow_control: Vec<FlowControl>,
     /// Partitions that were resumed, and whose fetchers may be asleep.
     resumed: BTreeSet<PartitionId>,
     /// A request that wakes fetchers is in flight.
     is_waking: bool,
-    ledger: Ledger,
+    tracker: CommitTracker,
     /// Partitions that librdkafka reported as out of range, and when to check their watermarks.
     stalled: Vec<(Instant, PartitionId)>,
-    missing: Missing,
+    missing: MissingTopics,
     check_ids_at: Instant,
     handoff: Option<Handoff>,
     /// Lost partitions that are still assigned in librdkafka, with their positions.
-    forgotten: Vec<(PartitionId, Offset)>,
-    pulse: Pulse,
+    pending_unassign: Vec<(PartitionId, Offset)>,
+    lease: SessionLease,
     /// `Event::Waits` has been sent for the expired lease.
-    waits: bool,
+    reported_waiting: bool,
     leave: Option<oneshot::Sender<()>>,
 }
 
 /// The settings of a [`PollLoop`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Manner {
+pub(crate) struct LoopConfig {
     out_of_range: OutOfRange,
     session: Duration,
     drain_within: Duration,
 }
 
-impl Manner {
+impl LoopConfig {
     pub(crate) fn new(options: &KafkaOptions, out_of_range: OutOfRange) -> Self {
         let poll_interval = options.settings.millis("max.poll.interval.ms", 300_000);
         let drain_within = DRAIN_WITHIN.min(poll_interval / 3);
@@ -97,10 +99,10 @@ impl Manner {
 
 /// Leaves the group, which blocks on the coordinator. Also runs after a panic, which can come from
 /// an executor because records are delivered on this thread.
-impl Drop for Owner {
+impl Drop for PollLoop {
     fn drop(&mut self) {
         // Pending callers see a closed reply channel.
-        drop(self.desk.close());
+        drop(self.mailbox.close());
         // librdkafka does not leave while a revocation is unanswered.
         if thread::panicking() {
             // An error cannot be handled while unwinding.
@@ -109,91 +111,91 @@ impl Drop for Owner {
                 false => self.client.unassign(),
             };
         } else {
-            let acts = self.standing.handed_over();
-            self.act(acts);
+            let actions = self.assignment.handed_over();
+            self.perform(actions);
         }
-        for look in self.looks.drain(..) {
+        for lookup in self.lookups.drain(..) {
             // A thread that panicked has also released the client.
-            let _ = look.join();
+            let _ = lookup.join();
         }
     }
 }
 
-impl Owner {
+impl PollLoop {
     pub(crate) fn new(
         client: GroupClient,
         feed: Feed,
-        joining: Joining,
-        (inlet, home): (Arc<dyn Inlet>, Home),
-        desk: Arc<Desk>,
-        manner: Manner,
+        join_config: JoinConfig,
+        (inlet, task): (Arc<dyn Inlet>, ConsumerTask),
+        mailbox: Arc<Mailbox>,
+        config: LoopConfig,
     ) -> Self {
-        let protocol = joining.options.protocol;
+        let protocol = join_config.options.protocol;
         Self {
             feed,
             client: Arc::new(client),
-            looks: Vec::new(),
-            desk,
+            lookups: Vec::new(),
+            mailbox,
             inlet,
-            home,
-            joining,
-            out_of_range: manner.out_of_range,
-            drain_within: manner.drain_within,
-            idle: Idle::joining(Instant::now()),
-            standing: Standing::new(protocol),
-            readers: Readers::default(),
-            intake: Intake::new(),
-            steps: Vec::new(),
+            task,
+            join_config,
+            out_of_range: config.out_of_range,
+            drain_within: config.drain_within,
+            idle: Idle::join_config(Instant::now()),
+            assignment: AssignmentState::new(protocol),
+            buffers: FetchBuffers::default(),
+            intake: RecordIntake::new(),
+            flow_control: Vec::new(),
             resumed: BTreeSet::new(),
             is_waking: false,
-            ledger: Ledger::default(),
+            tracker: CommitTracker::default(),
             stalled: Vec::new(),
-            missing: Missing::default(),
-            check_ids_at: Instant::now() + looks::CHECK_IDS_EVERY,
+            missing: MissingTopics::default(),
+            check_ids_at: Instant::now() + lookups::CHECK_IDS_EVERY,
             handoff: None,
-            forgotten: Vec::new(),
-            pulse: Pulse::new(manner.session, clock::now()),
-            waits: false,
+            pending_unassign: Vec::new(),
+            lease: SessionLease::new(config.session, clock::now()),
+            reported_waiting: false,
             leave: None,
         }
     }
 
     /// Runs until the member leaves, then closes the client.
     pub(crate) fn run(mut self) {
-        while self.round().is_continue() {}
+        while self.iterate().is_continue() {}
     }
 
     /// One iteration: handles commands and timers, then waits for events. Breaks to leave the
     /// group.
-    fn round(&mut self) -> ControlFlow<()> {
-        self.look_around();
-        self.follow_orders();
+    fn iterate(&mut self) -> ControlFlow<()> {
+        self.update_lease();
+        self.handle_commands();
         if self.leave.is_some() {
-            self.await_answer();
+            self.await_join();
             return ControlFlow::Break(());
         }
         // Deliver before blocking: a command may have made room for buffered records.
-        self.hand_on();
-        self.go_on_with_handoff();
+        self.deliver();
+        self.poll_handoff();
         self.replace_client();
-        self.go_on_with_stalled();
-        self.go_on_with_missing();
-        self.look_for_recreated(Instant::now());
+        self.poll_stalled();
+        self.poll_missing();
+        self.check_topic_ids(Instant::now());
         self.claim();
         self.serve_events();
         ControlFlow::Continue(())
     }
 
-    fn look_around(&mut self) {
+    fn update_lease(&mut self) {
         // If the lease expired since the last iteration, waiting turns need `Event::Live`.
-        let was_live = self.desk.is_live();
-        self.pulse.beat(clock::now(), self.ledger.last_sent());
-        self.desk.set_live_until(self.pulse.live_until());
-        let is_live = self.desk.is_live();
+        let was_live = self.mailbox.is_live();
+        self.lease.tick(clock::now(), self.tracker.last_sent());
+        self.mailbox.set_live_until(self.lease.live_until());
+        let is_live = self.mailbox.is_live();
         if is_live && !was_live {
             self.inlet.event(Event::Live);
         }
-        if !is_live && !self.waits {
+        if !is_live && !self.reported_waiting {
             self.inlet.event(Event::Waits(
                 "no commit has succeeded for half of `session.timeout.ms`: the brokers are \
                  unreachable, a rebalance is waiting for a killed member, or this process was \
@@ -202,30 +204,31 @@ impl Owner {
                     .to_owned(),
             ));
         }
-        self.waits = !is_live;
-        if self.ledger.is_waiting() {
-            self.ledger.expire(Instant::now());
+        self.reported_waiting = !is_live;
+        if self.tracker.is_waiting() {
+            self.tracker.expire(Instant::now());
         }
-        if let Some(news) = self.idle.news(Instant::now(), self.pulse.session(), self.drain_within)
+        if let Some(event) =
+            self.idle.event(Instant::now(), self.lease.session(), self.drain_within)
         {
-            self.inlet.event(news);
+            self.inlet.event(event);
         }
     }
 
     /// Waits for a pending JoinGroup before leaving. It blocks the coordinator connection, so
     /// LeaveGroup would not arrive, and this member would be assigned partitions for a whole
     /// session.
-    fn await_answer(&mut self) {
-        let deadline = Instant::now() + ANSWER_WITHIN.min(self.pulse.session() / 8);
-        self.standing.leave();
-        while self.standing.is_joining() {
+    fn await_join(&mut self) {
+        let deadline = Instant::now() + JOIN_TIMEOUT.min(self.lease.session() / 8);
+        self.assignment.leave();
+        while self.assignment.is_joining() {
             let left = time_left(deadline);
             if left.is_zero() {
                 return;
             }
             match self.feed.next(left, 1) {
-                Some(Kind::Assign(places)) => self.given(&places),
-                Some(Kind::Revoke(places)) => self.taken(&places),
+                Some(EventKind::Assign(partitions)) => self.on_assign(&partitions),
+                Some(EventKind::Revoke(partitions)) => self.on_revoke(&partitions),
                 Some(_) | None => {}
             }
         }
@@ -235,48 +238,50 @@ impl Owner {
     fn wait(&self) -> Duration {
         let now = Instant::now();
         let handoff = self.handoff.as_ref().map(Handoff::deadline);
-        let looks = self.stalled_at().into_iter().chain(self.missing.ask_at());
-        let looks = looks.filter(|_| handoff.is_none());
-        let next = handoff.into_iter().chain(self.ledger.claims_at()).chain(looks);
-        let next = next.chain(self.readers.resumes_at()).min();
+        let lookups = self.stalled_at().into_iter().chain(self.missing.request_at());
+        let lookups = lookups.filter(|_| handoff.is_none());
+        let next = handoff.into_iter().chain(self.tracker.claims_at()).chain(lookups);
+        let next = next.chain(self.buffers.resumes_at()).min();
         let left = next.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
-        left.min(self.pulse.wait_max())
+        left.min(self.lease.wait_max())
     }
 
-    // ---- Orders ----------------------------------------------------------------------------
+    // ---- Commands --------------------------------------------------------------------------
 
-    fn follow_orders(&mut self) {
+    fn handle_commands(&mut self) {
         debug_assert!(
             !self.feed.holds_records(),
             "a restarted partition would receive stale records"
         );
-        let Orders { starts, windows, claims, commits, found, leave, .. } = self.desk.take();
+        let Commands { starts, windows, claims, commits, lookups, leave, .. } = self.mailbox.take();
         let now = Instant::now();
         if !starts.is_empty() {
             self.start(starts);
         }
         for (claim, window) in windows {
-            self.readers.credit(claim, window);
+            self.buffers.credit(claim, window);
         }
-        for ask in claims {
-            if self.standing.ours().contains(&ask.partition) {
-                self.ledger.ask(ask, now);
+        for request in claims {
+            if self.assignment.owned().contains(&request.partition) {
+                self.tracker.request_claim(request, now);
             } else {
-                ask.refuse_revoked();
+                request.refuse_revoked();
             }
         }
-        for sight in found {
-            match sight {
-                Sight::Committed(id, found) => self.found(id, found),
-                Sight::Bounds(position, bounds) => self.out_of_range(position, bounds),
-                Sight::Topics(known) => self.topics_seen(known),
-                Sight::Woken => self.is_waking = false,
-                Sight::Recreated(topic) => self.recreated(&topic),
+        for result in lookups {
+            match result {
+                LookupResult::Committed(id, found) => self.on_fetched(id, found),
+                LookupResult::Watermarks(position, watermarks) => {
+                    self.out_of_range(position, watermarks);
+                }
+                LookupResult::Topics(known) => self.on_topics(known),
+                LookupResult::Woken => self.is_waking = false,
+                LookupResult::Recreated(topic) => self.recreated(&topic),
             }
         }
         for commit in commits {
-            if let Some((id, lines)) = self.ledger.commit(commit, now) {
-                self.send(id, lines);
+            if let Some((id, entries)) = self.tracker.commit(commit, now) {
+                self.send(id, entries);
             }
         }
         self.leave = leave;
@@ -290,17 +295,17 @@ impl Owner {
         }
         let mut fresh = TopicPartitionList::new();
         for (claim, from) in starts {
-            let is_read = self.readers.position(claim.partition).is_some();
+            let is_read = self.buffers.position(claim.partition).is_some();
             // The partition may have been revoked since the command was sent.
-            let is_ours = self.standing.ours().contains(&claim.partition);
-            if !is_ours || !self.readers.start(claim, from) {
+            let is_ours = self.assignment.owned().contains(&claim.partition);
+            if !is_ours || !self.buffers.start(claim, from) {
                 continue;
             }
             // An earlier claim's start can arrive after the partition was reassigned here. Do not
             // restart during a handoff: librdkafka would take the unassign as the answer to the
             // revocation.
             if is_read && self.handoff.is_none() {
-                let result = self.read_anew(claim.partition, from);
+                let result = self.restart_fetcher(claim.partition, from);
                 self.check("start fetching", result);
             } else {
                 self.add(&mut fresh, claim.partition, from);
@@ -321,7 +326,7 @@ impl Owner {
             return self.client.incremental_assign(fresh);
         }
         let mut all = TopicPartitionList::new();
-        for (partition, position) in self.readers.positions() {
+        for (partition, position) in self.buffers.positions() {
             self.add(&mut all, partition, position);
         }
         self.client.assign(&all)
@@ -330,48 +335,52 @@ impl Owner {
     // ---- Events ----------------------------------------------------------------------------
 
     fn serve_events(&mut self) {
-        if let Some(until) = self.readers.full_until() {
-            return self.desk.wait_until(until);
+        if let Some(until) = self.buffers.full_until() {
+            return self.mailbox.wait_until(until);
         }
         let (mut wait, mut served) = (self.wait(), 0);
         // Empty the feed before returning. A partition may restart at a lower offset before the
         // next call, and leftover records would then look new.
         loop {
-            let left = self.readers.batch_max().saturating_sub(served);
+            let left = self.buffers.batch_max().saturating_sub(served);
             if left == 0 && !self.feed.holds_records() {
                 return;
             }
             let Some(kind) = self.feed.next(wait, left) else { return };
             (wait, served) = (Duration::ZERO, served + 1);
             match kind {
-                Kind::Message(message) => {
-                    self.intake.take(message, &self.joining.topics, &mut self.readers);
+                EventKind::Message(message) => {
+                    self.intake.take(message, &self.join_config.topics, &mut self.buffers);
                 }
-                Kind::End(place) => {
+                EventKind::End(location) => {
                     if let (Some(partition), Ok(next)) =
-                        (self.partition(&place), u64::try_from(place.offset))
+                        (self.partition(&location), u64::try_from(location.offset))
                     {
-                        self.readers.pass(partition, Offset::new(next));
+                        self.buffers.advance(partition, Offset::new(next));
                     }
                 }
-                Kind::Assign(places) => return self.given(&places),
-                Kind::Revoke(places) => return self.taken(&places),
-                Kind::Committed(id, partitions, result) => self.answered(id, &partitions, result),
-                Kind::Failed { code, reason, place } => self.failed(code, &reason, place.as_ref()),
-                Kind::Other => {}
+                EventKind::Assign(partitions) => return self.on_assign(&partitions),
+                EventKind::Revoke(partitions) => return self.on_revoke(&partitions),
+                EventKind::Committed(id, partitions, result) => {
+                    self.on_committed(id, &partitions, result);
+                }
+                EventKind::Failed { code, reason, location } => {
+                    self.on_error(code, &reason, location.as_ref());
+                }
+                EventKind::Other => {}
             }
         }
     }
 
-    fn hand_on(&mut self) {
-        let waker = waker_ref(&self.desk);
+    fn deliver(&mut self) {
+        let waker = waker_ref(&self.mailbox);
         let accepts = || self.inlet.poll_ready(&mut Context::from_waker(&waker)).is_ready();
-        while let Some((claim, chunk)) = self.readers.give(accepts) {
+        while let Some((claim, chunk)) = self.buffers.next_chunk(accepts) {
             self.inlet.event(Event::Records(claim, chunk));
         }
-        self.desk.set_buffered_bytes(self.readers.held_bytes());
-        self.readers.steps(Instant::now(), &mut self.steps);
-        if !self.steps.is_empty() {
+        self.mailbox.set_buffered_bytes(self.buffers.held_bytes());
+        self.buffers.flow_control(Instant::now(), &mut self.flow_control);
+        if !self.flow_control.is_empty() {
             self.pause_and_resume();
         }
         if !self.is_waking && !self.resumed.is_empty() {
@@ -381,10 +390,10 @@ impl Owner {
 
     fn pause_and_resume(&mut self) {
         let (mut pause, mut resume) = (TopicPartitionList::new(), TopicPartitionList::new());
-        for step in std::mem::take(&mut self.steps) {
+        for step in std::mem::take(&mut self.flow_control) {
             let (list, partition) = match step {
-                Step::Pause(partition) => (&mut pause, partition),
-                Step::Resume(partition) => {
+                FlowControl::Pause(partition) => (&mut pause, partition),
+                FlowControl::Resume(partition) => {
                     self.resumed.insert(partition);
                     (&mut resume, partition)
                 }
@@ -396,9 +405,9 @@ impl Owner {
     }
 
     /// Ends the run if librdkafka refused a call, which would otherwise silently stall a partition.
-    fn check(&self, doing: &str, result: Result<(), Code>) {
+    fn check(&self, operation: &str, result: Result<(), Code>) {
         if let Err(code) = result {
-            let operation = format!("{doing} for subscription \"{}\"", self.joining.group);
+            let operation = format!("{operation} for subscription \"{}\"", self.join_config.group);
             self.inlet.event(Event::Failed(from_code(operation, code)));
         }
     }
@@ -406,25 +415,25 @@ impl Owner {
     // ---- Names -----------------------------------------------------------------------------
 
     fn topic(&self, partition: PartitionId) -> &str {
-        &self.joining.topics[partition.log.get() as usize]
+        &self.join_config.topics[partition.log.get() as usize]
     }
 
     fn log_of(&self, topic: &str) -> Option<usize> {
-        self.joining.topics.iter().position(|known| known == topic)
+        self.join_config.topics.iter().position(|known| known == topic)
     }
 
-    fn partition(&self, place: &Place) -> Option<PartitionId> {
-        Some(partition_id(self.log_of(&place.topic)?, place.partition))
+    fn partition(&self, location: &PartitionOffset) -> Option<PartitionId> {
+        Some(partition_id(self.log_of(&location.topic)?, location.partition))
     }
 
-    fn partitions(&self, places: &[Place]) -> Vec<PartitionId> {
-        places.iter().filter_map(|place| self.partition(place)).collect()
+    fn partitions(&self, partitions: &[PartitionOffset]) -> Vec<PartitionId> {
+        partitions.iter().filter_map(|location| self.partition(location)).collect()
     }
 
     fn add(&self, list: &mut TopicPartitionList, partition: PartitionId, offset: Offset) {
         let mut element = list.add_partition(self.topic(partition), number(partition));
         // The offset came from Kafka, so it is valid.
-        let _ = element.set_offset(Start::Offset(offset.get().cast_signed()));
+        let _ = element.set_offset(KafkaOffset::Offset(offset.get().cast_signed()));
     }
 
     fn one(&self, partition: PartitionId) -> TopicPartitionList {

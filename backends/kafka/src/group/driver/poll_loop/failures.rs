@@ -7,18 +7,23 @@ use procession_core::{Claim, Error, ErrorKind, Event, Offset, OutOfRange, Partit
 use rdkafka::TopicPartitionList;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::Owner;
-use crate::group::driver::join::MADE_ANEW;
-use crate::native::Place;
-use crate::support::errors::{from_code, is_cut_off, kind_of};
-use crate::support::logging::passing;
+use super::PollLoop;
+use crate::group::driver::join::RECREATED_HINT;
+use crate::native::PartitionOffset;
+use crate::support::errors::{from_code, is_transient_auth_error, kind_of};
+use crate::support::logging::log_transient;
 
 /// The backoff after a failed watermark lookup.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const LOOKUP_BACKOFF: Duration = Duration::from_millis(200);
 
-impl Owner {
-    pub(super) fn failed(&mut self, code: Code, reason: &str, place: Option<&Place>) {
-        let partition = place.and_then(|place| self.partition(place));
+impl PollLoop {
+    pub(super) fn on_error(
+        &mut self,
+        code: Code,
+        reason: &str,
+        location: Option<&PartitionOffset>,
+    ) {
+        let partition = location.and_then(|location| self.partition(location));
         // `Code::Fatal` stands for an underlying error, which the client reports separately.
         let fatal = self.client.fatal_error();
         let code = fatal.filter(|_| code == Code::Fatal).unwrap_or(code);
@@ -26,16 +31,16 @@ impl Owner {
             (Code::AutoOffsetReset | Code::OffsetOutOfRange, Some(partition)) => {
                 // librdkafka reports the offset if it is out of range, and a negative one after
                 // truncation.
-                if place.is_some_and(|place| place.offset < 0) {
-                    return self.log_was_cut(partition, reason);
+                if location.is_some_and(|location| location.offset < 0) {
+                    return self.log_truncated(partition, reason);
                 }
                 self.stalled.push((Instant::now(), partition));
             }
             (_, Some(partition)) if is_unreadable(code) => {
                 // Later records may still arrive. Accepting them would let progress skip this
                 // batch.
-                self.readers.stop(partition);
-                let offset = place.and_then(|place| u64::try_from(place.offset).ok());
+                self.buffers.stop(partition);
+                let offset = location.and_then(|location| u64::try_from(location.offset).ok());
                 let error = self.error(kind_of(code), partition);
                 let error = error.at_offset(Offset::new(offset.unwrap_or_default()));
                 self.inlet.event(Event::Failed(error.with_hint(hint(code, reason))));
@@ -43,30 +48,32 @@ impl Owner {
             // Retry only if no partition of the topic is owned. Otherwise it may have been deleted
             // and recreated, which ends the run.
             (Code::UnknownTopicOrPartition, Some(PartitionId { log, .. }))
-                if !self.standing.ours().iter().any(|ours| ours.log == log) =>
+                if !self.assignment.owned().iter().any(|owned| owned.log == log) =>
             {
                 tracing::warn!(target: "subscribed topic not found; retrying: {code}: {reason}", "{code}: {reason}");
                 self.missing.add(log.get() as usize, Instant::now());
             }
-            _ if fatal.is_some() || ends_a_run(code) && !is_cut_off(code, reason) => {
+            _ if fatal.is_some()
+                || is_permanent(code) && !is_transient_auth_error(code, reason) =>
+            {
                 let error = match partition {
                     Some(partition) => self.error(kind_of(code), partition),
                     None => Error::new(
                         kind_of(code),
-                        format!("consume for subscription \"{}\"", self.joining.group),
+                        format!("consume for subscription \"{}\"", self.join_config.group),
                     ),
                 };
                 self.inlet.event(Event::Failed(error.with_hint(hint(code, reason))));
                 // The join was refused, so leaving need not wait for it.
-                self.standing.answered();
+                self.assignment.join_failed();
                 if fatal.is_some() {
                     // The client can no longer commit, and another member may own the partitions.
-                    let act = self.standing.lose_all();
-                    self.act([act]);
+                    let action = self.assignment.lose_all();
+                    self.perform([action]);
                 }
             }
             // librdkafka retries by itself.
-            _ => passing(Some(code), reason),
+            _ => log_transient(Some(code), reason),
         }
     }
 
@@ -77,8 +84,8 @@ impl Owner {
 
     /// Ends the run after truncation: new records may reuse consumed offsets, and reading on would
     /// skip them.
-    fn log_was_cut(&self, partition: PartitionId, reason: &str) {
-        let Some((_, from)) = self.readers.position(partition) else { return };
+    fn log_truncated(&self, partition: PartitionId, reason: &str) {
+        let Some((_, from)) = self.buffers.position(partition) else { return };
         let error =
             self.error(ErrorKind::NotYetWritten, partition).at_offset(from).with_hint(format!(
                 "the log was truncated by an unclean leader election, and new records may \
@@ -90,15 +97,15 @@ impl Owner {
 
     /// Looks up the watermarks of stalled partitions. Not during a handoff: librdkafka would take a
     /// restart as the answer to the revocation.
-    pub(super) fn go_on_with_stalled(&mut self) {
+    pub(super) fn poll_stalled(&mut self) {
         let now = Instant::now();
         if self.handoff.is_some() || self.stalled_at().is_none_or(|at| at > now) {
             return;
         }
         let due: Vec<_> = self.stalled.extract_if(.., |(at, _)| *at <= now).collect();
         for (_, partition) in due {
-            if !self.look_for_bounds(partition) {
-                self.stalled.push((now + LOOK_AGAIN_AFTER, partition));
+            if !self.request_watermarks(partition) {
+                self.stalled.push((now + LOOKUP_BACKOFF, partition));
             }
         }
     }
@@ -108,18 +115,19 @@ impl Owner {
     }
 
     /// Requests metadata for missing topics when that is due.
-    pub(super) fn go_on_with_missing(&mut self) {
+    pub(super) fn poll_missing(&mut self) {
         // A metadata refresh may start another rebalance.
-        if self.handoff.is_none() && self.missing.asks(Instant::now()) && !self.look_for_topics() {
-            self.topics_seen(None);
+        if self.handoff.is_none() && self.missing.take_due(Instant::now()) && !self.request_topics()
+        {
+            self.on_topics(None);
         }
     }
 
     /// Handles a metadata response, and ends the run if a topic stays missing.
-    pub(super) fn topics_seen(&mut self, known: Option<BTreeSet<String>>) {
-        let topics = &self.joining.topics;
+    pub(super) fn on_topics(&mut self, known: Option<BTreeSet<String>>) {
+        let topics = &self.join_config.topics;
         let knows = known.map(|known| move |topic: usize| known.contains(&topics[topic]));
-        if let Some(gone) = self.missing.answered(knows, Instant::now()) {
+        if let Some(gone) = self.missing.on_response(knows, Instant::now()) {
             let error =
                 Error::new(ErrorKind::NotFound, format!("consume topic \"{}\"", topics[gone]));
             let hint = "the topic does not exist on the brokers; create it and connect again";
@@ -129,27 +137,27 @@ impl Owner {
 
     pub(super) fn recreated(&self, topic: &str) {
         let error = Error::new(ErrorKind::NotFound, format!("consume topic \"{topic}\""));
-        self.inlet.event(Event::Failed(error.with_hint(MADE_ANEW)));
+        self.inlet.event(Event::Failed(error.with_hint(RECREATED_HINT)));
     }
 
     /// Applies the `out_of_range` policy to a stalled partition, given its watermarks.
     pub(super) fn out_of_range(
         &mut self,
         (claim, from): (Claim, Offset),
-        bounds: Result<(Offset, Offset), Code>,
+        watermarks: Result<(Offset, Offset), Code>,
     ) {
         let (partition, now) = (claim.partition, Instant::now());
         // A revocation is pending, and a restart would be taken as its answer.
         if self.handoff.is_some() || self.client.assignment_lost() {
-            return self.stalled.push((now + LOOK_AGAIN_AFTER, partition));
+            return self.stalled.push((now + LOOKUP_BACKOFF, partition));
         }
         // The watermarks apply to the position at the time of the request, not to the current one.
-        let position = self.readers.position(partition).filter(|(now, _)| *now == claim);
+        let position = self.buffers.position(partition).filter(|(now, _)| *now == claim);
         let Some((_, position)) = position else { return };
-        let (low, high) = match bounds {
-            Ok(bounds) => bounds,
-            Err(code) if self.ledger.may_pass(code, now) => {
-                return self.stalled.push((now + LOOK_AGAIN_AFTER, partition));
+        let (low, high) = match watermarks {
+            Ok(watermarks) => watermarks,
+            Err(code) if self.tracker.is_retryable(code, now) => {
+                return self.stalled.push((now + LOOKUP_BACKOFF, partition));
             }
             Err(code) => {
                 let error =
@@ -170,8 +178,8 @@ impl Owner {
                     ));
                 self.inlet.event(Event::Failed(error));
                 // Do not commit: progress of the old topic would apply to the new one.
-                let act = self.standing.lose(vec![partition]);
-                return self.act([act]);
+                let action = self.assignment.lose(vec![partition]);
+                return self.perform([action]);
             }
             OutOfRange::Earliest => low,
             OutOfRange::Latest => high,
@@ -185,14 +193,14 @@ impl Owner {
         };
         if to > position {
             self.inlet.event(Event::Skipped { claim, from: position, to });
-            self.readers.pass(partition, to);
+            self.buffers.advance(partition, to);
         }
-        let result = self.read_anew(partition, to);
+        let result = self.restart_fetcher(partition, to);
         self.check("restart fetching", result);
     }
 
     /// Restarts a partition's fetcher at `from`.
-    pub(super) fn read_anew(&self, partition: PartitionId, from: Offset) -> Result<(), Code> {
+    pub(super) fn restart_fetcher(&self, partition: PartitionId, from: Offset) -> Result<(), Code> {
         let mut list = TopicPartitionList::new();
         self.add(&mut list, partition, from);
         if self.client.is_incremental() {
@@ -203,7 +211,7 @@ impl Owner {
 }
 
 /// Whether an error is permanent.
-fn ends_a_run(code: Code) -> bool {
+fn is_permanent(code: Code) -> bool {
     matches!(kind_of(code), ErrorKind::NotFound | ErrorKind::Denied | ErrorKind::Config)
 }
 

@@ -16,35 +16,35 @@ use procession_core::PartitionId;
 /// partition leaders but not the coordinator would run forever, so failing commits also end the
 /// lease.
 #[derive(Debug)]
-pub(crate) struct Pulse {
+pub(crate) struct SessionLease {
     /// `session.timeout.ms`.
     session: Duration,
     last: Duration,
-    doubt: Option<Doubt>,
+    suspension: Option<Suspension>,
     /// When a commit last succeeded.
-    heard: Duration,
+    acknowledged: Duration,
     /// Owned partitions with an unacknowledged commit, and when it was first sent.
-    unheard: BTreeMap<PartitionId, Duration>,
+    pending: BTreeMap<PartitionId, Duration>,
     /// The earliest of those times, which every poll needs.
-    unheard_since: Option<Duration>,
+    pending_since: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Doubt {
+struct Suspension {
     until: Duration,
     /// The id of the last commit sent before the suspension.
     commit: usize,
 }
 
-impl Pulse {
+impl SessionLease {
     pub(crate) const fn new(session: Duration, now: Duration) -> Self {
         Self {
             session,
             last: now,
-            doubt: None,
-            heard: now,
-            unheard: BTreeMap::new(),
-            unheard_since: None,
+            suspension: None,
+            acknowledged: now,
+            pending: BTreeMap::new(),
+            pending_since: None,
         }
     }
 
@@ -53,53 +53,52 @@ impl Pulse {
     }
 
     /// Records an iteration of the poll loop. `commit` is the id of the latest request.
-    pub(crate) fn beat(&mut self, now: Duration, commit: usize) {
+    pub(crate) fn tick(&mut self, now: Duration, commit: usize) {
         if now.saturating_sub(self.last) >= self.session / 2 {
-            self.doubt = Some(Doubt { until: now + self.session, commit });
-        } else if self.doubt.is_some_and(|doubt| now >= doubt.until) {
-            self.doubt = None;
+            self.suspension = Some(Suspension { until: now + self.session, commit });
+        } else if self.suspension.is_some_and(|suspension| now >= suspension.until) {
+            self.suspension = None;
         }
         self.last = now;
     }
 
     /// A commit for this partition was sent. The consumer retries it while it owns the partition.
     pub(crate) fn sent(&mut self, partition: PartitionId, now: Duration) {
-        self.unheard.entry(partition).or_insert(now);
-        self.unheard_since.get_or_insert(now);
+        self.pending.entry(partition).or_insert(now);
+        self.pending_since.get_or_insert(now);
     }
 
     /// The commit with this id succeeded.
-    pub(crate) fn taken(&mut self, commit: usize, now: Duration) {
-        self.doubt = self.doubt.filter(|doubt| commit <= doubt.commit);
-        self.heard = now;
-        self.unheard.clear();
-        self.unheard_since = None;
+    pub(crate) fn committed(&mut self, commit: usize, now: Duration) {
+        self.suspension = self.suspension.filter(|suspension| commit <= suspension.commit);
+        self.acknowledged = now;
+        self.pending.clear();
+        self.pending_since = None;
     }
 
     /// The partition was lost, so its commit will not be retried.
     pub(crate) fn lost(&mut self, partition: PartitionId) {
-        self.unheard.remove(&partition);
-        self.unheard_since = self.unheard.values().min().copied();
+        self.pending.remove(&partition);
+        self.pending_since = self.pending.values().min().copied();
     }
 
     /// Until when turns may start without another renewal.
     pub(crate) fn live_until(&self) -> Duration {
-        if self.doubt.is_some() {
+        if self.suspension.is_some() {
             return Duration::ZERO;
         }
-        let looked = self.last + self.session / 2;
-        match self.unheard_since {
+        let renewed_until = self.last + self.session / 2;
+        match self.pending_since {
             // The first commit after an idle period gets an eighth of a session to succeed.
-            Some(since) => {
-                looked.min((self.heard + self.session / 2).max(since + self.session / 8))
-            }
-            None => looked,
+            Some(since) => renewed_until
+                .min((self.acknowledged + self.session / 2).max(since + self.session / 8)),
+            None => renewed_until,
         }
     }
 
     /// The longest allowed wait before the next tick.
     pub(crate) fn wait_max(&self) -> Duration {
-        let left = self.doubt.map(|doubt| doubt.until.saturating_sub(self.last));
+        let left = self.suspension.map(|suspension| suspension.until.saturating_sub(self.last));
         (self.session / 8).min(left.unwrap_or(Duration::MAX)).max(Duration::from_millis(1))
     }
 }
@@ -113,52 +112,52 @@ mod tests {
     const S: fn(u64) -> Duration = Duration::from_secs;
 
     /// Suspended from 110 s to 131 s, with a session of 40 s.
-    fn stopped() -> Pulse {
-        let mut pulse = Pulse::new(S(40), S(100));
-        pulse.beat(S(110), 7);
-        assert_eq!(pulse.live_until(), S(130));
-        pulse.beat(S(131), 7);
-        pulse
+    fn stopped() -> SessionLease {
+        let mut lease = SessionLease::new(S(40), S(100));
+        lease.tick(S(110), 7);
+        assert_eq!(lease.live_until(), S(130));
+        lease.tick(S(131), 7);
+        lease
     }
 
     #[test]
     fn who_was_stopped_for_long_starts_nothing_until_the_group_had_time_to_object() {
         // The lease expired at 130 s, and ticks alone do not renew it.
-        let mut pulse = stopped();
+        let mut lease = stopped();
         for now in (131..171).step_by(5) {
-            pulse.beat(S(now), 7);
-            assert_eq!(pulse.live_until(), Duration::ZERO, "at {now}");
-            assert!(pulse.wait_max() <= S(5));
+            lease.tick(S(now), 7);
+            assert_eq!(lease.live_until(), Duration::ZERO, "at {now}");
+            assert!(lease.wait_max() <= S(5));
         }
-        pulse.beat(S(171), 7);
-        assert_eq!(pulse.live_until(), S(191));
+        lease.tick(S(171), 7);
+        assert_eq!(lease.live_until(), S(191));
     }
 
     #[test]
     fn a_commit_that_was_sent_after_the_stop_and_taken_ends_the_doubt() {
-        let mut pulse = stopped();
-        pulse.taken(7, S(131));
-        assert_eq!(pulse.live_until(), Duration::ZERO, "it was sent before");
-        pulse.taken(8, S(131));
-        assert_eq!(pulse.live_until(), S(151));
+        let mut lease = stopped();
+        lease.committed(7, S(131));
+        assert_eq!(lease.live_until(), Duration::ZERO, "it was sent before");
+        lease.committed(8, S(131));
+        assert_eq!(lease.live_until(), S(151));
     }
 
     #[test]
-    fn whose_commits_nobody_takes_starts_nothing_after_half_a_session() {
+    fn the_lease_expires_after_half_a_session_of_failing_commits() {
         let [one, other] = [0, 1].map(|n| PartitionId::new(LogId::new(0), Partition::new(n)));
-        let mut pulse = Pulse::new(S(40), S(100));
-        let mut at = |now: u64, what: &dyn Fn(&mut Pulse)| {
-            what(&mut pulse);
-            pulse.beat(S(now), 0);
-            pulse.live_until()
+        let mut lease = SessionLease::new(S(40), S(100));
+        let mut at = |now: u64, what: &dyn Fn(&mut SessionLease)| {
+            what(&mut lease);
+            lease.tick(S(now), 0);
+            lease.live_until()
         };
-        assert_eq!(at(110, &|pulse| pulse.sent(one, S(110))), S(120));
-        assert_eq!(at(115, &|pulse| pulse.sent(one, S(115))), S(120), "the same commit again");
-        assert_eq!(at(118, &|pulse| pulse.taken(1, S(118))), S(138));
+        assert_eq!(at(110, &|lease| lease.sent(one, S(110))), S(120));
+        assert_eq!(at(115, &|lease| lease.sent(one, S(115))), S(120), "the same commit again");
+        assert_eq!(at(118, &|lease| lease.committed(1, S(118))), S(138));
         assert_eq!(at(130, &|_| ()), S(150), "there is nothing to be taken");
-        assert_eq!(at(145, &|pulse| pulse.sent(one, S(145))), S(150), "the first for long");
-        assert_eq!(at(147, &|pulse| pulse.sent(other, S(147))), S(150));
-        assert_eq!(at(148, &|pulse| pulse.lost(one)), S(152));
-        assert_eq!(at(149, &|pulse| pulse.lost(other)), S(169));
+        assert_eq!(at(145, &|lease| lease.sent(one, S(145))), S(150), "the first for long");
+        assert_eq!(at(147, &|lease| lease.sent(other, S(147))), S(150));
+        assert_eq!(at(148, &|lease| lease.lost(one)), S(152));
+        assert_eq!(at(149, &|lease| lease.lost(other)), S(169));
     }
 }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use procession_core::{ErrorKind, Permit, Record};
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
-use super::letter::{Letter, Share};
 use super::limits::Limits;
+use super::record::{InFlightRecord, PermitShare};
 use crate::config::Config;
-use crate::native::{Producer, Report};
+use crate::native::{DeliveryReport, Producer};
 use crate::support::errors::{error, kind_of};
 use crate::support::lock;
 
@@ -19,12 +19,12 @@ use crate::support::lock;
 const CLOSE_WITHIN: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 10_000 });
 
 /// The state shared by appending threads and the producer thread.
-pub(crate) struct Line {
+pub(crate) struct SharedProducer {
     config: Config,
     limits: Limits,
     topic: String,
-    look_every: Duration,
-    look: Look,
+    refresh_every: Duration,
+    refresh: Refresh,
     state: Mutex<State>,
     /// The deadline for in-flight records, set when the log is dropped.
     closing: OnceLock<Instant>,
@@ -34,7 +34,7 @@ pub(crate) struct Line {
 }
 
 /// Starts a check for new partitions. Must not block.
-type Look = Box<dyn Fn() + Send + Sync>;
+type Refresh = Box<dyn Fn() + Send + Sync>;
 
 #[derive(Default)]
 pub(super) enum State {
@@ -42,30 +42,30 @@ pub(super) enum State {
     #[default]
     Idle,
     /// Records wait for the next client. Bounded by the senders' in-flight limits.
-    Held(Vec<Arc<Letter>>),
-    Open(Arc<Producer<Letter>>),
+    Held(Vec<Arc<InFlightRecord>>),
+    Open(Arc<Producer<InFlightRecord>>),
 }
 
-impl Line {
+impl SharedProducer {
     /// The thread calls `refresh` every `refresh_every` while it has a client.
     pub(crate) fn new(
         config: Config,
         limits: Limits,
         topic: String,
-        look_every: Duration,
-        look: Look,
+        refresh_every: Duration,
+        refresh: Refresh,
     ) -> Self {
         let (state, closing, numbers, compress) = Default::default();
-        Self { config, limits, topic, look_every, look, state, closing, numbers, compress }
+        Self { config, limits, topic, refresh_every, refresh, state, closing, numbers, compress }
     }
 
     /// Refreshes the client's metadata; it refuses records for partitions that it does not know.
-    pub(crate) fn learn(&self, timeout: Duration) -> KafkaResult<()> {
+    pub(crate) fn refresh_metadata(&self, timeout: Duration) -> KafkaResult<()> {
         let open = match &*self.lock() {
             State::Open(producer) => Some(Arc::clone(producer)),
             State::Idle | State::Held(_) => None,
         };
-        open.map_or(Ok(()), |producer| producer.learn(&self.topic, timeout))
+        open.map_or(Ok(()), |producer| producer.refresh_metadata(&self.topic, timeout))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -107,15 +107,19 @@ impl Line {
     pub(super) fn run(&self) {
         while let Some((producer, compresses)) = self.open() {
             let mut unsent = Vec::new();
-            let mut looked = Instant::now();
+            let mut refreshed = Instant::now();
             while !self.is_closing()
                 && compresses == self.compresses()
                 && producer.fatal().is_none()
             {
-                self.hear(&producer, self.look_every.min(Duration::from_secs(1)), &mut unsent);
-                if looked.elapsed() >= self.look_every {
-                    looked = Instant::now();
-                    (self.look)();
+                self.poll_reports(
+                    &producer,
+                    self.refresh_every.min(Duration::from_secs(1)),
+                    &mut unsent,
+                );
+                if refreshed.elapsed() >= self.refresh_every {
+                    refreshed = Instant::now();
+                    (self.refresh)();
                 }
             }
             // Hold new records for the next client, so that they cannot overtake this one's.
@@ -124,18 +128,18 @@ impl Line {
                 *state = State::Held(Vec::new());
             }
             drop(state);
-            self.see_off(&producer, &mut unsent);
+            self.drain(&producer, &mut unsent);
             drop(producer);
             // Reports are ordered only within a partition.
-            unsent.sort_by_key(|letter| letter.number());
+            unsent.sort_by_key(|in_flight| in_flight.number());
             let mut state = self.lock();
-            if let State::Held(letters) = &mut *state {
-                unsent.append(letters);
+            if let State::Held(queued) = &mut *state {
+                unsent.append(queued);
                 if unsent.is_empty() {
                     *state = State::Idle;
                     return;
                 }
-                *letters = unsent;
+                *queued = unsent;
             }
         }
     }
@@ -146,35 +150,37 @@ impl Line {
 
     /// Creates a client and sends the held records. Also returns whether it compresses dead
     /// letters.
-    fn open(&self) -> Option<(Arc<Producer<Letter>>, bool)> {
+    fn open(&self) -> Option<(Arc<Producer<InFlightRecord>>, bool)> {
         let compresses = self.compresses();
         let config = compresses.then(|| self.limits.compressing(&self.config));
-        let made = Producer::new(config.as_ref().unwrap_or(&self.config), &self.topic);
+        let created = Producer::new(config.as_ref().unwrap_or(&self.config), &self.topic);
         let mut state = self.lock();
         if compresses != self.compresses() {
-            drop((state, made));
+            drop((state, created));
             return self.open();
         }
-        let State::Held(letters) = std::mem::replace(&mut *state, State::Idle) else {
+        let State::Held(queued) = std::mem::replace(&mut *state, State::Idle) else {
             return None;
         };
         let mut refused = Vec::new();
-        let producer = match made {
+        let producer = match created {
             Ok(producer) => {
                 let producer = Arc::new(producer);
-                let mut letters = letters.into_iter();
+                let mut queued = queued.into_iter();
                 let mut held = Vec::new();
-                for letter in letters.by_ref() {
-                    match producer.send(&letter) {
+                for in_flight in queued.by_ref() {
+                    match producer.send(&in_flight) {
                         Ok(()) => {}
                         Err(Code::Fatal) => {
-                            held.push(letter);
+                            held.push(in_flight);
                             break;
                         }
-                        Err(code) => refused.push((letter.because(code, None), letter)),
+                        Err(code) => {
+                            refused.push((in_flight.delivery_error(code, None), in_flight));
+                        }
                     }
                 }
-                held.extend(letters);
+                held.extend(queued);
                 *state = match held.is_empty() {
                     true => State::Open(Arc::clone(&producer)),
                     false => State::Held(held),
@@ -183,22 +189,22 @@ impl Line {
             }
             Err(cause) => {
                 let error = error(format!("append to log \"{}\"", self.topic), cause);
-                refused.extend(letters.into_iter().map(|letter| (error.clone(), letter)));
+                refused.extend(queued.into_iter().map(|in_flight| (error.clone(), in_flight)));
                 None
             }
         };
         drop(state);
-        for (error, letter) in refused {
-            drop(letter.refuse(error));
+        for (error, in_flight) in refused {
+            drop(in_flight.refuse(error));
         }
         producer
     }
 
     /// Waits for the client's remaining delivery reports, or until the closing deadline.
-    fn see_off(&self, producer: &Producer<Letter>, unsent: &mut Vec<Arc<Letter>>) {
+    fn drain(&self, producer: &Producer<InFlightRecord>, unsent: &mut Vec<Arc<InFlightRecord>>) {
         while !producer.is_idle() {
             if producer.fatal().is_some() {
-                producer.give_up_queued();
+                producer.purge_queued();
             }
             if let Some(deadline) = self.closing.get() {
                 if Instant::now() >= *deadline {
@@ -210,33 +216,38 @@ impl Line {
                     );
                     return;
                 }
-                producer.hurry();
+                producer.flush();
             }
-            self.hear(producer, Duration::from_millis(100), unsent);
+            self.poll_reports(producer, Duration::from_millis(100), unsent);
         }
     }
 
     /// Completes the reported records. After a transient fatal error, unsent records go to `unsent`
     /// for the next client.
-    fn hear(&self, producer: &Producer<Letter>, timeout: Duration, unsent: &mut Vec<Arc<Letter>>) {
+    fn poll_reports(
+        &self,
+        producer: &Producer<InFlightRecord>,
+        timeout: Duration,
+        unsent: &mut Vec<Arc<InFlightRecord>>,
+    ) {
         // Merge permits of the same producer, so that it is woken once for many records.
-        let mut home: Option<Permit> = None;
-        producer.poll(timeout, |letter, report| {
+        let mut merged: Option<Permit> = None;
+        producer.poll(timeout, |in_flight, report| {
             let fatal = match report {
-                Report::Stored(_) | Report::Somewhere => None,
-                Report::Refused(_) | Report::Unknown(_) => producer.fatal(),
+                DeliveryReport::Stored(_) | DeliveryReport::StoredWithoutOffset => None,
+                DeliveryReport::Refused(_) | DeliveryReport::Unknown(_) => producer.fatal(),
             };
-            if let (Report::Refused(Code::PurgeQueue | Code::Fatal), Some((cause, _))) =
+            if let (DeliveryReport::Refused(Code::PurgeQueue | Code::Fatal), Some((cause, _))) =
                 (report, &fatal)
                 && kind_of(*cause) == ErrorKind::Unavailable
-                && letter.may_go_again()
+                && in_flight.may_resend()
             {
-                unsent.push(letter);
+                unsent.push(in_flight);
                 return;
             }
-            match (letter.settle(report, fatal.as_ref()), &mut home) {
-                (Some(Share::Whole(permit)), Some(home)) => drop(home.merge(permit)),
-                (Some(Share::Whole(permit)), none) => *none = Some(permit),
+            match (in_flight.complete(report, fatal.as_ref()), &mut merged) {
+                (Some(PermitShare::Whole(permit)), Some(merged)) => drop(merged.merge(permit)),
+                (Some(PermitShare::Whole(permit)), none) => *none = Some(permit),
                 (part, _) => drop(part),
             }
         });

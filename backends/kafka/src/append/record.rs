@@ -10,12 +10,12 @@ use procession_core::{
 };
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
-use crate::native::{Outgoing, Report};
+use crate::native::{DeliveryReport, Outgoing};
 use crate::support::errors::kind_of;
 use crate::support::lock;
-use crate::support::timestamps::reveal;
+use crate::support::timestamps::decode_timestamp;
 
-pub(crate) struct Letter {
+pub(crate) struct InFlightRecord {
     /// Increases in call order.
     number: u64,
     /// How many failed clients have returned it unsent.
@@ -28,16 +28,16 @@ pub(crate) struct Letter {
 }
 
 /// Limits resends: if this many clients in a row fail before sending, the cause is persistent.
-const RETURNED_MAX: u8 = 5;
+const RESENDS_MAX: u8 = 5;
 
 enum State {
-    Underway { record: Record, permit: Option<Share>, waker: Option<Waker> },
-    Settled(Outcome),
+    Pending { record: Record, permit: Option<PermitShare>, waker: Option<Waker> },
+    Completed(Outcome),
     Taken,
 }
 
 /// A batch's permit, or one record's share of it. The permit is released with its last share.
-pub(crate) enum Share {
+pub(crate) enum PermitShare {
     Whole(Permit),
     Part(#[expect(dead_code, reason = "held to be dropped")] Arc<Permit>),
 }
@@ -45,15 +45,15 @@ pub(crate) enum Share {
 /// The fatal error of a client.
 pub(crate) type Fatal = (Code, String);
 
-impl Letter {
+impl InFlightRecord {
     pub(super) fn new(
         number: u64,
         info: Arc<LogInfo>,
         partition: Partition,
         record: Record,
-        permit: Option<Share>,
+        permit: Option<PermitShare>,
     ) -> Arc<Self> {
-        let state = Mutex::new(State::Underway { record, permit, waker: None });
+        let state = Mutex::new(State::Pending { record, permit, waker: None });
         Arc::new(Self {
             number,
             returned: AtomicU8::new(0),
@@ -69,27 +69,31 @@ impl Letter {
     }
 
     /// Counts one failed client, and returns whether the next one should try again.
-    pub(super) fn may_go_again(&self) -> bool {
-        self.returned.fetch_add(1, Ordering::Relaxed) < RETURNED_MAX
+    pub(super) fn may_resend(&self) -> bool {
+        self.returned.fetch_add(1, Ordering::Relaxed) < RESENDS_MAX
     }
 
     /// Sets the outcome from a delivery report and wakes the sender. The caller drops the permit.
-    pub(super) fn settle(&self, report: Report, fatal: Option<&Fatal>) -> Option<Share> {
+    pub(super) fn complete(
+        &self,
+        report: DeliveryReport,
+        fatal: Option<&Fatal>,
+    ) -> Option<PermitShare> {
         self.end(|record| match report {
-            Report::Stored(offset) => {
+            DeliveryReport::Stored(offset) => {
                 Outcome::Stored(Receipt::new(self.partition, offset, None, self.info.delivers))
             }
-            Report::Somewhere => Outcome::Unknown(self.error(ErrorKind::Repeated)),
+            DeliveryReport::StoredWithoutOffset => Outcome::Unknown(self.error(ErrorKind::Repeated)),
             // Brokers before Kafka 2.4 answer CORRUPT_MESSAGE.
-            Report::Refused(code @ (Code::InvalidRecord | Code::InvalidMessage)) if record.key().is_none() => {
+            DeliveryReport::Refused(code @ (Code::InvalidRecord | Code::InvalidMessage)) if record.key().is_none() => {
                 let hint =
                     "the broker rejected a record without a key; compaction requires a key in \
                      every record, so set a key, or use `cleanup.policy=delete` for a \
                      dead-letter or park topic";
-                Outcome::Refused(reveal(record), self.because(code, fatal).with_hint(hint))
+                Outcome::Refused(decode_timestamp(record), self.delivery_error(code, fatal).with_hint(hint))
             }
-            Report::Refused(code) => Outcome::Refused(reveal(record), self.because(code, fatal)),
-            Report::Unknown(code) => {
+            DeliveryReport::Refused(code) => Outcome::Refused(decode_timestamp(record), self.delivery_error(code, fatal)),
+            DeliveryReport::Unknown(code) => {
                 let reason = fatal.map_or_else(|| code.to_string(), |(_, reason)| reason.clone());
 let hint = format!("the record may or may not be stored: {reason}");
                 let error = self.error(ErrorKind::Unknown).with_hint(hint);
@@ -99,18 +103,17 @@ let hint = format!("the record may or may not be stored: {reason}");
     }
 
     /// Hands back a record that was never sent. The caller drops the permit.
-    pub(super) fn refuse(&self, error: Error) -> Option<Share> {
-        self.end(|record| Outcome::Refused(reveal(record), error))
+    pub(super) fn refuse(&self, error: Error) -> Option<PermitShare> {
+        self.end(|record| Outcome::Refused(decode_timestamp(record), error))
     }
 
-    fn end(&self, outcome: impl FnOnce(Record) -> Outcome) -> Option<Share> {
+    fn end(&self, outcome: impl FnOnce(Record) -> Outcome) -> Option<PermitShare> {
         let mut state = lock(&self.state);
-        let State::Underway { record, permit, waker } =
-            std::mem::replace(&mut *state, State::Taken)
+        let State::Pending { record, permit, waker } = std::mem::replace(&mut *state, State::Taken)
         else {
             unreachable!("a record is completed only once");
         };
-        *state = State::Settled(outcome(record));
+        *state = State::Completed(outcome(record));
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
@@ -118,7 +121,7 @@ let hint = format!("the record may or may not be stored: {reason}");
         permit
     }
 
-    pub(super) fn because(&self, code: Code, fatal: Option<&Fatal>) -> Error {
+    pub(super) fn delivery_error(&self, code: Code, fatal: Option<&Fatal>) -> Error {
         let cause = KafkaError::MessageProduction(code);
         match (code, fatal) {
             // Report the cause of the fatal error; a new client may accept the record.
@@ -157,18 +160,18 @@ let hint = format!("the record may or may not be stored: {reason}");
 
     fn poll(&self, cx: &Context<'_>) -> Poll<()> {
         match &mut *lock(&self.state) {
-            State::Underway { waker, .. } => {
+            State::Pending { waker, .. } => {
                 *waker = Some(cx.waker().clone());
                 Poll::Pending
             }
-            State::Settled(_) | State::Taken => Poll::Ready(()),
+            State::Completed(_) | State::Taken => Poll::Ready(()),
         }
     }
 
     fn take(&self) -> Outcome {
         match std::mem::replace(&mut *lock(&self.state), State::Taken) {
-            State::Settled(outcome) => outcome,
-            State::Underway { .. } | State::Taken => {
+            State::Completed(outcome) => outcome,
+            State::Pending { .. } | State::Taken => {
                 Outcome::Unknown(self.error(ErrorKind::Unknown))
             }
         }
@@ -182,56 +185,59 @@ pub(super) fn error(kind: ErrorKind, info: &LogInfo, partition: Partition) -> Er
     Error::new(kind, format!("append to log \"{}\"", info.name)).in_partition(partition)
 }
 
-impl Outgoing for Letter {
+impl Outgoing for InFlightRecord {
     fn requests_before(&self) -> &AtomicU64 {
         &self.requests_before
     }
 
-    fn lend(&self, send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>) -> Result<(), Code> {
+    fn with_record(
+        &self,
+        send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>,
+    ) -> Result<(), Code> {
         match &*lock(&self.state) {
-            State::Underway { record, .. } => {
+            State::Pending { record, .. } => {
                 let millis = record.timestamp().map_or(0, Timestamp::as_millis);
                 // The partition was checked against the partition count, which fits in an `i32`.
                 send(self.partition.get() as i32, record, millis)
             }
-            State::Settled(_) | State::Taken => Ok(()),
+            State::Completed(_) | State::Taken => Ok(()),
         }
     }
 
-    fn purged(&self, report: Report) {
-        drop(self.settle(report, None));
+    fn purged(&self, report: DeliveryReport) {
+        drop(self.complete(report, None));
     }
 }
 
-impl Receipts for Letter {
+impl Receipts for InFlightRecord {
     fn poll(&self, _: u32, _: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
         Self::poll(self, cx).map(|()| OneOrMany::One(self.take()))
     }
 }
 
 /// The records of one batch, in order. Those that were refused already have their outcome.
-struct Letters(Vec<Arc<Letter>>);
+struct InFlightBatch(Vec<Arc<InFlightRecord>>);
 
-impl Receipts for Letters {
+impl Receipts for InFlightBatch {
     fn poll(&self, _: u32, _: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
         // The last record usually completes last, so polling in reverse saves wake-ups.
-        for letter in self.0.iter().rev() {
-            ready!(letter.poll(cx));
+        for in_flight in self.0.iter().rev() {
+            ready!(in_flight.poll(cx));
         }
-        Poll::Ready(OneOrMany::Many(self.0.iter().map(|letter| letter.take()).collect()))
+        Poll::Ready(OneOrMany::Many(self.0.iter().map(|in_flight| in_flight.take()).collect()))
     }
 }
 
 /// The future of these records' outcomes.
-pub(super) fn appending(letters: OneOrMany<Arc<Letter>>) -> Appending {
-    match letters {
-        OneOrMany::One(letter) => Appending::waiting(letter, 0, 1),
-        OneOrMany::Many(letters) if letters.is_empty() => {
+pub(super) fn appending(records: OneOrMany<Arc<InFlightRecord>>) -> Appending {
+    match records {
+        OneOrMany::One(in_flight) => Appending::waiting(in_flight, 0, 1),
+        OneOrMany::Many(records) if records.is_empty() => {
             Appending::ready(OneOrMany::Many(Vec::new()))
         }
-        OneOrMany::Many(letters) => {
-            let count = u32::try_from(letters.len()).unwrap_or(u32::MAX);
-            Appending::waiting(Arc::new(Letters(letters)), 0, count)
+        OneOrMany::Many(records) => {
+            let count = u32::try_from(records.len()).unwrap_or(u32::MAX);
+            Appending::waiting(Arc::new(InFlightBatch(records)), 0, count)
         }
     }
 }

@@ -9,19 +9,19 @@ use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
 use crate::config::Config;
 use crate::native::{Consumer, Metadata};
-use crate::support::errors::is_unanswered;
+use crate::support::errors::is_no_response;
 use crate::support::{lock, time_left};
 
 /// Joins no group and fetches no records, so its requests never queue behind a fetch.
-pub(crate) struct Inquiry {
+pub(crate) struct MetadataClient {
     config: Config,
     client: Mutex<Arc<Consumer>>,
 }
 
 /// The minimum timeout of one request, even past the deadline.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-impl Inquiry {
+impl MetadataClient {
     pub(crate) fn new(config: Config) -> KafkaResult<Self> {
         let client = Mutex::new(Arc::new(Consumer::new(&config)?));
         Ok(Self { config, client })
@@ -36,15 +36,15 @@ impl Inquiry {
     pub(crate) fn metadata(&self, topic: &str, deadline: Instant) -> KafkaResult<Metadata> {
         loop {
             let left = time_left(deadline);
-            let within = (left / 2).max(ANSWER_WITHIN);
+            let within = (left / 2).max(REQUEST_TIMEOUT_MIN);
             match self.client().fetch_metadata(Some(topic), within) {
-                Ok(found) if found.brokers.is_empty() && may_ask_again(deadline) => {}
+                Ok(found) if found.brokers.is_empty() && sleep_before_retry(deadline) => {}
                 Err(cause) => match cause.rdkafka_error_code() {
-                    Some(code) if is_unanswered(code) && Instant::now() < deadline => {
-                        self.renew()?;
+                    Some(code) if is_no_response(code) && Instant::now() < deadline => {
+                        self.reconnect()?;
                     }
                     // The next call starts without a reconnect back-off, and with a new token.
-                    Some(Code::Authentication) => return self.renew().and(Err(cause)),
+                    Some(Code::Authentication) => return self.reconnect().and(Err(cause)),
                     _ => return Err(cause),
                 },
                 answer => return answer,
@@ -53,7 +53,7 @@ impl Inquiry {
     }
 
     /// Replaces the client.
-    pub(crate) fn renew(&self) -> KafkaResult<()> {
+    pub(crate) fn reconnect(&self) -> KafkaResult<()> {
         let next = Arc::new(Consumer::new(&self.config)?);
         let old = std::mem::replace(&mut *lock(&self.client), next);
         // Outside the lock: closing a client waits for its threads.
@@ -62,16 +62,16 @@ impl Inquiry {
     }
 }
 
-impl fmt::Debug for Inquiry {
+impl fmt::Debug for MetadataClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Omits the configuration, which may contain passwords.
-        f.debug_struct("Inquiry").finish_non_exhaustive()
+        f.debug_struct("MetadataClient").finish_non_exhaustive()
     }
 }
 
 /// Sleeps briefly and returns `true`, unless `deadline` has passed. Brokers do not announce
 /// metadata changes, so callers have to poll.
-pub(crate) fn may_ask_again(deadline: Instant) -> bool {
+pub(crate) fn sleep_before_retry(deadline: Instant) -> bool {
     const AGAIN_AFTER: Duration = Duration::from_millis(20);
     let in_time = Instant::now() < deadline;
     if in_time {

@@ -4,7 +4,7 @@
 //! every broker, including the bootstrap servers, and sometimes never reconnects
 //! (confluentinc/librdkafka#5301). Only its statistics show this.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, c_char};
 
 use rdkafka::bindings;
 use rdkafka::client::{Client, ClientContext};
@@ -15,21 +15,21 @@ use crate::config::Config;
 /// A client's bootstrap servers. Only for clients that are polled continuously: otherwise
 /// statistics events accumulate.
 #[derive(Debug, Default)]
-pub(crate) struct Lifeline(CString);
+pub(crate) struct Rebootstrap(CString);
 
 /// The statistics interval, in milliseconds.
-const LOOK_EVERY: &str = "5000";
+const STATISTICS_EVERY_MS: &str = "5000";
 
-impl Lifeline {
+impl Rebootstrap {
     /// Returns `config` with statistics enabled, and the handler for them.
-    pub(crate) fn tie(config: &Config) -> (Config, Self) {
+    pub(crate) fn enable(config: &Config) -> (Config, Self) {
         let mut config = config.clone();
-        config.set("statistics.interval.ms", LOOK_EVERY);
-        let lifeline = Self::new(&config);
-        (config, lifeline)
+        config.set("statistics.interval.ms", STATISTICS_EVERY_MS);
+        let rebootstrap = Self::new(&config);
+        (config, rebootstrap)
     }
 
-    /// Has an effect only if `config` came from [`tie`](Self::tie), which turns statistics on.
+    /// Has an effect only if `config` came from [`enable`](Self::enable), which turns statistics on.
     pub(super) fn new(config: &Config) -> Self {
         // An address with a zero byte cannot resolve anyway.
         let brokers = CString::new(config.get("bootstrap.servers").unwrap_or_default());
@@ -37,13 +37,12 @@ impl Lifeline {
     }
 
     /// Checks `client` if `event` carries statistics.
-    pub(crate) fn hold<C: ClientContext>(&self, client: &Client<C>, event: &Event) {
+    pub(crate) fn on_event<C: ClientContext>(&self, client: &Client<C>, event: &Event) {
         // SAFETY: client and event are alive, and so are the statistics of an event that has some.
         unsafe {
             let event = event.0.as_ptr();
             if bindings::rd_kafka_event_type(event) == bindings::RD_KAFKA_EVENT_STATS {
-                let statistics = bindings::rd_kafka_event_stats(event);
-                self.look(client.native_ptr(), CStr::from_ptr(statistics));
+                self.check(client.native_ptr(), bindings::rd_kafka_event_stats(event));
             }
         }
     }
@@ -51,15 +50,20 @@ impl Lifeline {
     /// Adds the bootstrap servers if the statistics list no configured or learned broker.
     ///
     /// # Safety
-    /// The client is alive.
-    pub(super) unsafe fn look(&self, client: *mut bindings::rd_kafka_t, statistics: &CStr) {
-        let statistics = statistics.to_string_lossy();
+    /// The client is alive, and `statistics` is NUL-terminated.
+    pub(super) unsafe fn check(
+        &self,
+        client: *mut bindings::rd_kafka_t,
+        statistics: *const c_char,
+    ) {
+        // SAFETY: guaranteed by the caller.
+        let statistics = unsafe { CStr::from_ptr(statistics) }.to_string_lossy();
         let known = ["\"source\":\"learned\"", "\"source\":\"configured\""];
         if known.iter().any(|broker| statistics.contains(broker)) {
             return;
         }
         tracing::warn!(target: "procession::kafka", "no brokers are known; reconnecting to the bootstrap servers");
-        // SAFETY: promised by the caller; the text is copied.
+        // SAFETY: guaranteed by the caller; the text is copied.
         unsafe { bindings::rd_kafka_brokers_add(client, self.0.as_ptr()) };
     }
 }

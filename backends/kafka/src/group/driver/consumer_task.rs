@@ -14,65 +14,65 @@ use procession_core::{BoxFuture, Error, Inlet, PartitionId};
 use crate::support::{lock, sleep_until};
 
 /// If the consumer is not polled for this long, the poll thread commits instead.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TAKEOVER_AFTER: Duration = Duration::from_secs(1);
 
-type Errand = BoxFuture<'static, ()>;
+type Job = BoxFuture<'static, ()>;
 
 /// Sends jobs to the consumer's task.
 #[derive(Clone, Debug)]
-pub(crate) struct Home(mpsc::UnboundedSender<Errand>);
+pub(crate) struct ConsumerTask(mpsc::UnboundedSender<Job>);
 
 /// The receiving end, polled by `Seat::drive`. Jobs end early when their caller has gone.
 #[derive(Debug)]
-pub(crate) struct Errands(Mutex<Option<mpsc::UnboundedReceiver<Errand>>>);
+pub(crate) struct Jobs(Mutex<Option<mpsc::UnboundedReceiver<Job>>>);
 
-pub(crate) fn home() -> (Home, Errands) {
-    let (home, errands) = mpsc::unbounded();
-    (Home(home), Errands(Mutex::new(Some(errands))))
+pub(crate) fn job_channel() -> (ConsumerTask, Jobs) {
+    let (task, jobs) = mpsc::unbounded();
+    (ConsumerTask(task), Jobs(Mutex::new(Some(jobs))))
 }
 
-impl Errands {
+impl Jobs {
     /// Runs jobs one at a time. Never returns.
     pub(crate) async fn run(&self) {
-        let errands = lock(&self.0).take();
-        let Some(mut errands) = errands else { return pending().await };
-        while let Some(errand) = errands.next().await {
-            errand.await;
+        let jobs = lock(&self.0).take();
+        let Some(mut jobs) = jobs else { return pending().await };
+        while let Some(job) = jobs.next().await {
+            job.await;
         }
         pending::<()>().await;
     }
 }
 
-impl Home {
+impl ConsumerTask {
     /// Runs [`Inlet::settle`] on the consumer's task, or with `any_thread` on the caller after a
     /// timeout.
     pub(crate) async fn settle(
         &self,
         inlet: &Arc<dyn Inlet>,
         partitions: &[PartitionId],
-        anywhere: bool,
+        any_thread: bool,
     ) -> Result<(), Error> {
-        let (mut tell, told) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
         let settle = inlet.settle(partitions);
-        let errand = async move {
+        let job = async move {
             // Cancel the commit if the caller has gone.
-            let answer = match select(settle, tell.cancellation()).await {
-                Either::Left((answer, _)) => answer,
+            let reply = match select(settle, sender.cancellation()).await {
+                Either::Left((reply, _)) => reply,
                 Either::Right(_) => return,
             };
-            let _ = tell.send(answer);
+            let _ = sender.send(reply);
         };
         // If the run has ended, the job is dropped and there is nothing to commit.
-        let _ = self.0.unbounded_send(Box::pin(errand));
-        let late = Instant::now() + PATIENCE;
-        let nobody = pin!(async {
-            match anywhere {
+        let _ = self.0.unbounded_send(Box::pin(job));
+        let late = Instant::now() + TAKEOVER_AFTER;
+        let timeout = pin!(async {
+            match any_thread {
                 true => sleep_until(late).await,
                 false => pending().await,
             }
         });
-        match select(told, nobody).await {
-            Either::Left((answer, _)) => answer.unwrap_or(Ok(())),
+        match select(receiver, timeout).await {
+            Either::Left((reply, _)) => reply.unwrap_or(Ok(())),
             Either::Right(_) => inlet.settle(partitions).await,
         }
     }

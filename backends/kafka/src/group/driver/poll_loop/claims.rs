@@ -1,0 +1,151 @@
+//! Sends the tracker's claims and commits, and passes the responses back.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use procession_core::ErrorKind;
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
+
+use super::PollLoop;
+use crate::group::commands::{ClaimRequest, FetchedCommit};
+use crate::group::driver::join::RECREATED_HINT;
+use crate::group::driver::progress::UncommittedByPartition;
+use crate::group::state::{CommitEntry, PendingClaim};
+use crate::native::PartitionOffset;
+use crate::offsets::{DecodedCommit, next_claim};
+use crate::support::errors::from_code;
+use crate::support::{clock, number};
+
+impl PollLoop {
+    /// Starts the claims that are due by fetching their commits. This uses a lookup thread, because
+    /// the coordinator does not respond while a join is pending.
+    pub(super) fn claim(&mut self) {
+        let now = Instant::now();
+        if self.tracker.claims_at().is_none_or(|at| at > now) {
+            return;
+        }
+        let mut requests = self.tracker.take_claims(now);
+        if let Some(handoff) = self.assignment.handoff() {
+            // The handoff waits for pending claims.
+            let revoked = requests.extract_if(.., |request| handoff.contains(&request.partition));
+            revoked.for_each(ClaimRequest::refuse_revoked);
+        }
+        if requests.is_empty() {
+            return;
+        }
+        let mut list = TopicPartitionList::new();
+        let mut uncommitted = UncommittedByPartition::new();
+        for request in &requests {
+            let (topic, number) = (self.topic(request.partition), number(request.partition));
+            list.add_partition(topic, number);
+            if let Some(finished) = self.tracker.uncommitted(request.partition) {
+                uncommitted.insert((topic.to_owned(), number), finished.clone());
+            }
+        }
+        let id = self.tracker.begin_fetch(requests, now);
+        self.request_commits(id, list, uncommitted);
+    }
+
+    pub(super) fn on_fetched(&mut self, id: usize, found: Result<Vec<FetchedCommit>, Code>) {
+        let requests = self.tracker.on_fetched(id);
+        let found = match found {
+            Ok(found) => found,
+            Err(code) => {
+                return requests.into_iter().for_each(|request| self.cannot_claim(request, code));
+            }
+        };
+        let by_partition =
+            |(location, found): FetchedCommit| Some((self.partition(&location)?, found));
+        let found: HashMap<_, _> = found.into_iter().filter_map(by_partition).collect();
+        let mut claims = Vec::new();
+        for request in requests {
+            let DecodedCommit { metadata, ignored, .. } = match found.get(&request.partition) {
+                Some(Err(code)) => {
+                    self.cannot_claim(request, *code);
+                    continue;
+                }
+                Some(Ok(found)) => found.clone(),
+                None => DecodedCommit::default(),
+            };
+            let topic = metadata.topic;
+            match next_claim(metadata, request.floor, request.start) {
+                Ok(Some((epoch, progress))) => {
+                    if let Some(ignored) = ignored {
+                        let (name, number) =
+                            (self.topic(request.partition), number(request.partition));
+                        ignored.log(&self.join_config.group, name, number, progress.next);
+                    }
+                    claims.push(PendingClaim { request, epoch, progress, topic });
+                }
+                Ok(None) => drop(request.reply.send(Ok(None))),
+                Err(error) => drop(request.reply.send(Err(error.in_partition(request.partition)))),
+            }
+        }
+        if !claims.is_empty() {
+            let (id, entries) = self.tracker.begin_epoch_commit(claims, Instant::now());
+            self.send(id, entries);
+        }
+    }
+
+    fn cannot_claim(&mut self, request: ClaimRequest, code: Code) {
+        let now = Instant::now();
+        if code == Code::InconsistentTopicId {
+            let error =
+                self.error(ErrorKind::NotFound, request.partition).with_hint(RECREATED_HINT);
+            return drop(request.reply.send(Err(error)));
+        }
+        if self.tracker.is_retryable(code, now) {
+            return self.tracker.claim_again(request, code, now);
+        }
+        let error = from_code("fetch the committed offset", code).in_partition(request.partition);
+        let _ = request.reply.send(Err(error));
+    }
+
+    pub(super) fn send(&mut self, id: usize, mut entries: Vec<CommitEntry>) {
+        // Another member may own the partitions now. The broker would not refuse the commit: it
+        // checks only the generation, and librdkafka sends the current one.
+        let member = self.client.member_info();
+        if self.assignment.is_lost(&member) {
+            return self.tracker.on_response(id, |_| Err(Code::AssignmentLost), Instant::now());
+        }
+        let actions = self.assignment.check_generation(&member);
+        self.perform(actions);
+        entries.retain(|(partition, ..)| self.assignment.owned().contains(partition));
+        if entries.is_empty() {
+            // The tracker replied when the last partition was lost.
+            return;
+        }
+        let mut list = TopicPartitionList::with_capacity(entries.len());
+        let now = clock::now();
+        for (partition, offset, metadata) in entries {
+            self.lease.sent(partition, now);
+            let mut element = list.add_partition(self.topic(partition), number(partition));
+            // The offset fits an `i64`, and the metadata contains no zero byte.
+            let _ = element.set_offset(KafkaOffset::Offset(offset.get().cast_signed()));
+            let origin = self.join_config.uuids[partition.log.get() as usize].into();
+            let characters_max = self.join_config.options.progress_bytes_max;
+            element.set_metadata(metadata.encode(offset, origin, characters_max));
+        }
+        if let Err(code) = self.client.commit(&list, id) {
+            self.tracker.on_response(id, |_| Err(code), Instant::now());
+        }
+    }
+
+    pub(super) fn on_committed(
+        &mut self,
+        id: usize,
+        partitions: &[(PartitionOffset, Result<(), Code>)],
+        result: Result<(), Code>,
+    ) {
+        let answers: HashMap<_, _> = partitions
+            .iter()
+            .filter_map(|(location, reply)| Some((self.partition(location)?, result.and(*reply))))
+            .collect();
+        if answers.values().any(Result::is_ok) {
+            self.lease.committed(id, clock::now());
+        }
+        let result_of = |partition| answers.get(&partition).copied().unwrap_or(result);
+        self.tracker.on_response(id, result_of, Instant::now());
+    }
+}

@@ -1,0 +1,108 @@
+//! Runs blocking broker requests on lookup threads, which send their results to the mailbox.
+//!
+//! On the poll thread they would delay fetching and the detection of lost partitions.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use procession_core::PartitionId;
+use rdkafka::TopicPartitionList;
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::PollLoop;
+use crate::group::commands::LookupResult;
+use crate::group::driver::progress::{
+    REQUEST_TIMEOUT, UncommittedByPartition, fetch_commits, watermarks,
+};
+use crate::native::{GroupClient, topic_ids};
+use crate::support::{number, spawn};
+
+/// How often the ids of the topics are checked.
+pub(super) const CHECK_IDS_EVERY: Duration = Duration::from_secs(10);
+
+impl PollLoop {
+    /// Fetches the commits for the tracker's fetch `id`.
+    pub(super) fn request_commits(
+        &mut self,
+        id: usize,
+        list: TopicPartitionList,
+        uncommitted: UncommittedByPartition,
+    ) {
+        let join_config = self.join_config.clone();
+        let fetch = move |client: &GroupClient| {
+            fetch_commits(client, &join_config, (list, &uncommitted), id)
+        };
+        let started = self.spawn_lookup(move |client| LookupResult::Committed(id, fetch(client)));
+        if !started {
+            // No thread could be spawned; retry as after a broker error.
+            self.on_fetched(id, Err(Code::Fail));
+        }
+    }
+
+    /// Fetches a partition's watermarks. Returns `false` if it must be tried again.
+    pub(super) fn request_watermarks(&mut self, partition: PartitionId) -> bool {
+        // The partition is no longer read.
+        let Some(position) = self.buffers.position(partition) else { return true };
+        let (topic, number) = (self.topic(partition).to_owned(), number(partition));
+        self.spawn_lookup(move |client| {
+            LookupResult::Watermarks(position, watermarks(client, &topic, number, REQUEST_TIMEOUT))
+        })
+    }
+
+    /// Lists the topics. Returns whether the request is in flight.
+    pub(super) fn request_topics(&mut self) -> bool {
+        self.spawn_lookup(|client| LookupResult::Topics(client.topics(REQUEST_TIMEOUT).ok()))
+    }
+
+    /// Checks the ids of the topics, if that is due. librdkafka continues at the old position in a recreated topic,
+    /// and reports nothing if that position exists.
+    pub(super) fn check_topic_ids(&mut self, now: Instant) {
+        if now < self.check_ids_at {
+            return;
+        }
+        self.check_ids_at = now + CHECK_IDS_EVERY;
+        let (join_config, mailbox) = (self.join_config.clone(), Arc::clone(&self.mailbox));
+        self.spawn_joined(move || {
+            let names: Vec<_> = join_config.topics.iter().map(String::as_str).collect();
+            let ids =
+                topic_ids(join_config.metadata_client.client().client(), &names, REQUEST_TIMEOUT);
+            for (name, id) in ids.unwrap_or_default() {
+                if id.is_some_and(|id| !join_config.is_same(&name, id)) {
+                    mailbox.send(|commands| commands.lookups.push(LookupResult::Recreated(name)));
+                }
+            }
+        });
+    }
+
+    /// Sends a request to the leaders of the resumed partitions. Returns whether it is in flight.
+    ///
+    /// A broker thread of librdkafka that has nothing to fetch sleeps for a second, and a resume does not wake it.
+    pub(super) fn wake_fetchers(&mut self) -> bool {
+        let mut list = TopicPartitionList::new();
+        for partition in std::mem::take(&mut self.resumed) {
+            list.add_partition(self.topic(partition), number(partition));
+        }
+        self.spawn_lookup(move |client| {
+            client.ends(list, REQUEST_TIMEOUT);
+            LookupResult::Woken
+        })
+    }
+
+    fn spawn_lookup(
+        &mut self,
+        request: impl FnOnce(&GroupClient) -> LookupResult + Send + 'static,
+    ) -> bool {
+        let (client, mailbox) = (Arc::clone(&self.client), Arc::clone(&self.mailbox));
+        self.spawn_joined(move || {
+            let result = request(&client);
+            drop(client);
+            mailbox.send(|commands| commands.lookups.push(result));
+        })
+    }
+
+    /// Runs `work` on a thread that is joined when the loop is dropped. Returns whether it started.
+    pub(super) fn spawn_joined(&mut self, work: impl FnOnce() + Send + 'static) -> bool {
+        self.lookups.retain(|lookup| !lookup.is_finished());
+        spawn("look", work).map(|thread| self.lookups.push(thread)).is_ok()
+    }
+}

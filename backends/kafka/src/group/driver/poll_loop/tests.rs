@@ -1,0 +1,91 @@
+//! How position errors from librdkafka affect the run.
+
+use procession_core::{Epoch, ErrorKind, LogId, Partition};
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::mocking::MockCluster;
+use rdkafka::types::RDKafkaRespErr;
+
+use super::*;
+use crate::cluster::{MetadataClient, log_uuid};
+use crate::group::driver::consumer_task::job_channel;
+use crate::group::driver::testing::RecordingInlet;
+
+const P: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
+
+/// A poll loop at offset 100 that the test drives.
+fn poll_loop(
+    cluster: &MockCluster<'_, impl rdkafka::ClientContext>,
+) -> (PollLoop, Arc<RecordingInlet>, Claim) {
+    let options = KafkaOptions::new(cluster.bootstrap_servers(), "topic".to_owned());
+    let (group, topics) = ("group".to_owned(), vec!["topic".to_owned()]);
+    let metadata_client = Arc::new(MetadataClient::new(options.settings.client(&[], &[])).unwrap());
+    let (uuids, cluster) = (vec![log_uuid("", "topic", None)], String::new());
+    let join_config =
+        JoinConfig { options, group, topics, partitions: 1, uuids, cluster, metadata_client };
+    let (client, feed) = join_config.join().unwrap();
+    let second = Duration::from_secs(1);
+    let out_of_range = OutOfRange::Fail;
+    let config = LoopConfig { out_of_range, session: second, drain_within: second };
+    let recorder = Arc::new(RecordingInlet::default());
+    let inlet = (Arc::clone(&recorder) as _, job_channel().0);
+    let mut poll_loop = PollLoop::new(client, feed, join_config, inlet, Arc::default(), config);
+    let claim = Claim { partition: P, epoch: Epoch::FIRST };
+    assert!(poll_loop.buffers.start(claim, Offset::new(100)));
+    (poll_loop, recorder, claim)
+}
+
+/// New records would lie below the position and be skipped silently.
+#[test]
+fn a_log_that_was_cut_and_written_anew_ends_the_run() {
+    let cluster = MockCluster::new(1).unwrap();
+    let (mut poll_loop, recorder, _) = poll_loop(&cluster);
+    // The text after an unclean leader election (`rdkafka_offset.c`).
+    let reason = "Partition log truncation detected at offset 100: broker end offset is 90";
+    let location = PartitionOffset { topic: "topic".to_owned(), partition: 0, offset: -1001 };
+    poll_loop.on_error(Code::AutoOffsetReset, reason, Some(&location));
+    let Event::Failed(error) = recorder.next_event() else { panic!("it reads on") };
+    assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(100))));
+    assert!(format!("{error:?}").contains("broker end offset is 90"), "{error:?}");
+    // An offset that retention has deleted triggers a watermark lookup instead.
+    poll_loop.on_error(
+        Code::AutoOffsetReset,
+        "",
+        Some(&PartitionOffset { offset: 100, ..location }),
+    );
+    assert_eq!(poll_loop.stalled.len(), 1);
+}
+
+#[test]
+fn stale_watermarks_do_not_fail_a_position_that_has_advanced() {
+    let cluster = MockCluster::new(1).unwrap();
+    let (mut poll_loop, recorder, claim) = poll_loop(&cluster);
+    poll_loop.buffers.advance(P, Offset::new(150));
+    let watermarks = |high| Ok((Offset::ZERO, Offset::new(high)));
+    poll_loop.out_of_range((claim, Offset::new(100)), watermarks(120));
+    assert_eq!(poll_loop.buffers.position(P), Some((claim, Offset::new(150))));
+    // This position really is above the end.
+    poll_loop.out_of_range((claim, Offset::new(150)), watermarks(149));
+    let Event::Failed(error) = recorder.next_event() else { panic!("it reads on") };
+    assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(150))));
+}
+
+/// The only broker does not know the topic until the member has noticed that.
+#[test]
+fn a_topic_that_is_not_known_yet_is_read_as_soon_as_it_is() {
+    let cluster = MockCluster::new(1).unwrap();
+    cluster.create_topic("topic", 1, 1).unwrap();
+    cluster.topic_error("topic", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).unwrap();
+    let (mut poll_loop, recorder, _) = poll_loop(&cluster);
+    poll_loop.mailbox.open(poll_loop.client.queue());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut until = |is_so: &dyn Fn(&PollLoop) -> bool| {
+        while !is_so(&poll_loop) {
+            assert!(Instant::now() < deadline, "nothing has come of it");
+            assert!(poll_loop.iterate().is_continue());
+        }
+    };
+    until(&|poll_loop| poll_loop.missing.request_at().is_some());
+    cluster.topic_error("topic", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).unwrap();
+    until(&|poll_loop| poll_loop.assignment.owned().contains(&P));
+    assert!(matches!(recorder.next_event(), Event::Assigned(partitions) if partitions == [P]));
+}
