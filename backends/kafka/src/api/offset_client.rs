@@ -91,9 +91,8 @@ pub(super) async fn committed_at(
         }
         let failed = |cause| error(operation, cause);
         let found = client.consumer.committed_offsets(list, REQUEST_TIMEOUT).map_err(failed)?;
-        let offset =
-            |location: &PartitionOffset| Offset::new(u64::try_from(location.offset).unwrap_or(0));
-        Ok(committed(&found).iter().map(|(location, ..)| offset(location)).collect())
+        let offset = |at: &PartitionOffset| Offset::new(u64::try_from(at.offset).unwrap_or(0));
+        Ok(committed(&found).iter().map(|(at, ..)| offset(at)).collect())
     })
     .await
 }
@@ -112,12 +111,12 @@ fn partitions_of(topic: &LogInfo) -> TopicPartitionList {
 pub(super) fn decode_commits(
     found: Vec<CommittedOffset>,
 ) -> impl Iterator<Item = Result<(Partition, DecodedCommit), (Partition, Code)>> {
-    found.into_iter().filter_map(|(location, text, result)| {
-        let partition = Partition::new(location.partition.unsigned_abs());
+    found.into_iter().filter_map(|(at, text, result)| {
+        let partition = Partition::new(at.partition.unsigned_abs());
         match result {
             Err(code) => Some(Err((partition, code))),
             Ok(()) => {
-                let offset = Offset::new(u64::try_from(location.offset).ok()?);
+                let offset = Offset::new(u64::try_from(at.offset).ok()?);
                 Some(Ok((partition, DecodedCommit::new(offset, &text))))
             }
         }

@@ -54,7 +54,7 @@ impl TopicState {
         let refresh = move || {
             let Ok(_alone) = state.refreshing.try_lock() else { return };
             if let Err(error) = state.refresh() {
-                tracing::warn!(target: "cannot check for new partitions: {error:?}", "{error:?}");
+                tracing::warn!(target: "procession::kafka", "cannot check for new partitions: {error:?}");
             }
         };
         if let Err(error) = spawn("look", refresh) {

@@ -1,6 +1,5 @@
 //! A client for metadata requests that survives a temporary loss of all brokers.
 
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -59,13 +58,6 @@ impl MetadataClient {
         // Outside the lock: closing a client waits for its threads.
         drop(old);
         Ok(())
-    }
-}
-
-impl fmt::Debug for MetadataClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Omits the configuration, which may contain passwords.
-        f.debug_struct("MetadataClient").finish_non_exhaustive()
     }
 }
 

@@ -10,8 +10,8 @@ use super::client::{Config, canonical};
 use super::oauth::Tokens;
 use super::reserved;
 
-/// Brokers and properties. Cheap enough to clone for each client.
-#[derive(Clone, Debug)]
+/// Brokers and properties. Not `Debug`, because properties may contain passwords.
+#[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) brokers: String,
     pub(crate) tokens: Option<Arc<Tokens>>,

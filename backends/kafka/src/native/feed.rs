@@ -108,12 +108,6 @@ impl Drop for Feed {
     }
 }
 
-impl std::fmt::Debug for Feed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Feed").field("records", &self.records.len()).finish_non_exhaustive()
-    }
-}
-
 /// # Safety
 /// `message` is one of librdkafka's: a record, or an error in the shape of one.
 unsafe fn kind(message: &bindings::rd_kafka_message_t) -> EventKind<'_> {

@@ -285,12 +285,6 @@ impl Drop for GroupClient {
     }
 }
 
-impl std::fmt::Debug for GroupClient {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("GroupClient").finish_non_exhaustive()
-    }
-}
-
 // ---- Callbacks -------------------------------------------------------------------------------
 
 /// Enqueues an event and wakes the poll, which would otherwise wait for a record.

@@ -3,7 +3,7 @@
 //!
 //! All `unsafe` code of this crate is here.
 
-#![expect(unsafe_code, reason = "calls into librdkafka; each is argued where it stands")]
+#![expect(unsafe_code, reason = "calls into librdkafka; each has a SAFETY comment")]
 
 mod admin;
 mod client;

@@ -47,7 +47,7 @@ fn the_text_of_version_one_never_changes() {
         (named, 0, "pr1qjb3qwBQXBijAQAAAgcAAAAB6AcCAvIDAQE"),
         (named, 4096, "pr122lJ5ABQXBijAQAAAgcAAAAB6AcCAvIDAQH/CQQDAgEPg43bAA"),
     ] {
-        let metadata = CommitMetadata { topic, ..live(progress()) };
+        let metadata = CommitMetadata::new(epoch(), progress(), topic);
         assert_eq!(metadata.encode(at, HERE, characters_max), text);
         assert_eq!(decode(at, text), metadata);
     }
@@ -60,7 +60,7 @@ fn text_of_any_size_fits_keeps_its_marks_and_is_not_valid_base64() {
     for bytes in progress().to_bytes().len()..=bytes_max(4096) - HEAD_BYTES {
         let mut progress = progress();
         progress.marks = vec![TRAILER_TAG; bytes - progress.to_bytes().len()].into();
-        let metadata = CommitMetadata { topic: Some(TopicId(7)), ..live(progress) };
+        let metadata = CommitMetadata::new(epoch(), progress, Some(TopicId(7)));
         let text = metadata.encode(at, HERE, 4096);
         assert!(text.len() <= 4096);
         assert!(text.len() % 4 == 1 || bytes > progress_bytes_max(4096), "{bytes}");
@@ -85,12 +85,12 @@ fn a_trailer_that_the_first_release_kept_as_a_mark_is_found_again() {
 fn of_a_copied_commit_only_the_offset_counts() {
     let mut marked = progress();
     marked.marks = vec![1, 0].into();
-    let metadata = CommitMetadata { topic: Some(TopicId(1)), ..live(marked) };
+    let metadata = CommitMetadata::new(epoch(), marked, Some(TopicId(1)));
     let text = metadata.encode(Offset::new(1000), Origin(9), 4096);
     for at in [1000, 990].map(Offset::new) {
         let here = (HERE, Some(TopicId(2)));
         let found = DecodedCommit::new(at, &text).in_topic(here, |_| false, |_| false).unwrap();
-        assert_eq!(found.metadata, CommitMetadata { topic: here.1, ..live(Progress::at(at)) });
+        assert_eq!(found.metadata, CommitMetadata::new(epoch(), Progress::at(at), here.1));
         assert_eq!(found.ignored, Some(Ignored::Copied));
     }
 }
@@ -140,7 +140,7 @@ fn what_is_finished_is_forgotten_only_where_the_log_ends_below_it() {
 #[test]
 fn what_was_committed_of_a_topic_says_nothing_of_its_successor() {
     let [one, other] = [1, 2].map(|id| Some(TopicId(id)));
-    let metadata = CommitMetadata { topic: one, ..live(progress()) };
+    let metadata = CommitMetadata::new(epoch(), progress(), one);
     let in_topic = |metadata: &CommitMetadata, now, connected| {
         let found = DecodedCommit { metadata: metadata.clone(), origin: Some(HERE), ignored: None };
         let found = found.in_topic((HERE, now), |topic| Some(topic) == connected, |_| true);

@@ -40,14 +40,14 @@ pub(crate) fn leader_epochs(
         // A partition's first event is either the record or shows that it is gone.
         match event.kind() {
             EventKind::Message(message) => {
-                let location = (message.topic().to_owned(), message.partition());
+                let at = (message.topic().to_owned(), message.partition());
                 let offset = Offset::new(message.offset().unsigned_abs());
-                if records.remove(&location) == Some(offset) {
-                    found.insert(location, message.leader_epoch());
+                if records.remove(&at) == Some(offset) {
+                    found.insert(at, message.leader_epoch());
                 }
             }
-            EventKind::End(location) | EventKind::Failed { location: Some(location), .. } => {
-                records.remove(&(location.topic, location.partition));
+            EventKind::End(at) | EventKind::Failed { location: Some(at), .. } => {
+                records.remove(&(at.topic, at.partition));
             }
             _ => {}
         }

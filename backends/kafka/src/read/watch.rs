@@ -43,7 +43,7 @@ fn watch(options: &KafkaOptions, end_offsets: &EndOffsets) -> Result<(), Error> 
                 client.assign(locations).map_err(failed)?;
             }
             Err(error) if error.is_retryable() && !end_offsets.is_closed() => {
-                tracing::warn!(target: "cannot watch for new records; retrying: {error:?}", "{error:?}");
+                tracing::warn!(target: "procession::kafka", "cannot watch for new records; retrying: {error:?}");
                 client.poll(Duration::from_secs(1));
                 continue;
             }
@@ -64,8 +64,8 @@ fn watch(options: &KafkaOptions, end_offsets: &EndOffsets) -> Result<(), Error> 
                 Some(EventKind::Message(message)) => {
                     advance(end_offsets, message.partition(), message.offset() + 1);
                 }
-                Some(EventKind::End(location)) => {
-                    advance(end_offsets, location.partition, location.offset);
+                Some(EventKind::End(at)) => {
+                    advance(end_offsets, at.partition, at.offset);
                 }
                 Some(EventKind::Failed { code, reason, location: Some(_) }) => {
                     match kind_of(code) {

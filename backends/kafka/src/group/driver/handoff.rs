@@ -1,6 +1,5 @@
 //! A planned handoff: drains the revoked partitions and commits their progress.
 
-use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -64,12 +63,6 @@ async fn settle<F: Future<Output = Result<(), Error>>>(commit: impl Fn() -> F, d
             return;
         }
         sleep_until(again).await;
-    }
-}
-
-impl fmt::Debug for Handoff {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Handoff").field("deadline", &self.deadline).finish_non_exhaustive()
     }
 }
 

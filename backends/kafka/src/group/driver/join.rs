@@ -12,7 +12,7 @@ use crate::offsets::Origin;
 use crate::support::errors::{error, from_code};
 
 /// What a client needs to join a consumer group.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct JoinConfig {
     pub(crate) options: KafkaOptions,
     pub(crate) group: String,

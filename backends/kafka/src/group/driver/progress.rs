@@ -37,25 +37,24 @@ pub(super) fn fetch_commits(
     let ids = topic_ids(config.metadata_client.client().client(), &names, REQUEST_TIMEOUT);
     let ids = ids.or_else(|_| client.topic_ids(&names, REQUEST_TIMEOUT)).unwrap_or_default();
     // Without a leader epoch to compare, the uncommitted work is repeated.
-    let records =
-        uncommitted.iter().map(|(location, finished)| (location.clone(), finished.last)).collect();
+    let records = uncommitted.iter().map(|(at, finished)| (at.clone(), finished.last)).collect();
     let leader_epochs = match uncommitted.is_empty() {
         true => HashMap::new(),
         false => leader_epochs(&config.options, records, REQUEST_TIMEOUT).unwrap_or_default(),
     };
     let evidence = MirrorEvidence::new(&config.metadata_client, &config.group);
-    let read = |location: &PartitionOffset, text: &str, result: Result<(), Code>| {
-        let topic = ids.get(&location.topic).copied().flatten();
-        let is_same = |topic| config.is_same(&location.topic, topic);
+    let read = |at: &PartitionOffset, text: &str, result: Result<(), Code>| {
+        let topic = ids.get(&at.topic).copied().flatten();
+        let is_same = |topic| config.is_same(&at.topic, topic);
         if topic.is_some_and(|topic| !is_same(topic)) {
             return Err(Code::InconsistentTopicId);
         }
         result?;
-        let here = (config.origin(&location.topic).ok_or(Code::UnknownTopic)?, topic);
-        let offset = u64::try_from(location.offset).map(Offset::new);
+        let here = (config.origin(&at.topic).ok_or(Code::UnknownTopic)?, topic);
+        let offset = u64::try_from(at.offset).map(Offset::new);
         let found = offset.map(|offset| DecodedCommit::new(offset, text)).unwrap_or_default();
         let mut found = found.in_topic(here, is_same, |topic| evidence.is_source(topic))?;
-        let key = (location.topic.clone(), location.partition);
+        let key = (at.topic.clone(), at.partition);
         // A moved offset takes precedence over uncommitted progress.
         if found.ignored.is_none()
             && let Some((finished, leader_epoch)) =
@@ -66,9 +65,9 @@ pub(super) fn fetch_commits(
         Ok(found)
     };
     let mut looked = Vec::new();
-    for (location, text, result) in committed(&list) {
-        let found = read(&location, &text, result);
-        looked.push((location, found));
+    for (at, text, result) in committed(&list) {
+        let found = read(&at, &text, result);
+        looked.push((at, found));
     }
     // A hung broker uses up the timeout of the partitions after it, so vary the order.
     let first = id % looked.len().max(1);
@@ -81,23 +80,21 @@ pub(super) fn fetch_commits(
 fn check_ends(client: &GroupClient, looked: &mut [FetchedCommit]) {
     let has_ranges = |found: &&DecodedCommit| found.metadata.has_finished_ranges();
     let mut list = TopicPartitionList::new();
-    for (location, found) in &*looked {
+    for (at, found) in &*looked {
         if found.as_ref().is_ok_and(|found| has_ranges(&found)) {
-            list.add_partition(&location.topic, location.partition);
+            list.add_partition(&at.topic, at.partition);
         }
     }
     let ends = if list.count() > 1 { client.ends(list, REQUEST_TIMEOUT) } else { HashMap::new() };
     let deadline = Instant::now() + REQUEST_TIMEOUT;
-    for (location, found) in looked {
+    for (at, found) in looked {
         let Some(mut claimed) = found.as_ref().ok().filter(has_ranges).cloned() else { continue };
         let left = time_left(deadline);
-        let end = match ends.get(&(location.topic.clone(), location.partition)) {
+        let end = match ends.get(&(at.topic.clone(), at.partition)) {
             Some(end) => Ok(Offset::new(*end)),
             None if left.is_zero() => Err(Code::OperationTimedOut),
             // One partition without a leader can fail the request for all of them.
-            None => {
-                watermarks(client, &location.topic, location.partition, left).map(|(_, end)| end)
-            }
+            None => watermarks(client, &at.topic, at.partition, left).map(|(_, end)| end),
         };
         *found = claimed.metadata.clone().within(end).map(|metadata| {
             if metadata != claimed.metadata {

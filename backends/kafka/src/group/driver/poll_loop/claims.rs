@@ -55,8 +55,7 @@ impl PollLoop {
                 return requests.into_iter().for_each(|request| self.cannot_claim(request, code));
             }
         };
-        let by_partition =
-            |(location, found): FetchedCommit| Some((self.partition(&location)?, found));
+        let by_partition = |(at, found): FetchedCommit| Some((self.partition(&at)?, found));
         let found: HashMap<_, _> = found.into_iter().filter_map(by_partition).collect();
         let mut claims = Vec::new();
         for request in requests {
@@ -140,7 +139,7 @@ impl PollLoop {
     ) {
         let answers: HashMap<_, _> = partitions
             .iter()
-            .filter_map(|(location, reply)| Some((self.partition(location)?, result.and(*reply))))
+            .filter_map(|(at, reply)| Some((self.partition(at)?, result.and(*reply))))
             .collect();
         if answers.values().any(Result::is_ok) {
             self.lease.committed(id, clock::now());

@@ -50,7 +50,7 @@ impl PollLoop {
             (Code::UnknownTopicOrPartition, Some(PartitionId { log, .. }))
                 if !self.assignment.owned().iter().any(|owned| owned.log == log) =>
             {
-                tracing::warn!(target: "subscribed topic not found; retrying: {code}: {reason}", "{code}: {reason}");
+                tracing::warn!(target: "procession::kafka", "subscribed topic not found; retrying: {code}: {reason}");
                 self.missing.add(log.get() as usize, Instant::now());
             }
             _ if fatal.is_some()

@@ -13,7 +13,7 @@ use crate::group::driver::testing::RecordingInlet;
 const P: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
 
 /// A poll loop at offset 100 that the test drives.
-fn poll_loop(
+fn driver(
     cluster: &MockCluster<'_, impl rdkafka::ClientContext>,
 ) -> (PollLoop, Arc<RecordingInlet>, Claim) {
     let options = KafkaOptions::new(cluster.bootstrap_servers(), "topic".to_owned());
@@ -28,43 +28,39 @@ fn poll_loop(
     let config = LoopConfig { out_of_range, session: second, drain_within: second };
     let recorder = Arc::new(RecordingInlet::default());
     let inlet = (Arc::clone(&recorder) as _, job_channel().0);
-    let mut poll_loop = PollLoop::new(client, feed, join_config, inlet, Arc::default(), config);
+    let mut driver = PollLoop::new(client, feed, join_config, inlet, Arc::default(), config);
     let claim = Claim { partition: P, epoch: Epoch::FIRST };
-    assert!(poll_loop.buffers.start(claim, Offset::new(100)));
-    (poll_loop, recorder, claim)
+    assert!(driver.buffers.start(claim, Offset::new(100)));
+    (driver, recorder, claim)
 }
 
 /// New records would lie below the position and be skipped silently.
 #[test]
 fn a_log_that_was_cut_and_written_anew_ends_the_run() {
     let cluster = MockCluster::new(1).unwrap();
-    let (mut poll_loop, recorder, _) = poll_loop(&cluster);
+    let (mut driver, recorder, _) = driver(&cluster);
     // The text after an unclean leader election (`rdkafka_offset.c`).
     let reason = "Partition log truncation detected at offset 100: broker end offset is 90";
-    let location = PartitionOffset { topic: "topic".to_owned(), partition: 0, offset: -1001 };
-    poll_loop.on_error(Code::AutoOffsetReset, reason, Some(&location));
+    let at = PartitionOffset { topic: "topic".to_owned(), partition: 0, offset: -1001 };
+    driver.on_error(Code::AutoOffsetReset, reason, Some(&at));
     let Event::Failed(error) = recorder.next_event() else { panic!("it reads on") };
     assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(100))));
     assert!(format!("{error:?}").contains("broker end offset is 90"), "{error:?}");
     // An offset that retention has deleted triggers a watermark lookup instead.
-    poll_loop.on_error(
-        Code::AutoOffsetReset,
-        "",
-        Some(&PartitionOffset { offset: 100, ..location }),
-    );
-    assert_eq!(poll_loop.stalled.len(), 1);
+    driver.on_error(Code::AutoOffsetReset, "", Some(&PartitionOffset { offset: 100, ..at }));
+    assert_eq!(driver.stalled.len(), 1);
 }
 
 #[test]
 fn stale_watermarks_do_not_fail_a_position_that_has_advanced() {
     let cluster = MockCluster::new(1).unwrap();
-    let (mut poll_loop, recorder, claim) = poll_loop(&cluster);
-    poll_loop.buffers.advance(P, Offset::new(150));
+    let (mut driver, recorder, claim) = driver(&cluster);
+    driver.buffers.advance(P, Offset::new(150));
     let watermarks = |high| Ok((Offset::ZERO, Offset::new(high)));
-    poll_loop.out_of_range((claim, Offset::new(100)), watermarks(120));
-    assert_eq!(poll_loop.buffers.position(P), Some((claim, Offset::new(150))));
+    driver.out_of_range((claim, Offset::new(100)), watermarks(120));
+    assert_eq!(driver.buffers.position(P), Some((claim, Offset::new(150))));
     // This position really is above the end.
-    poll_loop.out_of_range((claim, Offset::new(150)), watermarks(149));
+    driver.out_of_range((claim, Offset::new(150)), watermarks(149));
     let Event::Failed(error) = recorder.next_event() else { panic!("it reads on") };
     assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(150))));
 }
@@ -75,17 +71,17 @@ fn a_topic_that_is_not_known_yet_is_read_as_soon_as_it_is() {
     let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic("topic", 1, 1).unwrap();
     cluster.topic_error("topic", RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART).unwrap();
-    let (mut poll_loop, recorder, _) = poll_loop(&cluster);
-    poll_loop.mailbox.open(poll_loop.client.queue());
+    let (mut driver, recorder, _) = driver(&cluster);
+    driver.mailbox.open(driver.client.queue());
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut until = |is_so: &dyn Fn(&PollLoop) -> bool| {
-        while !is_so(&poll_loop) {
+        while !is_so(&driver) {
             assert!(Instant::now() < deadline, "nothing has come of it");
-            assert!(poll_loop.iterate().is_continue());
+            assert!(driver.iterate().is_continue());
         }
     };
-    until(&|poll_loop| poll_loop.missing.request_at().is_some());
+    until(&|driver| driver.missing.request_at().is_some());
     cluster.topic_error("topic", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).unwrap();
-    until(&|poll_loop| poll_loop.assignment.owned().contains(&P));
+    until(&|driver| driver.assignment.owned().contains(&P));
     assert!(matches!(recorder.next_event(), Event::Assigned(partitions) if partitions == [P]));
 }
