@@ -21,10 +21,10 @@ use crate::config::KafkaOptions;
 /// One idempotent producer sends all records in call order. Retries do not reorder them.
 ///
 /// # Durability
-/// [`Durability::Replicated`]: a receipt means that all in-sync replicas have the record. A record
-/// that is not acknowledged within librdkafka's `delivery.timeout.ms` (5 minutes by default, see
-/// [`KafkaOptions::set`]) is refused and handed back, or has an unknown outcome if it may have been
-/// written.
+/// [`Replicated`](procession_core::Durability::Replicated): a receipt means that all in-sync
+/// replicas have the record. A record that is not acknowledged within librdkafka's
+/// `delivery.timeout.ms` (5 minutes by default, see [`KafkaOptions::set`]) is refused and handed
+/// back, or has an unknown outcome if it may have been written.
 ///
 /// # Reading
 /// Records of open and aborted transactions are not read, unless you change `isolation.level`.
