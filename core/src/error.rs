@@ -1,4 +1,4 @@
-//! The one error of the library.
+//! The library's error type.
 
 use std::borrow::Cow;
 use std::error::Error as StdError;
@@ -10,52 +10,55 @@ use crate::ids::{GroupKey, Offset, PartitionId};
 
 type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// What went wrong, for programs. Match on it; the sentence is for people.
+/// The category of an [`Error`]. Match on this, not on the message, which may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// An option or argument makes no sense; nothing was started.
+    /// An option or argument is invalid. Nothing was started.
     Config,
-    /// What is on disk (partitions, router, seed, log identity) differs from what was asked for.
+    /// The stored state (partitions, router, seed, log identity) differs from what was requested.
     Mismatch,
-    /// The named thing does not exist.
+    /// The log, partition, subscription or other resource does not exist.
     NotFound,
-    /// Somebody else holds it: another process has the log, another member the subscription.
+    /// The resource is in use: another process has locked the log, or another member the
+    /// subscription.
     Locked,
-    /// Written by a newer version of the format, or of a payload's schema.
+    /// The data was written with a newer format or schema version.
     Version,
-    /// Bytes that were proven durable do not read back as they were written, or a payload is no value
-    /// of the type it should be.
+    /// Durable data does not read back as it was written, or a payload cannot be decoded.
     Corrupt,
-    /// No room: the disk or a bounded store is full. Try again when there is.
+    /// The disk or a bounded store is full. Retry after freeing space.
     Full,
-    /// One record is over the limit; nothing was written.
+    /// A record exceeds the size limit. Nothing was written.
     TooLarge,
-    /// The offset was removed from the log by retention.
+    /// Retention has deleted the offset.
     Trimmed,
-    /// The offset lies above the end of the log, or the number of a record above its producer's next.
+    /// The offset is beyond the end of the log, or a record's number is ahead of its producer's
+    /// next number.
     NotYetWritten,
-    /// A newer epoch owns the partition, or the name of the producer.
+    /// A newer epoch owns the partition or the producer name.
     Fenced,
-    /// An earlier append has stored it already, too long ago for its receipt to be remembered.
+    /// The record is a duplicate of one that was stored too long ago for its receipt to be
+    /// available.
     Repeated,
-    /// Nobody can say whether it happened: treat the effect as possible.
+    /// The outcome is unknown: the operation may have taken effect.
     Unknown,
-    /// A write or sync failed earlier; this handle does nothing more. Reopen the log.
+    /// An earlier write or sync failed, and the handle is unusable. Reopen the log.
     Poisoned,
     /// The log, consumer or producer was closed.
     Closed,
-    /// It took longer than its limit.
+    /// The operation timed out.
     Timeout,
-    /// It cannot be reached, or the system refused for now. Try again.
+    /// A service is unreachable, or the system is temporarily out of a resource. Retry later.
     Unavailable,
-    /// Permission denied, or the place is read-only.
+    /// Permission was denied, or the storage is read-only.
     Denied,
-    /// This backend or build cannot do it.
+    /// The backend or build does not support the operation.
     Unsupported,
-    /// A record's attempts are used up, or its failure is permanent.
+    /// A record failed permanently or exhausted its retries.
     Exhausted,
-    /// A delivery was dropped without a verdict too often.
+    /// A [`Delivery`](crate::Delivery) of one record was dropped unacknowledged too many times in a
+    /// row.
     Abandoned,
 }
 
@@ -63,26 +66,26 @@ impl ErrorKind {
     const fn describe(self) -> &'static str {
         match self {
             Self::Config => "invalid configuration",
-            Self::Mismatch => "it does not match what is stored",
+            Self::Mismatch => "does not match the stored state",
             Self::NotFound => "not found",
-            Self::Locked => "held by somebody else",
-            Self::Version => "written by a newer version",
-            Self::Corrupt => "damaged bytes",
-            Self::Full => "no room left",
-            Self::TooLarge => "too large",
+            Self::Locked => "locked by another process or member",
+            Self::Version => "written by a newer version; upgrade the program",
+            Self::Corrupt => "the data is corrupt",
+            Self::Full => "out of space",
+            Self::TooLarge => "exceeds the size limit",
             Self::Trimmed => "removed by retention",
             Self::NotYetWritten => "not yet written",
-            Self::Fenced => "a newer epoch owns it",
-            Self::Repeated => "stored already, its receipt is no longer remembered",
+            Self::Fenced => "fenced by a newer epoch",
+            Self::Repeated => "already stored; the receipt is no longer available",
             Self::Unknown => "the outcome is unknown",
             Self::Poisoned => "an earlier write or sync failed; reopen the log",
             Self::Closed => "closed",
-            Self::Timeout => "took too long",
-            Self::Unavailable => "not available now",
+            Self::Timeout => "timed out",
+            Self::Unavailable => "temporarily unavailable; retry later",
             Self::Denied => "permission denied",
             Self::Unsupported => "not supported",
-            Self::Exhausted => "attempts exhausted",
-            Self::Abandoned => "dropped without a verdict too often",
+            Self::Exhausted => "retries exhausted",
+            Self::Abandoned => "the delivery was dropped unacknowledged too many times",
         }
     }
 }
@@ -93,11 +96,11 @@ impl fmt::Display for ErrorKind {
     }
 }
 
-/// Every fallible operation of the library returns this.
+/// The error of every fallible operation in this library.
 ///
-/// [`kind`](Self::kind) is for programs, `Display` for people: what was attempted, on what, and
-/// what stopped it, in one line and without the cause, which is in
-/// [`source`](StdError::source). Cloning is cheap, so that every waiter of a failed write gets it.
+/// Match on [`kind`](Self::kind). `Display` prints one line with the operation, the resource and
+/// the reason. The underlying error is in [`source`](StdError::source), and `Debug` prints the
+/// whole chain. Cloning is cheap, so all waiters of a failed write can share one error.
 ///
 /// ```
 /// use procession_core::{Error, ErrorKind, Offset};
@@ -114,7 +117,7 @@ struct Inner {
     hint: Option<Cow<'static, str>>,
     group: Option<GroupKey>,
     partition: Option<PartitionId>,
-    /// What the logs of the subscription are called, if there are several: a partition's log has a number.
+    /// The names of the subscription's logs, indexed by `LogId`, if there are several.
     logs: Option<Arc<[String]>>,
     offset: Option<Offset>,
     path: Option<PathBuf>,
@@ -122,7 +125,7 @@ struct Inner {
 }
 
 impl Error {
-    /// An error of this kind; `operation` says what was attempted ("append to log \"permits\"").
+    /// Creates an error. `operation` says what was attempted, such as `append to log "permits"`.
     pub fn new(kind: ErrorKind, operation: impl Into<Cow<'static, str>>) -> Self {
         Self(Arc::new(Inner {
             kind,
@@ -137,42 +140,43 @@ impl Error {
         }))
     }
 
-    /// Says more than the kind does: what exactly is wrong, and what to do about it.
+    /// Sets the reason and the remedy. `Display` prints this instead of the description of the
+    /// kind.
     #[must_use]
     pub fn with_hint(self, hint: impl Into<Cow<'static, str>>) -> Self {
         self.edit(|e| e.hint = Some(hint.into()))
     }
 
-    /// Names the group.
+    /// Adds the affected group.
     #[must_use]
     pub fn in_group(self, group: GroupKey) -> Self {
         self.edit(|e| e.group = Some(group))
     }
 
-    /// Names the partition.
+    /// Adds the affected partition.
     #[must_use]
     pub fn in_partition(self, partition: PartitionId) -> Self {
         self.edit(|e| e.partition = Some(partition))
     }
 
-    /// Knows what the logs of the subscription are called, for people.
+    /// Adds the names of the subscription's logs, so that `Display` can name a partition's log.
     pub(crate) fn among(self, logs: &Arc<[String]>) -> Self {
         if logs.len() < 2 { self } else { self.edit(|e| e.logs = Some(Arc::clone(logs))) }
     }
 
-    /// Names the offset.
+    /// Adds the affected offset.
     #[must_use]
     pub fn at_offset(self, offset: Offset) -> Self {
         self.edit(|e| e.offset = Some(offset))
     }
 
-    /// Names the file or folder.
+    /// Adds the affected file or folder.
     #[must_use]
     pub fn at_path(self, path: impl Into<PathBuf>) -> Self {
         self.edit(|e| e.path = Some(path.into()))
     }
 
-    /// Keeps the cause.
+    /// Sets the [`source`](StdError::source).
     #[must_use]
     pub fn caused_by(self, source: impl Into<BoxError>) -> Self {
         self.edit(|e| e.source = Some(Arc::new(source.into())))
@@ -183,13 +187,14 @@ impl Error {
         self
     }
 
-    /// What went wrong, for programs.
+    /// The category of the error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
 
-    /// Whether the same call may succeed later without anybody changing it.
+    /// Whether the same call may succeed later: true for [`Full`](ErrorKind::Full),
+    /// [`Timeout`](ErrorKind::Timeout) and [`Unavailable`](ErrorKind::Unavailable).
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self.kind(), ErrorKind::Full | ErrorKind::Timeout | ErrorKind::Unavailable)
@@ -201,25 +206,25 @@ impl Error {
         self.is_retryable() || matches!(self.kind(), ErrorKind::Unknown | ErrorKind::Repeated)
     }
 
-    /// The group it is about.
+    /// The affected group, if known.
     #[must_use]
     pub fn group(&self) -> Option<&GroupKey> {
         self.0.group.as_ref()
     }
 
-    /// The partition it is about.
+    /// The affected partition, if known.
     #[must_use]
     pub fn partition(&self) -> Option<PartitionId> {
         self.0.partition
     }
 
-    /// The offset it is about.
+    /// The affected offset, if known.
     #[must_use]
     pub fn offset(&self) -> Option<Offset> {
         self.0.offset
     }
 
-    /// The file or folder it is about.
+    /// The affected file or folder, if known.
     #[must_use]
     pub fn path(&self) -> Option<&Path> {
         self.0.path.as_deref()

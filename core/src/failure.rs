@@ -1,4 +1,4 @@
-//! How a handler says what kind of failure it met.
+//! The classification of handler errors.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -9,15 +9,16 @@ use std::time::Duration;
 /// Any error a handler may return.
 pub type BoxError = Box<dyn StdError + Send + Sync>;
 
-/// What kind of failure it is: decides whether trying again can help.
+/// The class of a handler failure, which decides whether it is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Class {
-    /// May pass: the turn runs again after a back-off, up to the bound of attempts.
+    /// A retry may succeed. The turn is retried with backoff, within the [`Retry`](crate::Retry)
+    /// limits.
     Transient,
-    /// Will fail again whatever happens: the policy decides at once.
+    /// A retry cannot succeed. The [`Policy`](crate::Policy) applies at once.
     Permanent,
-    /// The record itself cannot be read: the policy decides at once.
+    /// The record cannot be decoded. The [`Policy`](crate::Policy) applies at once.
     Corrupt,
 }
 
@@ -41,14 +42,14 @@ impl fmt::Display for Class {
     }
 }
 
-/// An error with its class, and the delay after which to try again.
+/// A handler error with a [`Class`] and an optional retry delay.
 ///
-/// A handler may return any error; that counts as [`Class::Transient`]. Returning a `Failure`
-/// says more. It is looked for in the returned error and its chain of sources; for errors of your
-/// own types, [`classify`](crate::ConsumerBuilder::classify) decides instead.
+/// Any other error that a handler returns is [`Class::Transient`], unless
+/// [`classify`](crate::ConsumerBuilder::classify) decides otherwise. The consumer looks for a
+/// `Failure` in the returned error and its chain of sources.
 ///
-/// A handler that uses `?` on errors of all kinds returns `Result<(), BoxError>`, and
-/// `Err(Failure::permanent("no such account").into())` where it knows more.
+/// To mix it with other errors, return `Result<(), BoxError>` and use
+/// `Err(Failure::permanent("no such account").into())`.
 ///
 /// A handler may also return `anyhow::Result`: `Err(Failure::permanent(..))?` keeps its class, with or
 /// without added context. With the `anyhow` feature, a handler that returns `Result<(), Failure>`
@@ -70,22 +71,22 @@ pub struct Failure {
     error: BoxError,
     after: Option<Duration>,
     done: u32,
-    /// Whether it says itself of which class it is; else `classify` may.
+    /// Whether the class was set explicitly. If not, `classify` may change it.
     classified: bool,
 }
 
 impl Failure {
-    /// May pass: try again.
+    /// A failure that is retried; see [`Class::Transient`].
     pub fn transient(error: impl Into<BoxError>) -> Self {
         Self::new(Class::Transient, error.into())
     }
 
-    /// Will fail again whatever happens.
+    /// A failure that is not retried; see [`Class::Permanent`].
     pub fn permanent(error: impl Into<BoxError>) -> Self {
         Self::new(Class::Permanent, error.into())
     }
 
-    /// The record cannot be read.
+    /// A failure to decode the record, which is not retried; see [`Class::Corrupt`].
     pub fn corrupt(error: impl Into<BoxError>) -> Self {
         Self::new(Class::Corrupt, error.into())
     }
@@ -94,12 +95,12 @@ impl Failure {
         Self { class, error, after: None, done: 0, classified: true }
     }
 
-    /// The first `records` of the turn are done; it is the next one that failed. For turns of
-    /// [several records](crate::ConsumerBuilder::batch): what is done never runs again, the rest
-    /// stays at the head of its group, in order. Without this, none is done.
+    /// Marks the first `records` of a [batch](crate::ConsumerBuilder::batch) as done, and the next
+    /// one as the record that failed. The done records are not retried; the rest stay at the head
+    /// of their group, in order. By default none is done.
     ///
-    /// A count that covers the whole turn is cut to all but the last record: a failure never
-    /// finishes the record that failed.
+    /// The count is capped at the batch size minus one, so that the failed record is never
+    /// finished.
     #[must_use]
     pub const fn after_first(mut self, records: u32) -> Self {
         self.done = records;
@@ -112,44 +113,45 @@ impl Failure {
         self.done
     }
 
-    /// Try again after this delay, in place of the back-off. Counts as an attempt like any other;
-    /// no effect on a permanent or corrupt failure.
+    /// Retries after `delay` instead of the backoff. The failure still counts as an attempt. Has no
+    /// effect on a permanent or corrupt failure.
     #[must_use]
     pub const fn retry_after(mut self, delay: Duration) -> Self {
         self.after = Some(delay);
         self
     }
 
-    /// The class.
+    /// The class of the failure.
     #[must_use]
     pub const fn class(&self) -> Class {
         self.class
     }
 
-    /// The delay that [`retry_after`](Self::retry_after) asked for; `None` leaves it to the back-off.
+    /// The delay set by [`retry_after`](Self::retry_after); `None` means that the backoff applies.
     #[must_use]
     pub const fn delay(&self) -> Option<Duration> {
         self.after
     }
 
-    /// The error inside.
+    /// Returns the wrapped error.
     #[must_use]
     pub fn into_inner(self) -> BoxError {
         self.error
     }
 
-    /// This error as one of that class; a delay and a count that it carries stay.
+    /// Sets the class of an error, keeping any delay and done count that it carries.
     pub(crate) fn as_class(class: Class, error: BoxError) -> Self {
         Self { class, ..Self::of(error, None) }
     }
 
-    /// What a panic becomes: transient, its message kept.
+    /// Converts a panic into a transient failure with its message.
     pub(crate) fn panic(payload: &(dyn Any + Send)) -> Self {
         Self::transient(format!("the handler panicked: {}", panic_message(payload)))
     }
 
-    /// The error of a handler that was given `given` records of a turn, behind the first `before`,
-    /// which are done: its count is of those alone. Its class is not judged yet, unless it says so.
+    /// Converts the error of a handler that received `given` records of a turn, after `before`
+    /// finished ones. The handler's done count is relative to its own records. Does not run
+    /// `classify`.
     pub(crate) fn within(error: impl Into<BoxError>, before: u32, given: u32) -> Self {
         let mut failure = Self::from_error(error.into());
         // A failure never finishes the record that failed.
@@ -157,7 +159,7 @@ impl Failure {
         failure
     }
 
-    /// What a handler's error is: itself if it is one, else what `classify` says of it.
+    /// Converts a handler's error, using `classify` unless the error carries a class.
     pub(crate) fn of(error: BoxError, classify: Option<&Classify>) -> Self {
         let mut failure = Self::from_error(error);
         if let (false, Some(classify)) = (failure.classified, classify) {
@@ -166,7 +168,7 @@ impl Failure {
         failure
     }
 
-    /// The failure that the error is, or has among its causes; else one that nobody has judged.
+    /// Extracts the `Failure` from an error or its sources; otherwise returns an unclassified one.
     fn from_error(error: BoxError) -> Self {
         match error.downcast::<Self>() {
             Ok(failure) => *failure,
@@ -222,7 +224,7 @@ impl Metadata {
     }
 }
 
-/// What a panic said.
+/// The message of a panic.
 pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
     payload
         .downcast_ref::<&str>()
@@ -231,7 +233,7 @@ pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
         .unwrap_or("(no message)")
 }
 
-/// A user's judgement of the errors of their own types.
+/// The user's function that classifies handler errors.
 pub(crate) type Classify = dyn Fn(&(dyn StdError + 'static)) -> Class + Send + Sync;
 
 impl fmt::Display for Failure {

@@ -1,8 +1,17 @@
-//! The traits and the engine of procession: records strictly in order per group, in parallel
-//! across groups, on any runtime.
+//! The traits and the engine of procession: records run in order within a group and in parallel
+//! across groups, on any async runtime. A *group* is the records of one key; a *turn* is one
+//! handler call.
 //!
-//! Most users want the facade crate, `procession`. This one is for those who write a backend, an
-//! executor or a runtime.
+//! Applications should use the `procession` crate. Depend on this one to write an extension:
+//!
+//! | Trait | Implement it to |
+//! |---|---|
+//! | [`Log`] | Store records |
+//! | [`OffsetStore`] | Store progress and epochs |
+//! | [`Membership`] | Assign partitions to consumers and deliver their records |
+//! | [`GroupExecutor`] | Decide which records may run |
+//! | [`Runtime`] | Supply a clock, timers and tasks |
+//! | [`Router`], [`Codec`], [`Fence`], [`Observer`] | Partition keys, encode payloads, fence a sink, record a history |
 
 mod codec;
 mod consumer;

@@ -1,4 +1,4 @@
-//! The contract of a log.
+//! The [`Log`] trait and its request and result types.
 
 use std::fmt;
 use std::future::Future;
@@ -17,22 +17,19 @@ use crate::types::{
 };
 use crate::{Error, ErrorKind};
 
-/// A named set of partitions to which records are appended, and from which they are read by
-/// offset.
+/// Partitioned, append-only storage that is read by offset.
 ///
-/// A log knows nothing of consumers, progress or groups beyond a record's key. It takes batches in
-/// the order of the calls, says what became of each record, and gives back what has reached the
-/// level of durability at which it delivers ([`LogInfo::delivers`]). Five methods, none of which
-/// may block a thread for long: a backend that does blocking I/O brings its own thread.
+/// A log knows nothing about consumers or progress. It accepts batches in call order, reports an
+/// outcome for each record, and serves the records that have reached [`LogInfo::delivers`]. No
+/// method may block its thread for long: a backend that does blocking I/O needs its own thread.
 ///
-/// **Append is not async.** The order is taken *at the call*, before any await, so the records of
-/// one group that one thread appends in order are stored in order, however their futures are
-/// polled, joined or dropped:
+/// **`append` is not async.** The order is fixed *at the call*, so records that one thread appends
+/// in order are stored in order, however their futures are polled, joined or dropped:
 ///
 /// ```
 /// # use procession_core::{Batch, Log, Partition, Record};
 /// # fn f(log: &dyn Log) {
-/// // Right: two calls, in order. Both are on their way before either future is polled.
+/// // Both appends are in flight, in this order, before either future is polled.
 /// let first = log.append(Batch::one(Partition::new(0), Record::new("case-7", "opened")));
 /// let second = log.append(Batch::one(Partition::new(0), Record::new("case-7", "closed")));
 /// # let _ = (first, second);
@@ -40,21 +37,21 @@ use crate::{Error, ErrorKind};
 /// ```
 ///
 /// # Ordering
-/// Inside a partition, the order of offsets is the order of the calls to [`append`](Self::append);
-/// inside a batch, the order of the batch. [`read`](Self::read) gives ascending offsets, which may
-/// have gaps.
+/// Within a partition, offsets follow the order of the calls to [`append`](Self::append), and
+/// within a batch the order of its records. [`read`](Self::read) returns ascending offsets, which
+/// may have gaps.
 ///
 /// # Durability
-/// A receipt names the level reached. Only records at [`LogInfo::delivers`] are ever read or
-/// counted by [`ends`](Self::ends); after a restart the next offset is above every offset that was
-/// ever read.
+/// A receipt states the level reached. Only records at [`LogInfo::delivers`] are returned by `read`
+/// or counted by [`ends`](Self::ends). After a restart, the next offset is above every offset that
+/// was ever read.
 ///
 /// # Cancel safety
-/// Dropping an [`Appending`] cancels nothing. `read`, `ends` and `changed` change nothing and may
-/// be dropped at any time.
+/// Dropping an [`Appending`] does not cancel the append. `read`, `ends`, `end` and `changed` have
+/// no side effects and may be dropped at any time. A dropped `enlist` may have taken effect.
 ///
 /// # For implementors
-/// Each bullet is the name of a check in `procession-conformance`, `log_suite!`:
+/// Run `log_suite!` from `procession-conformance`. It checks each of these rules:
 /// - `appends_in_call_order_however_futures_are_polled`
 /// - `a_batch_keeps_its_order_and_its_partitions`
 /// - `receipts_name_the_place_and_the_level`
@@ -65,22 +62,23 @@ use crate::{Error, ErrorKind};
 /// - `reading_at_the_end_is_empty_and_beyond_it_is_not_yet_written`
 /// - `ends_answer_earliest_end_and_time`
 /// - `changed_never_loses_a_wake_up`
-/// - `an_unknown_partition_is_refused`: the record comes back, the others of the batch are stored
+/// - `an_unknown_partition_is_refused`: the record is returned; the rest of the batch is stored
 /// - `an_oversize_record_comes_back`
 /// - `sequences_count_each_group_without_gaps`: where [`LogInfo::sequences`] says so
 /// - `dropping_an_append_cancels_nothing`
 /// - `log_time_never_falls`
 /// - `survives_a_reopen`: where the factory can reopen
-/// - `a_permit_comes_home_whatever_became_of_its_batch`, outside any lock: it may call `append`
+/// - `a_permit_comes_home_whatever_became_of_its_batch`: drop it outside any lock, because
+///   that may call `append`
 /// - `a_stamped_batch_is_absorbed_or_refused`: as [`LogInfo::absorbs`] says
 /// - `reading_below_the_earliest_is_trimmed`: where the factory can trim
 ///
-/// A level that a log cannot reach is refused with
-/// [`Unsupported`](ErrorKind::Unsupported), never answered with a lower one; a record
-/// without a timestamp gets the log's time.
+/// Refuse a durability level that the log cannot reach with
+/// [`Unsupported`](ErrorKind::Unsupported); never substitute a lower one. Give a record without a
+/// timestamp the log's time.
 #[async_trait]
 pub trait Log: Send + Sync {
-    /// What is fixed about this log while it is open. Cheap.
+    /// The properties of the log. Must be cheap.
     fn info(&self) -> Arc<LogInfo>;
 
     /// When this log deletes records on its own, as far as the backend knows. Cheap.
@@ -91,59 +89,78 @@ pub trait Log: Send + Sync {
         CleanupPolicy::default()
     }
 
-    /// Takes a batch, in the order of the calls. The returned future tells the outcome of each
-    /// record; it need not be polled for the append to happen.
+    /// Appends a batch, in call order. The returned future resolves with one outcome per record.
+    /// The append proceeds even if the future is never polled.
     ///
     /// # Errors
-    /// None at the call: every record ends stored, refused (and handed back) or unknown.
+    /// The call itself cannot fail. Each record's [`Outcome`] is stored, refused (with the record)
+    /// or unknown.
     fn append(&self, batch: Batch) -> Appending;
 
-    /// Reads from several partitions in one go: at least one record for some `want` that has any,
-    /// otherwise up to the budgets. A want at the end of its partition yields no chunk, or an empty
-    /// one whose `next` says how far the partition is known to hold nothing. Where records were
-    /// removed between others, reading goes on behind the gap.
+    /// Reads from several partitions, up to `max` in total and up to each [`Want::max`]. If any
+    /// requested partition has records, at least one is returned, even if it exceeds the budgets.
+    ///
+    /// A want at the end of its partition yields no chunk, or an empty one whose `next` says how
+    /// far the partition is known to be empty. Gaps left by deleted records are skipped.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
     ///
     /// # Errors
-    /// [`Trimmed`](ErrorKind::Trimmed) below the earliest offset,
-    /// [`NotYetWritten`](ErrorKind::NotYetWritten) above the end,
-    /// [`NotFound`](ErrorKind::NotFound) for a partition that does not exist,
-    /// [`Corrupt`](ErrorKind::Corrupt) for bytes that fail their checksum.
+    /// - [`Trimmed`](ErrorKind::Trimmed) below the earliest offset.
+    /// - [`NotYetWritten`](ErrorKind::NotYetWritten) beyond the end.
+    /// - [`NotFound`](ErrorKind::NotFound) for a partition that does not exist.
+    /// - [`Corrupt`](ErrorKind::Corrupt) if a checksum does not match.
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error>;
 
-    /// One offset per partition, by partition number.
+    /// The offset of position `at` in each partition, indexed by partition number.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
     ///
     /// # Errors
-    /// If the backend cannot be asked.
+    /// If the backend cannot be queried.
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error>;
 
-    /// That of one partition; `None` if there is no such one. A log whose partitions lie on several
-    /// machines should ask that one alone: by default all are asked, so one that does not answer keeps
-    /// the others waiting.
+    /// The offset of position `at` in one partition; `None` if the partition does not exist.
+    ///
+    /// The default calls [`ends`](Self::ends). A distributed log should override it, so that one
+    /// unavailable partition does not delay the others.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
     ///
     /// # Errors
-    /// If the backend cannot be asked.
+    /// If the backend cannot be queried.
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
         Ok(self.ends(at).await?.get(partition.get() as usize).copied())
     }
 
-    /// Claims the next epoch of the producer `name`, durably, and fences its earlier ones. Only
-    /// logs that [`absorb`](LogInfo::absorbs) repeats can; the others refuse, as this default does.
+    /// Registers the idempotent producer `name`: durably claims its next epoch and fences the
+    /// earlier ones. Only logs that [deduplicate](LogInfo::absorbs) support this; the default
+    /// returns an error.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the epoch may have been claimed. The call can be repeated.
     ///
     /// # Errors
-    /// [`Unsupported`](ErrorKind::Unsupported) where repeats are not absorbed,
-    /// [`Full`](ErrorKind::Full) if it knows as many producers as it can.
+    /// [`Unsupported`](ErrorKind::Unsupported) if the log does not deduplicate;
+    /// [`Full`](ErrorKind::Full) if it has reached its limit of producers.
     async fn enlist(&self, name: &str) -> Result<Enlisted, Error> {
-        let operation = format!("enlist producer \"{name}\" in log \"{}\"", self.info().name);
+        let operation = format!("register producer \"{name}\" in log \"{}\"", self.info().name);
         Err(Error::new(ErrorKind::Unsupported, operation)
-            .with_hint("this log does not absorb repeats (`LogInfo::absorbs`)"))
+            .with_hint("this log does not support idempotent producers; omit `id`"))
     }
 
-    /// Resolves at once if anything became readable since `seen`, else when something does. Start
-    /// with [`Version::NEVER`].
+    /// Waits until records have become readable since version `seen`, and returns the current
+    /// version. Start with [`Version::NEVER`].
+    ///
+    /// # Cancel safety
+    /// Cancel safe: the next call with the same `seen` reports the change.
     ///
     /// # Errors
-    /// [`Closed`](ErrorKind::Closed) or [`Poisoned`](ErrorKind::Poisoned) when
-    /// nothing more will come.
+    /// [`Closed`](ErrorKind::Closed) or [`Poisoned`](ErrorKind::Poisoned) if no more records can
+    /// arrive.
     async fn changed(&self, seen: Version) -> Result<Version, Error>;
 }
 
@@ -169,30 +186,30 @@ macro_rules! forward_log {
 }
 forward_log!(Arc<L>, Box<L>);
 
-/// What is fixed about a log while it is open.
+/// The properties of an open log.
 #[derive(Clone)]
 pub struct LogInfo {
-    /// Its identity for ever.
+    /// The permanent identity.
     pub uuid: LogUuid,
-    /// Its name, for people: a path, a topic.
+    /// The display name, such as a path or a topic.
     pub name: String,
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: NonZeroU32,
-    /// The generation of its routing.
+    /// The generation of the routing.
     pub routing: RoutingEpoch,
-    /// Which group goes to which partition.
+    /// Maps keys to partitions.
     pub router: Arc<dyn Router>,
     /// The level a record must reach before it is delivered.
     pub delivers: Durability,
-    /// Whether it mints a [`Sequence`] for every record that has a key.
+    /// Whether the log assigns a [`Sequence`] to every record that has a key.
     pub sequences: bool,
-    /// Whether a record can be read a second time at any moment. Only then may a long chain keep
-    /// offsets instead of records.
+    /// Whether any record can be read again at any time. Only then may a consumer keep just the
+    /// offsets of a group's long backlog in memory.
     pub rereadable: bool,
-    /// Whether it stores a record of a numbered producer once, however often it is appended; see
-    /// [`Stamp`]. A log that does not must refuse batches that have a stamp.
+    /// Whether the log deduplicates the records of idempotent producers; see [`Stamp`]. If not, it
+    /// must refuse stamped batches.
     pub absorbs: bool,
-    /// The largest record it takes, in bytes of key, payload and headers.
+    /// The maximum size of a record's key, payload and headers, in bytes.
     pub record_bytes_max: usize,
 }
 
@@ -220,15 +237,15 @@ pub struct CleanupPolicy {
     pub compacts: bool,
 }
 
-/// How much a record survives. Ordered: a higher level includes the lower ones.
+/// Which failures a record survives. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Durability {
-    /// In this process's memory: survives nothing.
+    /// In this process's memory. Lost if the process crashes.
     Buffered,
-    /// Handed to the operating system: survives the process.
+    /// Written to the operating system. Survives a process crash.
     Flushed,
-    /// Synced to the disk: survives a power cut.
+    /// Synced to disk. Survives a power cut.
     Synced,
     /// Acknowledged by the in-sync replicas of a broker.
     Replicated,
@@ -245,97 +262,96 @@ impl fmt::Display for Durability {
     }
 }
 
-/// Records on their way into a log, each with the partition it was routed to.
+/// Records to append, each with its partition.
 #[derive(Debug)]
 pub struct Batch {
     /// The records in order.
     pub records: OneOrMany<(Partition, Record)>,
-    /// The level their receipts wait for; `None` is the log's own default.
+    /// The level that the receipts wait for; `None` selects the log's default.
     pub durability: Option<Durability>,
-    /// Who sent them, and their numbers: only for logs that absorb repeats.
+    /// The producer and record numbers, for logs that deduplicate.
     pub stamp: Option<Stamp>,
-    /// Dropped by the log when it holds the batch no longer, whatever became of it.
+    /// The log must drop this once it no longer holds the batch, whatever the outcome.
     pub permit: Option<Permit>,
 }
 
 impl Batch {
-    /// One record.
+    /// A batch of one record.
     #[must_use]
     pub const fn one(partition: Partition, record: Record) -> Self {
         let records = OneOrMany::One((partition, record));
         Self { records, durability: None, stamp: None, permit: None }
     }
 
-    /// Many records in order.
+    /// A batch of these records, in order.
     pub fn many(records: impl IntoIterator<Item = (Partition, Record)>) -> Self {
         let records = records.into_iter().collect();
         Self { records, durability: None, stamp: None, permit: None }
     }
 }
 
-/// Who sent a batch, and the numbers of its records. A log whose
-/// [`absorbs`](crate::LogInfo::absorbs) is set stores each number of a producer once; others refuse
-/// a batch that has one with [`Unsupported`](ErrorKind::Unsupported).
+/// The producer of a batch and the numbers of its records, for deduplication. A log with
+/// [`absorbs`](LogInfo::absorbs) stores each number of a producer once. Other logs refuse a stamped
+/// batch with [`Unsupported`](ErrorKind::Unsupported).
 ///
-/// The numbers of a producer count its records from 0, over all its lives: an epoch fences the
-/// lives before it, the numbers go on. For the record with number *n*, where *next* is the lowest
-/// number that is not stored:
+/// A producer numbers its records from 0 and continues across restarts; each restart gets a new
+/// epoch. For a record with number *n*, where *next* is the lowest number not yet stored:
 ///
-/// | | |
+/// | Case | Outcome |
 /// |---|---|
-/// | *n* = *next* | it is stored |
-/// | *n* < *next* | absorbed: answered with the receipt of the first time. With other bytes than then: refused, [`Mismatch`](ErrorKind::Mismatch). Too long ago to remember: refused, [`Repeated`](ErrorKind::Repeated) |
-/// | *n* > *next* | a gap: refused, [`NotYetWritten`](ErrorKind::NotYetWritten) |
-/// | older epoch | refused, [`Fenced`](ErrorKind::Fenced) |
+/// | *n* = *next* | Stored |
+/// | *n* < *next* | A duplicate: the original receipt is returned. Refused with [`Mismatch`](ErrorKind::Mismatch) if the bytes differ, or with [`Repeated`](ErrorKind::Repeated) if the receipt is no longer available |
+/// | *n* > *next* | A gap: refused with [`NotYetWritten`](ErrorKind::NotYetWritten) |
+/// | Older epoch | Refused with [`Fenced`](ErrorKind::Fenced) |
 ///
-/// What is refused comes back, as always.
+/// A refused record is returned to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// Who.
+    /// The producer.
     pub producer: ProducerId,
-    /// In which of its lives.
+    /// The producer's epoch.
     pub epoch: Epoch,
-    /// The number of the batch's first record (its *base sequence*); the others follow. `None`: the
-    /// log takes the next numbers, see [`Appending::base`](crate::Appending::base).
+    /// The number of the first record (the *base sequence*); the others follow consecutively. With
+    /// `None`, the log assigns the next numbers; see [`Appending::base`].
     pub base: Option<u64>,
 }
 
-/// What a log knows of a producer that has just enlisted; see [`Log::enlist`](crate::Log::enlist).
+/// The state of an idempotent producer when it registered; see [`Log::enlist`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Enlisted {
-    /// The number that the log gave to its name.
+    /// The id that the log assigned to the name.
     pub producer: ProducerId,
-    /// This life.
+    /// The newly claimed epoch.
     pub epoch: Epoch,
-    /// The number of its next record: all below are stored.
+    /// The number of the next record. All lower numbers are stored.
     pub next: u64,
 }
 
 impl Enlisted {
-    /// For backends.
+    /// Creates the value. For backends.
     #[must_use]
     pub const fn new(producer: ProducerId, epoch: Epoch, next: u64) -> Self {
         Self { producer, epoch, next }
     }
 }
 
-/// Where a stored record lies, and what it survives.
+/// The position and durability of a stored record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Receipt {
-    /// Its partition.
+    /// The partition.
     pub partition: Partition,
-    /// Its offset there.
+    /// The offset in that partition.
     pub offset: Offset,
-    /// Its number in its group, where the log mints one.
+    /// The number within the group, if the log assigns sequences.
     pub sequence: Option<Sequence>,
-    /// The level it had reached when the receipt was given.
+    /// The level that the record had reached when the receipt was issued.
     pub durability: Durability,
 }
 
 impl Receipt {
-    /// For backends.
+    /// Creates a receipt. For backends.
     #[must_use]
     pub const fn new(
         partition: Partition,
@@ -347,20 +363,23 @@ impl Receipt {
     }
 }
 
-/// What became of one appended record.
+/// The result of appending one record.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// It is stored.
+    /// The record is stored.
     Stored(Receipt),
-    /// It is not stored and never will be; here it is again.
+    /// The record is not stored and never will be. It is returned with the reason.
     Refused(Record, Error),
-    /// It may or may not be stored. Sending it again may store it twice, unless its batch had a
-    /// [`Stamp`]: then it may be sent again with the same number.
+    /// The record may have been stored. Sending it again may duplicate it, unless it is sent with
+    /// the same [`Stamp`] number.
     Unknown(Error),
 }
 
-/// A future of one [`Outcome`] per record of a batch, in order. Dropping it cancels nothing.
+/// A future that resolves with one [`Outcome`] per record of a batch, in order.
+///
+/// # Cancel safety
+/// Dropping it does not cancel the append; only the outcomes are lost.
 #[must_use = "the outcome of an append is only known by awaiting it"]
 pub struct Appending(AppendingState);
 
@@ -369,11 +388,14 @@ enum AppendingState {
     Waiting { receipts: Arc<dyn Receipts>, first: u32, count: u32 },
 }
 
-/// Outcomes that many appends share: a log keeps one of these per write, and an [`Appending`] is
-/// a reference and an index into it.
+/// The outcomes of one write, shared by all appends in it. An [`Appending`] is a reference to one
+/// and an index range, so an append needs no allocation of its own.
+///
+/// # For implementors
+/// Several tasks may poll different ranges at once. Keep the waker of each, and wake it when its
+/// outcomes are known. A range is not polled again after it was ready.
 pub trait Receipts: Send + Sync {
-    /// The outcomes of the `count` records from `first` on, once they are known; keeps the waker
-    /// until then. Asked at most once after it was ready.
+    /// Polls for the outcomes of `count` records, starting at index `first`.
     fn poll(&self, first: u32, count: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>>;
 
     /// The number of the first record of a stamped batch, once it has one.
@@ -383,18 +405,20 @@ pub trait Receipts: Send + Sync {
 }
 
 impl Appending {
-    /// The outcomes are known already.
+    /// Creates a future whose outcomes are already known.
     pub fn ready(outcomes: impl Into<OneOrMany<Outcome>>) -> Self {
         Self(AppendingState::Ready(Some(outcomes.into())))
     }
 
-    /// The outcomes of `count` records from `first` on will be known to `receipts`.
+    /// Creates a future for the outcomes of `count` records of `receipts`, starting at index
+    /// `first`.
     pub const fn waiting(receipts: Arc<dyn Receipts>, first: u32, count: u32) -> Self {
         Self(AppendingState::Waiting { receipts, first, count })
     }
 
-    /// The number that the first record of a stamped batch has, or was given by the log. `None`
-    /// before the batch has room, after the outcomes were taken, and for batches without a stamp.
+    /// The number of the first record of a stamped batch, as given or as assigned by the log.
+    /// `None` before the log has accepted the batch, after the future has resolved, and for
+    /// unstamped batches.
     #[must_use]
     pub fn base(&self) -> Option<u64> {
         match &self.0 {
@@ -434,46 +458,46 @@ impl fmt::Debug for Appending {
     }
 }
 
-/// What to read of one partition.
+/// A read request for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Want {
-    /// Which partition.
+    /// The partition.
     pub partition: Partition,
-    /// From which offset on; it need not exist.
+    /// The lowest offset to return. A record need not exist there.
     pub from: Offset,
-    /// How much at the most: reading stops before the record that would go over, but a first
-    /// record is always given.
+    /// The limit. Reading stops before the record that would exceed it, but the first record is
+    /// always returned.
     pub max: Budget,
 }
 
-/// Records of one partition, ascending.
+/// Records read from one partition, in ascending order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Which partition.
+    /// The partition.
     pub partition: Partition,
     /// The records.
     pub records: Vec<Stored>,
-    /// Where to read on: above the last record, and above any gap that follows it.
+    /// The offset to read next: after the last record and any gap that follows it.
     pub next: Offset,
 }
 
-/// A place in every partition of a log.
+/// A position that is resolved to an offset in each partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Position {
-    /// The lowest offset that can be read.
+    /// The lowest readable offset.
     Earliest,
-    /// Above the highest offset that can be read now.
+    /// The offset after the last readable record.
     End,
-    /// The first record that the log took at or after this time (log time); the end if none.
+    /// The first record with a log time at or after this time, or the end if there is none.
     Time(Timestamp),
 }
 
-/// A counter that moves whenever something new can be read.
+/// A counter that increases whenever new records become readable; see [`Log::changed`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u64);
 
 impl Version {
-    /// Older than any version a log gives: `changed(NEVER)` returns at once.
+    /// Lower than any version of a log, so `changed(NEVER)` returns at once.
     pub const NEVER: Self = Self(0);
 }

@@ -1,4 +1,4 @@
-//! The observer's seam: told of everything that bears on order, at the moment that counts.
+//! The [`Observer`] trait and its events, for recording and checking histories.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,33 +6,33 @@ use std::sync::Arc;
 use crate::types::LetterKind;
 use crate::types::{Epoch, GroupKey, LogUuid, Offset, Partition, Progress};
 
-/// Is told what producers and members do, so that somebody else can judge the order of it.
+/// Receives the events of producers and consumers, so that their order can be checked.
 ///
-/// Nothing observes unless it was asked for, with the feature `record`: `ConsumerBuilder::observer`,
-/// `ProducerBuilder::observer`. The recorder of `procession-ordercheck` is one, and writes histories
-/// that its checker reads.
+/// With the `record` feature, set one with `ConsumerBuilder::observer` or
+/// `ProducerBuilder::observer`. The recorder in `procession-ordercheck` is an observer that writes
+/// histories for its checker.
 ///
 /// # Ordering
-/// Each call comes at the moment that its event says: a beginning before the handler is called, an
-/// end before anything can follow from it, stored records before the first of them can begin. So
-/// whoever numbers the calls of all members of a process has one true order of events.
+/// A turn's start is reported before the handler is called, its end before any consequence of it,
+/// and a stored record before its turn can start. Numbering the calls of all members in a process
+/// therefore gives a valid total order.
 ///
 /// # For implementors
-/// - most calls come under the member's short lock: be quick, never block, never call into the
-///   consumer or producer
-/// - one observer is one member: it knows by itself whose events it sees
-/// - a panic ends the run that is observed
+/// - Most calls are made under the consumer's lock. Return quickly, do not block, and do not call
+///   the consumer or producer.
+/// - Events do not name their member, so use one observer per member.
+/// - A panic stops the observed consumer.
 pub trait Observer: Send + Sync {
-    /// Something has happened.
+    /// Reports an event.
     fn observe(&self, event: &Observed<'_>);
 
-    /// Called before something whose answer takes a while (a claim, a commit) is asked of a store.
-    /// The mark comes back with the answer: what was observed between the two may have come first.
+    /// Called before a claim or commit is sent to the store. The returned token is included in the
+    /// event for the response. Events between the two calls are concurrent with the request.
     fn asking(&self) -> Asked;
 
-    /// A record of this group is about to be appended: calls `append` once, with the number of the
-    /// record in the group, counted from 0 in the order of these calls. Two records of one group are
-    /// never inside this call at one time.
+    /// Called to append a record of this group. Must call `append` once with the record's number in
+    /// the group, counted from 0 in call order, and must not do so for two records of one group at
+    /// once.
     fn send(&self, log: LogUuid, group: &GroupKey, append: &mut dyn FnMut(u64));
 }
 
@@ -49,15 +49,14 @@ impl<O: Observer + ?Sized> Observer for Arc<O> {
     }
 }
 
-/// When something was asked; see [`Observer::asking`].
+/// A token for the start of a store request; see [`Observer::asking`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Asked(pub u64);
 
-/// The header that carries a record's number of [`Observer::send`], in decimal digits, while its
-/// producer is observed.
+/// The header in which an observed producer stores the number from [`Observer::send`], in decimal.
 pub const NUMBER_HEADER: &str = "procession-number";
 
-/// A record, as an observer sees it.
+/// The position and group of a record in an [`Observed`] event.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Spot<'a> {
@@ -67,11 +66,11 @@ pub struct Spot<'a> {
     pub partition: Partition,
     /// The offset.
     pub offset: Offset,
-    /// The unit of order; `None` for a record that has no order with any other.
+    /// The group; `None` for a record that is not ordered relative to any other.
     pub group: Option<&'a GroupKey>,
 }
 
-/// A partition of a log, as a subscription sees it, under one epoch.
+/// A subscription's claim on a partition in an [`Observed`] event.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Holding<'a> {
@@ -89,11 +88,11 @@ pub struct Holding<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SendEnd {
-    /// Stored.
+    /// The record was stored.
     Stored,
-    /// Certainly not stored.
+    /// The record was not stored.
     Refused,
-    /// Nobody knows, or nobody waited to hear.
+    /// The outcome is unknown, or the send's future was dropped.
     Unknown,
 }
 
@@ -103,17 +102,17 @@ pub enum SendEnd {
 pub enum TurnEnd {
     /// The record is done.
     Done,
-    /// It failed and may pass.
+    /// The handler returned a transient failure.
     Transient,
-    /// It failed and will not pass.
+    /// The handler returned a failure that is not retried.
     Permanent,
     /// The handler panicked.
     Panicked,
-    /// It ran for too long and was dropped where it stood: an attempt.
+    /// The turn timed out and was cancelled. Counts as an attempt.
     TimedOut,
-    /// It was dropped where it stood; no attempt.
+    /// The turn was cancelled. Does not count as an attempt.
     Cancelled,
-    /// The delivery was dropped without a verdict.
+    /// The delivery was dropped unacknowledged.
     Released,
 }
 
@@ -121,121 +120,122 @@ pub enum TurnEnd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CommitEnd {
-    /// Durable.
+    /// The progress is durable.
     Done,
-    /// A newer epoch has the partition.
+    /// A newer epoch owns the partition.
     Refused,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// What an observer is told.
+/// An event that is reported to an [`Observer`].
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Observed<'a> {
-    /// A send has its outcome.
+    /// A send has completed.
     Sent {
-        /// Into which log.
+        /// The log.
         log: LogUuid,
-        /// Of which group.
+        /// The group.
         group: &'a GroupKey,
-        /// Its number of [`Observer::send`].
+        /// The number from [`Observer::send`].
         number: u64,
-        /// How it ended.
+        /// The outcome.
         end: SendEnd,
     },
-    /// The log has this record: a producer has the receipt, or a member has read it. Comes more than
-    /// once for a record.
+    /// A record is in the log: a producer received its receipt, or a member read it. May be
+    /// reported more than once.
     Stored {
-        /// Where.
+        /// The record.
         spot: Spot<'a>,
-        /// Its number of [`Observer::send`], if its producer was observed.
+        /// The number from [`Observer::send`], if the producer was observed.
         number: Option<u64>,
     },
-    /// The member owns a partition.
+    /// The member has claimed a partition.
     Owned {
-        /// What, from which epoch on.
+        /// The new claim.
         holding: Holding<'a>,
-        /// From when the store was asked.
+        /// The start of the claim request.
         asked: Asked,
     },
-    /// It owns it no longer.
+    /// The member no longer owns a partition.
     Dropped {
-        /// What.
+        /// The claim that ended.
         holding: Holding<'a>,
-        /// No turn of it is running, and none will.
+        /// Whether all its turns have ended.
         drained: bool,
     },
-    /// A record's turn starts. The records of a batch come one after the other: the next begins
-    /// when the one before has ended.
+    /// A record's turn starts. The records of a batch are reported in sequence: each begins after
+    /// the previous one has ended.
     Began {
-        /// Under which claim.
+        /// The claim.
         holding: Holding<'a>,
-        /// Which record.
+        /// The record.
         spot: Spot<'a>,
-        /// From 1.
+        /// The attempt, from 1.
         attempt: u32,
     },
     /// A record's turn has ended.
     Ended {
-        /// Under which claim.
+        /// The claim.
         holding: Holding<'a>,
-        /// Which record.
+        /// The record.
         spot: Spot<'a>,
-        /// As it began.
+        /// The attempt, as in [`Began`](Self::Began).
         attempt: u32,
-        /// How.
+        /// The outcome.
         end: TurnEnd,
     },
-    /// A record is terminal although nobody ran it.
+    /// A record was skipped: it is terminal without a successful turn.
     Skipped {
-        /// Under which claim.
+        /// The claim.
         holding: Holding<'a>,
-        /// Which record.
+        /// The record.
         spot: Spot<'a>,
-        /// In a word or two.
+        /// A short reason.
         why: &'a str,
     },
-    /// A record that failed for good, or follows one, lies durably in a dead-letter or park log.
+    /// A failed record, or a successor of one, is durable in a dead-letter or park log.
     Removed {
-        /// Under which claim.
+        /// The claim.
         holding: Holding<'a>,
-        /// Which record.
+        /// The record.
         spot: Spot<'a>,
-        /// What becomes of its group.
+        /// The effect on its group.
         kind: LetterKind,
-        /// In a word or two.
+        /// A short reason.
         why: &'a str,
     },
-    /// Such a record comes back: its turn follows.
+    /// A removed record is being redriven. Its turn follows.
     Returned {
-        /// Under which claim.
+        /// The claim.
         holding: Holding<'a>,
-        /// Which record.
+        /// The record.
         spot: Spot<'a>,
     },
-    /// A commit has its answer.
+    /// A commit has completed.
     Committed {
-        /// Of what.
+        /// The claim.
         holding: Holding<'a>,
-        /// What was to be made durable.
+        /// The progress that was sent to the store.
         progress: &'a Progress,
-        /// How it ended.
+        /// The outcome.
         end: CommitEnd,
-        /// From when the store was asked.
+        /// The start of the commit request.
         asked: Asked,
     },
-    /// Progress was moved on purpose: a new subscription starts here, or goes on here since what lay
-    /// below is gone from the log.
+    /// Progress was moved deliberately: to the start position of a new subscription, or past
+    /// records that were deleted from the log.
     Moved {
-        /// Whose.
+        /// The claim.
         holding: Holding<'a>,
-        /// What lies below is left out.
+        /// The new position. Records below it are skipped.
         to: Offset,
     },
 }
 
-/// Who observes, if anybody does. Without the feature nobody can, and what asks is compiled away.
+/// An optional observer. Without the `record` feature it is always absent, and the calls compile
+/// away.
 #[derive(Clone, Default)]
 pub(crate) struct Observing {
     #[cfg(feature = "record")]
@@ -256,7 +256,7 @@ impl Observing {
 
     #[cfg(not(feature = "record"))]
     #[inline]
-    #[expect(clippy::unused_self, reason = "with the feature it looks at itself")]
+    #[expect(clippy::unused_self, reason = "the variant with the feature uses `self`")]
     pub(crate) const fn get(&self) -> Option<&dyn Observer> {
         None
     }
@@ -264,6 +264,6 @@ impl Observing {
 
 impl fmt::Debug for Observing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.get().is_some() { "Observing" } else { "Observing(nobody)" })
+        f.write_str(if self.get().is_some() { "Observing" } else { "Observing(none)" })
     }
 }

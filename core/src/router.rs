@@ -1,4 +1,4 @@
-//! Which group goes to which partition.
+//! Maps keys to partitions.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use siphasher::sip::SipHasher13;
 
-/// A pure function from a group's key to its partition.
+/// A pure function from a key to a partition, like a Kafka partitioner.
 ///
-/// The same key and the same count must give the same partition in every process and every
-/// version, for as long as a log lives: its [`id`](Self::id) is recorded when a log is created and
-/// checked whenever it is opened. Change the function, change the id.
+/// For the life of a log, the same key and partition count must give the same partition in every
+/// process and version. The [`id`](Self::id) is stored when the log is created and checked whenever
+/// it is opened, so change the id when the function changes.
 ///
 /// ```
 /// use procession_core::{Router, router};
@@ -23,13 +23,13 @@ use siphasher::sip::SipHasher13;
 /// ```
 ///
 /// # For implementors
-/// - the result is below `partitions` (a log refuses the record otherwise)
-/// - no clock, no randomness, no state
+/// - Return a number below `partitions`. A log refuses the record otherwise.
+/// - Do not use a clock, randomness or mutable state.
 pub trait Router: Send + Sync {
-    /// What is recorded in the log.
+    /// The identity that is stored in the log.
     fn id(&self) -> RouterId;
 
-    /// The partition of the group `key`, below `partitions`.
+    /// The partition of `key`, below `partitions`.
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32;
 }
 
@@ -49,7 +49,7 @@ impl<R: Router + ?Sized> Router for Arc<R> {
 pub struct RouterId {
     /// The name, at most 255 bytes.
     pub name: String,
-    /// The seed, 0 where there is none.
+    /// The seed, or 0 if the router has none.
     pub seed: u64,
 }
 
@@ -59,18 +59,18 @@ impl fmt::Display for RouterId {
     }
 }
 
-/// The default router of our own logs: SipHash-1-3 of the key under the seed, modulo the number
-/// of partitions.
+/// The default router of the file and memory logs: the seeded SipHash-1-3 of the key, modulo the
+/// partition count.
 ///
-/// Keyed, so that who chooses keys cannot choose partitions; hashed before the modulo, so that
-/// serial keys spread; unsigned, so that there is no negative remainder.
+/// Sequential keys spread evenly, and a sender that does not know the seed cannot target a
+/// partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SipRouter {
     seed: u64,
 }
 
 impl SipRouter {
-    /// The router of this seed. The seed is part of its identity.
+    /// Creates a router. The seed is part of its identity.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self { seed }
@@ -90,7 +90,7 @@ impl Router for SipRouter {
     }
 }
 
-/// A router of a plain function, under a name that must change when the function does.
+/// Creates a [`Router`] from a function. Change `name` whenever the function changes.
 pub fn router<F>(name: &str, route: F) -> impl Router + use<F>
 where
     F: Fn(&[u8], NonZeroU32) -> u32 + Send + Sync,
@@ -118,7 +118,7 @@ mod tests {
         NonZeroU32::new(n).unwrap()
     }
 
-    /// Golden vectors: these numbers may never change, logs on disk depend on them.
+    /// Golden vectors: existing logs depend on these results.
     #[test]
     fn routes_the_same_in_every_version() {
         let router = SipRouter::new(0);

@@ -1,4 +1,4 @@
-//! The contract of an offset store: who owns a partition, and how far its subscription got.
+//! The [`OffsetStore`] and [`Fence`] traits: durable progress and epoch fencing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::Error;
 use crate::log::LogInfo;
 use crate::types::{Epoch, LogUuid, Offset, Partition, Progress};
 
-/// Which progress: one subscription in one partition of one log.
+/// The key under which progress is stored: a subscription, a log and a partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     /// The subscription's name.
@@ -30,36 +30,35 @@ impl fmt::Display for Key {
     }
 }
 
-/// Progress to be made durable under an epoch.
+/// A request to store progress under an epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct Commit<'a> {
-    /// Of which subscription and partition.
+    /// The subscription and partition.
     pub key: &'a Key,
     /// The epoch under which the partition is owned.
     pub epoch: Epoch,
-    /// One immutable snapshot.
+    /// The progress to store.
     pub progress: &'a Progress,
 }
 
-/// What became of one commit.
+/// The result of one [`Commit`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Committed {
-    /// It is durable.
+    /// The progress is durable.
     Done,
-    /// Refused: this newer epoch owns the partition.
+    /// The commit was rejected, because this newer epoch owns the partition.
     Fenced(Epoch),
-    /// It may or may not be durable.
+    /// The progress may have been stored.
     Unknown(Error),
 }
 
-/// Keeps the epoch and the progress of each subscription and partition.
+/// Stores the epoch and progress of each subscription and partition.
 ///
-/// It is independent of [`Log`](crate::Log), so progress can live where the effects live: in the
-/// user's own database. To a store, progress is opaque bytes
-/// ([`Progress::to_bytes`]); what it must understand is the epoch: a claim raises it, and
-/// a commit under an older one is refused. That single comparison is what keeps a member that
-/// lost a partition, and does not know it yet, from moving the progress backwards.
+/// It is independent of [`Log`](crate::Log), so progress can be stored in the same database as the
+/// handler's effects. Progress is opaque bytes to a store ([`Progress::to_bytes`]), but the epoch
+/// is not: a claim raises it, and a commit under an older epoch is rejected. This stops a member
+/// that has lost a partition without noticing from moving the progress backwards.
 ///
 /// ```
 /// # use procession_core::*;
@@ -68,28 +67,26 @@ pub enum Committed {
 /// let Some((epoch, progress)) = store.claim(&key, Epoch::FIRST, start).await? else {
 ///     unreachable!("a start was given")
 /// };
-/// // Wrong: committing under the epoch of an earlier claim, "since it is the same member".
-/// // Right: the epoch of this claim, until the next one.
+/// // Always commit under the epoch of the latest claim, even if this member held an earlier one.
 /// store.commit(&[Commit { key: &key, epoch, progress: &progress }]).await?;
 /// # Ok(()) }
 /// ```
 ///
 /// # Durability
-/// A claim and a commit that answered are durable, at the level the store promises; the answer
-/// comes after the sync, never before.
+/// A claim or commit returns only after it is durable, at the level that the store documents.
 ///
 /// # Cancel safety
-/// A dropped `claim`, `commit` or `forget` may or may not have happened; all may be repeated. `list` and
-/// `list_of` change nothing.
+/// A dropped `claim`, `commit` or `forget` may have taken effect; each can be repeated. `list` and
+/// `list_of` have no side effects.
 ///
 /// # For implementors
-/// Each bullet is the name of a check in `procession-conformance`, `store_suite!`:
-/// - `a_new_key_needs_a_start`: `claim` without one answers `None` and stores nothing
+/// Run `store_suite!` from `procession-conformance`. It checks each of these rules:
+/// - `a_new_key_needs_a_start`: `claim` without one returns `None` and stores nothing
 /// - `the_start_of_a_new_key_is_kept`: later starts are ignored
 /// - `every_claim_raises_the_epoch`, and never below the floor
 /// - `a_claim_returns_what_was_committed`, done ranges and marks included
 /// - `an_older_epoch_is_fenced`, and changes nothing
-/// - `a_commit_without_a_claim_is_refused`: it answers `Unknown` with
+/// - `a_commit_without_a_claim_is_refused`: the result is `Unknown` with
 ///   [`NotFound`](crate::ErrorKind::NotFound)
 /// - `commits_of_a_batch_are_answered_one_by_one`, in order
 /// - `keys_are_independent`: subscriptions, logs, partitions
@@ -101,13 +98,17 @@ pub enum Committed {
 /// - `no_epoch_is_above_the_last_one`
 #[async_trait]
 pub trait OffsetStore: Send + Sync {
-    /// Takes the partition over: raises the epoch to at least `floor` and above the stored one,
-    /// durably, and returns it with the progress so far. A new key starts at `start`; without
-    /// one the answer is `None` and nothing is stored.
+    /// Takes ownership of a partition. Durably raises the epoch above the stored one and to at
+    /// least `floor`, and returns it with the stored progress.
+    ///
+    /// A new key starts at `start`. If that is `None`, the call returns `None` and stores nothing.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the epoch may have been raised. The call can be repeated.
     ///
     /// # Errors
-    /// If the store cannot be read or written; [`Exhausted`](crate::ErrorKind::Exhausted) above
-    /// [`Epoch::LAST`].
+    /// If the store cannot be read or written; [`Exhausted`](crate::ErrorKind::Exhausted) if the
+    /// epoch would exceed [`Epoch::LAST`].
     async fn claim(
         &self,
         key: &Key,
@@ -115,21 +116,31 @@ pub trait OffsetStore: Send + Sync {
         start: Option<Offset>,
     ) -> Result<Option<(Epoch, Progress)>, Error>;
 
-    /// Makes progress durable: one answer per commit, in order.
+    /// Stores progress durably. Returns one result per commit, in order.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, any of the commits may have been stored. The call can be repeated.
     ///
     /// # Errors
-    /// If nothing was written at all; what is unclear for single commits is answered as
+    /// Only if nothing was written. A commit with an uncertain result is reported as
     /// [`Committed::Unknown`].
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error>;
 
-    /// Every key that has progress, in no particular order.
+    /// Lists every key that has progress, in any order.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
     ///
     /// # Errors
     /// If the store cannot be read.
     async fn list(&self) -> Result<Vec<Key>, Error>;
 
-    /// The keys of one subscription that have progress, at least those of `logs`. By default all that
-    /// [`list`](Self::list) knows are looked through; a store that can ask for fewer should.
+    /// Lists the keys of one subscription that have progress, including at least those of `logs`.
+    /// The default filters [`list`](Self::list); override it if the store supports a narrower
+    /// query.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -140,7 +151,11 @@ pub trait OffsetStore: Send + Sync {
         Ok(keys)
     }
 
-    /// Forgets the progress of a key; its epoch stays as a floor. Unknown keys are fine.
+    /// Deletes the progress of a key, but keeps its epoch so that it is never reused. An unknown
+    /// key is not an error.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the progress may have been deleted. The call can be repeated.
     ///
     /// # Errors
     /// If the store cannot be written.
@@ -172,20 +187,23 @@ macro_rules! forward_store {
 }
 forward_store!(Arc<S>, Box<S>);
 
-/// A sink that refuses effects of the past: told the epoch after a claim and before the first
-/// turn.
+/// An external sink that rejects writes from older epochs. The consumer raises its epoch after each
+/// claim and before the first turn; see [`ConsumerBuilder::fence`](crate::ConsumerBuilder::fence).
 ///
 /// # For implementors
-/// Answer the highest epoch you know of the key. If it is higher than the one raised, the consumer
-/// claims again, above it.
+/// Never lower a key's epoch, and return the highest one that the sink knows. If that is higher
+/// than the requested epoch, the consumer claims the partition again, above it.
 #[async_trait]
 pub trait Fence: Send + Sync {
-    /// From now on, refuse effects of `key` below `epoch`. Dropped, it may or may not have happened;
-    /// it may be repeated.
+    /// Rejects writes for `key` below `epoch` from now on. Returns the highest known epoch of the
+    /// key.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the epoch may have been raised. The call can be repeated.
     ///
     /// # Errors
-    /// If the sink cannot be reached. No turn starts; what [may pass](Error::is_retryable) is asked again,
-    /// anything else ends the run.
+    /// If the sink cannot be reached; no turn of the partition starts. The consumer retries a
+    /// [retryable](Error::is_retryable) error or an unknown outcome, and stops on any other error.
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error>;
 }
 

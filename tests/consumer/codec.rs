@@ -113,7 +113,9 @@ fn a_record_that_cannot_be_decoded_fails_as_corrupt_without_a_second_attempt() {
     let story = story(&error);
     assert!(story.contains("corrupt failure after 1 attempt;"), "{story}");
     assert!(
-        story.contains("decode consumer::codec::Order: the payload, written by schema version 1"),
+        story.contains(
+            "decode consumer::codec::Order: cannot decode the payload (schema version 1)"
+        ),
         "{story}"
     );
     assert!(story.contains("EOF while parsing"), "{story}");
@@ -337,7 +339,7 @@ fn a_payload_of_a_newer_version_is_refused_and_not_misread() {
     let run = builder(&world, &log, &MemoryStore::new()).run(handler);
     let story = story(&world.block_on(run).unwrap_err());
     let expected =
-        "decode consumer::codec::Order: written by schema version 5, this reader knows up to 3";
+        "decode consumer::codec::Order: schema version 5 is newer than this codec's version 3";
     assert!(story.contains(expected), "{story}");
     assert!(story.contains("corrupt failure after 1 attempt;"), "{story}");
 }
@@ -349,11 +351,11 @@ fn a_payload_that_no_upgrade_fits_is_corrupt_and_says_which_step_failed() {
         Ok(json!({ "number": number }))
     });
     for (version, payload, expected) in [
-        ("1", r#"{"no": "7"}"#, "there is no upgrade from schema version 1"),
-        ("2", r#"{"digits": "7"}"#, "there is no upgrade from schema version 3"),
+        ("1", r#"{"no": "7"}"#, "no upgrade from schema version 1"),
+        ("2", r#"{"digits": "7"}"#, "no upgrade from schema version 3"),
         ("2", r#"{"digits": "x"}"#, "upgrade from schema version 2: "),
         ("2", r#"{"digits": "x"}"#, "invalid digit found in string"),
-        ("two", r#"{"digits": "7"}"#, "its header procession-schema is no version: \"two\""),
+        ("two", r#"{"digits": "7"}"#, "header procession-schema is not a version number: \"two\""),
     ] {
         let error = written_by(version, payload).decode(&codec).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Corrupt);
@@ -362,13 +364,13 @@ fn a_payload_that_no_upgrade_fits_is_corrupt_and_says_which_step_failed() {
 }
 
 #[test]
-#[should_panic(expected = "two upgrades from schema version 1")]
+#[should_panic(expected = "duplicate upgrade from schema version 1")]
 fn a_second_upgrade_from_one_version_is_a_bug() {
     let _ = third_version().upgrade(1, |old: Value| Ok(old));
 }
 
 #[test]
-#[should_panic(expected = "an upgrade from schema version 3, in a codec of 3")]
+#[should_panic(expected = "cannot upgrade from schema version 3: the codec has version 3")]
 fn an_upgrade_from_the_newest_version_is_a_bug() {
     let _ = third_version().upgrade(3, |old: Value| Ok(old));
 }
@@ -394,7 +396,7 @@ fn a_tombstone_is_no_value_for_an_option_and_corrupt_for_anything_else() {
 
     let error = tombstone(b"1").decode(&ORDERS).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Corrupt);
-    assert!(error.to_string().contains("the tombstone, written by schema version 1"), "{error}");
+    assert!(error.to_string().contains("the tombstone (schema version 1)"), "{error}");
 }
 
 #[test]

@@ -186,5 +186,5 @@ fn a_run_without_an_order_cannot_be_observed() {
         .build();
     let error = consumer.expect_err("there is nothing to observe");
     assert_eq!(error.kind(), ErrorKind::Config);
-    assert!(error.to_string().contains("leave the observer out"), "{error}");
+    assert!(error.to_string().contains("remove the observer"), "{error}");
 }

@@ -224,7 +224,7 @@ fn the_log_itself_and_orders_without_groups_are_refused_for_letters() {
         error.to_string()
     };
     let own = refused(shop.builder(Policy::dead_letter(shop.log.clone())));
-    assert!(own.contains("the log that they come from"), "{own}");
+    assert!(own.contains("is also a source log"), "{own}");
     let other = MemoryLog::new(1);
     let order = refused(shop.builder(Policy::park(other)).order(Order::PerPartition));
     assert!(order.contains("PerGroup"), "{order}");

@@ -1,4 +1,4 @@
-//! JSON, by serde.
+//! A JSON codec based on serde.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use super::Codec;
 use crate::failure::BoxError;
 use crate::{Error, ErrorKind};
 
-/// Values as JSON, with upgrades for what older programs wrote.
+/// A [`Codec`] that stores values as JSON and upgrades payloads of older schema versions.
 ///
 /// ```
 /// use procession_core::{Json, Record};
@@ -24,7 +24,7 @@ use crate::{Error, ErrorKind};
 /// #[derive(Debug, PartialEq, Serialize, Deserialize)]
 /// struct Order { items: Vec<String>, currency: String }
 ///
-/// // What the second version looked like.
+/// // Version 2 of the schema.
 /// #[derive(Serialize, Deserialize)]
 /// struct OrderV2 { item: String, currency: String }
 ///
@@ -35,7 +35,7 @@ use crate::{Error, ErrorKind};
 ///     })
 ///     .upgrade(2, |old: OrderV2| Ok(Order { items: vec![old.item], currency: old.currency }));
 ///
-/// // From before there were versions.
+/// // A record without the header has version 1.
 /// let old = Record::new("order-7", r#"{"item": "lamp"}"#);
 /// let order = Order { items: vec!["lamp".into()], currency: "EUR".into() };
 /// assert_eq!(old.decode(&orders)?, order);
@@ -45,44 +45,45 @@ use crate::{Error, ErrorKind};
 /// # Ok::<_, procession_core::Error>(())
 /// ```
 ///
-/// A change that old payloads can be read with as they are (a field with `#[serde(default)]`) needs no
-/// new version, unless old programs must not read the new ones.
+/// A backward-compatible change, such as a new field with `#[serde(default)]`, needs no new version
+/// unless old programs must reject the new payloads.
 ///
 /// # Absent payloads
-/// A record without a payload reads as JSON's `null`, and a value that is `null` is written as a record
-/// without a payload. So `Json<Option<Order>>` sends and reads tombstones as `None`, and for
-/// `Json<Order>` a tombstone is no order. No upgrade is given `null`.
+/// A tombstone decodes as JSON `null`, and `null` encodes as a tombstone. So `Json<Option<Order>>`
+/// maps tombstones to `None`, while `Json<Order>` fails to decode them. Upgrades are not applied to
+/// `null`.
 pub struct Json<T> {
     version: u32,
     upgrades: BTreeMap<u32, Arc<Upgrade>>,
     value: PhantomData<fn() -> T>,
 }
 
-/// From one version to the next.
+/// Converts a value to the next schema version.
 type Upgrade = dyn Fn(Value) -> Result<Value, BoxError> + Send + Sync;
 
 impl<T> Json<T> {
-    /// The first schema version: what a record without the header is taken for.
+    /// Creates a codec for schema version 1, which is also the version of records without the
+    /// header.
     #[must_use]
     pub const fn new() -> Self {
         Self::version(1)
     }
 
-    /// Writes this schema version, and reads it. Older ones need an [`upgrade`](Self::upgrade) each;
-    /// newer ones are refused.
+    /// Creates a codec for this schema version. Each older version needs an
+    /// [`upgrade`](Self::upgrade); newer versions are rejected.
     #[must_use]
     pub const fn version(version: u32) -> Self {
         Self { version, upgrades: BTreeMap::new(), value: PhantomData }
     }
 
-    /// Brings payloads of the version `from` to the one after it. An old payload goes through all
-    /// steps from its own version on; one whose next step is missing is refused.
+    /// Adds a step that converts payloads from version `from` to `from + 1`. An old payload passes
+    /// through every step from its own version, and is rejected if one is missing.
     ///
-    /// A step takes and gives what serde can read and write: a [`Value`], or types that are kept for
-    /// what the versions looked like. An error in it is no transient one: the record counts as corrupt.
+    /// A step takes and returns any serde types: a [`Value`], or structs that describe the two
+    /// versions. If it fails, the record counts as corrupt and is not retried.
     ///
     /// # Panics
-    /// If `from` is not an older version than this codec's, or has its step already.
+    /// If `from` is not below the codec's version, or already has a step.
     #[must_use]
     pub fn upgrade<A, B, F>(mut self, from: u32, step: F) -> Self
     where
@@ -91,22 +92,28 @@ impl<T> Json<T> {
         F: Fn(A) -> Result<B, BoxError> + Send + Sync + 'static,
     {
         let version = self.version;
-        assert!(from < version, "an upgrade from schema version {from}, in a codec of {version}");
+        assert!(
+            from < version,
+            "cannot upgrade from schema version {from}: the codec has version {version}"
+        );
         let step = move |old| Ok(serde_json::to_value(step(serde_json::from_value(old)?)?)?);
         let before = self.upgrades.insert(from, Arc::new(step));
-        assert!(before.is_none(), "two upgrades from schema version {from}");
+        assert!(before.is_none(), "duplicate upgrade from schema version {from}");
         self
     }
 
     fn apply_upgrades(&self, mut value: Value, written: u32) -> Result<Value, BoxError> {
         for from in written..self.version {
             let Some(step) = self.upgrades.get(&from) else {
-                return Err(format!("there is no upgrade from schema version {from}").into());
+                return Err(format!(
+                    "no upgrade from schema version {from}; add one with `Json::upgrade`"
+                )
+                .into());
             };
             value = step(value).map_err(|cause| {
                 let operation = format!("upgrade from schema version {from}");
                 Error::new(ErrorKind::Corrupt, operation)
-                    .with_hint("the payload is not what this step expects")
+                    .with_hint("the upgrade step rejected the payload")
                     .caused_by(cause)
             })?;
         }

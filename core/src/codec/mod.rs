@@ -1,4 +1,4 @@
-//! Values in place of bytes.
+//! Typed payloads: encoding, decoding and schema versions.
 
 #[cfg(feature = "json")]
 mod json;
@@ -18,20 +18,19 @@ use crate::failure::{BoxError, Failure};
 use crate::types::{GroupKey, Headers, Record};
 use crate::{Error, ErrorKind};
 
-/// The header that says by which schema version a payload was written, in decimal digits.
+/// The header that holds a payload's schema version, in decimal.
 ///
-/// A record without it was written by version 1.
+/// A record without it has version 1.
 pub const SCHEMA_HEADER: &str = "procession-schema";
 
-/// Turns values into payloads and back.
+/// Converts between values and payloads.
 ///
-/// [`Record::encode`] makes a record of a value. [`typed`] turns a handler of values into a handler
-/// of turns, so that decoding is *part of the turn*: a record that cannot be read is a failure of the
-/// class [`Corrupt`](crate::Class::Corrupt), for which the consumer has its policy, and not the end of a
-/// stream that other records are waiting in. A loop of the caller's own has [`Turn::decode`], and who
-/// reads a log without a consumer has [`Record::decode`].
+/// [`Record::encode`] creates a record from a value, and [`typed`] adapts a handler that takes
+/// values. Decoding is part of the turn, so an undecodable record is a
+/// [`Corrupt`](crate::Class::Corrupt) failure that the consumer's policy handles. With a stream of
+/// deliveries use [`Turn::decode`]; without a consumer use [`Record::decode`].
 ///
-/// `Json` (feature `json`) is one for all types that serde knows. Another takes a few lines:
+/// `Json` (feature `json`) supports any serde type. A custom codec is short:
 ///
 /// ```
 /// use bytes::Bytes;
@@ -65,36 +64,38 @@ pub const SCHEMA_HEADER: &str = "procession-schema";
 /// ```
 ///
 /// # Schema versions
-/// A log outlives the programs that filled it, and a replay meets what they wrote. So each record says
-/// by which version of its schema it was written, in the header [`SCHEMA_HEADER`], and a reader
+/// A log may hold records from older versions of a program. Each record stores its schema version
+/// in the [`SCHEMA_HEADER`] header:
 ///
-/// - decodes its own version,
-/// - is told of an older one, and brings it up to date or refuses it,
-/// - never sees a newer one: that is refused before, since it could only be misread. Update readers
-///   before writers.
+/// - The codec's own version is decoded directly.
+/// - An older version is passed to [`decode`](Self::decode), which upgrades or rejects it.
+/// - A newer version is rejected before `decode` is called. Deploy readers before writers.
 ///
 /// # Absent payloads
-/// A record without a payload (a tombstone) is decoded like any other: the codec is given `None`, and
-/// says whether that is a value. It may also encode a value as no payload at all.
+/// For a tombstone, `decode` receives `None` and decides whether that is a valid value. `encode`
+/// may return `None` to write a tombstone.
+///
+/// # For implementors
+/// `decode` must be deterministic and do no I/O, because its errors are never retried.
 pub trait Codec: Send + Sync {
-    /// What a payload says.
+    /// The type of the decoded value.
     type Value;
 
-    /// The version of the schema that [`encode`](Self::encode) writes, and the newest that
-    /// [`decode`](Self::decode) knows. The first is 1; a format that needs no versions stays there.
+    /// The schema version that [`encode`](Self::encode) writes, and the newest that
+    /// [`decode`](Self::decode) supports. Starts at 1; an unversioned format always returns 1.
     fn schema_version(&self) -> u32;
 
-    /// The payload of this value; `None` for a tombstone.
+    /// Encodes a value; `None` is a tombstone.
     ///
     /// # Errors
-    /// What keeps the value from being written.
+    /// If the value cannot be encoded.
     fn encode(&self, value: &Self::Value) -> Result<Option<Bytes>, BoxError>;
 
-    /// The value of a payload that was written by this schema version, which is never above
+    /// Decodes a payload that was written with schema `version`, which is never above
     /// [`schema_version`](Self::schema_version).
     ///
     /// # Errors
-    /// What keeps the payload from being read. It will fail again whatever happens: no I/O here.
+    /// If the payload is invalid. The error is not retried.
     fn decode(&self, payload: Option<&Bytes>, version: u32) -> Result<Self::Value, BoxError>;
 }
 
@@ -129,10 +130,10 @@ impl<C: Codec + ?Sized> Codec for Arc<C> {
 }
 
 impl Record {
-    /// A record of the group `key` with this value, and the schema version in its header.
+    /// Creates a record from a value, with the codec's schema version in [`SCHEMA_HEADER`].
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) if the codec cannot write the value.
+    /// [`Config`](ErrorKind::Config) if the codec cannot encode the value.
     pub fn encode<C: Codec + ?Sized>(
         key: impl Into<GroupKey>,
         value: &C::Value,
@@ -140,7 +141,7 @@ impl Record {
     ) -> Result<Self, Error> {
         let payload = codec.encode(value).map_err(|cause| {
             Error::new(ErrorKind::Config, format!("encode {}", type_name::<C::Value>()))
-                .with_hint("this value cannot be written")
+                .with_hint("the codec rejected the value")
                 .caused_by(cause)
         })?;
         let version = codec.schema_version().to_string();
@@ -148,11 +149,11 @@ impl Record {
         Ok(Self::from_parts(Some(key.into()), payload, headers, None))
     }
 
-    /// The value of its payload.
+    /// Decodes the payload.
     ///
     /// # Errors
-    /// [`Version`](ErrorKind::Version) if it was written by a newer schema version than the codec
-    /// knows, [`Corrupt`](ErrorKind::Corrupt) if it is no such value.
+    /// [`Version`](ErrorKind::Version) if its schema version is newer than the codec's;
+    /// [`Corrupt`](ErrorKind::Corrupt) if the payload or the version header is invalid.
     pub fn decode<C: Codec + ?Sized>(&self, codec: &C) -> Result<C::Value, Error> {
         let error = |kind, hint| {
             Error::new(kind, format!("decode {}", type_name::<C::Value>())).with_hint(hint)
@@ -161,30 +162,32 @@ impl Record {
             schema_version(self.headers()).map_err(|hint| error(ErrorKind::Corrupt, hint))?;
         let known = codec.schema_version();
         if written > known {
-            let hint =
-                format!("written by schema version {written}, this reader knows up to {known}");
+            let hint = format!(
+                "schema version {written} is newer than this codec's version {known}; \
+                 upgrade the reader"
+            );
             return Err(error(ErrorKind::Version, hint));
         }
         codec.decode(self.payload(), written).map_err(|cause| {
             let what = if self.payload().is_some() { "payload" } else { "tombstone" };
-            let hint = format!("the {what}, written by schema version {written}, is no such value");
+            let hint = format!("cannot decode the {what} (schema version {written}) as this type");
             error(ErrorKind::Corrupt, hint).caused_by(cause)
         })
     }
 }
 
-/// By which version a payload was written, or what is wrong with the header that says so.
+/// Parses the schema version header. The error is a hint for the user.
 fn schema_version(headers: &Headers) -> Result<u32, String> {
     let Some(digits) = headers.get(SCHEMA_HEADER) else { return Ok(1) };
     let version = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
     version.ok_or_else(|| {
         let found = String::from_utf8_lossy(digits);
-        format!("its header {SCHEMA_HEADER} is no version: {found:?}")
+        format!("header {SCHEMA_HEADER} is not a version number: {found:?}")
     })
 }
 
 impl Turn {
-    /// The value of the head record. See [`typed`] for handlers that are given it.
+    /// Decodes the first record of the turn. [`typed`] does this for a handler.
     ///
     /// ```
     /// # use futures::TryStreamExt;
@@ -203,14 +206,16 @@ impl Turn {
     /// ```
     ///
     /// # Errors
-    /// A failure of the class [`Corrupt`](crate::Class::Corrupt), caused by the error of
+    /// A [`Corrupt`](crate::Class::Corrupt) failure whose source is the error of
     /// [`Record::decode`].
     pub fn decode<C: Codec + ?Sized>(&self, codec: &C) -> Result<C::Value, Failure> {
         self.record().record.decode(codec).map_err(Failure::corrupt)
     }
 
-    /// The values of its leading records, up to the first that cannot be decoded, and what is to be
-    /// returned once *they* are done: `Ok` if they are all, else the failure of that one record.
+    /// Decodes the records of the turn up to the first invalid one.
+    ///
+    /// Also returns the result for the handler to return after it has processed those values: `Ok`
+    /// if all records were decoded, otherwise the failure of the invalid record.
     ///
     /// ```
     /// # use std::time::Duration;

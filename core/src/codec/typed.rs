@@ -1,4 +1,4 @@
-//! Handlers of values, as handlers of turns.
+//! Adapters from handlers of decoded values to handlers of turns.
 
 use std::fmt;
 use std::future::Future;
@@ -12,7 +12,7 @@ use super::Codec;
 use crate::executor::{Singly, Turn};
 use crate::failure::{BoxError, Failure};
 
-/// Turns a handler of values into a handler of turns, for [`run`](crate::Consumer::run) and
+/// Adapts a handler of decoded values for [`run`](crate::Consumer::run) and
 /// [`run_local`](crate::Consumer::run_local).
 ///
 #[cfg_attr(feature = "json", doc = "```")]
@@ -32,14 +32,13 @@ use crate::failure::{BoxError, Failure};
 /// # Ok(()) }
 /// ```
 ///
-/// A record that cannot be decoded never reaches the handler: its turn fails as
-/// [`Corrupt`](crate::Class::Corrupt), which is not tried again; the policy decides. Each attempt
-/// decodes a record once.
+/// A record that cannot be decoded never reaches the handler. Its turn fails as
+/// [`Corrupt`](crate::Class::Corrupt), and the policy applies without a retry. Each attempt decodes
+/// the record once.
 ///
-/// In a turn of [several records](crate::ConsumerBuilder::batch) the handler is called for one after
-/// the other, each with a turn of that one record. What it has done when one fails stays done.
-/// (Unless that is a panic, or the turn is cut off: then all of them run again.) To be given them
-/// together, see [`typed_batch`].
+/// For a [batch](crate::ConsumerBuilder::batch), the handler is called for each record in order,
+/// with a turn of that one record. If a call fails, the earlier records stay done; after a panic or
+/// a cancellation, the whole batch runs again. Use [`typed_batch`] to receive all values at once.
 pub fn typed<C, H, F, E>(codec: C, handler: H) -> impl Fn(Turn) -> Typed<C, H, F>
 where
     C: Codec,
@@ -51,12 +50,12 @@ where
     move |turn| Typed { shared: Arc::clone(&shared), rest: turn.singly(), done: 0, running: None }
 }
 
-/// As [`typed`], for a handler that is given all values of a turn of
-/// [several records](crate::ConsumerBuilder::batch) together.
+/// Like [`typed`], but the handler receives all values of a [batch](crate::ConsumerBuilder::batch)
+/// at once.
 ///
-/// If one of them cannot be decoded, the handler is given those before it; once they are done, the
-/// turn fails at that record, as [`Corrupt`](crate::Class::Corrupt). The handler is never given none.
-/// A count that it returns ([`Failure::after_first`]) is of what it was given.
+/// If a record cannot be decoded, the handler receives the values before it, and the turn then
+/// fails at that record as [`Corrupt`](crate::Class::Corrupt). The handler is never called with an
+/// empty list. A count in [`Failure::after_first`] refers to the values that it received.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -84,7 +83,7 @@ where
     }
 }
 
-/// As [`typed`], for a plain function and [`run_blocking`](crate::Consumer::run_blocking).
+/// Like [`typed`], for a synchronous handler and [`run_blocking`](crate::Consumer::run_blocking).
 ///
 /// ```
 /// # use procession_core::*;
@@ -109,7 +108,10 @@ where
 }
 
 pin_project! {
-    /// A turn of a [`typed`] handler.
+    /// The future of a [`typed`] handler.
+    ///
+    /// # Cancel safety
+    /// Dropping it drops the handler's future. No record of the turn counts as done.
     #[must_use = "futures do nothing unless polled"]
     pub struct Typed<C, H, F> {
         shared: Arc<(C, H)>,
@@ -152,14 +154,17 @@ impl<C, H, F> fmt::Debug for Typed<C, H, F> {
 }
 
 pin_project! {
-    /// A turn of a [`typed_batch`] handler.
+    /// The future of a [`typed_batch`] handler.
+    ///
+    /// # Cancel safety
+    /// Dropping it drops the handler's future. No record of the turn counts as done.
     #[must_use = "futures do nothing unless polled"]
     pub struct TypedBatch<F> {
-        // None if not even the first record could be decoded.
+        // `None` if the first record could not be decoded.
         #[pin]
         running: Option<F>,
         handed: u32,
-        // What the turn comes to once that is done.
+        // The result of the turn if the handler succeeds.
         end: Option<Result<(), Failure>>,
     }
 }
@@ -176,7 +181,7 @@ where
         if let Some(running) = this.running.as_pin_mut() {
             ready!(running.poll(cx)).map_err(|error| Failure::within(error, 0, *this.handed))?;
         }
-        Poll::Ready(this.end.take().expect("a future is not polled again once it is ready"))
+        Poll::Ready(this.end.take().expect("`TypedBatch` polled after it was ready"))
     }
 }
 

@@ -1,19 +1,19 @@
-//! The name of a group.
+//! The key of a group.
 
 use std::borrow::Borrow;
 use std::fmt;
 
 use bytes::Bytes;
 
-/// The key of a group: any bytes, also none at all (the empty key is a key like any other).
+/// The key of a group: any bytes. The empty key is an ordinary key.
 ///
-/// Two records are of one group if and only if their keys are equal byte for byte, in one log.
-/// Choose the entity whose state machine must not be torn apart (an order, a permit, a device), not
-/// the operation and not a serial number: a key that is new for every record orders nothing.
+/// Two records of one log belong to the same group if their keys are equal byte for byte. Use the
+/// entity whose events must stay in order (an order, a permit, a device), not the operation or a
+/// serial number: a key that differs for every record orders nothing.
 ///
-/// Cloning shares the bytes. `Display` is for people: it prints UTF-8 as it is and other bytes
-/// escaped, so two keys may print the same. For the key of a row or a map take
-/// [`as_str`](Self::as_str) or the bytes; a map of `GroupKey`s can be asked by `&[u8]`.
+/// Cloning shares the bytes. `Display` escapes control characters and invalid UTF-8, so two keys
+/// may print the same. To key a row or a map, use [`as_str`](Self::as_str) or the bytes. A map of
+/// `GroupKey`s supports lookup by `&[u8]`.
 ///
 /// ```
 /// use procession_core::GroupKey;
@@ -46,7 +46,7 @@ impl GroupKey {
         Self::from(self.as_ref())
     }
 
-    /// The bytes, taken out.
+    /// Converts the key into its bytes.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.0

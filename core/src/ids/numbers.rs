@@ -1,4 +1,4 @@
-//! Numbers with a meaning: offsets, partitions, epochs, times. None of them can be mixed up.
+//! Newtypes for offsets, partitions, epochs and timestamps.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -11,13 +11,13 @@ macro_rules! number {
         pub struct $name($inner);
 
         impl $name {
-            /// Wraps the plain number.
+            /// Wraps a raw number.
             #[must_use]
             pub const fn new(value: $inner) -> Self {
                 Self(value)
             }
 
-            /// The plain number.
+            /// The raw number.
             #[must_use]
             pub const fn get(self) -> $inner {
                 self.0
@@ -39,8 +39,8 @@ macro_rules! number {
 }
 
 number! {
-    /// A record's place in its partition. Offsets grow, and may have gaps: never compute the
-    /// neighbour of one, ask the log.
+    /// The position of a record in its partition. Offsets increase but may have gaps, so do not
+    /// assume that the next record is at the next offset.
     Offset(u64)
 }
 number! {
@@ -48,38 +48,39 @@ number! {
     Partition(u32)
 }
 number! {
-    /// A record's number inside its group, minted by our own logs from 0; absent on logs that
-    /// others write. Inside one group it grows by one, without gaps, for as long as the log keeps
-    /// a record of the group; after that it may jump, but never falls.
+    /// The number of a record within its group, from 0. The file and memory logs assign it; Kafka
+    /// does not.
+    ///
+    /// It increases by one, without gaps, as long as the log retains a record of the group. After
+    /// that it may jump, but it never decreases.
     Sequence(u64)
 }
 number! {
-    /// The number that a log gave to the name of a producer, from 1; never used again for another.
+    /// The id that a log assigned to a producer name, from 1. Never reused for another name.
     ProducerId(u64)
 }
 number! {
-    /// The generation of a log's routing (which group goes to which partition). Fixed at 1 until
-    /// a log can be resized.
+    /// The generation of a log's mapping from keys to partitions. Currently always 1.
     RoutingEpoch(u32)
 }
 number! {
-    /// A log as one subscription knows it: the index into its list of logs.
+    /// The index of a log in a subscription's list of logs, from 0.
     LogId(u32)
 }
 
 impl Offset {
-    /// The first offset there can be.
+    /// The lowest offset.
     pub const ZERO: Self = Self(0);
 
-    /// The smallest offset above this one. It is a *bound* ("read from here"), not a promise that
-    /// a record lies there.
+    /// This offset plus one. Use it as a lower bound for reading: a record may not exist there.
     #[must_use]
     pub const fn after(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// Milliseconds since the Unix epoch, UTC. May be negative: producers choose their own times.
+/// Milliseconds since the Unix epoch, UTC. May be negative, because producers set their own
+/// timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(i64);
 
@@ -113,8 +114,9 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// The ownership generation of a partition for a subscription. It grows at every claim and fences
-/// the past. Non-zero and below 2^53, so that it survives a trip through JSON and SQL.
+/// The fencing number of a subscription's partition. It increases with every claim, and writes
+/// under an older epoch are rejected. Non-zero and below 2^53, so that JSON and SQL represent it
+/// exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(NonZeroU64);
 
@@ -127,7 +129,7 @@ impl Epoch {
         None => unreachable!(),
     };
 
-    /// The epoch of this number, or `None` outside `1 ..= 2^53 - 1`.
+    /// Creates an epoch; `None` outside `1 ..= 2^53 - 1`.
     #[must_use]
     pub const fn new(value: u64) -> Option<Self> {
         match NonZeroU64::new(value) {
@@ -136,7 +138,7 @@ impl Epoch {
         }
     }
 
-    /// The plain number.
+    /// The raw number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0.get()
@@ -155,18 +157,19 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// The identity of a log for ever: copied or renamed folders keep it, two logs never share it.
+/// The permanent identity of a log. It is kept when the log's folder is copied or renamed; logs
+/// that were created separately never share it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogUuid(u128);
 
 impl LogUuid {
-    /// Wraps the plain value. Backends draw it at random once, when a log is created.
+    /// Wraps a raw value. A backend chooses it at random when it creates the log.
     #[must_use]
     pub const fn from_u128(value: u128) -> Self {
         Self(value)
     }
 
-    /// The plain value.
+    /// The raw value.
     #[must_use]
     pub const fn as_u128(self) -> u128 {
         self.0
@@ -187,7 +190,7 @@ impl fmt::Debug for LogUuid {
 
 /// One partition of one log of a subscription.
 ///
-/// `Display` names the log only where there are several, as errors do:
+/// `Display` omits the log number for the first log:
 ///
 /// ```
 /// use procession_core::{LogId, Partition, PartitionId};
@@ -197,9 +200,9 @@ impl fmt::Debug for LogUuid {
 /// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId {
-    /// Which log of the subscription.
+    /// The log, by its index in the subscription.
     pub log: LogId,
-    /// Which partition of that log.
+    /// The partition within that log.
     pub partition: Partition,
 }
 
@@ -225,7 +228,7 @@ impl PartitionId {
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.partition.fmt(f)?;
-        // The first log is the only one for nearly everybody.
+        // Most subscriptions have only one log.
         if self.log.get() > 0 {
             write!(f, " of log {}", self.log)?;
         }
@@ -233,13 +236,13 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// A member's right to a partition: everything that happens to a record carries it, and what
-/// carries an older epoch than the latest claim is refused.
+/// A member's ownership of a partition. Every turn and commit carries a claim, and one with an
+/// older epoch than the latest claim is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Claim {
-    /// What is owned.
+    /// The owned partition.
     pub partition: PartitionId,
-    /// Since which generation.
+    /// The epoch of the ownership.
     pub epoch: Epoch,
 }
 

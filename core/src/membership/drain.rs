@@ -11,45 +11,47 @@ use crate::runtime::Timer;
 use crate::sync::{Condvar, Mutex, MutexGuard, ignore_poison, lock};
 use crate::types::{Claim, PartitionId, Progress};
 
-/// A planned handoff in progress: resolves when the last open turn of each partition has ended,
-/// or at the deadline.
+/// A future that resolves when the running turns of the revoked partitions have ended, or at the
+/// deadline.
 ///
-/// Await it, or block on it in a callback ([`wait`](Self::wait)). Whoever waits commits the
-/// progress it yields, and then lets go.
+/// Await it, or call [`wait`](Self::wait) in a synchronous callback. The caller must then commit
+/// the progress and release the partitions.
 ///
 /// # Cancel safety
-/// Dropping it stops the waiting, not the drain: the partitions stay revoked.
-#[must_use = "whoever drains must commit what it yields"]
+/// Dropping it stops only the wait. The partitions stay revoked.
+#[must_use = "the caller must commit the drained progress"]
 pub struct Drain {
     state: Arc<DrainState>,
     source: Arc<dyn DrainSource>,
     deadline: Instant,
     timer: Box<dyn Timer>,
-    /// Goes on waiting behind the deadline.
+    /// Set by [`until_ended`](Self::until_ended).
     waits_past_deadline: bool,
     expired: bool,
 }
 
-/// A partition that was drained, or whose deadline has come.
+/// The state of a partition at the end of a [`Drain`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drained {
-    /// Which partition.
+    /// The partition.
     pub partition: PartitionId,
     /// The claim that ends; `None` if there was none.
     pub claim: Option<Claim>,
-    /// What is finished and not yet durable.
+    /// The progress, if part of it is uncommitted.
     pub progress: Option<Progress>,
-    /// Turns still open: blocked inside a poll, or deliveries that the user holds. They are zombies
-    /// once somebody else has claimed the partition.
+    /// The number of turns that could not be cancelled: handlers blocked inside a poll, and
+    /// deliveries that the application holds. They become zombies when another member claims the
+    /// partition.
     pub open: usize,
 }
 
-/// What a drain asks of the engine that runs the turns.
+/// The part of the consumer that a [`Drain`] needs.
 pub(crate) trait DrainSource: Send + Sync {
-    /// The deadline has come: cut the partition's turns off, say what is finished.
+    /// Cancels the partition's turns at the deadline, and returns its state.
     fn expire(&self, partition: PartitionId) -> Drained;
 
-    /// Whether the run is over, perhaps with its runtime: what can be dropped is dropped anyway.
+    /// Whether the consumer has stopped. Its turns are then already cancelled, and its runtime may
+    /// be gone.
     fn is_over(&self) -> bool;
 }
 
@@ -73,7 +75,7 @@ impl DrainState {
         Arc::new(Self { inner: Mutex::new(inner), ended: Condvar::new() })
     }
 
-    /// The engine reports: the last turn of the partition has ended.
+    /// Records that the partition's last turn has ended.
     pub(crate) fn report(&self, drained: Drained) {
         let mut inner = self.lock();
         let before = inner.pending.len();
@@ -111,9 +113,9 @@ impl Drain {
         Self { state, source, deadline, timer, waits_past_deadline: false, expired: false }
     }
 
-    /// Blocks the thread until the drain is over. For callbacks of C libraries; in async code,
-    /// await it instead.
-    #[must_use = "whoever drains must commit what it yields"]
+    /// Blocks the thread until the drain ends or the deadline passes. For callbacks from C
+    /// libraries; async code should await the drain instead.
+    #[must_use = "the caller must commit the drained progress"]
     pub fn wait(self) -> Vec<Drained> {
         let mut inner = self.state.lock();
         while !inner.pending.is_empty() {
@@ -127,14 +129,15 @@ impl Drain {
         self.finish()
     }
 
-    /// Goes on behind the deadline until the last turn has ended. What can be dropped is dropped at
-    /// the deadline; what blocks its thread, or is held by the user, is waited for.
+    /// Makes the future wait past the deadline, until the last turn has ended. Turns are still
+    /// cancelled at the deadline; this waits for those that block their thread or that the
+    /// application holds.
     pub const fn until_ended(mut self) -> Self {
         self.waits_past_deadline = true;
         self
     }
 
-    /// The deadline has come: what can be dropped is, and what has ended by that is drained.
+    /// Cancels the remaining turns, and marks partitions without open turns as drained.
     fn expire(&mut self) {
         self.expired = true;
         let pending = self.state.lock().pending.clone();
@@ -166,7 +169,7 @@ impl Future for Drain {
                 inner.waker = Some(cx.waker().clone());
             }
         }
-        // Settled first: a runtime that is gone has no timer to ask.
+        // Check this before the timer, which may not work after its runtime has shut down.
         if self.state.is_settled() {
             return Poll::Ready(self.finish());
         }

@@ -1,4 +1,4 @@
-//! The contract of membership: who owns which partition, and how records arrive.
+//! Partition assignment and record delivery: the [`Membership`], [`Seat`] and [`Inlet`] traits.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,35 +19,45 @@ pub use drain::{Drain, Drained};
 pub(crate) use drain::{DrainSource, DrainState};
 pub use local::LocalMembership;
 
-/// What to do when a subscription's position lies below what its log still has: retention was told
-/// not to wait for it, or it was away for too long.
+/// What to do when retention has deleted records that the subscription has not processed, like
+/// Kafka's `auto.offset.reset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OutOfRange {
-    /// The run ends with [`Trimmed`](crate::ErrorKind::Trimmed): somebody should know that records were
-    /// not handled.
+    /// Stop with a [`Trimmed`](crate::ErrorKind::Trimmed) error, so that the loss is noticed.
     #[default]
     Fail,
-    /// Go on at the lowest offset that can be read, with a
+    /// Continue at the earliest readable offset, and report
     /// [`Warning::Skipped`](crate::Warning::Skipped).
     Earliest,
-    /// Go on above everything that can be read now, with the same warning.
+    /// Continue at the end of the partition, and report the same warning.
     Latest,
 }
 
-/// Decides which member of a subscription owns which partition, and brings the records.
+/// Assigns the partitions of a subscription to its members and delivers their records.
 ///
-/// Events are *pushed* into the consumer's [`Inlet`], from any thread: a pulled stream of events
-/// could not answer a drain while nobody polls it.
+/// A consumer [joins](Self::join) with an [`Inlet`], through which the membership pushes events
+/// from any thread, and gets a [`Seat`] for its own requests. Events are pushed so that a handoff
+/// can complete while the consumer is not being polled.
 ///
 /// # Ordering
-/// A partition is owned by one live member at a time. A planned handoff goes
-/// [`revoking`](Inlet::revoking) → drained → committed → released → [`Event::Assigned`]; only a
-/// forced one skips the drain.
+/// A partition has one live owner at a time. A planned handoff calls [`revoking`](Inlet::revoking),
+/// waits for the drain, commits and releases the partition before the next owner gets
+/// [`Event::Assigned`]. Only a forced handoff skips the drain.
+///
+/// # For implementors
+/// - After [`Event::Assigned`], deliver records only once [`Seat::start`] is called, and only as
+///   far as [`Seat::credit`] allows.
+/// - Deliver the records of a claim in ascending order.
+/// - Send [`Event::Lost`] for every partition that is taken away.
 #[async_trait]
 pub trait Membership: Send + Sync {
-    /// Becomes a member. Assignments and records arrive at `inlet` until the seat is left or
+    /// Joins a subscription. Assignments and records arrive at `inlet` until the seat is left or
     /// dropped.
+    ///
+    /// # Cancel safety
+    /// Dropping the future must act like dropping the seat: any assigned partitions go to other
+    /// members.
     ///
     /// # Errors
     /// If the subscription cannot be joined.
@@ -70,20 +80,20 @@ impl<M: Membership + ?Sized> Membership for Arc<M> {
     }
 }
 
-/// Who reads what.
+/// A named reader of one or more logs, like a Kafka consumer group.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Subscription {
-    /// The name: an independent position over the logs, shared by its members.
+    /// The name. Members with the same name share partitions and progress.
     pub name: Arc<str>,
     /// The logs, in the order of their [`LogId`](crate::LogId)s.
     pub logs: Vec<Arc<dyn Log>>,
-    /// What to do when a position lies below what the log still has.
+    /// What to do when unprocessed records were deleted from a log.
     pub out_of_range: OutOfRange,
 }
 
 impl Subscription {
-    /// Of these logs; a position that is out of range is an error.
+    /// Creates a subscription with [`OutOfRange::Fail`].
     pub fn new(name: impl Into<Arc<str>>, logs: Vec<Arc<dyn Log>>) -> Self {
         Self { name: name.into(), logs, out_of_range: OutOfRange::default() }
     }
@@ -96,20 +106,26 @@ impl fmt::Debug for Subscription {
     }
 }
 
-/// A member's side of the membership. Dropping it is a crash: the partitions are taken over
-/// without a drain.
+/// A consumer's handle to its [`Membership`]. Dropping it without [`leave`](Self::leave) acts like
+/// a crash: the partitions are reassigned without a drain.
+///
+/// # For implementors
+/// The synchronous methods may be called from any thread and must not block. Ignore calls for a
+/// claim that is older than the partition's latest.
 #[async_trait]
 pub trait Seat: Send + Sync {
-    /// The claim was accepted: read from here on.
+    /// Starts reading a newly claimed partition at `from`.
     fn start(&self, claim: Claim, from: Offset);
 
-    /// The claim may have delivered this much in total since it was started. Totals only grow;
-    /// a smaller one than before is ignored.
+    /// Sets the total that may be delivered under this claim since it was started. The total only
+    /// grows; a smaller value is ignored.
     fn credit(&self, claim: Claim, window: Budget);
 
-    /// Asked before turns are taken: was the coordinator heard from within the session? Called
-    /// under the consumer's short lock: a look at an atomic, nothing that waits. When the answer
-    /// becomes yes again, say so with [`Event::Live`]: nobody asks by themselves.
+    /// Whether the member's session with the coordinator is still valid. No turn starts while this
+    /// is false.
+    ///
+    /// It is called under the consumer's lock, so do no more than read an atomic. The consumer does
+    /// not poll it: send [`Event::Live`] when it becomes true again.
     fn live(&self) -> bool;
 
     /// Bytes of records that were read ahead and not yet given to the inlet; zero by default.
@@ -118,97 +134,117 @@ pub trait Seat: Send + Sync {
         0
     }
 
-    /// Polled beside the turns; ends only with an error. In-process members read here; pending for
-    /// ever if the backend has a thread of its own.
+    /// Runs the membership's background work, such as reading, concurrently with the turns. Returns
+    /// only on error. A backend with its own thread may stay pending forever.
+    ///
+    /// # Cancel safety
+    /// The consumer polls one such future and drops it when it stops. Events need not be delivered
+    /// after that.
     async fn drive(&self) -> Error;
 
-    /// This member has finished its part of a run [to the end](crate::ConsumerBuilder::until_end). Resolves once the
-    /// others have finished theirs, which is everything below these places, or when nobody can tell any more; by
-    /// default at once. One of them may have been killed, and what it had comes to us: then this is dropped, and
-    /// asked anew later.
+    /// Called when this member has finished its partitions under
+    /// [`until_end`](crate::ConsumerBuilder::until_end). Resolves when the other members have
+    /// finished everything below `ends`, or when their progress cannot be determined. The default
+    /// resolves at once.
+    ///
+    /// # Cancel safety
+    /// Must be cancel safe. If this member inherits partitions, for example from one that crashed,
+    /// the consumer drops the future and calls the method again later.
     async fn others_end(&self, ends: &[(PartitionId, Offset)]) {
         let _ = ends;
     }
 
-    /// Gives everything up that is left, and is gone.
+    /// Releases the remaining partitions and leaves the subscription.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the coordinator may not have been notified.
     ///
     /// # Errors
-    /// If the coordinator could not be told by the deadline; it will find out by itself.
+    /// If the coordinator could not be notified by the deadline. It then detects the departure by
+    /// itself.
     async fn leave(&self, deadline: Instant) -> Result<(), Error>;
 }
 
-/// The consumer's side: takes only the executor's short lock, so any thread may call it, a C
-/// library's callback too.
+/// The consumer's callbacks for a [`Membership`]. The consumer implements this trait; backends call
+/// it. The methods hold the consumer's lock only briefly, so they may be called from any thread,
+/// including a C library's callback.
 ///
-/// A planned handoff, by whoever takes over:
-/// ```text
-///  revoking ──> Drain ──> settle ──> Event::Lost ──> (claimed by the next owner)
-///     │ starts nothing    │ commits     │ lets go at the call
-///     └ turns end ────────┘             └ a return to the same member comes after it
-/// ```
+/// A planned handoff makes these calls in order:
+/// 1. [`revoking`](Self::revoking) stops new turns. Wait for the returned [`Drain`].
+/// 2. [`settle`](Self::settle) commits the finished records.
+/// 3. [`Event::Lost`] releases the partitions. Only then assign them again, even to the same
+///    member.
 pub trait Inlet: Send + Sync {
-    /// Something has happened. What is [`Lost`](Event::Lost) is let go before this returns.
+    /// Delivers an event. For [`Lost`](Event::Lost), the partitions are released before the call
+    /// returns.
     fn event(&self, event: Event);
 
     /// Ready when the byte budget allows another chunk of [`Event::Records`]; by default always. Only
     /// the waker of the latest call is woken.
     ///
-    /// A membership that never asks still works, but each partition may then exceed its share of the
-    /// budget by one record.
+    /// A membership that never calls this still works, but each partition may then exceed its share
+    /// of the budget by one record.
     fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
         let _ = cx;
         Poll::Ready(())
     }
 
-    /// These partitions will be taken away: starts nothing more of them at once, and resolves when
-    /// their turns have ended. After `within`, or the consumer's own
-    /// [`drain_within`](crate::ConsumerBuilder::drain_within) if that is shorter, their futures are
-    /// dropped at their await points; what is open then cannot be dropped. May be called again, to
-    /// wait for that.
+    /// Starts a planned handoff. No new turn of these partitions starts after the call, and the
+    /// [`Drain`] resolves when the running ones have ended.
+    ///
+    /// Turns are cancelled after `within`, or after the consumer's
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within) if that is shorter. Call this again
+    /// to wait for turns that could not be cancelled.
     fn revoking(&self, partitions: &[PartitionId], within: Duration) -> Drain;
 
-    /// Makes what is finished durable, through the consumer's own store: whoever polls this does
-    /// the work, so that it is done also while nobody polls the consumer. Claims of these
-    /// partitions that are under way are finished first.
+    /// Commits the finished records of these partitions to the consumer's store, after completing
+    /// any claims in flight. The returned future does the work itself, so the consumer need not be
+    /// polled.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the commit may have taken effect. The call can be repeated.
+    ///
+    /// # Errors
+    /// If the commit fails.
     fn settle(&self, partitions: &[PartitionId]) -> BoxFuture<'static, Result<(), Error>>;
 
-    /// What is finished of a partition that is ours, and not yet durable; `None` if everything is. It stays true after
-    /// the partition is [lost](Event::Lost), for as long as nobody else claims it.
+    /// The progress of an owned partition, if part of it is uncommitted. The result stays valid
+    /// after the partition is [lost](Event::Lost), until another member claims it.
     fn finished(&self, partition: PartitionId) -> Option<(Claim, Progress)> {
         let _ = partition;
         None
     }
 
-    /// Whether the run is over: no turn starts any more. One that is blocked inside a poll may
-    /// still run; the consumer drops its seat when the last one has ended.
+    /// Whether the consumer has stopped and starts no more turns. A turn that is blocked inside a
+    /// poll may still be running; the consumer drops its seat when the last one ends.
     fn is_over(&self) -> bool;
 }
 
-/// What a membership tells a member.
+/// An event that a [`Membership`] delivers to an [`Inlet`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event {
-    /// These partitions are ours: claim them.
+    /// These partitions are assigned to the member, which should claim them.
     Assigned(Vec<PartitionId>),
-    /// Nobody has said for long which partitions are ours, or still are. Why that may be, for people.
+    /// The assignment is overdue or has not been confirmed for a long time. Holds the likely cause,
+    /// for [`Warning::MemberWaits`](crate::Warning::MemberWaits).
     Waits(String),
-    /// Records of a started claim, ascending.
+    /// Records for a started claim, in ascending order.
     Records(Claim, Chunk),
-    /// These partitions are ours no longer. After a drain nothing is left of them; otherwise they
-    /// are fenced: nothing of them is committed any more.
+    /// The member no longer owns these partitions. If they were not drained, they are fenced: the
+    /// member commits nothing more for them.
     Lost(Vec<PartitionId>),
-    /// Retention has removed records below `to` that the claim had not read; see
-    /// [`OutOfRange`].
+    /// Retention deleted records that the claim had not read; see [`OutOfRange`].
     Skipped {
-        /// Whose.
+        /// The claim.
         claim: Claim,
-        /// The first that is gone.
+        /// The first skipped offset.
         from: Offset,
-        /// Where reading goes on.
+        /// The offset at which reading continues.
         to: Offset,
     },
-    /// [`Seat::live`] says yes again: turns that had to wait for it may start.
+    /// [`Seat::live`] is true again, so turns may start.
     Live,
-    /// The membership is over.
+    /// The membership has failed. The consumer stops with this error.
     Failed(Error),
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::types::Record;
 use crate::{Error, ErrorKind};
 
-/// A record that has no receipt.
+/// The error of a [send](crate::Producer::send): the record was refused, or its outcome is unknown.
 pub struct SendError {
     record: Option<Box<Record>>,
     number: Option<u64>,
@@ -21,7 +21,7 @@ impl SendError {
         Self { record: None, number, error }
     }
 
-    /// The same, with this record in place of the one that was handed back.
+    /// Replaces the refused record, if there is one.
     #[cfg(feature = "record")]
     pub(super) fn with_record(mut self, record: Record) -> Self {
         if let Some(handed) = &mut self.record {
@@ -30,15 +30,17 @@ impl SendError {
         self
     }
 
-    /// The record, if it was refused: it was certainly not stored by this call. `None` means that
-    /// nobody knows; sending it again may store it twice, unless it has a [`number`](Self::number).
+    /// Returns the record if it was refused, in which case this send did not store it.
+    ///
+    /// `None` means that the outcome is unknown. Sending the record again may then duplicate it,
+    /// unless it has a [`number`](Self::number).
     #[must_use]
     pub fn into_record(self) -> Option<Record> {
         self.record.map(|record| *record)
     }
 
-    /// Both at once, for a loop that judges the error and sends the record again. The record is there
-    /// as in [`into_record`](Self::into_record).
+    /// Returns the refused record, as [`into_record`](Self::into_record) does, and the error.
+    /// Useful in a retry loop.
     #[must_use]
     pub fn into_parts(self) -> (Option<Record>, Error) {
         (self.record.map(|record| *record), self.error)
@@ -50,21 +52,21 @@ impl SendError {
         self.record.as_deref()
     }
 
-    /// The number of the record, if its outcome is unknown and its producer has an identity: sending
-    /// it again [with this number](super::Producer::send_as), from a new producer of the same
-    /// identity if need be, stores it once.
+    /// The record's number, if its outcome is unknown and the producer is idempotent. Resending it
+    /// with [`send_as`](crate::Producer::send_as) stores it exactly once, even from a new producer
+    /// with the same name.
     #[must_use]
     pub const fn number(&self) -> Option<u64> {
         self.number
     }
 
-    /// Why.
+    /// The underlying error.
     #[must_use]
     pub const fn error(&self) -> &Error {
         &self.error
     }
 
-    /// Why, for programs.
+    /// The kind of the underlying error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.error.kind()
@@ -80,7 +82,7 @@ impl fmt::Display for SendError {
 impl fmt::Debug for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.error.fmt(f)?;
-        f.write_str(if self.record.is_some() { " (record handed back)" } else { "" })
+        f.write_str(if self.record.is_some() { " (record returned)" } else { "" })
     }
 }
 

@@ -1,11 +1,11 @@
-//! Who sends, over restarts: so that a record that is sent again is stored once.
+//! Builds idempotent producers, whose identity survives restarts.
 
 use std::fmt;
 
 use super::{Producer, ProducerBuilder};
 use crate::{Error, ErrorKind};
 
-/// A producer with an identity, before it has enlisted; made by [`ProducerBuilder::id`].
+/// Builds an idempotent producer; returned by [`ProducerBuilder::id`].
 #[must_use = "a builder does nothing until it is built"]
 pub struct IdentityBuilder {
     pub(super) producer: ProducerBuilder,
@@ -13,16 +13,17 @@ pub struct IdentityBuilder {
 }
 
 impl IdentityBuilder {
-    /// Claims the next epoch of the name, durably, and gives the producer. From then on the
-    /// producers that were built with this name before are fenced.
+    /// Durably claims the next epoch of the name and returns the producer. Earlier producers with
+    /// this name are fenced.
     ///
     /// # Errors
-    /// [`Unsupported`](ErrorKind::Unsupported) if the log does not absorb repeats;
-    /// [`Full`](ErrorKind::Full) if it knows as many producers as it can, or the disk is full;
-    /// [`Config`](ErrorKind::Config) for a name it cannot take.
+    /// - [`Unsupported`](ErrorKind::Unsupported) if the log does not deduplicate.
+    /// - [`Full`](ErrorKind::Full) if the log has reached its limit of producers, or the disk is
+    ///   full.
+    /// - [`Config`](ErrorKind::Config) if the name is invalid.
     ///
     /// # Cancel safety
-    /// If this is dropped the epoch may or may not have been claimed.
+    /// If the future is dropped, the epoch may have been claimed.
     pub async fn build(self) -> Result<Producer, Error> {
         let Self { producer, name } = self;
         let enlisted = producer.log.enlist(&name).await?;
@@ -40,6 +41,8 @@ impl fmt::Debug for IdentityBuilder {
 }
 
 pub(super) fn missing_identity(log: &str) -> Error {
-    Error::new(ErrorKind::Config, format!("send to log \"{log}\" with a number"))
-        .with_hint("the producer has no identity; build it with `Producer::builder(log).id(name)`")
+    Error::new(ErrorKind::Config, format!("send to log \"{log}\"")).with_hint(
+        "`send_as` needs an idempotent producer; build one with \
+         `Producer::builder(log).id(name)`",
+    )
 }

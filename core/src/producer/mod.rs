@@ -1,4 +1,4 @@
-//! Sending records into a log.
+//! The producer: routes records and appends them to a log.
 
 mod error;
 mod identity;
@@ -27,7 +27,7 @@ use crate::types::{OneOrMany, Partition, Record, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
 use queue::SendQueue;
 
-/// Sends records. Cheap to clone; clones share one bound of bytes in flight.
+/// Sends records to a log. Cheap to clone; clones share one limit of bytes in flight.
 ///
 /// ```
 /// # use procession_core::*;
@@ -43,19 +43,20 @@ use queue::SendQueue;
 /// ```
 ///
 /// # Ordering
-/// The order of the records is the order of the calls to [`send`](Self::send), however their
-/// futures are polled. A refused record leaves no gap; what was sent after it is stored all the
-/// same, so await receipts one by one where a later record must not stand without an earlier one.
+/// Records are stored in the order of the calls to [`send`](Self::send), however their futures are
+/// polled. A refused record leaves no gap and does not stop later sends. If a record must not be
+/// stored without its predecessor, await each receipt before the next send.
 ///
 /// # Durability
-/// A receipt names the level the record has reached; by default the log's own (file: synced).
+/// A receipt states the level that the record has reached. The default is the log's own; for a file
+/// log it is [`Durability::Synced`].
 #[derive(Clone)]
 pub struct Producer {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    /// Asked at every send: partitions may be added.
+    /// Its partition count is read at every send, because partitions may be added.
     log: Arc<dyn Log>,
     queue: Arc<SendQueue>,
     absent_key: AbsentKey,
@@ -66,7 +67,7 @@ struct Shared {
     observing: Observing,
 }
 
-/// What a producer will be.
+/// Configures a [`Producer`]; returned by [`Producer::builder`].
 #[must_use = "a builder does nothing until it is built"]
 pub struct ProducerBuilder {
     log: Arc<dyn Log>,
@@ -78,49 +79,51 @@ pub struct ProducerBuilder {
 }
 
 impl ProducerBuilder {
-    /// What becomes of records without a key. Refused by default.
+    /// Sets how records without a key are handled. The default is [`AbsentKey::Reject`].
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
         self.absent_key = policy;
         self
     }
 
-    /// The level that receipts wait for. The log's own by default.
+    /// Sets the level that receipts wait for. The default is the log's own.
     pub const fn durability(mut self, level: Durability) -> Self {
         self.durability = Some(level);
         self
     }
 
-    /// Bytes in flight (key + payload + headers, one byte a record at least) over all clones; 16 MiB
-    /// by default. At the bound further sends wait for their turn, in the order of the calls. A
-    /// single record larger than the bound is sent when nothing else is in flight.
+    /// Limits the bytes in flight across all clones. The default is 16 MiB. A record counts its
+    /// key, payload and headers, and at least one byte.
+    ///
+    /// At the limit, further sends wait in call order. A record that is larger than the limit is
+    /// sent when nothing else is in flight.
     pub const fn bytes_in_flight_max(mut self, bytes: u64) -> Self {
         self.bytes_max = bytes;
         self
     }
 
-    /// Tells an observer what is sent; see [`Observer`](crate::Observer). Each record with a key is
-    /// numbered in a header ([`NUMBER_HEADER`](crate::NUMBER_HEADER), up to 37 bytes), so that what
-    /// members see can be told in the words of the sender. Records without a key, and those of
-    /// [`send_as`](Producer::send_as), which may be repeats, are not told.
+    /// Reports sends to an [`Observer`](crate::Observer). Each record gets its number in a header
+    /// ([`NUMBER_HEADER`](crate::NUMBER_HEADER), up to 37 bytes), which links consumer events to
+    /// the send. Records without a key are not reported, nor are those of
+    /// [`send_as`](Producer::send_as), which may be duplicates.
     ///
     /// # Ordering
-    /// Sends of one group are numbered as they are called, one after the other: the observer holds
-    /// the group for the length of one call of [`Log::append`]. So one group's records should come
-    /// from one producer and its clones; two producers that wait for room promise no order between
-    /// each other, and may be told as inverted.
+    /// A group's sends are numbered in call order: the observer locks the group during each call to
+    /// [`Log::append`]. Send a group's records from one producer and its clones. Separate producers
+    /// that wait for capacity are not ordered relative to each other, and may be reported as
+    /// reordered.
     #[cfg(feature = "record")]
     pub fn observer(mut self, observer: impl crate::Observer + 'static) -> Self {
         self.observing = Observing::by(observer);
         self
     }
 
-    /// Gives the producer an identity that outlives it: every record it sends is numbered, and a
-    /// log that absorbs repeats stores each number once. Settings come before this. Only the last
-    /// producer built with a name can send; it fences those before it.
+    /// Makes the producer idempotent under a name that survives restarts. Its records are numbered,
+    /// and a log that [deduplicates](crate::LogInfo::absorbs) stores each number once. Building a
+    /// producer fences earlier ones with the same name. Call this after the other settings.
     ///
-    /// What this is for: an application that keeps its own *outbox*, a table of records to send
-    /// with ascending row numbers. After a crash, or an outcome that nobody knows, it sends them
-    /// again *with their original numbers*, and what was stored is not stored twice.
+    /// This supports the *outbox* pattern, in which an application keeps a table of records with
+    /// ascending row numbers. After a crash or an unknown outcome, it resends them *with their
+    /// original numbers*, and none is stored twice.
     ///
     /// ```
     /// # use procession_core::*;
@@ -138,7 +141,7 @@ impl ProducerBuilder {
         IdentityBuilder { producer: self, name: name.into() }
     }
 
-    /// The producer.
+    /// Builds the producer.
     #[must_use]
     pub fn build(self) -> Producer {
         self.build_with(None)
@@ -163,13 +166,13 @@ impl ProducerBuilder {
 }
 
 impl Producer {
-    /// A producer with the defaults.
+    /// Creates a producer with the default settings.
     #[must_use]
     pub fn new(log: impl Log + 'static) -> Self {
         Self::builder(log).build()
     }
 
-    /// A producer with settings.
+    /// Returns a builder for a producer with custom settings.
     pub fn builder(log: impl Log + 'static) -> ProducerBuilder {
         ProducerBuilder {
             log: Arc::new(log),
@@ -181,33 +184,33 @@ impl Producer {
         }
     }
 
-    /// Sends one record. Its place in the order is taken at this call; the future resolves with
-    /// the receipt.
+    /// Sends one record. Its order is fixed by this call, and the future resolves with its receipt.
     ///
     /// # Cancel safety
-    /// Dropping the future before the record was queued (the bound was reached) means that it is
-    /// not sent. Afterwards the record may be stored or not: its outcome is unknown to you.
+    /// If the record is still waiting for [capacity](ProducerBuilder::bytes_in_flight_max),
+    /// dropping the future cancels the send. Otherwise the record may still be stored.
     ///
     /// # Errors
-    /// The future resolves with [`SendError`], which hands a refused record back.
+    /// The future resolves with a [`SendError`], which contains the record if it was refused.
     pub fn send(&self, record: Record) -> Sending {
         self.send_numbered(record, None)
     }
 
-    /// Sends one record with this number: the caller's own ascending numbers, or, after an outcome
-    /// that is not known, the number that [`SendError::number`] names. Needs an
-    /// [identity](ProducerBuilder::id). A number that is stored already is absorbed: the future
-    /// resolves with the receipt of the first time. [`Stamp`] says what else may become of it.
+    /// Sends one record with an explicit number: the application's own, or [`SendError::number`]
+    /// after an unknown outcome. Requires an [idempotent producer](ProducerBuilder::id). If the
+    /// number is already stored, the future resolves with the original receipt. [`Stamp`] lists all
+    /// outcomes.
     ///
     /// # Ordering
-    /// Numbers must come one by one: await, or send in order; one that comes too early is refused
-    /// and handed back.
+    /// Numbers must be consecutive and sent in order. A record that would leave a gap is refused
+    /// and returned.
     ///
     /// # Cancel safety
-    /// As [`send`](Self::send).
+    /// As for [`send`](Self::send).
     ///
     /// # Errors
-    /// As [`send`](Self::send), and [`Config`](ErrorKind::Config) without an identity.
+    /// As for [`send`](Self::send); [`Config`](ErrorKind::Config) if the producer is not
+    /// idempotent.
     pub fn send_as(&self, number: u64, record: Record) -> Sending {
         match self.shared.enlisted {
             Some(_) => self.send_numbered(record, Some(number)),
@@ -218,7 +221,7 @@ impl Producer {
         }
     }
 
-    /// What the log knew of this producer when it was built, if it has an identity.
+    /// The id, epoch and next number of an idempotent producer, as of when it was built.
     #[must_use]
     pub fn enlisted(&self) -> Option<Enlisted> {
         self.shared.enlisted
@@ -242,7 +245,8 @@ impl Producer {
     }
 
     fn append(&self, partition: Partition, record: Record, base: Option<u64>) -> Sending {
-        // One at least: what weighs nothing would be neither bounded nor waited for.
+        // Count at least one byte, so that empty records are limited too and `flush` waits for
+        // them.
         let bytes = record.size_bytes().max(1) as u64;
         let records = OneOrMany::One((partition, record));
         let stamp =
@@ -278,12 +282,11 @@ impl Producer {
         })
     }
 
-    /// Resolves once nothing that was sent through this producer or a clone is in flight: every
-    /// record has its outcome, which its own [`Sending`] tells. Sends that go on meanwhile are
-    /// waited for too.
+    /// Waits until this producer and its clones have nothing in flight, including records that are
+    /// sent meanwhile. It does not report errors: await each [`Sending`] for its outcome.
     ///
     /// # Cancel safety
-    /// Dropping the future stops the waiting, nothing else.
+    /// Cancel safe: dropping the future stops only the wait.
     pub fn flush(&self) -> impl Future<Output = ()> + Send + use<> {
         let queue = Arc::clone(&self.shared.queue);
         async move { queue.idle().await }
@@ -303,7 +306,7 @@ impl Producer {
             (None, AbsentKey::Reject) => {
                 let operation = format!("send to log \"{}\"", info.name);
                 Err(Error::new(ErrorKind::Unsupported, operation).with_hint(
-                    "the record has no key; declare what becomes of such records with `absent_key`",
+                    "the record has no key; add one, or allow keyless records with `absent_key`",
                 ))
             }
         }

@@ -1,4 +1,4 @@
-//! One record on its way.
+//! The future of one send.
 
 use std::fmt;
 use std::future::Future;
@@ -14,11 +14,17 @@ use crate::log::{Appending, Outcome, Receipt};
 use crate::types::Record;
 use crate::{Error, ErrorKind};
 
-/// The future of a sent record's receipt; see [`Producer::send`](super::Producer::send).
-#[must_use = "a send that is not awaited may be lost without anybody knowing"]
+/// A future that resolves with the [`Receipt`] of a record; returned by
+/// [`Producer::send`](crate::Producer::send).
+///
+/// # Cancel safety
+/// Dropping it cancels the send only while the record waits for
+/// [capacity](crate::ProducerBuilder::bytes_in_flight_max). After that, the record may still be
+/// stored.
+#[must_use = "dropping a send hides its errors and may cancel it"]
 pub struct Sending {
     state: State,
-    /// Who is to be told how it ends.
+    /// Reports the outcome to the observer.
     #[cfg(feature = "record")]
     observed: Option<Box<ObservedSend>>,
 }
@@ -49,7 +55,6 @@ impl Sending {
         }
     }
 
-    /// Its outcome is to be told.
     #[cfg(feature = "record")]
     pub(super) fn observed(mut self, observed: ObservedSend) -> Self {
         self.observed = Some(Box::new(observed));
@@ -104,7 +109,7 @@ fn into_result(outcome: Option<Outcome>, number: Option<u64>) -> Result<Receipt,
         Some(Outcome::Unknown(error)) => Err(SendError::unknown(number, error)),
         None => {
             let error = Error::new(ErrorKind::Unknown, "send a record")
-                .with_hint("the log gave no outcome for it");
+                .with_hint("the backend returned no outcome; the record may have been stored");
             Err(SendError::unknown(number, error))
         }
     }
@@ -113,8 +118,8 @@ fn into_result(outcome: Option<Outcome>, number: Option<u64>) -> Result<Receipt,
 impl fmt::Debug for Sending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match &self.state {
-            State::Appending(_) => "Sending(on its way)",
-            State::Queued(_) => "Sending(waiting for room)",
+            State::Appending(_) => "Sending(in flight)",
+            State::Queued(_) => "Sending(waiting for capacity)",
             State::Refused(_) => "Sending(refused)",
         })
     }

@@ -1,4 +1,4 @@
-//! The runtime of those who have none: std threads and one timer thread for the whole process.
+//! The fallback runtime: `std` threads and one timer thread per process.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,17 +12,16 @@ use std::time::{Instant, SystemTime};
 use super::{BoxFuture, Runtime, Timer};
 use crate::sync::ignore_poison;
 
-/// A [`Runtime`] of nothing but `std`: each spawned future gets a thread, and all timers of the
-/// process share one timer thread, which starts at the first wait and sleeps until the next timer
-/// is due.
+/// A [`Runtime`] that needs only `std`. Each spawned future gets its own thread. All timers of the
+/// process share one thread, which starts on first use and sleeps until the next deadline.
 ///
 /// # Panics
-/// `spawn` and the first wait panic if the system refuses a thread.
+/// `spawn` and the first timer panic if the system cannot create a thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bare;
 
-/// Polls a future to its end on this thread, asleep in between. Unlike that of `futures` it may be
-/// nested: what runs in it may wait for other futures in the same way.
+/// Runs a future to completion on this thread. Unlike `futures::executor::block_on`, it may be
+/// nested.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let signal = Arc::new(ThreadWaker { thread: thread::current(), woken: AtomicBool::new(false) });
     let waker = Waker::from(Arc::clone(&signal));
@@ -31,7 +30,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
         if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return value;
         }
-        // What is nested may have used up the token of a wake-up of ours, but not the flag.
+        // A nested call may consume the thread's unpark token, but not this flag.
         while !signal.woken.swap(false, Ordering::SeqCst) {
             thread::park();
         }
@@ -67,7 +66,7 @@ impl Runtime for Bare {
         thread::Builder::new()
             .name("procession-worker".to_owned())
             .spawn(move || block_on(task))
-            .expect("the system gives a worker thread");
+            .expect("cannot spawn a worker thread");
     }
 
     fn timer(&self) -> Box<dyn Timer> {
@@ -75,7 +74,7 @@ impl Runtime for Bare {
     }
 }
 
-/// Which alarm: its time, and a number that keeps equal times apart.
+/// A deadline, and a number that distinguishes equal deadlines.
 type AlarmId = (Instant, u64);
 
 struct BareTimer {
@@ -180,7 +179,7 @@ fn timer_thread() -> &'static Arc<TimerThread> {
         thread::Builder::new()
             .name("procession-timer".to_owned())
             .spawn(move || run.run())
-            .expect("the system gives a timer thread");
+            .expect("cannot spawn the timer thread");
         timers
     })
 }

@@ -1,4 +1,4 @@
-//! The contract of a runtime: a clock, a spawner, a timer. A value, never a feature.
+//! The runtime abstraction: a clock, a spawner and timers.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,34 +14,35 @@ pub(crate) use bare::block_on;
 /// A boxed future that can be sent to another thread.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What the library needs of the world besides futures.
+/// A clock, a task spawner and timers. Pass one to
+/// [`ConsumerBuilder::runtime`](crate::ConsumerBuilder::runtime).
 ///
-/// Without one, everything runs inside the caller's future on any executor, and waits use a
-/// process-wide timer thread that starts at the first wait ([`Bare`]). With one, a consumer spreads
-/// its turns over worker tasks. Simulations bring their own clock this way.
+/// With a runtime, a consumer spreads its turns over worker tasks. Without one, it runs inside the
+/// caller's future on any executor, and its timers use the thread of [`Bare`]. Simulations
+/// implement this trait to supply a virtual clock.
 ///
 /// # For implementors
-/// - `now` never falls
-/// - a spawned future runs until it ends or the runtime is shut down
-/// - a timer wakes the last waker it was polled with, at or after its time, without polling
+/// - [`now`](Self::now) never decreases.
+/// - A spawned future runs until it completes or the runtime shuts down.
+/// - Timers follow the clock of `now` and meet the contract of [`Timer`].
 pub trait Runtime: Send + Sync {
     /// The monotonic clock.
     fn now(&self) -> Instant;
 
-    /// The wall clock, for timestamps only: nothing is ordered or expired by it.
+    /// The wall clock. Used only for timestamps, never for ordering or expiry.
     fn wall(&self) -> SystemTime;
 
-    /// Runs a future beside the others.
+    /// Runs a future concurrently, as a detached task.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// A timer that is not armed yet.
+    /// Creates an unarmed timer.
     fn timer(&self) -> Box<dyn Timer>;
 
-    /// Which process this is: a record that may have ended it runs with no other of the same process
-    /// beside it, whichever consumer has them.
+    /// Identifies the process. A record that is suspected of crashing it runs while no other turn
+    /// with the same number runs, in any consumer.
     ///
-    /// There is one, and this is for simulations that run several in it: a number that no other of them
-    /// has at the same time. Otherwise what happens in one would depend on the others.
+    /// Keep the default, 0, except in a simulation of several processes. There, give each live
+    /// process a distinct number, so that they do not affect each other.
     fn process(&self) -> u64 {
         0
     }
@@ -66,15 +67,19 @@ impl<R: Runtime + ?Sized> Runtime for Arc<R> {
     }
 }
 
-/// The moment `by` after `now`; as good as never if there is no such moment.
+/// `now + by`, with `by` capped at 100 years to avoid overflow.
 pub(crate) fn later(now: Instant, by: Duration) -> Instant {
     const AGES: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
     now.checked_add(by.min(AGES)).unwrap_or(now)
 }
 
-/// One timer, armed again and again.
+/// A reusable timer with one deadline at a time.
+///
+/// # For implementors
+/// Wake the waker of the latest poll at or after its deadline, never before, and without busy
+/// polling.
 pub trait Timer: Send {
-    /// Ready at or after `at`; otherwise arms the timer for `at` in place of an earlier moment,
-    /// and keeps the waker.
+    /// Ready if `at` has passed. Otherwise arms the timer for `at`, replacing the previous deadline
+    /// and waker.
     fn poll_at(&mut self, at: Instant, cx: &mut Context<'_>) -> Poll<()>;
 }

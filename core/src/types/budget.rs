@@ -1,10 +1,10 @@
-//! Counting records and bytes, and giving them back.
+//! Budgets of records and bytes, and permits that release bytes when dropped.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// An amount of records and of bytes (key + payload + headers). What it bounds is said where it
-/// is used; a bound is reached when either of the two is.
+/// A number of records and of bytes (keys, payloads and headers). As a limit, it is reached when
+/// either number is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Budget {
     /// Number of records.
@@ -14,18 +14,18 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Nothing.
+    /// No records and no bytes.
     pub const ZERO: Self = Self { records: 0, bytes: 0 };
-    /// No bound.
+    /// No limit.
     pub const MAX: Self = Self { records: u64::MAX, bytes: u64::MAX };
 
-    /// This many records of this many bytes.
+    /// Creates a budget of `records` records and `bytes` bytes.
     #[must_use]
     pub const fn new(records: u64, bytes: u64) -> Self {
         Self { records, bytes }
     }
 
-    /// Both amounts added, saturating.
+    /// Adds both numbers, saturating.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self {
@@ -34,7 +34,7 @@ impl Budget {
         }
     }
 
-    /// Both amounts subtracted, down to nothing.
+    /// Subtracts both numbers, saturating at zero.
     #[must_use]
     pub const fn minus(self, other: Self) -> Self {
         Self {
@@ -43,35 +43,38 @@ impl Budget {
         }
     }
 
-    /// Whether records or bytes are used up.
+    /// Whether either number is zero.
     #[must_use]
     pub const fn is_spent(self) -> bool {
         self.records == 0 || self.bytes == 0
     }
 }
 
-/// Who gets bytes back when a [`Permit`] is dropped. Called on any thread; must not block.
+/// Receives the bytes of a dropped [`Permit`].
+///
+/// # For implementors
+/// [`give_back`](Self::give_back) is called on the thread that drops the permit and must not block.
 pub trait Credit: Send + Sync {
-    /// Takes back `bytes`.
+    /// Releases `bytes`.
     fn give_back(&self, bytes: u64);
 }
 
-/// Bytes taken from a bounded stock; dropping it gives them back.
-#[must_use = "dropping a permit gives its bytes back at once"]
+/// Bytes reserved from a limit. Dropping the permit releases them.
+#[must_use = "dropping a permit releases its bytes at once"]
 pub struct Permit {
     source: Arc<dyn Credit>,
     bytes: u64,
 }
 
 impl Permit {
-    /// A permit for bytes that were already taken from `home`.
+    /// Creates a permit for bytes that the caller has already reserved from `source`.
     pub fn new(source: Arc<dyn Credit>, bytes: u64) -> Self {
         Self { source, bytes }
     }
 
-    /// Takes over the bytes of `other` if both come from one home; otherwise hands it back. Logs
-    /// that hold many batches of one producer keep one permit instead of one a batch.
-    #[must_use = "a permit of another home comes back"]
+    /// Adds the bytes of `other` if both permits have the same source; otherwise returns `other`.
+    /// This lets a log keep one permit per producer instead of one per batch.
+    #[must_use = "a permit from another source is returned"]
     pub fn merge(&mut self, mut other: Self) -> Option<Self> {
         if !Arc::ptr_eq(&self.source, &other.source) {
             return Some(other);

@@ -2,34 +2,35 @@
 
 use std::fmt;
 
-/// What becomes of records whose key is absent. Declared by the producer and by the subscription.
+/// How records without a key are handled. Set it on both the producer and the consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum AbsentKey {
-    /// Refused: a producer hands the record back, a consumer stops at it with an error.
+    /// A producer refuses the record and returns it. A consumer stops at it with an error.
     #[default]
     Reject,
-    /// Each is a group of its own: no order among them. A producer spreads them over the
-    /// partitions in turn.
+    /// Each record is its own group, so they are unordered. A producer distributes them
+    /// round-robin.
     Spread,
-    /// All of a partition are one group. A producer sends them to the partition of the empty key.
+    /// The keyless records of a partition form one group. A producer sends them to the partition of
+    /// the empty key.
     Serial,
 }
 
-/// What became of the group of a letter.
+/// How a dead letter affects its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum LetterKind {
-    /// It went on without the record.
+    /// The group continues without the record.
     Dead,
-    /// Its later records follow the dead one.
+    /// The group's later records follow the record into the dead-letter log.
     Cascaded,
-    /// Its records wait here, in order.
+    /// The record and its successors wait in the park log, in order.
     Parked,
 }
 
 impl LetterKind {
-    /// Whether later records of the group come here too.
+    /// Whether later records of the group also go to the dead-letter log.
     #[must_use]
     pub const fn holds(self) -> bool {
         !matches!(self, Self::Dead)

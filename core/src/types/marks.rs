@@ -1,16 +1,15 @@
-//! What progress remembers beside offsets: durable marks of a partition.
+//! The consumer state that is committed with the offsets of a partition.
 //!
 //! ```text
 //! marks:     entries x (tag: u8 | length: varint | value), by ascending tag
-//!   1 open      (empty)                             a claim has begun turns, and has not ended in order
-//!   2 suspects  n x (gap: varint, deaths: varint)   unfinished records, ascending; each gap from the one before
-//!   3 letters   n x u32, big endian                 logs in which groups of the partition wait, ascending
-//!   4 checkpoints  n x checkpoint                  one per dead-letter log; see `checkpoint.rs`
-//! 255 reserved                                     added and removed by the Kafka backend
+//!   1 open         (empty)                            a claim started turns and has not shut down cleanly
+//!   2 suspects     n x (gap: varint, crashes: varint) unfinished records, ascending; gap from the previous
+//!   3 letters      n x u32, big endian                logs that hold groups of the partition, ascending
+//!   4 checkpoints  n x checkpoint                     one per dead-letter log; see `checkpoint.rs`
+//! 255 reserved                                        added and removed by the Kafka backend
 //! ```
 //!
-//! A tag that this build does not know is kept as it is. One that is not there says nothing: progress
-//! without marks is that of a subscription which ended in order.
+//! Unknown tags are preserved. Progress without marks means that the last owner shut down cleanly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,24 +24,25 @@ const SUSPECTS: u8 = 2;
 const LETTERS: u8 = 3;
 const CHECKPOINTS: u8 = 4;
 
-/// The marks of a partition, read.
+/// The decoded marks of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(crate) struct Marks {
-    /// Turns were begun, and nobody has said since that they ended.
+    /// Turns were started, and no clean shutdown was recorded since.
     pub(crate) open: bool,
-    /// Records that may have ended the process, and how often it ended while they ran.
+    /// Records that may have crashed the process, with the number of crashes while each ran.
     pub(crate) suspects: BTreeMap<Offset, u32>,
-    /// Where groups wait: who does not know would let newer records of theirs pass.
+    /// The logs that hold groups. A consumer that ignored one would let newer records overtake the
+    /// held ones.
     pub(crate) letters: BTreeSet<LogName>,
     /// One for each dead-letter log of the writer. `None` if the writer keeps no checkpoints.
     pub(crate) checkpoints: Option<Vec<Checkpoint>>,
-    /// What others have marked.
+    /// Entries with unknown tags.
     pub(crate) others: BTreeMap<u8, Bytes>,
 }
 
 impl Marks {
-    /// The most bytes that so many suspects and logs of letters take, and everything else here but what
-    /// others marked and the checkpoints.
+    /// An upper bound for the encoded size with this many suspects and dead-letter logs, excluding
+    /// checkpoints and unknown entries.
     pub(crate) const fn bytes_max(suspects: usize, logs: usize) -> usize {
         let letters = if logs > 0 { 1 + 10 + 4 * logs } else { 0 };
         2 + 1 + 10 + 15 * suspects + letters
@@ -84,9 +84,13 @@ impl Marks {
     }
 
     /// # Errors
-    /// [`ErrorKind::Corrupt`] if these are no marks.
+    /// [`ErrorKind::Corrupt`] if the bytes are malformed.
     pub(crate) fn from_bytes(bytes: &Bytes) -> Result<Self, Error> {
-        Self::read(bytes).ok_or_else(|| Error::new(ErrorKind::Corrupt, "decode marks of progress"))
+        Self::read(bytes).ok_or_else(|| {
+            Error::new(ErrorKind::Corrupt, "decode progress").with_hint(
+                "the stored marks are truncated or malformed; restore or reset the progress",
+            )
+        })
     }
 
     fn read(bytes: &Bytes) -> Option<Self> {
@@ -155,7 +159,7 @@ mod tests {
     #[test]
     fn cut_marks_are_corrupt() {
         let bytes = sample().to_bytes();
-        // Between two entries nothing is missing.
+        // A cut between two entries leaves valid marks.
         let whole = [2, bytes.len() - 10];
         for cut in (1..bytes.len()).filter(|cut| !whole.contains(cut)) {
             let error = Marks::from_bytes(&bytes.slice(..cut)).unwrap_err();

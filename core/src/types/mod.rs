@@ -1,4 +1,4 @@
-//! Plain values: what a record is, where it lies, who owns its partition.
+//! Value types: records, progress and budgets. Also re-exports the identifiers.
 
 mod budget;
 mod checkpoint;

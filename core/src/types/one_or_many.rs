@@ -1,13 +1,13 @@
-//! A list that holds its first value in place: batches of one never allocate.
+//! A list that stores a single value inline, so that batches of one do not allocate.
 
 use std::slice;
 
-/// One value in place, or many behind an allocation.
+/// One inline value, or a vector of values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OneOrMany<T> {
-    /// Exactly one.
+    /// Exactly one value.
     One(T),
-    /// Any number.
+    /// Any number of values.
     Many(Vec<T>),
 }
 
@@ -20,17 +20,17 @@ impl<T> OneOrMany<T> {
         }
     }
 
-    /// How many there are.
+    /// The number of values.
     pub const fn len(&self) -> usize {
         self.as_slice().len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no values.
     pub const fn is_empty(&self) -> bool {
         self.as_slice().is_empty()
     }
 
-    /// The values in order, borrowed.
+    /// Iterates over the values in order.
     pub fn iter(&self) -> slice::Iter<'_, T> {
         self.as_slice().iter()
     }

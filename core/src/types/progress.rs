@@ -1,36 +1,36 @@
-//! What a subscription has finished in a partition.
+//! The progress of a subscription in one partition.
 
 use bytes::Bytes;
 
 use super::{Offset, Ranges};
 use crate::{Error, ErrorKind};
 
-/// Everything below `next` is finished, and so is every offset in `done`.
+/// The finished records of a partition: every offset below `next`, and every offset in `done`.
 ///
-/// A store keeps it as opaque bytes ([`to_bytes`](Self::to_bytes)); the format is versioned:
+/// A store treats it as opaque bytes ([`to_bytes`](Self::to_bytes)). The format is versioned:
 ///
 /// ```text
 /// version: u8 = 1 | next: varint | ranges: varint | ranges x (gap: varint, length: varint) | marks: rest
 /// ```
 ///
-/// Each range starts `gap` above the end of the one before it (the first: above `next`). Varints
-/// are unsigned LEB128. `marks` is what the consumer remembers beside offsets: whether the last owner
-/// ended in order, and which records may have ended its process.
+/// Each range starts `gap` after the end of the previous one, or after `next` for the first.
+/// Varints are unsigned LEB128. `marks` holds other consumer state, such as whether the last owner
+/// shut down cleanly and which records may have crashed its process.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Progress {
-    /// The lowest offset that may be unfinished: where reading goes on.
+    /// The lowest offset that may be unfinished. Reading resumes here.
     pub next: Offset,
     /// Finished offsets above `next`.
     pub done: Ranges,
-    /// Durable marks of the consumer; stores and executors carry them unread.
+    /// Opaque consumer state. Stores and executors must preserve it.
     pub marks: Bytes,
 }
 
 const VERSION: u8 = 1;
 
 impl Progress {
-    /// Nothing finished at or above `next`.
+    /// Progress with nothing finished at or above `next`.
     #[must_use]
     pub fn at(next: Offset) -> Self {
         Self { next, ..Self::default() }
@@ -42,7 +42,7 @@ impl Progress {
         Self { next, done, marks: Bytes::new() }
     }
 
-    /// The same, and these records are finished too.
+    /// A copy in which these records are finished too.
     #[must_use]
     pub(crate) fn and(&self, finished: impl IntoIterator<Item = Offset>) -> Self {
         let one = |offset: Offset| (offset, offset.after());
@@ -65,13 +65,13 @@ impl Progress {
         offset < self.next || self.done.contains(offset)
     }
 
-    /// The smallest offset above everything that this progress names.
+    /// The offset after the highest finished one, or `next` if `done` is empty.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.done.iter().last().map_or(self.next, |(_, to)| to)
     }
 
-    /// The versioned encoding.
+    /// Encodes the progress in the versioned format.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
@@ -87,10 +87,12 @@ impl Progress {
         out
     }
 
-    /// The most bytes that [`to_bytes`](Self::to_bytes) takes for so many finished ranges, without
-    /// marks, when the last of them ends `span` above `next`: for a store that keeps only so many.
+    /// An upper bound for the length of [`to_bytes`](Self::to_bytes), without marks, for `ranges`
+    /// finished ranges of which the last ends `span` offsets above `next`. For stores with a size
+    /// limit.
     ///
-    /// Exact for a `next` that takes ten bytes (from 2^63 on), so at most nine too many for others.
+    /// The bound is exact when `next` takes ten bytes (from 2^63), and at most nine bytes too high
+    /// otherwise.
     ///
     /// ```
     /// use procession_core::{Offset, Progress, Ranges};
@@ -103,9 +105,9 @@ impl Progress {
     pub const fn bytes_max(ranges: usize, span: u64) -> usize {
         let numbers = 2 * ranges as u64;
         let mut bytes = 1 + VARINT_MAX + varint_bytes(ranges as u64) + 2 * ranges;
-        // Every number is at least one, and their sum is the span. A number takes its next byte at
-        // the next power of 128, and each costs more of the span than the one before it: the worst
-        // is that all numbers are equally long, as far as the span goes.
+        // Every number is at least one, and they sum to the span. A varint grows by a byte at each
+        // power of 128, and each further byte uses more of the span than the previous one. So the
+        // encoding is longest when all numbers have the same length, as far as the span allows.
         let mut left = span.saturating_sub(numbers);
         let mut power = 1;
         while power < 1 << 63 {
@@ -120,18 +122,23 @@ impl Progress {
         bytes
     }
 
-    /// Reads the versioned encoding.
+    /// Decodes the output of [`to_bytes`](Self::to_bytes).
     ///
     /// # Errors
-    /// [`ErrorKind::Version`] if a newer version wrote it, [`ErrorKind::Corrupt`] if it is damaged.
+    /// [`ErrorKind::Version`] for an unknown format version; [`ErrorKind::Corrupt`] for truncated
+    /// or malformed bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
-        let corrupt = || Error::new(ErrorKind::Corrupt, "decode progress");
+        let corrupt = || {
+            Error::new(ErrorKind::Corrupt, "decode progress")
+                .with_hint("the stored progress is truncated or malformed; restore or reset it")
+        };
         let (version, mut rest) = bytes.split_first().ok_or_else(corrupt)?;
         if *version != VERSION {
-            return Err(Error::new(
-                ErrorKind::Version,
-                format!("decode progress: version {version}, this build reads {VERSION}"),
-            ));
+            let hint = format!(
+                "format version {version} is not supported (expected {VERSION}); \
+            upgrade the program"
+            );
+            return Err(Error::new(ErrorKind::Version, "decode progress").with_hint(hint));
         }
         let next = take_varint(&mut rest).ok_or_else(corrupt)?;
         let count = take_varint(&mut rest).ok_or_else(corrupt)?;
@@ -151,11 +158,11 @@ impl Progress {
     }
 }
 
-/// The longest a varint can be.
+/// The maximum length of a varint.
 const VARINT_MAX: usize = 10;
 
 const fn varint_bytes(value: u64) -> usize {
-    // A value of no bits takes a byte, too.
+    // Zero takes one byte.
     ((64 - (value | 1).leading_zeros()) as usize).div_ceil(7)
 }
 
@@ -240,7 +247,7 @@ mod tests {
             let span = progress.end().get() - progress.next.get();
             let (bytes, ranges) = (progress.to_bytes().len(), progress.done.len());
             assert!(bytes <= Progress::bytes_max(ranges, span), "{progress:?}");
-            // What has more room is never bounded by less.
+            // The bound never decreases as the span grows.
             let more = Progress::bytes_max(ranges, span.saturating_add(rng.u64(..)));
             assert!(more >= Progress::bytes_max(ranges, span), "{progress:?}");
         }

@@ -1,16 +1,16 @@
-//! Finished offsets above the watermark, as half-open ranges.
+//! Sets of offsets, as half-open ranges.
 
 use std::fmt;
 
 use super::Offset;
 
-/// Ascending half-open ranges of offsets with a gap between each two, none empty.
+/// A set of offsets, as ascending half-open ranges that are non-empty and do not touch.
 ///
 /// ```
 /// use procession_core::{Offset, Ranges};
 /// let mut ranges = Ranges::default();
 /// ranges.push(Offset::new(3), Offset::new(5));
-/// ranges.push(Offset::new(5), Offset::new(6)); // touches: grows the last one
+/// ranges.push(Offset::new(5), Offset::new(6)); // merged into the last range
 /// ranges.push(Offset::new(9), Offset::new(10));
 /// assert_eq!(ranges.len(), 2);
 /// assert!(ranges.contains(Offset::new(5)) && !ranges.contains(Offset::new(6)));
@@ -19,35 +19,35 @@ use super::Offset;
 pub struct Ranges(Vec<(Offset, Offset)>);
 
 impl Ranges {
-    /// Adds `from..to` at the upper end; a range that touches or overlaps the last one grows it.
+    /// Appends `from..to`, merging it into the last range if they touch or overlap.
     ///
     /// # Panics
     /// If the range is empty, or starts below the start of the last one.
     pub fn push(&mut self, from: Offset, to: Offset) {
-        assert!(from < to, "an empty range {from}..{to}");
+        assert!(from < to, "range {from}..{to} is empty");
         match self.0.last_mut() {
             Some(last) if from <= last.1 => {
-                assert!(from >= last.0, "range {from}..{to} is below the last one");
+                assert!(from >= last.0, "range {from}..{to} starts below the last range");
                 last.1 = last.1.max(to);
             }
             _ => self.0.push((from, to)),
         }
     }
 
-    /// Whether `offset` lies in one of the ranges.
+    /// Whether `offset` is in one of the ranges.
     #[must_use]
     pub fn contains(&self, offset: Offset) -> bool {
         let at = self.0.partition_point(|(_, to)| *to <= offset);
         self.0.get(at).is_some_and(|(from, _)| *from <= offset)
     }
 
-    /// How many ranges there are.
+    /// The number of ranges.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no ranges.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()

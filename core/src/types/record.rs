@@ -1,4 +1,4 @@
-//! Records: what a producer hands over, and what a log gives back.
+//! Records, their headers, and their stored form.
 
 use std::fmt;
 
@@ -7,11 +7,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{GroupKey, Offset, RoutingEpoch, Sequence, Timestamp};
 use crate::{Error, ErrorKind};
 
-/// Key bytes (the group), payload bytes, headers and a timestamp; immutable once appended.
+/// A key, a payload, headers and a timestamp. Immutable once appended.
 ///
-/// Both key and payload may be *absent*, which is not the same as empty: Kafka calls an absent
-/// payload a tombstone, and a record with an absent key belongs to no group (see
-/// [`AbsentKey`](crate::AbsentKey)). Cloning shares the buffers.
+/// The key and the payload may each be *absent*, which differs from empty. An absent payload is a
+/// tombstone, as in Kafka. A record without a key belongs to no group; see
+/// [`AbsentKey`](crate::AbsentKey). Cloning shares the buffers.
 ///
 /// ```
 /// use procession_core::Record;
@@ -28,15 +28,15 @@ pub struct Record {
 }
 
 impl Record {
-    /// A record of the group `key`, without headers; its timestamp is set when it is sent.
+    /// Creates a record without headers. Its timestamp is set when it is sent.
     ///
-    /// The payload is taken over without a copy: a `Vec<u8>`, a `String`, a `Bytes`, or what lives
-    /// for ever. What is only borrowed is copied by the caller: `payload.to_vec()`.
+    /// The payload is not copied, so it must be owned or `'static`: a `Vec<u8>`, a `String`, a
+    /// `Bytes` or a literal. Copy a borrowed slice with `to_vec()`.
     pub fn new(key: impl Into<GroupKey>, payload: impl Into<Bytes>) -> Self {
         Self::from_parts(Some(key.into()), Some(payload.into()), Headers::default(), None)
     }
 
-    /// A record of all its parts, any of which may be absent.
+    /// Creates a record from its parts.
     #[must_use]
     pub const fn from_parts(
         key: Option<GroupKey>,
@@ -47,8 +47,8 @@ impl Record {
         Self { key, payload, headers, timestamp }
     }
 
-    /// Moves key, payload and headers out: less work than to move the record as a whole, and what
-    /// is left has nothing to drop.
+    /// Takes the key, payload and headers. Cheaper than moving the whole record, and leaves nothing
+    /// to drop.
     #[inline]
     pub(crate) fn take_parts(&mut self) -> (Option<GroupKey>, Option<Bytes>, Headers) {
         let headers = if self.headers.is_empty() {
@@ -59,7 +59,7 @@ impl Record {
         (self.key.take(), self.payload.take(), headers)
     }
 
-    /// The same record with one header more.
+    /// Appends a header.
     ///
     /// # Panics
     /// If the name is longer than 65,535 bytes, or the value longer than 2 GiB.
@@ -69,21 +69,21 @@ impl Record {
         self
     }
 
-    /// The same record, stamped by its producer.
+    /// Sets the timestamp, which otherwise is the time of sending.
     #[must_use]
     pub fn with_timestamp(mut self, at: impl Into<Timestamp>) -> Self {
         self.timestamp = Some(at.into());
         self
     }
 
-    /// The same record with another payload; `None` is a tombstone.
+    /// Replaces the payload; `None` makes the record a tombstone.
     #[must_use]
     pub fn with_payload(mut self, payload: Option<Bytes>) -> Self {
         self.payload = payload;
         self
     }
 
-    /// The group, if the record has one.
+    /// The key, if the record has one.
     #[must_use]
     pub const fn key(&self) -> Option<&GroupKey> {
         self.key.as_ref()
@@ -101,13 +101,13 @@ impl Record {
         &self.headers
     }
 
-    /// The producer's time. A record that was appended always has one.
+    /// The producer's timestamp. A record that was read from a log always has one.
     #[must_use]
     pub const fn timestamp(&self) -> Option<Timestamp> {
         self.timestamp
     }
 
-    /// Bytes of key, payload and headers: what limits and budgets count.
+    /// The size of the key, payload and headers in bytes, as limits and budgets count it.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.key.as_ref().map_or(0, |k| k.as_bytes().len())
@@ -127,11 +127,11 @@ impl fmt::Debug for Record {
     }
 }
 
-/// Names with optional values, in order; names may repeat. Kept encoded: cloning, writing and
-/// reading a record never builds a list.
+/// An ordered list of names with optional values. Names may repeat. The list stays encoded, so
+/// cloning, writing and reading a record do not build a collection.
 ///
-/// The encoding, which logs store as it is: per header `u16` length of the name, the name (UTF-8),
-/// `i32` length of the value or -1 for an absent one, the value; all little-endian.
+/// Logs store the encoding unchanged. Each header is a `u16` name length, the name in UTF-8, an
+/// `i32` value length (-1 if absent) and the value. Integers are little-endian.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Headers {
     encoded: Bytes,
@@ -141,7 +141,7 @@ impl Headers {
     /// No headers.
     pub const EMPTY: Self = Self { encoded: Bytes::new() };
 
-    /// The same headers and one more.
+    /// Returns a copy with one header appended.
     ///
     /// # Panics
     /// If the name is longer than 65,535 bytes, or the value longer than 2 GiB.
@@ -151,12 +151,12 @@ impl Headers {
             self.encoded.len() + 6 + name.len() + value.map_or(0, <[u8]>::len),
         );
         encoded.put_slice(&self.encoded);
-        encoded.put_u16_le(name.len().try_into().expect("a header name of at most 65,535 bytes"));
+        encoded.put_u16_le(name.len().try_into().expect("header name exceeds 65,535 bytes"));
         encoded.put_slice(name.as_bytes());
         match value {
             None => encoded.put_i32_le(-1),
             Some(value) => {
-                let length = value.len().try_into().expect("a header value of at most 2 GiB");
+                let length = value.len().try_into().expect("header value exceeds 2 GiB");
                 encoded.put_i32_le(length);
                 encoded.put_slice(value);
             }
@@ -164,15 +164,16 @@ impl Headers {
         Self { encoded: encoded.freeze() }
     }
 
-    /// Takes encoded headers, as [`encoded`](Self::encoded) gave them.
+    /// Validates and wraps the output of [`encoded`](Self::encoded).
     ///
     /// # Errors
-    /// [`ErrorKind::Corrupt`] if the bytes are not whole headers with UTF-8 names.
+    /// [`ErrorKind::Corrupt`] if a header is truncated or its name is not UTF-8.
     pub fn decode(encoded: Bytes) -> Result<Self, Error> {
         let mut rest = &encoded[..];
         while !rest.is_empty() {
             let Some((_, after)) = split_header(rest) else {
-                return Err(Error::new(ErrorKind::Corrupt, "decode headers"));
+                return Err(Error::new(ErrorKind::Corrupt, "decode headers")
+                    .with_hint("a header is truncated, or its name is not UTF-8"));
             };
             rest = after;
         }
@@ -185,19 +186,20 @@ impl Headers {
         &self.encoded
     }
 
-    /// Whether there is none.
+    /// Whether there are no headers.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.encoded.is_empty()
     }
 
-    /// The value of the last header of this name; an absent value reads as `None`.
+    /// The value of the last header with this name; `None` if there is no such header or its value
+    /// is absent.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.iter().filter(|(n, _)| *n == name).last().and_then(|(_, value)| value)
     }
 
-    /// Those before the last one of this name, and it with those behind it, if there is one.
+    /// Splits before the last header with this name, if there is one.
     pub(crate) fn split_at_last(&self, name: &str) -> Option<(Self, HeadersIter<'_>)> {
         let (mut headers, mut found) = (self.iter(), None);
         loop {
@@ -269,15 +271,15 @@ fn split_header(bytes: &[u8]) -> Option<(Header<'_>, &[u8])> {
     }
 }
 
-/// A record as a log gives it back, with its place.
+/// A record that was read from a log, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {
-    /// Its place in the partition.
+    /// The offset in the partition.
     pub offset: Offset,
-    /// Its number in the group, where the log mints one.
+    /// The number within the group, if the log assigns sequences.
     pub sequence: Option<Sequence>,
-    /// When the log took it, by the log's own clock, which never falls. A log that has none (Kafka,
-    /// unless a topic is told to keep the broker's time) says so, and gives the sender's time.
+    /// The append time by the log's clock, which never decreases. A log without its own clock
+    /// reports the producer's timestamp; Kafka does so unless the topic uses `LogAppendTime`.
     pub log_time: Timestamp,
     /// The routing epoch under which its partition was chosen.
     pub routing: RoutingEpoch,
@@ -286,7 +288,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// The group, if the record has one.
+    /// The key, if the record has one.
     #[must_use]
     pub const fn key(&self) -> Option<&GroupKey> {
         self.record.key()

@@ -21,28 +21,28 @@ use crate::store::{Fence, OffsetStore};
 use crate::types::{Budget, Claim};
 use crate::{AbsentKey, Error};
 
-/// What a consumer will be. Every setting has a default:
+/// Configures and runs a [`Consumer`]. Every setting has a default:
 ///
-/// | setting | default | at the bound |
+/// | Setting | Default | At the limit |
 /// |---|---|---|
-/// | [`start`](Self::start) | earliest | |
-/// | [`concurrency`](Self::concurrency) | 256 turns at a time | ready groups wait, longest chain first |
-/// | [`budget`](Self::budget) | 100,000 records, 64 MiB held | a partition whose share is used up waits; others go on |
-/// | [`progress_bytes_max`](Self::progress_bytes_max) | no limit | what would make the progress longer waits |
-/// | [`retry`](Self::retry) | 8 attempts, 100 ms doubling to 30 s, jittered | the policy decides |
+/// | [`start`](Self::start) | [`Start::Earliest`] | |
+/// | [`concurrency`](Self::concurrency) | 256 turns | Ready groups wait; the longest backlog goes first |
+/// | [`budget`](Self::budget) | 100,000 records, 64 MiB | A partition that has used its share is not read; others continue |
+/// | [`progress_bytes_max`](Self::progress_bytes_max) | No limit | Records that would enlarge the progress wait |
+/// | [`retry`](Self::retry) | 8 attempts; 100 ms doubling up to 30 s, with jitter | The policy applies |
 /// | [`on_exhausted`](Self::on_exhausted) | [`Policy::Stop`] | |
-/// | a record that [ends the process](Self::on_exhausted) | runs again, alone | the policy decides, unless it is [`Policy::Stop`] |
-/// | [`turn_timeout`](Self::turn_timeout) | none | the turn is dropped at its await point: a failed attempt |
-/// | [`park_when_full`](Self::park_when_full) | no log | a partition that groups which wait have filled waits with them |
-/// | [`commit_every`](Self::commit_every) | 100 ms, while there is something to commit | |
-/// | [`drain_within`](Self::drain_within) | 30 s | turns are dropped at their await point |
-/// | [`absent_key`](Self::absent_key) | [`AbsentKey::Reject`] | the run ends with an error |
+/// | A record that [crashes the process](Self::on_exhausted) | Runs again, in isolation | The policy applies, unless it is [`Policy::Stop`] |
+/// | [`turn_timeout`](Self::turn_timeout) | None | The turn is cancelled and counts as a failed attempt |
+/// | [`park_when_full`](Self::park_when_full) | No log | A partition that is full of waiting groups stalls |
+/// | [`commit_every`](Self::commit_every) | 100 ms, if there is new progress | |
+/// | [`drain_within`](Self::drain_within) | 30 s | Running turns are cancelled |
+/// | [`absent_key`](Self::absent_key) | [`AbsentKey::Reject`] | The consumer stops with an error |
 /// | [`order`](Self::order) | [`Order::PerGroup`] | |
-/// | [`batch`](Self::batch) | one record a turn, no linger | |
-/// | [`group_interval`](Self::group_interval), [`turns_per_second`](Self::turns_per_second) | no limit | turns wait |
-/// | [`out_of_range`](Self::out_of_range) | [`OutOfRange::Fail`] | the run ends with an error |
-/// | [`runtime`](Self::runtime) | none: inside the caller's future | |
-/// | [`workers`](Self::workers) | with a runtime: one per core | |
+/// | [`batch`](Self::batch) | One record per turn, no linger | |
+/// | [`group_interval`](Self::group_interval), [`turns_per_second`](Self::turns_per_second) | No limit | Turns wait |
+/// | [`out_of_range`](Self::out_of_range) | [`OutOfRange::Fail`] | The consumer stops with an error |
+/// | [`runtime`](Self::runtime) | None: runs inside the caller's future | |
+/// | [`workers`](Self::workers) | One per core, with a runtime | |
 #[must_use = "a consumer does nothing until it is run"]
 pub struct ConsumerBuilder {
     subscription: Subscription,
@@ -53,11 +53,11 @@ pub struct ConsumerBuilder {
 }
 
 impl ConsumerBuilder {
-    /// A consumer of the subscription `name` over one log, with its progress in `store`.
+    /// Creates a builder for the subscription `name` on one log, with its progress in `store`.
     ///
-    /// The membership is private to this builder: nothing keeps a second consumer of the same
-    /// subscription from running beside it, and fencing it. Logs that ship their own `subscribe`
-    /// share one; see [`membership`](Self::membership).
+    /// The builder has its own membership, so a second consumer of the same subscription would
+    /// fence this one instead of sharing the partitions. A log's `subscribe` method sets up a
+    /// shared [`membership`](Self::membership); prefer it where it exists.
     pub fn new(
         name: impl Into<Arc<str>>,
         log: impl Log + 'static,
@@ -72,80 +72,89 @@ impl ConsumerBuilder {
         }
     }
 
-    /// Reads this log as well. May be called several times; each log has its partitions, its
-    /// positions and its share of the budget, and none waits for another. A group is a key *in one
-    /// log*: equal keys of two logs are two groups.
+    /// Adds another log to the subscription. May be called repeatedly. Each log has its own
+    /// partitions, progress and share of the budget, and none waits for another. Equal keys in
+    /// different logs are different groups.
     pub fn log(mut self, log: impl Log + 'static) -> Self {
         self.subscription.logs.push(Arc::new(log));
         self
     }
 
-    /// Keeps the progress in another store than the log's own: in the database where the effects are.
-    /// What the log knows of its subscriptions (lag, what they pin) it knows of its own store alone.
+    /// Stores progress in `store` instead of the log's own store, for example in the database that
+    /// the handler writes to. The log's lag reports and retention then do not see this
+    /// subscription.
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
         self.store = Arc::new(store);
         self
     }
 
-    /// Who decides which member owns which partition.
+    /// Sets the membership that assigns partitions to the members of the subscription.
     pub fn membership(mut self, membership: impl Membership + 'static) -> Self {
         self.membership = Arc::new(membership);
         self
     }
 
-    /// Where a new subscription starts, the earliest record by default; ignored once there is
-    /// progress, also for partitions that are [added](Start) later. For a moment:
+    /// Sets where a new subscription starts. The default is [`Start::Earliest`]. Ignored once there
+    /// is progress, also for partitions that are [added later](Start). To start at a time, use
     /// `Start::At(system_time.into())`.
     pub const fn start(mut self, start: Start) -> Self {
         self.options.start = start;
         self
     }
 
-    /// How many turns run at a time, 256 by default; 0 is refused when the consumer is built.
-    /// Parallelism is the number of active groups, up to this.
+    /// Limits the number of concurrent turns. The default is 256; [`build`](Self::build) rejects 0.
+    /// Each group runs one turn at a time, so the number of active groups is also a limit.
     pub const fn concurrency(mut self, turns: usize) -> Self {
         self.options.concurrency = turns;
         self
     }
 
-    /// How a transient failure is tried again.
+    /// Sets how transient failures are retried. The default is [`Retry::exponential`].
     pub fn retry(mut self, retry: Retry) -> Self {
         self.options.retry = retry;
         self
     }
 
-    /// What happens to a record that failed for good; [`Policy::Stop`] by default.
+    /// Sets the policy for a record that fails permanently or exhausts its retries. The default is
+    /// [`Policy::Stop`].
     ///
-    /// # A record that ends the process
-    /// Some failures leave nobody who could count them: an abort, a stack that overflows, memory that runs
-    /// out. Under any policy but [`Policy::Stop`] such a record does not end the process for ever. After a
-    /// run that did not end in order, records that may have been running are marked durably before they
-    /// run. When the process ends again, those that were marked run alone, one after the other, so that
-    /// each death counts for one record; who passes is cleared. After as many deaths as a record has
-    /// [attempts](Self::retry), two at least, it goes to the policy without running. The first death of all
-    /// comes on top: nothing was marked yet. [`Retry::unlimited`] and [`Retry::for_up_to`] count as 8 attempts.
+    /// # Records that crash the process
+    /// An abort, a stack overflow or running out of memory cannot be caught. Under any policy
+    /// except [`Policy::Stop`], the consumer finds the responsible record across restarts:
     ///
-    /// While nothing dies, this costs one commit when a partition is claimed. After an end that was not in
-    /// order (a kill, a run that was dropped), the partition's records run at most 64 at a time, with a
-    /// commit before them and one record a turn, until as many have passed as the [`budget`](Self::budget)
-    /// holds, or everything that was in the log by then. A suspect that takes longer than ten seconds gets
-    /// company again, and may then share a death. What another process does to this one looks the same as what a record does.
+    /// 1. After an unclean shutdown, it durably marks records before it runs them.
+    /// 2. After another crash, it runs the marked records one at a time, so that each further crash
+    ///    is attributed to one record. A record that completes is cleared.
+    /// 3. When a record has caused as many crashes as it has [attempts](Self::retry) (at least
+    ///    two), the policy applies without running it again. The first crash is not counted,
+    ///    because nothing was marked. [`Retry::unlimited`] and [`Retry::for_up_to`] count as 8
+    ///    attempts.
+    ///
+    /// Without crashes, this costs one commit per claim. After an unclean shutdown (a kill, or a
+    /// dropped future), the partition runs at most 64 records at a time, one per turn, with a
+    /// commit before each set. This lasts for one [`budget`](Self::budget) of records, or until the
+    /// backlog at the restart is finished.
+    ///
+    /// A suspect that runs for more than ten seconds is no longer isolated, so other records may
+    /// share the blame for a crash. A kill from outside cannot be distinguished from a crash that a
+    /// record caused.
     pub fn on_exhausted(mut self, policy: Policy) -> Self {
         self.options.policies.all = policy;
         self
     }
 
-    /// What happens when groups that wait (blocked, or trying again and again) have filled their partition:
-    /// by default the others of the partition wait with them. With a log, some of them are parked there, as
-    /// [`Policy::Park`] would, until they are redriven. A back-off is cut short for this, and each group is
-    /// reported as a [`Warning::GroupParked`]. The groups chosen are:
+    /// Parks blocked or retrying groups in `log` when they fill their partition. By default, the
+    /// partition's other groups stall instead.
     ///
-    /// - the largest, when together they hold seven eighths of the partition's share of the
-    ///   [`budget`](Self::budget), until three quarters are left.
-    ///   From half of it on there is a [`Warning::HeldBack`], log or not.
-    /// - half of them, from the first unfinished record on, when what is finished behind them makes the
-    ///   progress as long as it [may be](Self::progress_bytes_max). From half of that on there is a
-    ///   [`Warning::ProgressGrows`].
+    /// The groups are parked as by [`Policy::Park`] and wait for a redrive. Their backoff is cut
+    /// short, and each is reported as [`Warning::GroupParked`]. There are two triggers:
+    ///
+    /// - The waiting groups hold seven eighths of the partition's share of the
+    ///   [`budget`](Self::budget). The largest are parked until three quarters remain.
+    ///   [`Warning::HeldBack`] is reported from one half, with or without this setting.
+    /// - The progress reaches its [size limit](Self::progress_bytes_max). Half of the waiting
+    ///   groups are parked, lowest offset first. [`Warning::ProgressGrows`] is reported from half
+    ///   of the limit.
     pub fn park_when_full(mut self, log: impl Log + 'static) -> Self {
         self.options.policies.full = Some(Policy::park(log));
         self
@@ -165,14 +174,14 @@ impl ConsumerBuilder {
         self
     }
 
-    /// The same for failures of one class, in place of [`on_exhausted`](Self::on_exhausted).
+    /// Overrides [`on_exhausted`](Self::on_exhausted) for failures of one class.
     ///
     /// ```
     /// # use procession_core::*;
     /// # fn f(builder: ConsumerBuilder, dead: impl Log + 'static, parked: impl Log + 'static) -> ConsumerBuilder {
     /// builder
     ///     .on_exhausted(Policy::park(parked))
-    ///     // What cannot even be read is in nobody's way.
+    ///     // An undecodable record should not hold up its group.
     ///     .on_exhausted_of(Class::Corrupt, Policy::dead_letter(dead))
     /// # }
     /// ```
@@ -181,8 +190,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// The class of the handler's errors, where they are not [`Failure`](crate::Failure)s.
-    /// Without this, every error is transient.
+    /// Sets the function that classifies handler errors other than [`Failure`](crate::Failure). By
+    /// default they are all transient.
     ///
     /// ```
     /// # use procession_core::*;
@@ -196,8 +205,9 @@ impl ConsumerBuilder {
     /// # }
     /// ```
     ///
-    /// It gets what the handler returned. A wrapper hides the type of what it carries, `anyhow` too:
-    /// look along [`source`](StdError::source), or return [`Failure`](crate::Failure)s.
+    /// The function receives the error that the handler returned. Wrappers such as `anyhow::Error`
+    /// hide the inner type: follow [`source`](StdError::source), or return a
+    /// [`Failure`](crate::Failure).
     pub fn classify(
         mut self,
         classify: impl Fn(&(dyn StdError + 'static)) -> Class + Send + Sync + 'static,
@@ -206,33 +216,35 @@ impl ConsumerBuilder {
         self
     }
 
-    /// What may be held in memory: queued, running and waiting for a retry. Every partition has an
-    /// equal share, so that one that is stuck starves no other; at least one record is always read.
+    /// Limits the records in memory: queued, running and waiting for a retry. The default is
+    /// 100,000 records and 64 MiB. Each partition gets an equal share, so a stalled one cannot
+    /// starve the others. At least one record is always read.
     ///
-    /// The bytes are those of keys, payloads and headers. Bookkeeping takes at most as much again, because
-    /// no more than one record is held per 640 bytes of the budget (but 256 records are always allowed).
-    /// To hold more than the default 100,000 records, raise the bytes too.
+    /// The bytes are those of keys, payloads and headers. Bookkeeping takes at most the same amount
+    /// again, because at most one record is held per 640 bytes of the budget (256 records are
+    /// always allowed). To hold more than 100,000 records, raise both numbers.
     ///
-    /// Where records are larger than a share, partitions take turns: reading stops while such records
+    /// If records are larger than a share, partitions alternate: reading pauses while such records
     /// fill the budget. Records that are blocked, back off for 10 s or more, or have failed 8 times
-    /// do not stop it, so each partition may hold one of those above its share.
+    /// do not pause it, so each partition may hold one of those above its share.
     pub const fn budget(mut self, budget: Budget) -> Self {
         self.options.budget = budget;
         self
     }
 
-    /// How many bytes the progress of a partition may take, as [`Progress::to_bytes`] writes it,
-    /// for a store that keeps only so many. No limit by default; less than 12 is refused when the
-    /// consumer is built.
+    /// Limits the size of a partition's progress, as encoded by [`Progress::to_bytes`], for a store
+    /// with a size limit. There is no limit by default; [`build`](Self::build) rejects less than
+    /// 12.
     ///
-    /// Progress is the first unfinished offset and what is finished above it, so it grows while one
-    /// record is slow and many others are not. It is sized before a turn starts: at the limit run the
-    /// first unfinished record and what cannot make the progress longer, and the rest of the partition
-    /// waits until there is room, unless groups that wait are to be [parked](Self::park_when_full) then.
-    /// Nothing that is finished is ever left out of a commit. From half of the limit on there is a
-    /// [`Warning::ProgressGrows`]. More in
-    /// [`ChainsOptions::progress_bytes_max`]. With an [`executor`](Self::executor) that knows no such
-    /// limit, what is too long is committed later, when it is shorter.
+    /// Progress consists of the first unfinished offset and the finished ranges above it, so it
+    /// grows while one record is slow. The size is checked before a turn starts. At the limit, only
+    /// the first unfinished record and records that cannot enlarge the progress run; the rest wait,
+    /// unless waiting groups are [parked](Self::park_when_full). A commit never omits a finished
+    /// record. [`Warning::ProgressGrows`] is reported from half of the limit. See also
+    /// [`ChainsOptions::progress_bytes_max`].
+    ///
+    /// If a custom [`executor`](Self::executor) does not enforce the limit, oversized progress is
+    /// committed only after it has shrunk.
     ///
     /// [`Progress::to_bytes`]: crate::Progress::to_bytes
     pub const fn progress_bytes_max(mut self, bytes: usize) -> Self {
@@ -240,73 +252,77 @@ impl ConsumerBuilder {
         self
     }
 
-    /// How often progress is made durable while there is something to commit. After a crash, what
-    /// ended since the last commit runs again. 100 ms by default; zero commits as fast as the store
-    /// answers.
+    /// Sets the interval between commits while there is new progress. The default is 100 ms; zero
+    /// commits as fast as the store responds. After a crash, records that finished since the last
+    /// commit run again.
     pub const fn commit_every(mut self, interval: Duration) -> Self {
         self.options.commit_every = interval;
         self
     }
 
-    /// How long running turns may take to end once the run is asked to; then they are dropped at
-    /// their await point. That is not an attempt: their records run again. As long, too, the last commit
-    /// is tried again if the store is only busy. 30 s by default.
+    /// Limits how long a shutdown or handoff waits for running turns. The default is 30 s.
+    ///
+    /// After that, turns are cancelled at their next await point. This does not count as an
+    /// attempt, and their records run again. The same limit applies to retrying the final commit
+    /// after transient errors.
     pub const fn drain_within(mut self, limit: Duration) -> Self {
         self.options.drain_within = limit;
         self
     }
 
-    /// What becomes of records without a key: [`AbsentKey::Reject`] by default, which ends the run
-    /// at the first.
+    /// Sets how records without a key are handled. The default, [`AbsentKey::Reject`], stops the
+    /// consumer at the first one.
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
         self.options.absent_key = policy;
         self
     }
 
-    /// Spreads the turns over worker tasks of this runtime, and uses its clock and timers.
+    /// Runs turns on worker tasks of this runtime, and uses its clock and timers. By default the
+    /// consumer runs inside the caller's future.
     pub fn runtime(mut self, runtime: impl Runtime + 'static) -> Self {
         self.options.runtime = Some(Arc::new(runtime));
         self
     }
 
-    /// How many worker tasks share the turns, one per core by default; only with a
-    /// [`runtime`](Self::runtime), refused without one when the consumer is built. More than
-    /// [`concurrency`](Self::concurrency) makes no sense and is cut to it.
+    /// Sets the number of worker tasks. The default is one per core, and the number is capped at
+    /// the [`concurrency`](Self::concurrency). [`build`](Self::build) rejects 0, and any value
+    /// without a [`runtime`](Self::runtime).
     pub const fn workers(mut self, workers: usize) -> Self {
         self.options.workers = Some(workers);
         self
     }
 
-    /// A sink that is told of every claim before the first turn, so that it can refuse effects of
-    /// an older epoch. May be called several times.
+    /// Adds a sink that receives each claim's epoch before the first turn, so that it can reject
+    /// writes from older epochs. May be called repeatedly.
     pub fn fence(mut self, fence: impl Fence + 'static) -> Self {
         self.options.fences.push(Arc::new(fence));
         self
     }
 
-    /// In which order records run; [`Order::PerGroup`] by default.
+    /// Sets the ordering guarantee. The default is [`Order::PerGroup`].
     pub const fn order(mut self, order: Order) -> Self {
         self.options.order = order;
         self.options.global_order = false;
         self
     }
 
-    /// Runs all records one after the other, in the one order there is: that of a log with a single
-    /// partition. Refused when the consumer is built if there are more: nothing orders the records
-    /// of two partitions. Of this and [`order`](Self::order), the later call counts.
+    /// Runs all records one at a time, in log order. [`build`](Self::build) rejects this unless
+    /// there is exactly one partition, because records of different partitions have no order. This
+    /// and [`order`](Self::order) override each other.
     pub const fn global_order(mut self) -> Self {
         self.options.order = Order::PerPartition;
         self.options.global_order = true;
         self
     }
 
-    /// Turns of up to so many consecutive records of one group; see [`Turn::records`]. A group with
-    /// fewer waits up to `linger` for more before its turn starts; with zero it never waits. A
-    /// handler's `Ok` finishes all of them; [`Failure::after_first`](crate::Failure::after_first)
-    /// says how many leading ones are done, and the rest stays in order. One record by default.
+    /// Passes up to `records_max` consecutive records of one group to each turn; see
+    /// [`Turn::records`]. A group with fewer records waits up to `linger` for more. The default is
+    /// one record and no linger.
     ///
-    /// So a handler must look at all of [`Turn::records`]: [`Turn::payload`] and its like are those
-    /// of the first alone, and `Ok` acknowledges the others unseen.
+    /// `Ok` finishes **all** records of the turn, so the handler must process all of
+    /// [`Turn::records`]; [`Turn::payload`] and similar accessors refer only to the first. Use
+    /// [`Failure::after_first`](crate::Failure::after_first) to report partial success; the
+    /// remaining records stay in order.
     ///
     /// ```
     /// # use procession_core::*;
@@ -326,61 +342,63 @@ impl ConsumerBuilder {
         self
     }
 
-    /// At least so much time from the start of one turn of a group to the start of its next, for a
-    /// sink that takes so many changes of one entity a second. No limit by default.
+    /// Sets the minimum time between the starts of two turns of one group, for a sink with a
+    /// per-entity rate limit. There is no limit by default.
     pub const fn group_interval(mut self, interval: Duration) -> Self {
         self.options.group_interval = interval;
         self
     }
 
-    /// At most so many turns started a second, over all groups of this member, evenly spread; what
-    /// is not used in a tenth of a second is gone. No limit by default; 0 is refused when the
-    /// consumer is built.
+    /// Limits the turns that this member starts per second, across all groups. Starts are spread
+    /// evenly, and unused capacity expires after 100 ms. There is no limit by default;
+    /// [`build`](Self::build) rejects 0.
     pub const fn turns_per_second(mut self, turns: u32) -> Self {
         self.options.turns_per_second = Some(turns);
         self
     }
 
-    /// How long a turn may run. One that runs for longer is dropped at its await point, which is a
-    /// failed attempt like any other: transient, tried again after the back-off, up to the bound of
-    /// [`retry`](Self::retry). Of a turn of several records none is done then. No limit by default;
-    /// zero is refused when the consumer is built.
+    /// Limits the duration of a turn. There is no limit by default; [`build`](Self::build) rejects
+    /// zero.
     ///
-    /// **Only what waits can be dropped.** A handler that blocks its thread (a driver without
-    /// `async`, a long computation, a function of [`run_blocking`](Self::run_blocking)) runs to its end,
-    /// and counts as it ends; no second attempt ever runs beside it. It is told of once, as
-    /// [`Warning::TurnStuck`]: with a [`runtime`](Self::runtime), or from `run_blocking`, when its time
-    /// is over; otherwise only when it returns. Likewise a [`Delivery`](crate::Delivery) that is held for
-    /// longer is told of and never taken away.
+    /// A turn that times out is cancelled at its await point. That counts as a transient failure,
+    /// subject to [`retry`](Self::retry), and no record of a batch counts as done.
     ///
-    /// What the handler has *spawned* is not dropped with it: a task of its own, or a
-    /// function given to a thread pool, goes on beside the next attempt. Await such work in a way that
-    /// ends it when it is dropped, or leave the timeout to it.
+    /// **A handler that blocks its thread cannot be cancelled.** This includes synchronous I/O,
+    /// long computations and [`run_blocking`](Self::run_blocking). It runs to completion, its
+    /// result counts, and no second attempt overlaps it. [`Warning::TurnStuck`] is reported once:
+    /// at the timeout with a [`runtime`](Self::runtime) or `run_blocking`, otherwise when the
+    /// handler returns. A [`Delivery`](crate::Delivery) that is held too long is also reported but
+    /// not revoked.
+    ///
+    /// Work that the handler has *spawned*, as a task or on a thread pool, is not cancelled and may
+    /// overlap the next attempt. Abort such work on drop, or give it its own timeout.
     pub const fn turn_timeout(mut self, limit: Duration) -> Self {
         self.options.turn_timeout = Some(limit);
         self
     }
 
-    /// Called with the claims that were accepted, before the first turn under them starts: the
-    /// place to fill a cache per group. From whatever thread the news comes on, one call after
-    /// another and in order with [`on_revoked`](Self::on_revoked); it must not block for long, and
-    /// a panic ends the run with an [`Unknown`](crate::ErrorKind::Unknown) error.
+    /// Sets a callback for new claims. It runs before their first turn, so it can fill a
+    /// per-partition cache.
+    ///
+    /// It may run on any thread and must not block for long. Calls never overlap and are ordered
+    /// with [`on_revoked`](Self::on_revoked). A panic stops the consumer with an
+    /// [`Unknown`](crate::ErrorKind::Unknown) error.
     ///
     /// ```
     /// # use procession_core::*;
     /// # use std::collections::HashMap;
     /// # use std::sync::{Arc, Mutex};
     /// # fn f(builder: ConsumerBuilder) -> ConsumerBuilder {
-    /// // What a member knows of the groups it owns, and forgets with them.
+    /// // Per-group state that is dropped when its partition is revoked.
     /// let cache: Arc<Mutex<HashMap<PartitionId, HashMap<GroupKey, u64>>>> = Arc::default();
     /// let (fill, empty) = (Arc::clone(&cache), cache);
     /// builder
     ///     .on_assigned(move |claims| {
-    ///         let mut cache = fill.lock().expect("no holder panicked");
+    ///         let mut cache = fill.lock().expect("not poisoned");
     ///         cache.extend(claims.iter().map(|claim| (claim.partition, HashMap::new())));
     ///     })
     ///     .on_revoked(move |claims| {
-    ///         let mut cache = empty.lock().expect("no holder panicked");
+    ///         let mut cache = empty.lock().expect("not poisoned");
     ///         for claim in claims {
     ///             cache.remove(&claim.partition);
     ///         }
@@ -392,27 +410,29 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Called with the claims that were given up, before another member may have their partitions.
-    /// After a drain no turn of them runs any more and what is finished is committed; when a
-    /// partition was lost without one, old turns may still run. Not called when the run is dropped.
+    /// Sets a callback for claims that end. After a planned handoff, it runs once the turns have
+    /// ended and the progress is committed, before another member gets the partitions. If a
+    /// partition was lost without a drain, its turns may still be running. Not called if the
+    /// consumer is dropped.
     pub fn on_revoked(mut self, hook: impl Fn(&[Claim]) + Send + Sync + 'static) -> Self {
         self.options.hooks.revoked = Some(Arc::new(hook));
         self
     }
 
-    /// Called with what a person should look at though it stops nothing; it is logged with
-    /// `tracing` in any case, and there with the name of the log if there are several. Here
-    /// [`Warning::partition`] says which one it is. It runs where the warning arose, which may be the thread that
-    /// serves a group of Kafka: what may take its time is to be handed to somebody else.
+    /// Sets a callback for warnings. They are also logged with `tracing`, with the log's name if
+    /// there are several; in the callback, use [`Warning::partition`].
+    ///
+    /// It runs on the thread that raised the warning, which may be Kafka's poll thread, so pass
+    /// slow work to another thread.
     pub fn on_warning(mut self, hook: impl Fn(&Warning) + Send + Sync + 'static) -> Self {
         self.options.hooks.warning = Some(Arc::new(hook));
         self
     }
 
-    /// Tells an observer what this member does, for the proof of its order; see
-    /// [`Observer`](crate::Observer). One member, one observer.
+    /// Reports this member's events to an [`Observer`](crate::Observer), so that their order can be
+    /// checked. Use one observer per member.
     ///
-    /// With the recorder of `procession-ordercheck` a run becomes a history that its checker judges:
+    /// The recorder of `procession-ordercheck` writes a history for its checker:
     ///
     /// ```
     /// use procession_ordercheck::Recorder;
@@ -425,69 +445,70 @@ impl ConsumerBuilder {
     /// # Ok(()) }
     /// ```
     ///
-    /// Records without a key are told as if they had no order with any other. An observer is told
-    /// under the lock that all workers of this member share, so its own speed bounds the run's.
+    /// Records without a key are reported as unordered. The observer runs under the lock that all
+    /// workers of this member share, so a slow observer limits throughput.
     #[cfg(feature = "record")]
     pub fn observer(mut self, observer: impl crate::Observer + 'static) -> Self {
         self.options.observing = crate::observe::Observing::by(observer);
         self
     }
 
-    /// What to do when records that were not handled are gone from the log:
-    /// [`OutOfRange::Fail`] by default.
+    /// Sets what happens when unprocessed records were deleted from the log. The default is
+    /// [`OutOfRange::Fail`].
     pub const fn out_of_range(mut self, choice: OutOfRange) -> Self {
         self.options.out_of_range = choice;
         self
     }
 
-    /// Another executor than [`Chains`]. [`budget`](Self::budget) is its own matter then, and
-    /// [`absent_key`](Self::absent_key) is to be set here *and* there. An order, a batch or an interval that
-    /// is set here is refused when the consumer is built, since it would do nothing.
+    /// Replaces the default executor, [`Chains`]. The new executor enforces its own
+    /// [`budget`](Self::budget), and [`absent_key`](Self::absent_key) must be set on both it and
+    /// this builder. [`build`](Self::build) rejects an order, batch or group interval that is set
+    /// on the builder, because it would have no effect.
     pub fn executor(mut self, executor: impl GroupExecutor + 'static) -> Self {
         self.executor = Some(Box::new(executor));
         self
     }
 
-    /// Ends the run once everything is finished that could be read when it started, in the partitions that
-    /// this member owns. One that is added meanwhile had nothing then.
+    /// Stops the consumer when it has finished, in the partitions that it owns, all records that
+    /// were readable at its start. Partitions that are added later count as empty.
     ///
-    /// A member that owns no partition, since there are more members than partitions, does not know what
-    /// the others have finished. It stays, ready to take over: until one of them leaves it a partition, which it
-    /// sees to its end, or until it is [asked to end](crate::Handle::shutdown).
+    /// A member without partitions (there are more members than partitions) cannot see the others'
+    /// progress. It stays on standby until it inherits a partition and finishes it, or is [shut
+    /// down](crate::Handle::shutdown).
     ///
-    /// On Kafka, members that have finished their own partitions wait for the others, since one may have been
-    /// killed: what it had is nobody's until its session is over, and theirs then. They end when everything is
-    /// finished, or when the others have got no further for two sessions. With the progress in a store of your own
-    /// nobody can look, and each ends with its own partitions.
+    /// On Kafka, a member that has finished waits for the others, because it inherits the
+    /// partitions of a crashed member when that member's session expires. It stops when all
+    /// partitions are finished, or when the others have made no progress for two session timeouts.
+    /// With a custom [`store`](Self::store), each member stops after its own partitions.
     pub const fn until_end(mut self) -> Self {
         self.options.until_end = true;
         self
     }
 
-    /// Fixes what is random (hash seeds, jitter), for replays.
+    /// Seeds the hashing and the retry jitter, to make runs reproducible.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.options.seed = Some(seed);
         self
     }
 
-    /// Guards against records that end the process, whatever the policy. For tests of that.
+    /// Enables the crash guard under any policy. For tests.
     #[doc(hidden)]
     pub const fn guarded(mut self) -> Self {
         self.options.guarded = true;
         self
     }
 
-    /// Checks the settings. The consumer joins when it is run.
+    /// Validates the settings and builds the consumer. It joins the subscription when it is run.
     ///
     /// # Errors
-    /// [`Config`](crate::ErrorKind::Config) if a setting makes no sense.
+    /// [`Config`](crate::ErrorKind::Config) if a setting is invalid or conflicts with another.
     pub fn build(mut self) -> Result<Consumer, Error> {
         self.options.check(&self.subscription)?;
         if self.executor.is_some() && self.options.shapes_chains() {
             return Err(self.options.refusal(
                 &self.subscription.name,
-                "`order`, `batch` and `group_interval` are settings of the default executor; give \
-                 them to the one you pass to `executor`",
+                "`order`, `batch` and `group_interval` apply only to the default executor; \
+                 set them on the custom executor instead",
             ));
         }
         if self.executor.is_none() {
@@ -511,8 +532,8 @@ impl ConsumerBuilder {
         Ok(Consumer::new(engine, membership, subscription))
     }
 
-    /// Builds and runs; see [`Consumer::run`]. To end it from outside, [`build`](Self::build) first
-    /// and keep the [`handle`](Consumer::handle).
+    /// Builds the consumer and calls [`Consumer::run`]. To stop it from outside, call
+    /// [`build`](Self::build) instead and keep its [`handle`](Consumer::handle).
     ///
     /// # Cancel safety
     /// As [`Consumer::run`].
@@ -528,8 +549,8 @@ impl ConsumerBuilder {
         self.build()?.run(handler).await
     }
 
-    /// Builds and runs inside this future, with a handler that may borrow; see
-    /// [`Consumer::run_local`].
+    /// Builds the consumer and calls [`Consumer::run_local`], whose handler may borrow and need not
+    /// be `Send`.
     ///
     /// # Cancel safety
     /// As [`Consumer::run_local`].
@@ -545,7 +566,8 @@ impl ConsumerBuilder {
         self.build()?.run_local(handler).await
     }
 
-    /// Builds and runs a plain function on so many threads; see [`Consumer::run_blocking`].
+    /// Builds the consumer and calls [`Consumer::run_blocking`], which runs a synchronous handler
+    /// on `threads` threads.
     ///
     /// # Cancel safety
     /// As [`Consumer::run_blocking`].
@@ -560,7 +582,7 @@ impl ConsumerBuilder {
         self.build()?.run_blocking(threads, handler).await
     }
 
-    /// Builds, and yields the turns as a stream; see [`Deliveries`].
+    /// Builds the consumer and returns its turns as a stream; see [`Deliveries`].
     ///
     /// # Errors
     /// As [`build`](Self::build).

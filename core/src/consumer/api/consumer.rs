@@ -19,23 +19,24 @@ use crate::membership::{Membership, Subscription};
 use crate::runtime::block_on;
 use crate::{Error, ErrorKind};
 
-/// A consumer that is ready to run: one member of a subscription.
+/// One member of a subscription, ready to run. Built by
+/// [`ConsumerBuilder`](crate::ConsumerBuilder).
 ///
-/// | way | the handler | runs |
+/// | Method | Handler | Runs on |
 /// |---|---|---|
-/// | [`run`](Self::run) | async, `Send` | inside this future, or on worker tasks of a runtime |
-/// | [`run_local`](Self::run_local) | async, may borrow and hold what is not `Send` | inside this future |
-/// | [`run_blocking`](Self::run_blocking) | a plain function | on threads of its own |
-/// | `run_service` (feature `tower`) | a tower `Service` | as `run` |
-/// | [`stream`](Self::stream) | the caller's own loop | wherever the caller polls |
+/// | [`run`](Self::run) | Async and `Send` | The caller's future, or worker tasks of a runtime |
+/// | [`run_local`](Self::run_local) | Async; may borrow and need not be `Send` | The caller's future |
+/// | [`run_blocking`](Self::run_blocking) | Synchronous | Dedicated threads |
+/// | `run_service` (feature `tower`) | A tower `Service` | As for `run` |
+/// | [`stream`](Self::stream) | The caller's own loop | The caller's tasks |
 ///
 /// # Ordering
-/// The turns of one group never overlap and follow the order of its records, through retries and
-/// handoffs; the turns of different groups run side by side, up to the concurrency.
+/// The turns of one group never overlap and follow the order of its records, across retries and
+/// handoffs. Turns of different groups run concurrently, up to the concurrency limit.
 ///
 /// # Durability
-/// At least once: a record whose turn ended well is finished for ever once its progress was
-/// committed. After a crash, what had no durable progress runs again.
+/// Delivery is at least once. A record does not run again once its progress is committed. After a
+/// crash, records without committed progress run again.
 #[must_use = "a consumer does nothing until it is run"]
 pub struct Consumer {
     guard: CloseOnDrop,
@@ -58,36 +59,39 @@ impl Consumer {
         (guard, control)
     }
 
-    /// A handle to look at the run and to end it, from anywhere.
+    /// Returns a handle to inspect or shut down the consumer from any thread.
     #[must_use]
     pub fn handle(&self) -> Handle {
         Handle::new(&self.guard.0)
     }
 
-    /// Joins the subscription and runs `handler` for every record whose turn has come, until
-    /// [`Handle::shutdown`], the end (with [`until_end`](crate::ConsumerBuilder::until_end)) or a failure.
+    /// Joins the subscription and calls `handler` for each turn, until [`Handle::shutdown`], the
+    /// end of the log (with [`until_end`](crate::ConsumerBuilder::until_end)) or an error.
     ///
-    /// Without a runtime everything happens inside this future, on whatever executor polls it;
-    /// with one, the turns run on worker tasks and this future does the rest. A handler that blocks
-    /// its thread is noticed and given one turn at a time, so that commits and a shutdown come
-    /// through between its turns; it still keeps other turns of that thread waiting.
+    /// Without a runtime, everything runs inside this future, on any executor. With one, turns run
+    /// on worker tasks, and this future reads, claims and commits. A handler that blocks its thread
+    /// is detected and given one turn at a time, so that commits and shutdown proceed between
+    /// turns; it still delays the other turns on that thread.
     ///
-    /// An error counts as transient unless it is a [`Failure`](crate::Failure) or
-    /// [`classify`](crate::ConsumerBuilder::classify) says otherwise; a panic is caught and counts as
-    /// transient. Transient failures run again in place after a back-off: only their group waits.
+    /// A handler error is transient unless it is a [`Failure`](crate::Failure) or
+    /// [`classify`](crate::ConsumerBuilder::classify) decides otherwise. A panic is caught and is
+    /// transient. Transient failures are retried with backoff, and only their group waits.
     ///
     /// # Cancel safety
-    /// Dropping the future is a crash without the loss: running turns are dropped at their await
-    /// points (with a runtime: when their worker is next polled), nothing more is committed, and
-    /// what was not committed runs again.
+    /// Dropping the future loses no records, but acts like a crash. Running turns are cancelled at
+    /// their await points (with a runtime, when their worker is next polled), nothing more is
+    /// committed, and uncommitted records run again.
     ///
     /// # Errors
-    /// [`Exhausted`](ErrorKind::Exhausted) when a record failed for good (the error names group,
-    /// partition, offset, attempts and, as its source, the cause), [`Fenced`](ErrorKind::Fenced)
-    /// when somebody outside this membership has claimed a partition,
-    /// [`Trimmed`](ErrorKind::Trimmed) when retention was faster than this subscription; else what
-    /// the log or the store failed with. What was finished is committed before the error is
-    /// returned, where the store allows it.
+    /// - [`Exhausted`](ErrorKind::Exhausted) if a record fails under
+    ///   [`Policy::Stop`](crate::Policy::Stop). The error names the group, partition, offset and
+    ///   attempts; its source is the handler's error.
+    /// - [`Fenced`](ErrorKind::Fenced) if a consumer outside this membership has claimed a
+    ///   partition.
+    /// - [`Trimmed`](ErrorKind::Trimmed) if retention deleted unprocessed records.
+    /// - Any other error of the log or the store.
+    ///
+    /// Finished records are committed before the error is returned, if the store allows it.
     pub async fn run<H, F, E>(self, handler: H) -> Result<Summary, Error>
     where
         H: Fn(Turn) -> F + Send + Sync + 'static,
@@ -112,9 +116,8 @@ impl Consumer {
         control.run().await
     }
 
-    /// As [`run`](Self::run), with a handler that may borrow from its surroundings and hold what is
-    /// not `Send` across its awaits. Everything happens inside this future; a
-    /// [`runtime`](crate::ConsumerBuilder::runtime) is used for its clock alone.
+    /// Like [`run`](Self::run), but the handler may borrow and need not be `Send`. Everything runs
+    /// inside this future; a [`runtime`](crate::ConsumerBuilder::runtime) supplies only the clock.
     ///
     /// ```
     /// # use procession_core::*;
@@ -159,9 +162,9 @@ impl Consumer {
         .await
     }
 
-    /// Runs a handler that is a plain function, on so many threads of its own, one turn at a time
-    /// each. [`concurrency`](crate::ConsumerBuilder::concurrency) plays no part. The future does the rest
-    /// (reads, claims, commits): keep it polled.
+    /// Runs a synchronous handler on `threads` dedicated threads, each with one turn at a time.
+    /// [`concurrency`](crate::ConsumerBuilder::concurrency) is ignored. Keep polling the future: it
+    /// reads, claims and commits.
     ///
     /// ```
     /// # use procession_core::*;
@@ -172,13 +175,13 @@ impl Consumer {
     /// ```
     ///
     /// # Cancel safety
-    /// A function cannot be dropped half-way: at a shutdown, and when this future is dropped, a turn
-    /// that is running runs to its end on its thread. Until then it keeps its partition from the
-    /// next member, and [`Summary::turns_open`] counts it.
+    /// As for [`run`](Self::run), except that a running handler cannot be cancelled. After a
+    /// shutdown, or when this future is dropped, it runs to completion on its thread. Until then
+    /// the next member cannot take over its partition, and [`Summary::turns_open`] counts it.
     ///
     /// # Errors
-    /// As [`run`](Self::run); [`Config`](ErrorKind::Config) for no thread at all,
-    /// [`Unavailable`](ErrorKind::Unavailable) if the system refuses one.
+    /// As for [`run`](Self::run); [`Config`](ErrorKind::Config) if `threads` is 0;
+    /// [`Unavailable`](ErrorKind::Unavailable) if a thread cannot be started.
     pub async fn run_blocking<H, E>(self, threads: usize, handler: H) -> Result<Summary, Error>
     where
         H: Fn(Turn) -> Result<(), E> + Send + Sync + 'static,
@@ -209,7 +212,7 @@ impl Consumer {
         control.run().await
     }
 
-    /// The turns as a stream, for a loop of the caller's own. See [`Deliveries`].
+    /// Returns the turns as a stream, for the caller's own loop. See [`Deliveries`].
     pub fn stream(self) -> Deliveries {
         let (guard, control) = self.into_parts();
         Deliveries::new(guard, control)

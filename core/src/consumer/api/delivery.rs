@@ -1,4 +1,4 @@
-//! One turn in the hands of the user.
+//! A turn that the application finishes explicitly.
 
 use std::fmt;
 use std::ops::Deref;
@@ -11,25 +11,25 @@ use crate::consumer::judge::Running;
 use crate::executor::Turn;
 use crate::failure::{BoxError, Class, Failure};
 
-/// A [`Turn`] from a [`Deliveries`](crate::Deliveries) stream, until its verdict.
+/// An unfinished [`Turn`] from a [`Deliveries`](crate::Deliveries) stream.
 ///
-/// No other turn of its group starts while it lives. End it with [`ack`](Self::ack),
+/// No other turn of its group starts while it exists. Finish it with [`ack`](Self::ack),
 /// [`retry`](Self::retry), [`reject`](Self::reject) or [`finish`](Self::finish), from any thread or
-/// task; each takes effect at the call, whether or not anybody polls the stream: the next record of
-/// the group is ready, and a handoff that waits for this turn goes on.
+/// task. The call takes effect at once, even if the stream is not being polled: the group can
+/// continue, and so can a handoff that waits for this turn.
 ///
-/// **Dropping** a delivery *releases* it: its records stay first in their group and come again after
-/// a back-off (100 ms, doubling). That is no attempt, and is counted as
-/// [`deliveries_abandoned`](crate::Summary::deliveries_abandoned); sixteen times in a row for one
-/// record ends the stream with an [`Abandoned`](crate::ErrorKind::Abandoned) error.
+/// **Dropping** a delivery causes redelivery. Its records stay at the head of their group and
+/// return after a backoff (100 ms, doubling). This counts as
+/// [`deliveries_abandoned`](crate::Summary::deliveries_abandoned), not as an attempt. Sixteen drops
+/// in a row for one record end the stream with an [`Abandoned`](crate::ErrorKind::Abandoned) error.
 ///
-/// It may be held for as long as it takes. With a [`turn_timeout`](crate::ConsumerBuilder::turn_timeout)
-/// one that is held for longer is told of, and never taken away.
+/// A delivery may be held indefinitely. One that exceeds the
+/// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is reported as a warning but not revoked.
 ///
 /// # Errors
-/// The verdict comes too late when the partition was lost meanwhile
-/// ([`Fenced`](crate::ErrorKind::Fenced)) or the stream dropped
-/// ([`Closed`](crate::ErrorKind::Closed)): the records run again, here or elsewhere.
+/// Finishing a delivery fails with [`Fenced`](crate::ErrorKind::Fenced) if its partition was lost,
+/// or with [`Closed`](crate::ErrorKind::Closed) if the stream was dropped. Its records then run
+/// again, on this member or another.
 #[must_use = "a delivery that is dropped without a verdict is delivered again"]
 pub struct Delivery {
     turn: Turn,
@@ -49,53 +49,54 @@ impl Delivery {
         Self { running, turn, engine, judged: false, since }
     }
 
-    /// The turn: records, group, attempt, epoch. Also by `Deref`.
+    /// The turn, with its records, group, attempt and epoch. Also available through `Deref`.
     #[must_use]
     pub const fn turn(&self) -> &Turn {
         &self.turn
     }
 
-    /// Every record is done.
+    /// Marks all records of the turn as done.
     ///
     /// # Errors
-    /// If the verdict came [too late](Self#errors).
+    /// If the [partition was lost or the stream dropped](Self#errors).
     pub fn ack(self) -> Result<(), Error> {
         let ended = self.running.done();
         self.end(ended)
     }
 
-    /// The first `records` are done, the next one failed; the rest stays first in its group.
-    /// A count that covers all of them is cut to all but the last.
+    /// Marks the first `records` as done and the next one as failed. The rest stay at the head of
+    /// their group. The count is capped at the batch size minus one.
     ///
     /// # Errors
-    /// If the verdict came [too late](Self#errors).
+    /// If the [partition was lost or the stream dropped](Self#errors).
     pub fn ack_first(self, records: u32, why: Failure) -> Result<(), Error> {
         self.fail(why.after_first(records))
     }
 
-    /// It failed and may pass: runs again after a back-off, as a failed turn of a handler would. An
-    /// attempt: when they are used up, the policy decides. A [`Failure`] may ask for a
-    /// [delay](Failure::retry_after).
+    /// Reports a transient failure. The turn is retried with backoff, or after the
+    /// [delay](Failure::retry_after) of a [`Failure`]. This counts as an attempt, and the policy
+    /// applies when the attempts are exhausted.
     ///
     /// # Errors
-    /// If the verdict came [too late](Self#errors).
+    /// If the [partition was lost or the stream dropped](Self#errors).
     pub fn retry(self, why: impl Into<BoxError>) -> Result<(), Error> {
         self.fail(Failure::as_class(Class::Transient, why.into()))
     }
 
-    /// It will fail again whatever happens: the policy decides at once.
+    /// Reports a permanent failure. The policy applies at once.
     ///
     /// # Errors
-    /// If the verdict came [too late](Self#errors).
+    /// If the [partition was lost or the stream dropped](Self#errors).
     pub fn reject(self, why: impl Into<BoxError>) -> Result<(), Error> {
         self.fail(Failure::as_class(Class::Permanent, why.into()))
     }
 
-    /// What a handler's result would do: `Ok` acknowledges; an error is judged by its [`Failure`]
-    /// or by [`classify`](crate::ConsumerBuilder::classify), and is transient otherwise.
+    /// Finishes the turn with a handler's result. `Ok` acknowledges it. An error is transient
+    /// unless it is a [`Failure`] or [`classify`](crate::ConsumerBuilder::classify) decides
+    /// otherwise.
     ///
     /// # Errors
-    /// If the verdict came [too late](Self#errors).
+    /// If the [partition was lost or the stream dropped](Self#errors).
     pub fn finish<E: Into<BoxError>>(self, result: Result<(), E>) -> Result<(), Error> {
         let ended = self.running.judge(&self.engine, Ok(result), &mut fastrand::Rng::new());
         self.end(ended)

@@ -1,4 +1,4 @@
-//! Looking at a run, and ending it, from outside.
+//! Inspecting and stopping a consumer from outside.
 
 use std::fmt;
 use std::future::Future;
@@ -10,7 +10,7 @@ use crate::consumer::report::Summary;
 use crate::executor::{Explain, Load};
 use crate::types::{GroupKey, LogId, Partition, PartitionId};
 
-/// Looks at a run and ends it. Cheap to clone; from any thread.
+/// Inspects and shuts down a consumer. Cheap to clone, and usable from any thread.
 ///
 /// ```no_run
 /// # use procession_core::{ConsumerBuilder, Handle};
@@ -23,7 +23,8 @@ use crate::types::{GroupKey, LogId, Partition, PartitionId};
 /// # Ok(()) }
 /// ```
 ///
-/// A handle that outlives its run keeps nothing of it open, and tells what it came to.
+/// A handle does not keep the consumer's resources alive. After the consumer has stopped, it
+/// reports the final counters.
 #[derive(Clone)]
 pub struct Handle {
     engine: Weak<Engine>,
@@ -40,37 +41,42 @@ impl Handle {
         }
     }
 
-    /// Asks the run to end: no new turn starts; running ones may end within
-    /// [`drain_within`](crate::ConsumerBuilder::drain_within), then they are dropped at their await
-    /// points; what is finished is committed, and the run returns. Waits for nothing, so it is for
-    /// signal handlers and `select!` arms; whoever holds the run awaits that.
+    /// Starts a graceful shutdown and returns at once, so it suits signal handlers and `select!`
+    /// arms.
+    ///
+    /// No new turn starts. Running turns get [`drain_within`](crate::ConsumerBuilder::drain_within)
+    /// to finish and are then cancelled. The consumer commits its progress and its future resolves;
+    /// keep polling that future.
     pub fn request_shutdown(&self) {
         if let Some(engine) = self.engine.upgrade() {
             engine.stop(Stop::Shutdown);
         }
     }
 
-    /// As [`request_shutdown`](Self::request_shutdown), at the call and not at the first poll. The
-    /// future resolves when the run is over, with the number of turns that are still open because
-    /// they are blocked inside a poll, or held as a [`Delivery`](crate::Delivery).
+    /// Calls [`request_shutdown`](Self::request_shutdown) at once, and returns a future that
+    /// resolves when the consumer has stopped. Its output is the number of turns that are still
+    /// open: blocked inside a poll, or held as a [`Delivery`](crate::Delivery).
     ///
-    /// Not to be awaited inside a handler: it would wait for that very turn, until
-    /// [`drain_within`](crate::ConsumerBuilder::drain_within) is over. There, use
-    /// [`request_shutdown`](Self::request_shutdown).
+    /// Do not await it in a handler: it would wait for that handler's own turn until
+    /// [`drain_within`](crate::ConsumerBuilder::drain_within) expires. Use
+    /// [`request_shutdown`](Self::request_shutdown) there.
     ///
     /// # Cancel safety
-    /// Dropping the future stops the waiting, not the shutdown.
+    /// Cancel safe: the shutdown continues if the future is dropped.
     pub fn shutdown(&self) -> impl Future<Output = usize> + Send + use<> {
         self.request_shutdown();
         let ending = Arc::clone(&self.ending);
         async move { ending.wait().await.turns_open }
     }
 
-    /// Why a group is where it is: its head, what that is doing, since when, how often it was
-    /// tried. `None` when nothing of the group is waiting or running here. All owned partitions are
-    /// searched, whichever partitioner the producer used. If several have the key, one in which it has
-    /// failed is preferred. Under [`Order::PerPartition`](crate::Order::PerPartition) the answer is for the
-    /// partition in which the key has failed, or else the one that the log's router chooses.
+    /// Describes a group: its first unfinished record, that record's state, the time in that state
+    /// and the attempts. Returns `None` if this member has no waiting or running record of the
+    /// group.
+    ///
+    /// All owned partitions are searched, whichever partitioner the producer used. If several have
+    /// the key, one in which it has failed is preferred. Under
+    /// [`Order::PerPartition`](crate::Order::PerPartition), the result describes the partition in
+    /// which the key has failed, or else the one that the log's router chooses.
     ///
     /// ```
     /// # fn f(handle: &procession_core::Handle) {
@@ -92,14 +98,15 @@ impl Handle {
         engine.explain(group, routed)
     }
 
-    /// Lets a group go that a record has [blocked](crate::Policy::Block), or one that is too large for the log
-    /// where it should go: that is tried again at once, and blocks its group again if it fails. Says whether
-    /// there was one.
+    /// Retries a group that is [blocked](crate::Policy::Block) by a failed record, or by a record
+    /// that is too large for its dead-letter log. If the record fails again, the group is blocked
+    /// again. Returns whether the group was blocked.
     pub fn release(&self, group: impl Into<GroupKey>) -> bool {
         self.engine.upgrade().is_some_and(|engine| engine.release(&group.into()))
     }
 
-    /// What the run has come to so far; `turns_open` is the turns running now.
+    /// The current counters. [`turns_open`](Summary::turns_open) is the number of turns running
+    /// now.
     #[must_use]
     pub fn counts(&self) -> Summary {
         match self.engine.upgrade() {
@@ -108,10 +115,12 @@ impl Handle {
         }
     }
 
-    /// Groups, open turns, records and bytes held right now. The bytes are those of keys, payloads and
-    /// headers, plus an estimate of the bookkeeping: 200 per record and 160 per group. So they may exceed
-    /// the [`budget`](crate::ConsumerBuilder::budget), but not twice the budget.
-    /// On Kafka, what the member has [read ahead](crate::Seat::buffered_bytes) is added to that.
+    /// The groups, open turns, records and bytes that the consumer holds now.
+    ///
+    /// The bytes are those of keys, payloads and headers, plus an estimate of the bookkeeping: 200
+    /// per record and 160 per group. They may exceed the
+    /// [`budget`](crate::ConsumerBuilder::budget), but not twice the budget. On Kafka, the bytes
+    /// that the member has [read ahead](crate::Seat::buffered_bytes) are added.
     #[must_use]
     pub fn load(&self) -> Load {
         self.engine.upgrade().map(|engine| with_overhead(engine.load())).unwrap_or_default()

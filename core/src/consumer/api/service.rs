@@ -15,13 +15,12 @@ use crate::executor::Turn;
 use crate::failure::BoxError;
 
 impl Consumer {
-    /// As [`run`](Self::run), with a tower [`Service`] as the handler: each turn gets a clone of it,
-    /// waits until that is ready, and calls it. What it answers is thrown away; its error is judged
-    /// as a handler's would be.
+    /// Like [`run`](Self::run), with a tower [`Service`] as the handler. Each turn clones the
+    /// service, waits until the clone is ready, and calls it. The response is discarded, and an
+    /// error is classified like a handler's.
     ///
-    /// Layers that keep state in clones' shared part (limits, timeouts, load shedding) work as they
-    /// do elsewhere. A layer that retries inside the service is a second way to do what
-    /// [`retry`](ConsumerBuilder::retry) does, and one that does not see a shutdown.
+    /// Layers whose clones share state (limits, timeouts, load shedding) work as usual. Prefer
+    /// [`retry`](ConsumerBuilder::retry) to a retry layer, which is not aware of a shutdown.
     ///
     /// # Cancel safety
     /// As [`run`](Self::run).
@@ -40,7 +39,7 @@ impl Consumer {
 }
 
 impl ConsumerBuilder {
-    /// Builds and runs; see [`Consumer::run_service`].
+    /// Builds the consumer and calls [`Consumer::run_service`].
     ///
     /// # Cancel safety
     /// As [`Consumer::run_service`].
@@ -58,7 +57,7 @@ impl ConsumerBuilder {
 }
 
 pin_project! {
-    /// One turn through a service: ready first, then called.
+    /// Waits until the service is ready, then calls it with one turn.
     #[project = Step]
     enum ServiceTurn<S: Service<Turn>> {
         Waiting { service: S, turn: Option<Turn> },
@@ -75,7 +74,7 @@ impl<S: Service<Turn>> Future for ServiceTurn<S> {
                 Step::Called { answer } => return answer.poll(cx).map_ok(drop),
                 Step::Waiting { service, turn } => {
                     ready!(service.poll_ready(cx))?;
-                    let turn = turn.take().expect("it is called once, and this is then replaced");
+                    let turn = turn.take().expect("the state changes after the first call");
                     service.call(turn)
                 }
             };

@@ -21,14 +21,14 @@ use crate::failure::panic_message;
 use crate::runtime::BoxFuture;
 use crate::{Error, ErrorKind};
 
-/// A stream of [`Delivery`]s: each record when the turn of its group has come.
+/// A stream that yields a [`Delivery`] for each turn.
 ///
-/// The same engine as [`Consumer::run`](crate::Consumer::run), the other way round: the loop is the
-/// user's. At most [`concurrency`](crate::ConsumerBuilder::concurrency) deliveries are out at a
-/// time; at the bound the stream waits until one has its verdict. After an error it ends; after
-/// [`Handle::shutdown`], or at the end with
-/// [`until_end`](crate::ConsumerBuilder::until_end), it ends once every delivery has its verdict and
-/// progress is committed.
+/// An alternative to [`Consumer::run`](crate::Consumer::run) in which the application owns the
+/// loop. At most [`concurrency`](crate::ConsumerBuilder::concurrency) deliveries are outstanding;
+/// at the limit, the stream waits until one is finished. The stream ends after an error. After
+/// [`Handle::shutdown`], or at the end of the log with
+/// [`until_end`](crate::ConsumerBuilder::until_end), it ends once every delivery is finished and
+/// the progress is committed.
 ///
 /// ```
 /// # use procession_core::*;
@@ -53,41 +53,38 @@ use crate::{Error, ErrorKind};
 /// # Ok(()) }
 /// ```
 ///
-/// # Who does the work behind it
-/// Reading, claiming and committing happen on the consumer's
-/// [`runtime`](crate::ConsumerBuilder::runtime), in a task of its own, from the first poll on.
-/// Without a runtime they happen when the stream is polled: a loop that works for a minute between
-/// two polls commits once a minute. Verdicts never need a poll, and neither does giving partitions
-/// up to another member of this process, which commits for this one.
+/// # Background work
+/// With a [`runtime`](crate::ConsumerBuilder::runtime), a separate task reads, claims and commits
+/// from the first poll. Without one, that work happens only when the stream is polled: a loop that
+/// polls once a minute commits once a minute. Finishing a delivery needs no poll. Nor does a
+/// handoff to another member in this process, which commits for this one.
 ///
-/// A stream that is not polled keeps its partitions; what lies in them waits.
+/// A stream that is not polled keeps its partitions, and their records wait.
 ///
 /// # Combinators
-/// - `while let`, `for_each_concurrent`, `try_for_each_concurrent`, `select!`, `StreamExt::fuse`,
-///   spawning a task per delivery: work as they read.
-/// - `buffer_unordered(n)`, `buffered(n)` after a `map` to futures: fine with n up to the
-///   concurrency; `buffered` yields results in the order of deliveries, so one slow group holds
-///   results (not turns) of others back.
-/// - `chunks(n)`, `ready_chunks(n)`: hold deliveries of n *different* groups, since no second
-///   record of a group comes before the first has its verdict. `chunks(n)` waits for ever while
-///   fewer than n groups are active. For many records of one group use
-///   [`batch`](crate::ConsumerBuilder::batch).
-/// - `take(n)`, `next().now_or_never()`, a `timeout` around `next()`: lose nothing; a delivery that
-///   was not yielded is not out.
-/// - Anything that drops items (`filter`, `skip`, `take_while`, `zip` with a shorter stream)
-///   *releases* them: they come again. Decide inside and `ack` instead.
-/// - `collect`, `fold` without a verdict inside: wait for ever once `concurrency` deliveries are
-///   held.
-/// - `peekable`, `buffer`-like adapters that hold a delivery: its group waits as long.
+/// - `while let`, `for_each_concurrent`, `try_for_each_concurrent`, `select!`, `fuse` and one task
+///   per delivery work as expected.
+/// - `buffer_unordered(n)` and `buffered(n)` work with `n` up to the concurrency. `buffered` yields
+///   results in delivery order, so a slow group delays the results of others, but not their turns.
+/// - `chunks(n)` and `ready_chunks(n)` collect deliveries of `n` *different* groups, because a
+///   group has one delivery at a time. `chunks(n)` waits indefinitely while fewer than `n` groups
+///   are active. For several records of one group, use [`batch`](crate::ConsumerBuilder::batch).
+/// - `take(n)`, `next().now_or_never()` and a timeout around `next()` lose nothing, because a
+///   delivery exists only once it is yielded.
+/// - Combinators that drop items (`filter`, `skip`, `take_while`, `zip` with a shorter stream)
+///   cause redelivery. Call `ack` on the deliveries to ignore instead.
+/// - `collect`, and a `fold` that does not finish its deliveries, deadlock once they hold
+///   `concurrency` deliveries.
+/// - `peekable` and other buffering adapters delay a group for as long as they hold its delivery.
 ///
 /// # Ordering
-/// As in [`Consumer::run`](crate::Consumer::run): deliveries of one group come one after the other,
-/// in order, whatever tasks they are handled on.
+/// As for [`Consumer::run`](crate::Consumer::run): a group's deliveries arrive one at a time and in
+/// order, whichever tasks handle them.
 ///
 /// # Cancel safety
-/// Dropping a pending `next()` loses nothing. Dropping the stream is a crash without the loss:
-/// nothing more is committed, deliveries that are still out are answered `Closed`, and what was
-/// not committed runs again. For a clean end use [`Handle::shutdown`] and poll until `None`.
+/// Dropping a pending `next()` loses nothing. Dropping the stream loses no records, but acts like a
+/// crash: nothing more is committed, outstanding deliveries fail with `Closed`, and uncommitted
+/// records run again. To stop cleanly, call [`Handle::shutdown`] and poll until `None`.
 #[must_use = "streams do nothing unless polled"]
 pub struct Deliveries {
     guard: CloseOnDrop,
@@ -116,7 +113,7 @@ impl Deliveries {
         Self { guard, work: Work::Idle(Some(control)), next: Vec::new(), over: false }
     }
 
-    /// A handle to look at the run and to end it, from anywhere.
+    /// Returns a handle to inspect or shut down the consumer from any thread.
     #[must_use]
     pub fn handle(&self) -> Handle {
         Handle::new(&self.guard.0)

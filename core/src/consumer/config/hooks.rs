@@ -6,9 +6,9 @@ use std::sync::Arc;
 use crate::consumer::report::Warning;
 use crate::types::Claim;
 
-/// A user's hook for partitions that come or go.
+/// The callback for assigned or revoked partitions.
 pub(crate) type ClaimsHook = dyn Fn(&[Claim]) + Send + Sync;
-/// A user's hook for warnings.
+/// The callback for warnings.
 pub(crate) type WarningHook = dyn Fn(&Warning) + Send + Sync;
 
 /// The hooks of one consumer.

@@ -9,7 +9,7 @@ const RECORD_BYTES: u64 = 200;
 const GROUP_BYTES: u64 = 160;
 /// Both for a group of one record, with the spare capacity of tables that grow by doubling.
 const RECORD_BYTES_MAX: u64 = 640;
-/// So many records are allowed under any byte budget.
+/// This many records are allowed under any byte budget.
 const RECORDS_MIN: u64 = 256;
 
 /// Lowers the number of records until their bookkeeping takes no more than the byte budget.

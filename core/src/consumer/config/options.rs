@@ -1,4 +1,4 @@
-//! What a consumer can be told, with the defaults.
+//! The consumer's options, their defaults and their validation.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -17,13 +17,14 @@ use crate::store::Fence;
 use crate::types::{Budget, Progress, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
 
-/// Where a subscription starts in a log that is new to it. Resolved once and stored by the first claim:
-/// later runs go on where the subscription stopped, whatever they say here.
+/// Where a subscription starts in a log for which it has no progress. The position is resolved once
+/// and stored by the first claim; later runs resume from the stored progress and ignore this
+/// setting.
 ///
-/// A partition that is added to the log later is read from its first record, whatever was chosen: what was
-/// written since the subscription began is not missed. So is any other partition that has no progress while
-/// another one of the log has: one that was forgotten, or never committed by whoever had the subscription
-/// before. Nobody could tell it from an added one.
+/// A partition that is added later is always read from its first record, so that nothing written
+/// since the subscription began is missed. The same applies to any partition without progress while
+/// another partition of the log has some (its progress was deleted or never committed), because it
+/// cannot be distinguished from an added one.
 ///
 /// A subscription whose committed offsets are gone is new again. Kafka deletes the offsets of a group that
 /// has been empty for `offsets.retention.minutes` (7 days by default); `Earliest` then replays the log, and
@@ -32,13 +33,13 @@ use crate::{AbsentKey, Error, ErrorKind};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Start {
-    /// At the lowest offset that can be read.
+    /// At the lowest readable offset.
     #[default]
     Earliest,
-    /// Above everything that can be read when the first run of the subscription joins, soon after `run` is
-    /// called: records sent meanwhile may be seen or not.
+    /// At the end of the log when the subscription first joins, shortly after `run` is called.
+    /// Records sent between the call and the join may be skipped.
     Latest,
-    /// At the first record that the log took at or after this time (log time).
+    /// At the first record with a log time at or after this time.
     At(Timestamp),
 }
 
@@ -67,9 +68,9 @@ pub(crate) struct Options {
     pub(crate) turn_timeout: Option<Duration>,
     pub(crate) until_end: bool,
     pub(crate) seed: Option<u64>,
-    /// Groups may wait in logs of letters that no policy has.
+    /// Accepts the loss of held groups; see `ConsumerBuilder::abandon_letters`.
     pub(crate) abandons_letters: bool,
-    /// Guards under any policy; for tests.
+    /// Enables the crash guard under any policy; for tests.
     pub(crate) guarded: bool,
 }
 
@@ -107,22 +108,22 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Whether records are guarded against that end the process: under a policy that ends the run,
-    /// there is nothing to win by it. Who is to forget where groups wait must write that down as well.
+    /// Whether the crash guard is enabled. It is of no use if every policy stops the consumer.
+    /// `abandon_letters` needs it too, to commit the marks without the abandoned logs.
     pub(crate) fn guards(&self) -> bool {
         self.guarded
             || self.abandons_letters
             || self.policies.each().any(|policy| !matches!(policy, Policy::Stop))
     }
 
-    /// Whether anything is set that only the default executor knows.
+    /// Whether any option is set that only the default executor supports.
     pub(crate) fn shapes_chains(&self) -> bool {
         let plain = (Order::default(), (1, Duration::ZERO), Duration::ZERO);
         (self.order, self.batch, self.group_interval) != plain
     }
 
     pub(crate) fn refusal(&self, subscription: &str, hint: &'static str) -> Error {
-        let operation = format!("build a consumer of subscription {subscription:?}");
+        let operation = format!("build a consumer for subscription {subscription:?}");
         Error::new(ErrorKind::Config, operation).with_hint(hint)
     }
 
@@ -132,66 +133,64 @@ impl Options {
         let partitions: u64 = logs.iter().map(|log| u64::from(log.info().partitions.get())).sum();
         if self.global_order && partitions > 1 {
             return refuse(
-                "a global order exists in one partition only; open the log with one, or ask for \
-                 an order per group or per partition",
+                "`global_order` requires exactly one partition; use a single-partition log, \
+                 `Order::PerGroup` or `Order::PerPartition`",
             );
         }
         let uuids: HashSet<_> = logs.iter().map(|log| log.info().uuid).collect();
         if uuids.len() < logs.len() {
-            return refuse("the same log was given twice; each record would run twice");
+            return refuse("the same log was added twice; remove the duplicate `log` call");
         }
         for policy in self.policies.each() {
             let Some((kind, log)) = policy.log() else { continue };
             if uuids.contains(&log.info().uuid) {
                 return refuse(
-                    "records that fail would go into the log that they come from; give the policy a \
-                     log of its own",
+                    "a dead-letter or park log is also a source log of this subscription; give \
+                     the policy a separate log",
                 );
             }
             if kind.holds() && self.order != Order::PerGroup {
                 return refuse(
-                    "only a group can wait in a log or follow a record there; `Cascade` and `Park` \
-                     need `Order::PerGroup`",
+                    "`Cascade`, `Park` and `park_when_full` require `Order::PerGroup`; change \
+                     the order or use `Policy::DeadLetter`",
                 );
             }
         }
         if self.batch.0 == 0 {
-            return refuse("a batch of 0 records would run nothing; it must be at least 1");
+            return refuse("`batch` must allow at least 1 record");
         }
         if name.is_empty() || name.len() > 255 {
-            return refuse("a subscription's name has 1 to 255 bytes");
+            return refuse("the subscription name must be 1 to 255 bytes long");
         }
         if name.contains('\0') {
-            return refuse("a subscription's name has no zero byte: not every store could keep it");
+            return refuse("the subscription name must not contain a NUL byte");
         }
         if self.concurrency == 0 {
-            return refuse("concurrency 0 would run nothing; it must be at least 1");
+            return refuse("`concurrency` must be at least 1");
         }
         if self.workers == Some(0) {
-            return refuse("0 workers would run nothing; there must be at least 1");
+            return refuse("`workers` must be at least 1");
         }
         if self.workers.is_some() && self.runtime.is_none() {
-            return refuse("workers are tasks of a runtime; give one with `runtime`");
+            return refuse("`workers` requires a runtime; set one with `runtime`");
         }
         if self.turns_per_second == Some(0) {
-            return refuse("0 turns per second would run nothing; leave the limit out for none");
+            return refuse("`turns_per_second` must be at least 1; omit it for no limit");
         }
         if self.turn_timeout == Some(Duration::ZERO) {
-            return refuse("a turn timeout of zero would drop every turn; leave it out for none");
+            return refuse("`turn_timeout` must not be zero; omit it for no limit");
         }
         if self.retry.attempts_max() == 0 {
-            return refuse("0 attempts would never run the handler; there must be at least 1");
+            return refuse("`Retry::attempts` must be at least 1");
         }
         if self.order == Order::Unordered && self.observing.get().is_some() {
-            return refuse("without an order there is nothing to observe; leave the observer out");
+            return refuse("`Order::Unordered` has no order to observe; remove the observer");
         }
         if self.progress_bytes_max.is_some_and(|bytes| bytes < Progress::bytes_max(0, 0)) {
-            return refuse(
-                "progress takes up to 12 bytes even when nothing is finished out of turn",
-            );
+            return refuse("`progress_bytes_max` must be at least 12");
         }
         if self.budget.is_spent() {
-            return refuse("a budget of 0 records or 0 bytes would read nothing");
+            return refuse("`budget` must allow at least 1 record and 1 byte");
         }
         Ok(())
     }

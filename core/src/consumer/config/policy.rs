@@ -1,4 +1,4 @@
-//! What happens to a record that failed for good.
+//! Policies for records that fail permanently or exhaust their retries.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,62 +7,63 @@ use crate::failure::Class;
 use crate::log::Log;
 use crate::types::LetterKind;
 
-/// What happens to a record that failed for good: its attempts are used up, or its failure is
-/// permanent or corrupt.
+/// What the consumer does with a record that exhausts its retries, or whose failure is permanent or
+/// corrupt.
 ///
-/// | policy | the record | later records of its group | other groups | what a person does |
+/// | Policy | The record | Later records of its group | Other groups | To recover |
 /// |---|---|---|---|---|
-/// | `Stop` | comes first in the next run | wait | the run ends | mends the handler, runs again |
-/// | `Skip` | is gone | run | run | reads the warnings |
-/// | `Block` | stays first | wait | run | mends the handler, [lets the group go](crate::Handle::release) |
-/// | `DeadLetter` | lies in a log | run | run | [`Letters`](crate::Letters): redrives or discards |
-/// | `Cascade` | lies in a log | follow it there, in order | run | the same, or releases the group |
-/// | `Park` | waits in a log | wait behind it there, in order | run | the same |
+/// | `Stop` | Runs first after a restart | Wait | Stop | Fix the cause and restart |
+/// | `Skip` | Is dropped | Run | Run | Check the warnings |
+/// | `Block` | Stays at the head of its group | Wait | Run | Fix the cause and [release](crate::Handle::release) the group |
+/// | `DeadLetter` | Moves to a log | Run | Run | Redrive or discard it with [`Letters`](crate::Letters) |
+/// | `Cascade` | Moves to a log | Follow it, in order | Run | The same, or release the group |
+/// | `Park` | Moves to a log | Follow it, in order | Run | The same |
 ///
 /// # Durability
-/// A record is in its log, at the level at which that log delivers, before progress passes it. After a
-/// crash it may be written there twice; it counts once.
+/// A record reaches the [delivery level](crate::LogInfo::delivers) of its dead-letter log before
+/// progress passes it. After a crash it may be written there twice; the duplicate is ignored.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Policy {
-    /// The run ends with an error that names the group, partition, offset, attempts and cause.
-    /// What is finished is committed; nothing is skipped: the record is the first of its group
-    /// when the subscription runs again.
+    /// The consumer commits what is finished and stops with an error that names the group,
+    /// partition, offset, attempts and cause. The record is not skipped: it runs first in its group
+    /// after a restart.
     #[default]
     Stop,
-    /// The record is passed over, with a [`Warning`](crate::Warning) that says so. Nothing else
-    /// remembers it.
+    /// The record is skipped. A [`Warning::Failed`](crate::Warning::Failed) is the only trace of
+    /// it.
     Skip,
-    /// The group waits for a person, in memory: its records count against the
-    /// [budget](crate::ConsumerBuilder::budget). After a restart the record is tried again.
+    /// The group waits in memory until it is [released](crate::Handle::release), and its records
+    /// count against the [budget](crate::ConsumerBuilder::budget). The record is also retried after
+    /// a restart.
     Block,
-    /// The record moves to this log; its group goes on without it.
+    /// The record moves to this dead-letter log, and its group continues without it.
     DeadLetter(Arc<dyn Log>),
-    /// The record moves to this log, and so do the later ones of its group, until they are redriven,
-    /// discarded or released: for records that make no sense without the one before.
+    /// The record moves to this dead-letter log. Later records of its group follow until the group
+    /// is redriven, discarded or released. Use it when records depend on their predecessors.
     Cascade(Arc<dyn Log>),
-    /// The record and the later ones of its group wait in this log, in order, until they are redriven or
-    /// discarded. Progress goes on, and memory stays bounded.
+    /// The record and the later records of its group wait in this park log, in order, until they
+    /// are redriven or discarded. Progress advances, and memory stays bounded.
     Park(Arc<dyn Log>),
 }
 
 impl Policy {
-    /// [`DeadLetter`](Self::DeadLetter), into this log.
+    /// Creates [`DeadLetter`](Self::DeadLetter) with this log.
     pub fn dead_letter(log: impl Log + 'static) -> Self {
         Self::DeadLetter(Arc::new(log))
     }
 
-    /// [`Cascade`](Self::Cascade), into this log.
+    /// Creates [`Cascade`](Self::Cascade) with this log.
     pub fn cascade(log: impl Log + 'static) -> Self {
         Self::Cascade(Arc::new(log))
     }
 
-    /// [`Park`](Self::Park), into this log.
+    /// Creates [`Park`](Self::Park) with this log.
     pub fn park(log: impl Log + 'static) -> Self {
         Self::Park(Arc::new(log))
     }
 
-    /// The same, its log by its number.
+    /// Converts the policy to an action, replacing its log with the index in `logs`.
     fn find(&self, logs: &[Arc<dyn Log>]) -> Action {
         match self {
             Self::Stop => Action::Stop,
@@ -99,16 +100,16 @@ impl fmt::Debug for Policy {
     }
 }
 
-/// The policies of a consumer: one for all failures, and others for some classes.
+/// The policies of a consumer: a default, and overrides by class.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Policies {
     pub(crate) all: Policy,
     pub(crate) of: Vec<(Class, Policy)>,
-    /// `Park`, if groups that hold too much are to be parked.
+    /// The `Park` policy of `park_when_full`, if set.
     pub(crate) full: Option<Policy>,
 }
 
-/// A policy, as the engine looks it up: logs by their number.
+/// A policy whose log is an index into [`Policies::logs`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Stop,
@@ -118,7 +119,8 @@ pub(crate) enum Action {
 }
 
 impl Action {
-    /// What becomes of the record, in a sentence that begins with it.
+    /// The value of `Warning::Failed::becomes`. Applications may match on it, so it must not
+    /// change.
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Stop => "stops the run",
@@ -137,12 +139,12 @@ impl Policies {
         std::iter::once(&self.all).chain(of).chain(&self.full)
     }
 
-    /// Where groups go that hold too much.
+    /// The action for groups that fill their partition.
     pub(crate) fn full(&self, logs: &[Arc<dyn Log>]) -> Option<Action> {
         self.full.as_ref().map(|policy| policy.find(logs))
     }
 
-    /// Every log that letters go to, once.
+    /// The dead-letter and park logs of all policies, without duplicates.
     pub(crate) fn logs(&self) -> Vec<Arc<dyn Log>> {
         let mut logs: Vec<Arc<dyn Log>> = Vec::new();
         for (_, log) in self.each().filter_map(Policy::log) {

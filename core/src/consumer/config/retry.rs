@@ -1,12 +1,12 @@
-//! When a failed turn runs again.
+//! Retry limits and backoff.
 
 use std::time::Duration;
 
-/// How often and how soon a transient failure is tried again, in place: the group waits, nothing
-/// of it overtakes, other groups go on.
+/// The limits and backoff for retrying transient failures. A record is retried in place: its group
+/// waits, and other groups continue.
 ///
-/// The n-th retry waits `initial x 2^(n-1)`, at most `max`, times a random factor between one half
-/// and one (so that groups that failed together do not come back together).
+/// The n-th retry waits `initial x 2^(n-1)`, capped at `max`, times a random factor between 0.5 and
+/// 1. The jitter spreads the retries of groups that failed together.
 ///
 /// ```
 /// use procession_core::Retry;
@@ -27,7 +27,7 @@ pub struct Retry {
 }
 
 impl Default for Retry {
-    /// 8 attempts in all, 100 ms to 30 s.
+    /// The same as [`Retry::exponential`].
     fn default() -> Self {
         Self {
             attempts: 8,
@@ -40,21 +40,22 @@ impl Default for Retry {
 }
 
 impl Retry {
-    /// Exponential back-off: 8 attempts in all, 100 ms to 30 s.
+    /// Exponential backoff from 100 ms to at most 30 s, with 8 attempts in total. This is the
+    /// default.
     #[must_use]
     pub fn exponential() -> Self {
         Self::default()
     }
 
-    /// One attempt: every failure goes to the policy.
+    /// No retries: the policy applies at the first failure.
     #[must_use]
     pub fn never() -> Self {
         Self::default().attempts(1)
     }
 
-    /// Retries with the default back-off until `limit` has passed since the record first failed.
+    /// Retries with the default backoff until `limit` has passed since the record first failed.
     ///
-    /// Time in the handler counts, but a running attempt is not interrupted. The last back-off is
+    /// Time in the handler counts, but a running attempt is not interrupted. The last backoff is
     /// shortened to end at the limit. If [`retry_after`](crate::Failure::retry_after) asks for a
     /// delay past the limit, the record goes to the policy at once. With
     /// [`attempts`](Self::attempts), the limit that is reached first applies.
@@ -66,7 +67,7 @@ impl Retry {
         Self { attempts: u32::MAX, time_limit: Some(limit), ..Self::default() }
     }
 
-    /// Retries transient failures with the default back-off until the handler succeeds, and reports
+    /// Retries transient failures with the default backoff until the handler succeeds, and reports
     /// [`KeepsFailing`](crate::Warning::KeepsFailing) meanwhile.
     ///
     /// Permanent and corrupt failures still go to the policy. So does a record that
@@ -85,21 +86,21 @@ impl Retry {
         self
     }
 
-    /// The delay before the second attempt.
+    /// The delay before the second attempt. The default is 100 ms.
     #[must_use]
     pub const fn initial(mut self, delay: Duration) -> Self {
         self.initial = delay;
         self
     }
 
-    /// The longest delay.
+    /// The maximum delay between attempts. The default is 30 s.
     #[must_use]
     pub const fn max(mut self, delay: Duration) -> Self {
         self.max = delay;
         self
     }
 
-    /// Exact delays, without the random factor. For tests.
+    /// Disables the random factor. For tests.
     #[must_use]
     pub const fn without_jitter(mut self) -> Self {
         self.jitter = false;
@@ -124,7 +125,7 @@ impl Retry {
         self.time_limit.is_none() || self.attempts < u32::MAX
     }
 
-    /// About how long a record has waited after so many failed attempts.
+    /// The total backoff after `failed` failed attempts, without jitter.
     pub(crate) fn waited(&self, failed: u32) -> Duration {
         let (mut delay, mut sum, mut left) = (self.initial, Duration::ZERO, failed);
         while left > 0 && delay < self.max && !delay.is_zero() {
@@ -135,12 +136,12 @@ impl Retry {
         sum.saturating_add(delay.min(self.max).saturating_mul(left))
     }
 
-    /// So many failed attempts are worth a warning, the last ones are near.
+    /// The number of failed attempts that triggers a warning: three quarters of the limit.
     pub(crate) const fn alarm_at(&self) -> u32 {
         self.attempts - self.attempts.div_ceil(4)
     }
 
-    /// The delay after `failed` failed attempts (from 1); `None` when they are used up.
+    /// The delay after `failed` failed attempts (from 1); `None` if the attempts are exhausted.
     pub(crate) fn delay(&self, failed: u32, random: &mut fastrand::Rng) -> Option<Duration> {
         if failed >= self.attempts && self.limits_attempts() {
             return None;

@@ -1,54 +1,55 @@
-//! What a person should look at, though it stops nothing.
+//! Conditions that need attention but do not stop the consumer.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::types::{GroupKey, Offset, PartitionId};
 
-/// Something that works, and probably not as it was meant. Given to
-/// [`on_warning`](crate::ConsumerBuilder::on_warning) and logged with `tracing`.
+/// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
+/// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
+/// match on the variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
-    /// Nearly every record has a key of its own, so there is next to no order to keep. Often the key
-    /// holds an operation or a serial number where it should name the entity.
+    /// Almost every record has a distinct key, so almost nothing is ordered. The key may contain an
+    /// operation or a serial number instead of only the entity.
     KeysNearlyUnique {
-        /// Records looked at.
+        /// The number of sampled records.
         records: u64,
-        /// About how many different keys they had.
+        /// The estimated number of distinct keys among them.
         keys: u64,
     },
-    /// One group has so many of the records that the others can add little to its speed: a group
-    /// runs one turn at a time.
+    /// One group has so many of the records that it limits throughput, because a group runs one
+    /// turn at a time.
     GroupDominates {
-        /// Which group.
+        /// The group.
         group: GroupKey,
-        /// Records looked at.
+        /// The number of sampled records.
         records: u64,
-        /// At least so many of them were the group's.
+        /// A lower bound for the group's records among them.
         of_group: u64,
     },
-    /// A store, a fence or a log does not answer the claim of a partition, which begins once it does. Told
-    /// once for each claim.
+    /// A partition cannot be claimed because a store, fence or log is unavailable. The claim is
+    /// retried. Reported once per claim.
     ClaimWaits {
-        /// Of which partition.
+        /// The partition.
         partition: PartitionId,
-        /// What the answer was.
+        /// The error.
         error: String,
     },
-    /// The store or a log does not say where a new subscription is to begin. The member joins once they do.
-    /// Told once for each.
+    /// The start offsets of a new subscription cannot be resolved because the store or a log is
+    /// unavailable. The member retries, and joins when it succeeds. Reported once per request.
     StartWaits {
-        /// What the answer was.
+        /// The error.
         error: String,
     },
-    /// No turn starts: the other members, or who gives partitions to them, have not said yet which ones this one
-    /// gets, or have not been heard from for long. Told once each time.
+    /// No turn can start, because the member has not received its assignment or has lost contact
+    /// with the coordinator. Reported once per occurrence.
     MemberWaits {
-        /// Why that may be.
+        /// The likely cause.
         why: String,
     },
-    /// There are more members than partitions: this one has none.
+    /// This member has no partitions, because there are more members than partitions.
     NothingAssigned,
     /// A partition had no committed offset, and [`Start`](crate::Start) put its position past existing
     /// records. This is expected for a new subscription. For an existing one it means that its offsets
@@ -87,90 +88,93 @@ pub enum Warning {
     },
     /// Retention removed records that this subscription had not handled.
     Skipped {
-        /// In which partition.
+        /// The partition.
         partition: PartitionId,
-        /// The first that is gone.
+        /// The first skipped offset.
         from: Offset,
-        /// Where reading goes on.
+        /// The offset at which reading continues.
         to: Offset,
     },
-    /// The progress of a partition takes more than half of what its store can keep: many records are
-    /// finished behind one that is not. At the limit most others of the partition wait for it, unless groups
-    /// are [parked](crate::ConsumerBuilder::park_when_full). Told once, and again only after it took less than
-    /// a quarter.
+    /// The progress of a partition exceeds half of its [size
+    /// limit](crate::ConsumerBuilder::progress_bytes_max), because many records have finished above
+    /// an unfinished one. At the limit most of the partition waits, unless groups are
+    /// [parked](crate::ConsumerBuilder::park_when_full). Reported again only after the size has
+    /// fallen below a quarter.
     ProgressGrows {
-        /// Of which partition.
+        /// The partition.
         partition: PartitionId,
         /// The first unfinished record.
         next: Offset,
-        /// How much it takes.
+        /// The encoded size in bytes.
         bytes: usize,
-        /// How much it may take.
+        /// The limit in bytes.
         bytes_max: usize,
     },
-    /// Groups that wait hold more than half of what may be held of their partition. When it is all of it,
-    /// the others of the partition wait too, unless one is
-    /// [parked](crate::ConsumerBuilder::park_when_full). Told again only after it was less.
+    /// Blocked or retrying groups hold more than half of their partition's budget. If they fill it,
+    /// the partition's other groups stall, unless groups are
+    /// [parked](crate::ConsumerBuilder::park_when_full). Reported again only after the share has
+    /// fallen.
     HeldBack {
-        /// Of which partition.
+        /// The partition.
         partition: PartitionId,
-        /// How many groups wait.
+        /// The number of waiting groups.
         groups: usize,
-        /// How many records they hold.
+        /// The number of records that they hold.
         records: u64,
     },
-    /// A record fails again and again, and its group waits for it: three quarters of its attempts are used
-    /// up, or it goes on for about a minute. Told once for either.
+    /// A record keeps failing and delays its group. Reported once after three quarters of its
+    /// attempts, and once after about a minute.
     ///
     /// With [`Retry::for_up_to`](crate::Retry::for_up_to) and [`Retry::unlimited`](crate::Retry::unlimited),
     /// it is reported after about a minute or three quarters of the time limit, whichever is sooner,
     /// and again each time the wait has doubled.
     KeepsFailing {
-        /// In which partition.
+        /// The partition.
         partition: PartitionId,
-        /// Which record.
+        /// The offset of the record.
         offset: Offset,
-        /// Of which group.
+        /// The group, if the record has a key.
         group: Option<GroupKey>,
         /// Attempts so far.
         attempts: u32,
-        /// When they are used up, the policy decides. `u32::MAX` if attempts are not limited.
+        /// The number of attempts after which the policy applies; `u32::MAX` if there is no limit.
         attempts_max: u32,
         /// The last failure, with all causes.
         error: String,
     },
-    /// A record failed for good, and the policy has decided.
+    /// A record failed permanently or exhausted its retries, and the [`Policy`](crate::Policy)
+    /// applies.
     Failed {
-        /// In which partition.
+        /// The partition.
         partition: PartitionId,
-        /// Which record.
+        /// The offset of the record.
         offset: Offset,
-        /// Of which group.
+        /// The group, if the record has a key.
         group: Option<GroupKey>,
-        /// What becomes of it.
+        /// The policy's action as a phrase, such as `"is skipped"`.
         becomes: &'static str,
-        /// Why, with all causes.
+        /// The failure, with all causes.
         error: String,
     },
-    /// A log takes no letters: what failed for good stays where it is, and its groups wait. Told once,
-    /// until the log takes one again.
+    /// Writes to a dead-letter or park log are failing. The failed records stay in place, and their
+    /// groups wait. Reported again only after a write has succeeded.
     LettersRefused {
-        /// Which log.
+        /// The name of the log.
         log: String,
-        /// Why.
+        /// The error.
         error: String,
     },
-    /// A turn's time is over, and nobody can drop it: its handler blocks the thread, or the user
-    /// still holds its delivery. Told once a turn; it ends as it ends, and its group waits for it.
-    /// Only with a [`turn_timeout`](crate::ConsumerBuilder::turn_timeout).
+    /// A turn exceeded the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) but cannot be
+    /// cancelled, because its handler blocks the thread or the application holds its delivery. Its
+    /// group waits, and its eventual result counts. Reported once per turn.
     TurnStuck {
-        /// In which partition.
+        /// The partition.
         partition: PartitionId,
-        /// Its first record.
+        /// The offset of the turn's first record.
         offset: Offset,
-        /// Of which group, if the record has a key.
+        /// The group, if the record has a key.
         group: Option<GroupKey>,
-        /// For how long it has been inside one poll, or in the hands of the user.
+        /// How long the current poll has lasted, or the delivery has been held.
         for_how_long: Duration,
     },
     /// A dead-letter or park log has limited retention, so it can delete records before they are redriven.
@@ -211,8 +215,8 @@ pub enum Warning {
 }
 
 impl Warning {
-    /// The partition it is about. Its log has a number, which counts the logs of the subscription from 0 in the
-    /// order in which they were given.
+    /// The affected partition, if any. Its [`LogId`](crate::LogId) counts the subscription's logs
+    /// from 0, in the order in which they were added.
     #[must_use]
     pub const fn partition(&self) -> Option<PartitionId> {
         match self {
@@ -245,16 +249,18 @@ impl fmt::Display for Warning {
         match self {
             Self::KeysNearlyUnique { records, keys } => write!(
                 f,
-                "about {keys} different keys in {records} records: order is kept inside a key, \
-                 so hardly any is; does the key name the entity, and nothing else?"
+                "about {keys} different keys in {records} records: only records with equal \
+                 keys are ordered; check that the key contains only the entity's id"
             ),
             Self::GroupDominates { group, records, of_group } => write!(
                 f,
-                "group \"{group}\" has at least {of_group} of {records} records: a group runs one \
-                 turn at a time, so more concurrency will not help; is its key too coarse?"
+                "group \"{group}\" has at least {of_group} of {records} records: a group \
+                 runs one turn at a time, so more concurrency will not help; use a finer key \
+                 or `batch`"
             ),
             Self::NothingAssigned => f.write_str(
-                "no partition is left for this member: there are more members than partitions",
+                "this member has no partitions: there are more members than partitions; it \
+                 stays on standby",
             ),
             Self::BacklogSkipped { partition, from, to } => write!(
                 f,
@@ -281,13 +287,14 @@ impl fmt::Display for Warning {
             ),
             Self::Skipped { partition, from, to } => write!(
                 f,
-                "partition {partition}: records from offset {from} up to {to} were removed by \
-                 retention before they were handled"
+                "partition {partition}: skipped offsets {from}..{to}, because retention \
+                 deleted unprocessed records; increase the retention or reduce the lag"
             ),
             Self::HeldBack { partition, groups, records } => write!(
                 f,
-                "partition {partition}: {groups} groups that wait hold {records} records, more than half of \
-                 what may be held; when they hold all of it the others wait too"
+                "partition {partition}: {groups} blocked or retrying groups hold {records} \
+                 records, over half of its budget; other groups stall when it is full; fix \
+                 the failures, raise `budget` or set `park_when_full`"
             ),
             Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;
@@ -308,15 +315,16 @@ impl fmt::Display for Warning {
                 write!(f, " {becomes}: {error}")
             }
             Self::ClaimWaits { partition, error } => {
-                write!(f, "partition {partition} cannot begin yet: {error}")
+                write!(f, "cannot claim partition {partition}, retrying: {error}")
             }
             Self::StartWaits { error } => {
-                write!(f, "nobody says where the subscription is to begin, so it waits: {error}")
+                write!(f, "cannot resolve start offsets, retrying: {error}")
             }
-            Self::MemberWaits { why } => write!(f, "this member waits: {why}"),
+            Self::MemberWaits { why } => write!(f, "this member cannot start turns: {why}"),
             Self::LettersRefused { log, error } => write!(
                 f,
-                "log \"{log}\" takes no records that failed for good, so their groups wait: {error}"
+                "cannot write to dead-letter log \"{log}\", so the groups of failed records \
+                 wait: {error}"
             ),
             Self::DeadLetterRetention { log, retain_for, retain_bytes } => {
                 let time = retain_for.map(|time| format!("{time:?}"));
@@ -341,9 +349,9 @@ impl fmt::Display for Warning {
             ),
             Self::ProgressGrows { partition, next, bytes, bytes_max } => write!(
                 f,
-                "partition {partition}: its progress takes {bytes} of {bytes_max} bytes, since many \
-                 records are finished behind offset {next}, which is not; at the limit they wait: \
-                 what keeps that record?"
+                "partition {partition}: progress uses {bytes} of {bytes_max} bytes, because \
+                 many records have finished above unfinished offset {next}; the partition \
+                 stalls at the limit; check that record or set `park_when_full`"
             ),
             Self::TurnStuck { partition, offset, group, for_how_long } => {
                 write!(f, "partition {partition}: the turn at offset {offset}")?;
@@ -352,8 +360,8 @@ impl fmt::Display for Warning {
                 }
                 write!(
                     f,
-                    " has been stuck for {for_how_long:?} and cannot be dropped: its handler blocks \
-                     the thread, or its delivery has no verdict"
+                    " has been stuck for {for_how_long:?} and cannot be cancelled: its handler \
+                     blocks the thread, or its delivery was not acknowledged"
                 )
             }
         }

@@ -96,8 +96,8 @@ async fn skip_trimmed(
     let to = match out_of_range {
         OutOfRange::Fail => {
             return Err(error.with_hint(
-                "records were removed before this subscription had handled them; to go on \
-                     without them, choose with `out_of_range`",
+                "records were removed by retention before this subscription processed them; set \
+                 `out_of_range` to skip them",
             ));
         }
         OutOfRange::Earliest => Position::Earliest,

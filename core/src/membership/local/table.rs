@@ -275,7 +275,7 @@ mod tests {
         let moving = table.start_work(second).moves.remove(&first).unwrap_or_default();
         assert_eq!(moving.len(), 1);
         table.leave(second);
-        assert_eq!(table.finish_moves(second, &moving), [], "it is gone");
+        assert_eq!(table.finish_moves(second, &moving), [], "the member has left");
         // Revoked by the second, so the first takes it over from itself.
         assert_eq!(table.start_work(first).moves.get(&first), Some(&moving));
         assert_eq!(table.finish_moves(first, &moving), moving);
