@@ -11,7 +11,7 @@ use shuttle::future::block_on;
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, Runner, thread};
 
-use crate::round::{Entry, Fate, Round};
+use crate::append::write_group::{Entry, Fate, Round};
 use crate::sync::Mutex;
 use crate::worker::{Bell, Pace, Worker, run};
 

@@ -18,52 +18,31 @@
 //! The disk is behind a seam ([`disk::Disk`]), and each worker is a `step()`: a simulation runs
 //! the code that production runs.
 
-mod ask;
-mod backup;
-mod checkpoint;
+mod api;
+mod append;
 pub mod disk;
-mod enlist;
 mod errors;
-mod file_reader;
 mod format;
-mod front;
-mod groups;
-mod history;
-mod index;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
-mod keeper;
-mod log;
-mod open_files;
-mod options;
-mod parcel;
-mod producers;
+mod maintenance;
 mod progress;
-mod reader;
-mod recover;
-mod report;
+mod read;
+mod recovery;
+mod requests;
 mod retention;
-mod round;
-mod sections;
-mod segments;
-mod shared;
-mod steps;
-mod subscribe;
-mod subscriptions;
-mod summary;
+mod segment;
 mod sync;
 #[cfg(test)]
 mod tests;
-mod trims;
 mod worker;
-mod writer;
 
-pub use backup::BackupReport;
-pub use file_reader::FileReader;
-pub use history::{History, HistoryEnd, Past};
-pub use log::FileLog;
-pub use options::{Compression, OpenOptions, ReadOnlyOptions};
+pub use api::backup::BackupReport;
+pub use api::file_reader::FileReader;
+pub use api::history::{History, HistoryEnd, Past};
+pub use api::log::FileLog;
+pub use api::options::{Compression, OpenOptions, ReadOnlyOptions};
+pub use api::steps::{Crew, Steps};
 pub use progress::FileStore;
-pub use report::{ProgressAhead, Quarantined, RecoveryReport};
-pub use steps::{Crew, Steps};
-pub use subscriptions::{PartitionState, Pin, SubscriptionState, Trimmed};
+pub use recovery::report::{ProgressAhead, Quarantined, RecoveryReport};
+pub use retention::report::{PartitionState, Pin, SubscriptionState, Trimmed};

@@ -10,11 +10,11 @@ use procession_core::{
 use super::file::Contents;
 use super::store::Staged;
 use crate::disk::Clock;
-use crate::keeper::Keeping;
-use crate::retention::{self, Decision, Finished, Rules, Standing};
-use crate::segments::Segment;
-use crate::subscriptions::{PartitionState, SubscriptionState};
-use crate::trims::Trims;
+use crate::maintenance::Keeping;
+use crate::retention::policy::{self, Decision, Finished, Rules, Standing};
+use crate::retention::report::{PartitionState, SubscriptionState};
+use crate::segment::folder::Segment;
+use crate::segment::trims::Trims;
 
 /// What decisions need beside the progress itself.
 pub(crate) struct Care {
@@ -106,8 +106,8 @@ impl Care {
             return (Vec::new(), Vec::new());
         }
         let standings = self.standings(contents, staged);
-        let expired = retention::expired(&standings, &self.rules, now);
-        (expired, retention::to_note(&standings, &self.rules, now))
+        let expired = policy::expired(&standings, &self.rules, now);
+        (expired, policy::to_note(&standings, &self.rules, now))
     }
 
     pub(super) fn decide(
@@ -121,7 +121,7 @@ impl Care {
         let standings = self.standings(contents, staged);
         // The log's time never falls, even if the clock does.
         let now = segments.last().map_or(now, |active| now.max(active.header.log_time));
-        retention::decide(segments, &self.rules, &standings, trims, now)
+        policy::decide(segments, &self.rules, &standings, trims, now)
     }
 }
 

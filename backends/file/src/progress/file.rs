@@ -9,12 +9,12 @@ use bytes::Bytes;
 use procession_core::{Error, ErrorKind, Key};
 
 use super::format::{self, FILE_HEADER, FileHeader, Frame, Said};
-use crate::checkpoint::{Checkpoint, Extent};
 use crate::disk::{DiskFile, read_whole, write_all, zero_fill};
 use crate::errors::system;
 use crate::format::Salt;
-use crate::segments::Folder;
-use crate::trims::Trims;
+use crate::segment::checkpoint::{Checkpoint, Extent};
+use crate::segment::folder::Folder;
+use crate::segment::trims::Trims;
 
 pub(crate) const NAMES: [&str; 2] = ["progress.a", "progress.b"];
 /// The generation of the progress file in a backup.

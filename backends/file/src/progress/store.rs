@@ -13,12 +13,12 @@ use procession_core::{
 
 use super::care::{self, Care};
 use super::file::{Contents, Files, Known};
+use crate::api::log::FileLog;
 use crate::errors::{is_full, poisoned, system};
-use crate::log::FileLog;
-use crate::retention::Decision;
-use crate::segments::Segment;
-use crate::subscriptions::SubscriptionState;
-use crate::trims::Trims;
+use crate::retention::policy::Decision;
+use crate::retention::report::SubscriptionState;
+use crate::segment::folder::Segment;
+use crate::segment::trims::Trims;
 use crate::worker::{Bell, Pace, Worker};
 
 /// The progress store in the folder of a [`FileLog`].
@@ -188,7 +188,7 @@ enum Decided {
 impl Desk {
     /// Opens the store of a log.
     pub(crate) fn open(
-        folder: &crate::segments::Folder,
+        folder: &crate::segment::folder::Folder,
         log: u128,
         begun: bool,
         skip_corruption: bool,

@@ -6,7 +6,7 @@ use procession_core::{Key, LogUuid, Partition};
 
 use super::file::{Contents, Files, Known};
 use crate::disk::MemoryDisk;
-use crate::segments::Folder;
+use crate::segment::folder::Folder;
 
 /// Two keys with progress of so many bytes, and this epoch.
 fn contents(epoch: u64, bytes: [usize; 2]) -> Contents {

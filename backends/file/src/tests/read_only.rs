@@ -12,14 +12,14 @@ use futures::executor::block_on;
 use procession_core::*;
 
 use super::support::*;
+use crate::api::options::Parts;
+use crate::append::appender::Shared;
 use crate::disk::{Disk, Fault, FaultOp, MemoryDisk};
 use crate::format::batch::BATCH_HEADER;
-use crate::keeper::Keeper;
-use crate::options::Parts;
+use crate::maintenance::Keeper;
 use crate::progress::Request;
-use crate::reader::{Follower, Reader};
-use crate::segments::Folder;
-use crate::shared::Shared;
+use crate::read::{Follower, Reader};
+use crate::segment::folder::Folder;
 use crate::worker::{Pace, Worker};
 use crate::{FileLog, FileReader, HistoryEnd};
 
@@ -235,7 +235,7 @@ fn readers_opened_at_any_moment_give_only_what_is_synced_and_stays() {
                             continue;
                         }
                         2 => {
-                            log.parts.shared.front().state = crate::front::State::Closing;
+                            log.parts.shared.front().state = crate::append::queue::State::Closing;
                             while log.parts.writer.step() == Pace::More {}
                         }
                         _ => {}
@@ -421,7 +421,7 @@ fn the_last_record_is_proven_while_the_log_is_quiet_however_full_its_segment_is(
         let mut reader = Stepped::open(&disk).unwrap();
         reader.read();
         assert_eq!(reader.seen.len() as u64, log.shared.tail().ends[0], "{left} bytes left");
-        log.shared.front().state = crate::front::State::Closing;
+        log.shared.front().state = crate::append::queue::State::Closing;
         while log.writer.step() == Pace::More {}
         drop(log);
         let log = open(&disk);

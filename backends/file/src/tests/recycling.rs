@@ -15,9 +15,9 @@ use crate::disk::{Disk, DiskFile, Fault, FaultOp, Kind, MemoryDisk};
 use crate::format::Salt;
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::frame::{self, Frame, NO_PREVIOUS, Place};
-use crate::keeper::Keeper;
-use crate::reader::{Question, Reader};
-use crate::segments::{Folder, SPARE};
+use crate::maintenance::Keeper;
+use crate::read::{Question, Reader};
+use crate::segment::folder::{Folder, SPARE};
 use crate::worker::{Pace, Worker};
 
 fn keeping(disk: &MemoryDisk, bytes: u64) -> OpenOptions {

@@ -11,7 +11,7 @@ use super::support::*;
 use crate::disk::{Fault, FaultOp, MemoryDisk};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::frame::Frame;
-use crate::keeper::Keeper;
+use crate::maintenance::Keeper;
 use crate::worker::{Pace, Worker};
 use crate::{FileLog, OpenOptions};
 
@@ -55,15 +55,15 @@ fn retention_runs_by_itself_after_a_roll_and_after_progress_moved() {
     let options = || keeping(&disk, 2).clock(Arc::new(TestClock::default()));
     let mut parts = options().open_parts().unwrap();
     let mut keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
-    let mut settle = |parts: &mut crate::options::Parts| {
+    let mut settle = |parts: &mut crate::api::options::Parts| {
         while [parts.writer.step(), keeper.step(), parts.desk.step()].contains(&Pace::More) {}
     };
     settle(&mut parts);
-    let append = |parts: &crate::options::Parts| {
+    let append = |parts: &crate::api::options::Parts| {
         let record = Record::new("a", vec![7; 3800]);
         drop(parts.shared.append(Batch::one(Partition::new(0), record)));
     };
-    let roll = |parts: &mut crate::options::Parts, settle: &mut dyn FnMut(&mut _), to: u64| {
+    let roll = |parts: &mut crate::api::options::Parts, settle: &mut dyn FnMut(&mut _), to: u64| {
         while parts.shared.segments.all().last().unwrap().id() < to {
             append(parts);
             settle(parts);
@@ -119,7 +119,7 @@ fn progress_that_moves_right_behind_a_decision_is_not_overlooked() {
 type Asked<T> = futures::channel::oneshot::Receiver<Result<T, Error>>;
 
 fn request<T>(
-    parts: &crate::options::Parts,
+    parts: &crate::api::options::Parts,
     of: impl FnOnce(futures::channel::oneshot::Sender<Result<T, Error>>) -> crate::progress::Request,
 ) -> Asked<T> {
     let (answer, answered) = futures::channel::oneshot::channel();

@@ -7,7 +7,7 @@ use procession_core::*;
 
 use super::support::*;
 use crate::disk::{Disk, Fault, FaultOp, MemoryDisk};
-use crate::segments::SPARE;
+use crate::segment::folder::SPARE;
 use crate::{FileLog, OpenOptions};
 
 fn keeping(disk: &MemoryDisk) -> OpenOptions {

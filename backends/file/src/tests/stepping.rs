@@ -9,9 +9,9 @@ use futures::executor::block_on;
 use procession_core::*;
 
 use super::support::*;
+use crate::api::options::Parts;
 use crate::disk::{Fault, FaultOp, MemoryDisk};
 use crate::format::batch::BATCH_HEADER;
-use crate::options::Parts;
 use crate::worker::{Pace, Worker};
 
 fn parts(disk: &MemoryDisk, clock: &Arc<TestClock>) -> Parts {

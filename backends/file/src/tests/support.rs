@@ -10,7 +10,7 @@ use procession_core::*;
 
 use crate::disk::{Clock, MemoryDisk};
 use crate::format::frame;
-use crate::segments::Folder;
+use crate::segment::folder::Folder;
 use crate::{FileLog, OpenOptions, Trimmed};
 
 pub(super) const FOLDER: &str = "/log";

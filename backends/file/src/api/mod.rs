@@ -1,0 +1,9 @@
+//! The public handles, and the code that opens a log and wires its components together.
+
+pub(crate) mod backup;
+pub(crate) mod file_reader;
+pub(crate) mod history;
+pub(crate) mod log;
+pub(crate) mod options;
+pub(crate) mod steps;
+pub(crate) mod subscribe;

@@ -1,0 +1,10 @@
+//! The write path: assigns offsets, buffers frames and commits them in groups.
+
+pub(crate) mod appender;
+pub(crate) mod enlist;
+pub(crate) mod layout;
+pub(crate) mod pending;
+pub(crate) mod producers;
+pub(crate) mod queue;
+pub(crate) mod write_group;
+pub(crate) mod writer;

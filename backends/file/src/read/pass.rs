@@ -1,0 +1,235 @@
+//! What is wanted of the stream, while it goes by.
+
+use std::sync::Arc;
+
+use procession_core::{Budget, Partition, RoutingEpoch, Stored, Timestamp};
+
+use super::copier::Copier;
+use super::scan::{Scan, Stop};
+use crate::format::batch::BatchHeader;
+use crate::format::frame::Frame;
+use crate::segment::folder::Segment;
+use crate::segment::index::Spot;
+
+/// A pass that has found something stops after so many bytes.
+const PASS_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1 << 23 };
+/// After this many unwanted bytes, a pass asks the index whether it can skip ahead. That costs a
+/// lookup per track, so each track adds 64 bytes.
+const GAP: usize = if cfg!(test) { 1 << 7 } else { 1 << 11 };
+
+/// One want on its way through the stream.
+pub(super) struct Track {
+    pub(super) partition: Partition,
+    pub(super) from: u64,
+    pub(super) end: u64,
+    pub(super) left: Budget,
+    pub(super) records: Vec<Stored>,
+    pub(super) next: u64,
+    /// No record from `next` on precedes this.
+    pub(super) start: Start,
+    pub(super) done: bool,
+}
+
+/// Where a pass may begin: number of the segment in the list, batch header, frame.
+/// In a compressed batch, `frame` counts decompressed bytes from the position of the body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Start {
+    pub(super) segment: usize,
+    pub(super) batch: u64,
+    pub(super) frame: u64,
+}
+
+impl Start {
+    pub(super) fn of(segment: usize, spot: Spot) -> Self {
+        Self { segment, batch: spot.batch.into(), frame: spot.frame.into() }
+    }
+}
+
+impl Track {
+    /// Moves the start as close to the next record as segment headers and loaded indexes allow.
+    pub(super) fn seek(&mut self, segments: &[Arc<Segment>]) {
+        let segment = segment_of(segments, self.partition, self.next);
+        let cached = segments[segment].cached();
+        let spot = cached.spots.as_ref().and_then(|s| s.before(self.partition.get(), self.next));
+        let first = Start { segment, batch: 0, frame: 0 };
+        self.start = self.start.max(spot.map_or(first, |spot| Start::of(segment, spot)));
+    }
+}
+
+/// The number in the list of the last segment that begins at or before an offset.
+pub(super) fn segment_of(segments: &[Arc<Segment>], partition: Partition, offset: u64) -> usize {
+    let at = partition.get() as usize;
+    segments.partition_point(|s| s.header.base[at] <= offset).saturating_sub(1)
+}
+
+/// What is still wanted, while the stream goes by.
+pub(super) struct Pass<'a> {
+    pub(super) tracks: &'a mut [Track],
+    /// Number of the track of each partition.
+    pub(super) by_partition: Vec<u32>,
+    pub(super) left: Budget,
+    pub(super) found: bool,
+    pub(super) scanned: u64,
+    pub(super) at: Start,
+    /// Tracks that are not done.
+    open: usize,
+    copier: &'a mut Copier,
+}
+
+const NOBODY: u32 = u32::MAX;
+
+impl<'a> Pass<'a> {
+    pub(super) fn new(
+        tracks: &'a mut [Track],
+        partitions: usize,
+        max: Budget,
+        copier: &'a mut Copier,
+    ) -> Self {
+        let mut by_partition = vec![NOBODY; partitions];
+        for (number, track) in tracks.iter_mut().enumerate() {
+            let place = &mut by_partition[track.partition.get() as usize];
+            if *place == NOBODY {
+                *place = number as u32;
+            } else {
+                // Asked for twice: the first one is served.
+                track.done = true;
+            }
+        }
+        let at = Start { segment: 0, frame: 0, batch: 0 };
+        let open = tracks.iter().filter(|t| !t.done).count();
+        Self { tracks, by_partition, left: max, found: false, scanned: 0, at, open, copier }
+    }
+
+    /// Where to read on: at the stream position, or further if nobody wants what lies before.
+    pub(super) fn next_start(&self) -> Option<Start> {
+        if self.is_over() {
+            return None;
+        }
+        let first = self.tracks.iter().filter(|t| !t.done).map(|t| t.start).min()?;
+        Some(first.max(self.at))
+    }
+
+    /// Goes on behind damage: at the next batch, or in the next segment.
+    pub(super) fn skip_to(&mut self, segment: usize, next: Option<u64>, segments: &[Arc<Segment>]) {
+        match next {
+            Some(byte) => self.at = Start { segment, frame: byte, batch: byte },
+            None => self.end_segment(segment, segments),
+        }
+    }
+
+    pub(super) fn end_segment(&mut self, segment: usize, segments: &[Arc<Segment>]) {
+        let next = segment + 1;
+        for track in self.tracks.iter_mut().filter(|t| !t.done) {
+            match segments.get(next) {
+                // Everything that could be read was read: what is still wanted is not there.
+                None => track.next = track.end.max(track.next),
+                // Between the two there may be segments that retention removed.
+                Some(next) if track.start.segment <= segment => {
+                    let base = next.header.base[track.partition.get() as usize];
+                    if track.next < base {
+                        let (partition, from) = (track.partition.get(), track.next);
+                        tracing::info!(file = ?next.path, partition, from, to = base, "skipped removed offsets");
+                    }
+                    track.next = track.next.max(base.min(track.end));
+                }
+                Some(_) => {}
+            }
+            track.done = track.next >= track.end;
+            self.open -= usize::from(track.done);
+        }
+        self.at = Start { segment: next, frame: 0, batch: 0 };
+    }
+
+    const fn is_over(&self) -> bool {
+        self.open == 0 || (self.found && self.scanned > PASS_MAX)
+    }
+
+    /// Reads until the segment ends, the pass is over, or it can skip ahead. `load_index` loads the
+    /// index of this segment.
+    pub(super) fn run(
+        &mut self,
+        scan: &mut Scan<'_>,
+        start: Start,
+        segments: &[Arc<Segment>],
+        load_index: impl Fn(),
+    ) -> Result<(), Stop> {
+        let mut frame_at = (start.frame > start.batch).then_some(start.frame);
+        let (gap_max, mut gap) = (GAP + 64 * self.tracks.len(), 0);
+        while let Some(header) = scan.header()? {
+            let (body_at, end) = scan.frames(&header)?;
+            let mut at = frame_at.take().unwrap_or(body_at);
+            while at < end {
+                let frame = scan.frame(at, end)?;
+                let after = at + frame.length as u64;
+                self.at = Start { segment: start.segment, batch: scan.at, frame: after };
+                self.scanned += frame.length as u64;
+                let before = gap;
+                gap = if self.take(scan, &frame, &header, at)? { 0 } else { gap + frame.length };
+                if self.is_over() {
+                    return Ok(());
+                }
+                if before < gap_max && gap >= gap_max {
+                    load_index();
+                    self.tracks.iter_mut().filter(|t| !t.done).for_each(|t| t.seek(segments));
+                    if self.next_start().is_none_or(|next| next > self.at) {
+                        return Ok(());
+                    }
+                }
+                at = after;
+            }
+            scan.leave(&header);
+        }
+        self.end_segment(start.segment, segments);
+        Ok(())
+    }
+
+    /// Gives the frame to the track that wants it. False if none does.
+    fn take(
+        &mut self,
+        scan: &Scan<'_>,
+        frame: &Frame,
+        header: &BatchHeader,
+        at: u64,
+    ) -> Result<bool, Stop> {
+        let number =
+            *self.by_partition.get(frame.place.partition as usize).ok_or(Stop::Damaged(at))?;
+        if number == NOBODY {
+            return Ok(false);
+        }
+        let track = &mut self.tracks[number as usize];
+        if track.done || frame.place.offset < track.from {
+            return Ok(false);
+        }
+        let size = frame.body() as u64;
+        let fits = |left: Budget| left.records > 0 && left.bytes >= size;
+        if self.found && !fits(self.left) {
+            self.open = 0;
+            return Ok(true);
+        }
+        if !track.records.is_empty() && !fits(track.left) {
+            track.done = true;
+            self.open -= 1;
+            return Ok(true);
+        }
+        let record = scan.record(frame, at, self.copier)?;
+        let used = Budget::new(1, size);
+        self.left = self.left.minus(used);
+        track.left = track.left.minus(used);
+        self.found = true;
+        track.next = frame.place.offset + 1;
+        track.records.push(Stored {
+            offset: frame.offset(),
+            sequence: frame.sequence(),
+            log_time: Timestamp::from_millis(header.log_time),
+            routing: RoutingEpoch::new(header.routing),
+            record,
+        });
+        track.start = self.at;
+        track.done = track.next >= track.end || track.left.records == 0;
+        self.open -= usize::from(track.done);
+        if self.left.records == 0 {
+            self.open = 0;
+        }
+        Ok(true)
+    }
+}

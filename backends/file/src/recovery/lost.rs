@@ -1,0 +1,102 @@
+//! Detects segments that were deleted from the end of the log, or truncated.
+
+use procession_core::{Error, ErrorKind};
+
+use super::scan::scan;
+use super::{OPERATION, Recovery};
+use crate::disk::read_whole;
+use crate::errors::system;
+use crate::format::batch::BATCH_HEADER;
+use crate::format::segment::SegmentHeader;
+use crate::progress;
+use crate::segment::checkpoint::Checkpoint;
+use crate::segment::folder::Folder;
+use crate::segment::index;
+
+impl Recovery<'_> {
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint::of_segments(self.folder, self.log)
+    }
+
+    /// A segment id that the log is known to have reached; 0 if there is no evidence of any.
+    pub(crate) fn reached(&self) -> Result<u64, Error> {
+        if let Some(extent) = self.checkpoint().read() {
+            return Ok(extent.file);
+        }
+        // Without a checkpoint, an index shows that its segment had a successor.
+        let Folder { disk, path, .. } = self.folder;
+        let names = disk.list(path).map_err(|e| system(OPERATION, path, e))?;
+        let last = names.iter().filter_map(|name| Folder::parse(name)).max().unwrap_or(0);
+        Ok(match names.iter().filter_map(|name| Folder::parse_index(name)).max() {
+            Some(id) if id > last || (id == last && self.was_sealed(id) == Some(true)) => id + 1,
+            _ => 0,
+        })
+    }
+
+    /// Whether the index of the last segment was written for a successor. An interrupted recovery
+    /// also leaves one, but that ends before the unproven tail or at a closing mark. `None` if a
+    /// file cannot be read, which the recovery reports.
+    fn was_sealed(&self, id: u64) -> Option<bool> {
+        let (header, size) = self.header(id).ok()?;
+        let bytes = read_whole(&*self.open(id).ok()?).ok()?;
+        let start = SegmentHeader::size(self.partitions);
+        let scanned = scan(&bytes, &header, start, header.log_number);
+        let (path, end) = (self.folder.index(id), scanned.end as u64);
+        index::read(&self.folder.disk, &path, self.log, id, end, self.partitions).ok()??;
+        // A recovery shortens the old segment only once the new one exists.
+        let untouched = super::used(&bytes) <= scanned.end;
+        Some(size == end || (scanned.end > start && untouched && !scanned.closed))
+    }
+
+    /// For a log without a checkpoint: refuses a newest segment that ends before its closing mark,
+    /// although the progress store was closed cleanly.
+    pub(crate) fn check_closed(&self, id: u64) -> Result<(), Error> {
+        if self.checkpoint().read().is_some() || !progress::was_closed(self.folder, self.log) {
+            return Ok(());
+        }
+        let (header, size) = self.header(id)?;
+        if size >= self.segment_bytes {
+            return Ok(());
+        }
+        let bytes = read_whole(&*self.open(id)?)
+            .map_err(|e| system(OPERATION, &self.folder.segment(id), e))?;
+        let start = SegmentHeader::size(self.partitions);
+        let scanned = scan(&bytes, &header, start, header.log_number);
+        if scanned.closed {
+            return Ok(());
+        }
+        let end = scanned.pieces.last().map_or(start, |p| p.frames_from + p.header.body as usize);
+        self.check_size(id, size, (end + BATCH_HEADER) as u64)
+    }
+
+    /// Refuses a file of `size` bytes whose batches reach up to `end`.
+    pub(crate) fn check_size(&self, id: u64, size: u64, end: u64) -> Result<(), Error> {
+        if size >= end || self.skip_corruption {
+            return Ok(());
+        }
+        Err(self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(format!(
+            "the segment is truncated to {size} of at least {end} bytes; restore the file from a \
+             copy, or open with `skip_corruption(true)` to continue without the lost records"
+        )))
+    }
+
+    pub(crate) fn missing(&self, id: u64) -> Error {
+        let hint = if progress::exists(self.folder, self.log) {
+            "the segment is missing and was not removed by retention; restore it from a copy, or \
+             open with `skip_corruption(true)` to continue without its records"
+        } else {
+            "the segment is missing, and \"progress.a\" or \"progress.b\", which list what retention \
+             removed, is missing or damaged; restore the lost files from a copy, or open with \
+             `skip_corruption(true)` to continue without these records and without any progress"
+        };
+        self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(hint)
+    }
+
+    /// Segment `id` is missing, and no other one holds the offsets to continue from.
+    pub(crate) fn end_missing(&self, id: u64) -> Error {
+        self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(
+            "the newest segments are missing, and the log cannot continue without them; restore \
+             them from a copy, or move the folder away to start an empty log",
+        )
+    }
+}

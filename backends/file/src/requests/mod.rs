@@ -1,0 +1,3 @@
+//! Messages to the workers, and the mailboxes that carry them.
+
+pub(crate) mod read;

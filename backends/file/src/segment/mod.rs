@@ -1,0 +1,9 @@
+//! The readable log: segment files, their indexes and the watermarks.
+
+pub(crate) mod checkpoint;
+pub(crate) mod folder;
+pub(crate) mod groups;
+pub(crate) mod index;
+pub(crate) mod open_files;
+pub(crate) mod summary;
+pub(crate) mod trims;
