@@ -43,3 +43,18 @@ pub(crate) fn poisoned(operation: impl Into<String>, path: &Path, cause: io::Err
 pub(crate) fn is_full(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
+
+/// A thread could not be started.
+pub(crate) fn spawn_failed(operation: &str, path: &Path, cause: io::Error) -> Error {
+    Error::new(ErrorKind::Unavailable, operation.to_owned())
+        .at_path(path)
+        .with_hint(format!(
+            "cannot start a thread ({cause}); check the thread and memory limits of the process"
+        ))
+        .caused_by(cause)
+}
+
+/// The hint for a partition number that is out of range.
+pub(crate) fn no_such_partition(partitions: usize) -> String {
+    format!("the partition does not exist; the log has {partitions} partitions, numbered from 0")
+}

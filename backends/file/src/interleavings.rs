@@ -11,9 +11,9 @@ use shuttle::future::block_on;
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, Runner, thread};
 
-use crate::append::write_group::{Entry, Fate, Round};
+use crate::append::write_group::{Entry, WriteGroup, WriteOutcome};
 use crate::sync::Mutex;
-use crate::worker::{Bell, Pace, Worker, run};
+use crate::worker::{Parker, StepOutcome, Worker, run};
 
 /// Half of the schedules by chance, half by PCT; `PROCESSION_SCHEDULES` is a number of per cent.
 fn explore(schedules: usize, test: fn()) {
@@ -35,24 +35,28 @@ fn go(scheduler: impl Scheduler + 'static, test: fn()) {
 
 /// What two threads append, what was taken of it, and the bell between.
 #[derive(Default)]
-struct Desk {
-    bell: Bell,
-    held: Mutex<VecDeque<u32>>,
+struct Inbox {
+    parker: Arc<Parker>,
+    queue: Mutex<VecDeque<u32>>,
 }
 
 /// Takes one thing a step, and stops behind the fourth.
-struct Takes {
-    desk: Arc<Desk>,
+struct Receiver {
+    inbox: Arc<Inbox>,
     taken: Vec<u32>,
 }
 
-impl Worker for Takes {
-    fn step(&mut self) -> Pace {
-        match self.desk.held.lock().unwrap().pop_front() {
+impl Worker for Receiver {
+    fn parker(&self) -> &Arc<Parker> {
+        &self.inbox.parker
+    }
+
+    fn step(&mut self) -> StepOutcome {
+        match self.inbox.queue.lock().unwrap().pop_front() {
             Some(number) => self.taken.push(number),
-            None => return Pace::Idle(None),
+            None => return StepOutcome::Idle(None),
         }
-        if self.taken.len() == 4 { Pace::Stop } else { Pace::More }
+        if self.taken.len() == 4 { StepOutcome::Stop } else { StepOutcome::More }
     }
 }
 
@@ -61,23 +65,23 @@ impl Worker for Takes {
 #[test]
 fn a_ring_while_the_worker_goes_to_sleep_is_heard() {
     explore(10_000, || {
-        let desk = Arc::new(Desk::default());
+        let inbox = Arc::new(Inbox::default());
         let worker = {
-            let desk = Arc::clone(&desk);
+            let inbox = Arc::clone(&inbox);
             thread::spawn(move || {
-                let takes = Takes { desk: Arc::clone(&desk), taken: Vec::new() };
-                run(takes, &desk.bell, Duration::ZERO);
+                let receiver = Receiver { inbox, taken: Vec::new() };
+                run(receiver, Duration::ZERO);
             })
         };
-        let bring = |desk: &Desk, number: u32| {
-            desk.held.lock().unwrap().push_back(number);
-            desk.bell.ring();
+        let send = |inbox: &Inbox, number: u32| {
+            inbox.queue.lock().unwrap().push_back(number);
+            inbox.parker.unpark();
         };
         let other = {
-            let desk = Arc::clone(&desk);
-            thread::spawn(move || (0..2).for_each(|number| bring(&desk, number)))
+            let inbox = Arc::clone(&inbox);
+            thread::spawn(move || (0..2).for_each(|number| send(&inbox, number)))
         };
-        (2..4).for_each(|number| bring(&desk, number));
+        (2..4).for_each(|number| send(&inbox, number));
         other.join().unwrap();
         worker.join().unwrap();
     });
@@ -88,12 +92,12 @@ fn a_ring_while_the_worker_goes_to_sleep_is_heard() {
 #[test]
 fn whoever_asks_while_a_round_is_resolved_gets_its_own_receipt() {
     explore(10_000, || {
-        let round = Arc::new(Round::default());
+        let write_group = Arc::new(WriteGroup::default());
         let waits: Vec<_> = (0..2)
             .map(|first: u32| {
-                let round = Arc::clone(&round);
+                let write_group = Arc::clone(&write_group);
                 thread::spawn(move || {
-                    let outcomes = block_on(poll_fn(|cx| round.poll(first, 1, cx)));
+                    let outcomes = block_on(poll_fn(|cx| write_group.poll(first, 1, cx)));
                     let outcome = outcomes.into_iter().next().unwrap();
                     let Outcome::Stored(receipt) = outcome else { panic!("{outcome:?}") };
                     assert_eq!(receipt.offset.get(), 7 + u64::from(first));
@@ -101,7 +105,7 @@ fn whoever_asks_while_a_round_is_resolved_gets_its_own_receipt() {
             })
             .collect();
         let entry = |number: u64| Entry { offset: 7 + number, sequence: 0, partition: 0, at: 0 };
-        round.resolve(Fate::Stored(vec![entry(0), entry(1)], Durability::Synced));
+        write_group.resolve(WriteOutcome::Stored(vec![entry(0), entry(1)], Durability::Synced));
         waits.into_iter().for_each(|wait| wait.join().unwrap());
     });
 }

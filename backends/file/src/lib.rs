@@ -39,10 +39,11 @@ mod worker;
 
 pub use api::backup::BackupReport;
 pub use api::file_reader::FileReader;
-pub use api::history::{History, HistoryEnd, Past};
+pub use api::history::{History, Past};
 pub use api::log::FileLog;
 pub use api::options::{Compression, OpenOptions, ReadOnlyOptions};
 pub use api::steps::{Crew, Steps};
-pub use progress::FileStore;
+pub use api::store::FileStore;
 pub use recovery::report::{ProgressAhead, Quarantined, RecoveryReport};
+pub use requests::read::HistoryEnd;
 pub use retention::report::{PartitionState, Pin, SubscriptionState, Trimmed};

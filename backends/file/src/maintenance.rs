@@ -8,119 +8,35 @@
 //! reaches its age, and when asked. At most one decision is on its way.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::oneshot;
 use procession_core::{Error, Offset};
 
-use crate::append::appender::Shared;
+use crate::append::appender::Appender;
+use crate::disk::Clock;
 use crate::errors::system;
-use crate::progress::{Filing, Request};
-use crate::retention::policy::Decision;
+use crate::requests::mailbox::{Mailbox, Reply};
+use crate::requests::maintenance::{Job, MaintenanceQueue, RetentionResult, Work};
+use crate::requests::progress::ProgressRequest;
 use crate::retention::report::Trimmed;
-use crate::segment::folder::Segment;
-use crate::segment::groups::{GroupLast, Lookup};
-use crate::segment::index::{self, GroupsFile, GroupsList, Spots};
+use crate::segment::file::Segment;
+use crate::segment::index::{self, GroupsFile, GroupsList, SparseIndex};
+use crate::segment::lookup::{GroupLast, Lookup};
+use crate::segment::stream::SegmentStream;
 use crate::segment::summary::Update;
-use crate::worker::{Bell, Pace, Worker};
-
-pub(crate) enum Chore {
-    /// Write the index of a sealed segment with these groups.
-    Index(Arc<Segment>, Vec<GroupLast>),
-    /// Start adding indexes to the summary of the groups.
-    Summarise(Update),
-    /// Make a spare segment if there is none.
-    Spare,
-    /// Remove what was decided upon, which is noted durably, and tell these.
-    Free(Decided, Vec<Asker>),
-}
-
-/// What was decided, and which subscriptions expired.
-type Decided = Result<(Decision, Vec<Arc<str>>), Error>;
-type Asker = oneshot::Sender<Result<Trimmed, Error>>;
-
-#[derive(Debug, Default)]
-pub(crate) struct Keeping {
-    queue: Mutex<Queue>,
-    /// Whether a subscription keeps segments that retention would remove.
-    pinned: AtomicBool,
-    pub(crate) bell: Bell,
-}
-
-#[derive(Default)]
-struct Queue {
-    chores: VecDeque<Chore>,
-    /// Somebody should look whether anything may go.
-    trim: bool,
-    askers: Vec<Asker>,
-    closed: bool,
-    /// The keeper has ended: what comes now is dropped, and whoever waits for it is told.
-    over: bool,
-}
-
-impl Keeping {
-    /// Another chore. Dropped once the keeper has ended: the next open makes up for it.
-    pub(crate) fn add(&self, chore: Chore) {
-        {
-            let mut queue = self.queue();
-            if queue.over {
-                return;
-            }
-            queue.chores.push_back(chore);
-        }
-        self.bell.ring();
-    }
-
-    /// Something may go now.
-    pub(crate) fn look_again(&self) {
-        self.queue().trim = true;
-        self.bell.ring();
-    }
-
-    /// What the last decision said. Told by whoever decides, before any later progress.
-    pub(crate) fn decided(&self, pinned: bool) {
-        self.pinned.store(pinned, Ordering::SeqCst);
-    }
-
-    /// Progress became durable, or was forgotten: what was kept for it may go.
-    pub(crate) fn progress_moved(&self) {
-        if self.pinned.load(Ordering::SeqCst) {
-            self.look_again();
-        }
-    }
-
-    /// Asks for a trim. Once closed the answer is dropped.
-    pub(crate) fn trim(&self, asker: Asker) {
-        {
-            let mut queue = self.queue();
-            if queue.closed {
-                return;
-            }
-            queue.askers.push(asker);
-            queue.trim = true;
-        }
-        self.bell.ring();
-    }
-
-    pub(crate) fn close(&self) {
-        self.queue().closed = true;
-        self.bell.ring();
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+use crate::worker::{Parker, StepOutcome, Worker};
 
 /// Names of expired subscriptions that are kept until somebody asks.
 const EXPIRED_MAX: usize = 1000;
 
 #[derive(Debug)]
-pub(crate) struct Keeper {
-    shared: Arc<Shared>,
-    filing: Arc<Filing>,
+pub(crate) struct MaintenanceWorker {
+    stream: Arc<SegmentStream>,
+    appender: Arc<Appender>,
+    jobs: Arc<MaintenanceQueue>,
+    progress: Arc<Mailbox<ProgressRequest>>,
+    clock: Arc<dyn Clock>,
     /// A decision is on its way; what follows it makes the spare.
     deciding: bool,
     /// When time alone may change what may go, wall time in ms.
@@ -132,11 +48,20 @@ pub(crate) struct Keeper {
     spare_failed: bool,
 }
 
-impl Keeper {
-    pub(crate) fn new(shared: Arc<Shared>, filing: Arc<Filing>) -> Self {
+impl MaintenanceWorker {
+    pub(crate) fn new(
+        stream: Arc<SegmentStream>,
+        appender: Arc<Appender>,
+        jobs: Arc<MaintenanceQueue>,
+        progress: Arc<Mailbox<ProgressRequest>>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self {
-            shared,
-            filing,
+            stream,
+            appender,
+            jobs,
+            progress,
+            clock,
             deciding: false,
             due: None,
             expired: VecDeque::new(),
@@ -149,27 +74,27 @@ impl Keeper {
         let lookup: Arc<dyn Lookup> = match self.write_index(segment, &mut groups) {
             Ok(file) => Arc::new(file),
             Err(e) => {
-                let error = system("write the index", &self.shared.folder.index(segment.id()), e);
-                let log = &self.shared.info.name;
+                let error = system("write the index", &self.stream.folder.index(segment.id()), e);
+                let log = &self.stream.info.name;
                 tracing::warn!(log, "{error}; its keys stay in memory until the log is reopened");
                 Arc::new(GroupsList::new(groups))
             }
         };
-        self.shared.front().groups.indexed(segment.id(), lookup);
+        self.appender.with_groups(|groups| groups.indexed(segment.id(), lookup));
     }
 
     fn summarise(&mut self) {
         let Some(mut update) = self.update.take() else { return };
         match update.step() {
             Ok(None) => self.update = Some(update),
-            Ok(summary) => self.shared.front().groups.summarised(summary),
+            Ok(summary) => self.appender.with_groups(|groups| groups.summarised(summary)),
             Err(e) => {
                 // Retention may have removed the index since the update was planned.
                 if e.kind() != std::io::ErrorKind::NotFound {
-                    let log = &self.shared.info.name;
+                    let log = &self.stream.info.name;
                     tracing::warn!(log, "cannot read an index, which slows down appends: {e}");
                 }
-                self.shared.front().groups.summarised(None);
+                self.appender.with_groups(|groups| groups.summarised(None));
             }
         }
     }
@@ -179,46 +104,46 @@ impl Keeper {
         segment: &Arc<Segment>,
         groups: &mut Vec<GroupLast>,
     ) -> std::io::Result<GroupsFile> {
-        let shared = &*self.shared;
+        let stream = &*self.stream;
         // Read or not, it is one of those whose file is open.
-        shared.files.note(segment);
-        let (path, id, end) = (shared.folder.index(segment.id()), segment.id(), segment.end());
+        stream.files.note(segment);
+        let (path, id, end) = (stream.folder.index(segment.id()), segment.id(), segment.end());
         let partitions = segment.header.base.len();
-        let spots = segment.cached().spots.clone().unwrap_or_else(|| Spots::new(partitions));
-        index::write(&*shared.folder.disk, &path, shared.log, id, end, &spots, groups)?;
+        let sparse_index =
+            segment.cached().sparse_index.clone().unwrap_or_else(|| SparseIndex::new(partitions));
+        index::write(&*stream.folder.disk, &path, stream.log, id, end, &sparse_index, groups)?;
         // Once its segment is removed it cannot be rebuilt.
-        shared.folder.disk.sync_dir(&shared.folder.path)?;
-        let read = index::read(&shared.folder.disk, &path, shared.log, id, end, partitions)?;
+        stream.folder.disk.sync_dir(&stream.folder.path)?;
+        let read = index::read(&stream.folder.disk, &path, stream.log, id, end, partitions)?;
         let Some((_, lookup)) = read else {
             return Err(std::io::Error::other("the index does not read back"));
         };
         segment.cached().indexed = true;
-        shared.files.limit_spots();
+        stream.files.limit_indexes();
         Ok(lookup)
     }
 
     fn ensure_spare(&mut self) {
-        let made = self.shared.folder.ensure_spare();
+        let made = self.stream.folder.ensure_spare();
         let reported = std::mem::replace(&mut self.spare_failed, made.is_err());
         if let (Err(e), false) = (made, reported) {
-            let error = system("preallocate the next segment", &self.shared.folder.path, e);
-            tracing::warn!(log = self.shared.info.name, "{error}");
+            let error = system("preallocate the next segment", &self.stream.folder.path, e);
+            tracing::warn!(log = self.stream.info.name, "{error}");
         }
     }
 
     /// Asks the progress store what may go.
-    fn ask(&mut self, askers: Vec<Asker>) {
-        let shared = Arc::clone(&self.shared);
-        let segments = shared.segments.all();
+    fn start_retention(&mut self, replies: Vec<Reply<Trimmed>>) {
+        let (jobs, segments) = (Arc::clone(&self.jobs), self.stream.segments());
         self.deciding = true;
-        let then = move |decided| shared.keeping.add(Chore::Free(decided, askers));
-        self.filing.add(Request::Trim(segments, Box::new(then)));
+        let then = move |result| jobs.add(Job::Free(result, replies));
+        self.progress.send(ProgressRequest::Trim(segments, Box::new(then)));
     }
 
-    fn free(&mut self, decided: Decided) -> Result<Trimmed, Error> {
-        let (decision, expired) = decided?;
+    fn remove_segments(&mut self, result: RetentionResult) -> Result<Trimmed, Error> {
+        let (decision, expired) = result?;
         self.due = decision.due;
-        let log = &self.shared.info.name;
+        let log = &self.stream.info.name;
         for subscription in &expired {
             tracing::warn!(log, %subscription, "the subscription expired; its progress is deleted");
         }
@@ -228,7 +153,7 @@ impl Keeper {
         self.expired.extend(expired);
         let surplus = self.expired.len().saturating_sub(EXPIRED_MAX);
         self.expired.drain(..surplus);
-        let removed = self.shared.remove(&decision);
+        let removed = self.stream.remove(&decision.segments);
         let mut trimmed = Trimmed {
             segments: removed.len() as u64,
             bytes: removed.iter().map(|segment| segment.size).sum(),
@@ -237,9 +162,10 @@ impl Keeper {
             expired: Vec::new(),
         };
         if !removed.is_empty() {
-            let oldest = self.shared.segments.all().first().map_or(0, |segment| segment.id());
-            let lost = self.shared.front().groups.removed(&decision.segments, oldest);
-            let folder = &self.shared.folder;
+            let oldest = self.stream.segments().first().map_or(0, |segment| segment.id());
+            let lost =
+                self.appender.with_groups(|groups| groups.removed(&decision.segments, oldest));
+            let folder = &self.stream.folder;
             // One file that cannot be removed must not keep the others on disk.
             let mut freed = Ok(());
             for segment in &removed {
@@ -260,10 +186,10 @@ impl Keeper {
         Ok(trimmed)
     }
 
-    fn tell(&mut self, trimmed: Result<Trimmed, Error>, askers: Vec<Asker>) {
+    fn reply(&mut self, trimmed: Result<Trimmed, Error>, replies: Vec<Reply<Trimmed>>) {
         // Whoever asked may be gone; that is no concern of ours.
-        for asker in askers {
-            if asker.send(trimmed.clone()).is_ok() && trimmed.is_ok() {
+        for reply in replies {
+            if reply.send(trimmed.clone()).is_ok() && trimmed.is_ok() {
                 self.expired.clear();
             }
         }
@@ -271,95 +197,67 @@ impl Keeper {
 
     /// Until time alone may change what may go.
     fn until_due(&self) -> Option<Duration> {
-        let now = self.shared.clock.wall().as_millis();
+        let now = self.clock.wall().as_millis();
         let wait = self.due?.saturating_sub(now);
         Some(Duration::from_millis(u64::try_from(wait).unwrap_or(0)))
     }
 }
 
-impl Worker for Keeper {
-    fn step(&mut self) -> Pace {
+impl Worker for MaintenanceWorker {
+    fn parker(&self) -> &Arc<Parker> {
+        self.jobs.parker()
+    }
+
+    fn step(&mut self) -> StepOutcome {
         let due = self.until_due();
-        let (chore, trim, closed) = {
-            let mut queue = self.shared.keeping.queue();
-            let chore = queue.chores.pop_front();
-            // Behind the chores: every sealed segment has its index by then.
-            let idle = chore.as_ref().is_none_or(|chore| matches!(chore, Chore::Spare));
-            let wanted = queue.trim || due == Some(Duration::ZERO);
-            let trim = idle && wanted && !self.deciding && !queue.closed;
-            let askers = trim.then(|| {
-                queue.trim = false;
-                std::mem::take(&mut queue.askers)
-            });
-            if queue.closed {
-                queue.askers.clear();
-                queue.over = chore.is_none();
-            }
-            (chore, askers, queue.closed)
-        };
-        let asked = trim.is_some();
-        if let Some(askers) = trim {
+        let Work { job, retention: trim, closed } =
+            self.jobs.next(due == Some(Duration::ZERO), self.deciding);
+        let started = trim.is_some();
+        if let Some(replies) = trim {
             self.due = None;
-            self.ask(askers);
+            self.start_retention(replies);
         }
-        match chore {
+        match job {
             // An index is a cache: without it the groups stay in memory, and the next open
             // rebuilds it.
-            Some(Chore::Index(segment, groups)) => {
+            Some(Job::Index(segment, groups)) => {
                 self.index(&segment, groups);
-                Pace::More
+                StepOutcome::More
             }
-            Some(Chore::Summarise(update)) => {
+            Some(Job::Summarise(update)) => {
                 self.update = Some(update);
-                Pace::More
+                StepOutcome::More
             }
             // Behind a decision: a removed segment may become the spare.
-            Some(Chore::Spare) if self.deciding && !closed => Pace::More,
+            Some(Job::Spare) if self.deciding && !closed => StepOutcome::More,
             // Without a spare the next roll makes one itself, and says what is wrong.
-            Some(Chore::Spare) => {
+            Some(Job::Spare) => {
                 self.ensure_spare();
-                Pace::More
+                StepOutcome::More
             }
-            Some(Chore::Free(decided, askers)) => {
+            Some(Job::Free(result, replies)) => {
                 self.deciding = false;
-                let trimmed = self.free(decided);
+                let trimmed = self.remove_segments(result);
                 if let Err(error) = &trimmed {
-                    tracing::warn!(log = self.shared.info.name, "retention failed: {error}");
+                    tracing::warn!(log = self.stream.info.name, "retention failed: {error}");
                 }
-                self.tell(trimmed, askers);
+                self.reply(trimmed, replies);
                 self.ensure_spare();
-                Pace::More
+                StepOutcome::More
             }
-            None if asked => Pace::More,
+            None if started => StepOutcome::More,
             None if closed => {
                 if self.deciding {
                     self.ensure_spare();
                 }
-                Pace::Stop
+                StepOutcome::Stop
             }
             None if self.update.is_some() => {
                 self.summarise();
-                Pace::More
+                StepOutcome::More
             }
-            None if self.deciding => Pace::Idle(None),
-            None => Pace::Idle(due),
+            None if self.deciding => StepOutcome::Idle(None),
+            None => StepOutcome::Idle(due),
         }
-    }
-}
-
-impl std::fmt::Debug for Chore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Index(segment, _) => write!(f, "Index({})", segment.id()),
-            Self::Summarise(_) => f.write_str("Summarise"),
-            Self::Spare => f.write_str("Spare"),
-            Self::Free(..) => f.write_str("Free"),
-        }
-    }
-}
-
-impl std::fmt::Debug for Queue {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Queue").field("chores", &self.chores).finish_non_exhaustive()
     }
 }

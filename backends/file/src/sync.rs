@@ -1,14 +1,27 @@
-//! What the writer and those who wait for it meet at: locks, atomics and threads of `std`, or under
-//! `--cfg procession_shuttle` those of shuttle, which decides who runs next.
+//! Synchronisation primitives.
 
-#[cfg(not(procession_shuttle))]
-pub(crate) use std::{
-    sync::{Mutex, MutexGuard, PoisonError, atomic},
-    thread,
-};
+use std::sync::{LockResult, PoisonError};
 
+// For code that the interleaving tests cover: under `--cfg procession_shuttle`, shuttle's scheduler
+// controls these.
 #[cfg(procession_shuttle)]
 pub(crate) use shuttle::{
-    sync::{Mutex, MutexGuard, PoisonError, atomic},
+    sync::{Mutex, atomic},
     thread,
 };
+#[cfg(not(procession_shuttle))]
+pub(crate) use std::{
+    sync::{Mutex, atomic},
+    thread,
+};
+
+/// Takes a lock regardless of poisoning, so that a panic in one thread does not spread to others.
+pub(crate) trait IgnorePoison<G> {
+    fn ignore_poison(self) -> G;
+}
+
+impl<G> IgnorePoison<G> for LockResult<G> {
+    fn ignore_poison(self) -> G {
+        self.unwrap_or_else(PoisonError::into_inner)
+    }
+}

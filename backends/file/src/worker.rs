@@ -1,21 +1,34 @@
 //! Threads that do one step after another, and sleep without losing a wake-up.
 
-use std::sync::OnceLock;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use futures::channel::oneshot;
+use procession_core::{Error, ErrorKind};
+
+use crate::errors::spawn_failed;
 use crate::sync::atomic::{AtomicBool, Ordering};
-use crate::sync::thread::{self, Thread};
+use crate::sync::thread::{self as parking, Thread};
+
+/// How long an idle worker spins before it parks: less than an unpark costs the caller.
+const SPIN: Duration = Duration::from_micros(30);
 
 /// Something that works in steps. The thread of a log only loops over it; a simulation calls
 /// `step` itself.
 pub(crate) trait Worker: Send {
     /// One unit of work.
-    fn step(&mut self) -> Pace;
+    fn step(&mut self) -> StepOutcome;
+
+    /// The parker that other threads use to wake this worker.
+    fn parker(&self) -> &Arc<Parker>;
 }
 
 /// What to do after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Pace {
+pub(crate) enum StepOutcome {
     /// There may be more.
     More,
     /// Nothing to do before somebody rings, or this much time has passed.
@@ -26,64 +39,101 @@ pub(crate) enum Pace {
 
 /// Wakes one worker.
 #[derive(Debug, Default)]
-pub(crate) struct Bell {
-    rung: AtomicBool,
-    asleep: AtomicBool,
-    sleeper: OnceLock<Thread>,
+pub(crate) struct Parker {
+    token: AtomicBool,
+    parked: AtomicBool,
+    thread: OnceLock<Thread>,
 }
 
-impl Bell {
+impl Parker {
     /// There is work. Cheap while the worker is awake.
-    pub(crate) fn ring(&self) {
-        self.rung.store(true, Ordering::SeqCst);
-        if self.asleep.load(Ordering::SeqCst)
-            && self.asleep.swap(false, Ordering::SeqCst)
-            && let Some(thread) = self.sleeper.get()
+    pub(crate) fn unpark(&self) {
+        self.token.store(true, Ordering::SeqCst);
+        if self.parked.load(Ordering::SeqCst)
+            && self.parked.swap(false, Ordering::SeqCst)
+            && let Some(thread) = self.thread.get()
         {
             thread.unpark();
         }
     }
 
     /// Whether it rang since it was last asked. For workers without a thread.
-    pub(crate) fn take(&self) -> bool {
-        self.rung.swap(false, Ordering::SeqCst)
+    pub(crate) fn take_token(&self) -> bool {
+        self.token.swap(false, Ordering::SeqCst)
     }
 
     /// Whether it rang, and nobody took it yet.
-    pub(crate) fn is_rung(&self) -> bool {
-        self.rung.load(Ordering::SeqCst)
+    pub(crate) fn has_token(&self) -> bool {
+        self.token.load(Ordering::SeqCst)
     }
 
     /// Waits until it rings. A short watchfulness first: a producer that waits for each record
     /// answers within microseconds, and waking a thread costs more.
-    fn wait(&self, limit: Option<Duration>, watchful: Duration) {
+    fn wait(&self, limit: Option<Duration>, spin: Duration) {
         let begin = Instant::now();
-        while begin.elapsed() < watchful {
-            if self.rung.swap(false, Ordering::SeqCst) {
+        while begin.elapsed() < spin {
+            if self.token.swap(false, Ordering::SeqCst) {
                 return;
             }
-            thread::yield_now();
+            parking::yield_now();
         }
-        self.asleep.store(true, Ordering::SeqCst);
-        if !self.rung.swap(false, Ordering::SeqCst) {
+        self.parked.store(true, Ordering::SeqCst);
+        if !self.token.swap(false, Ordering::SeqCst) {
             match limit {
-                Some(limit) => thread::park_timeout(limit),
-                None => thread::park(),
+                Some(limit) => parking::park_timeout(limit),
+                None => parking::park(),
             }
         }
-        self.asleep.store(false, Ordering::SeqCst);
+        self.parked.store(false, Ordering::SeqCst);
     }
 }
 
 /// Steps until the worker stops.
-pub(crate) fn run(mut worker: impl Worker, bell: &Bell, watchful: Duration) {
+pub(crate) fn run(mut worker: impl Worker, spin: Duration) {
+    let parker = Arc::clone(worker.parker());
     // Only this thread sets it, once.
-    let _ = bell.sleeper.set(thread::current());
+    let _ = parker.thread.set(parking::current());
     loop {
         match worker.step() {
-            Pace::More => {}
-            Pace::Idle(limit) => bell.wait(limit, watchful),
-            Pace::Stop => return,
+            StepOutcome::More => {}
+            StepOutcome::Idle(limit) => parker.wait(limit, spin),
+            StepOutcome::Stop => return,
         }
     }
+}
+
+/// Runs a worker on its own thread, which drops `guard` after the worker.
+pub(crate) fn spawn(
+    name: &str,
+    worker: impl Worker + 'static,
+    guard: impl Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    thread::Builder::new().name(format!("procession-{name}")).spawn(move || {
+        run(worker, SPIN);
+        drop(guard);
+    })
+}
+
+/// Joins all threads but the current one: a waker or permit dropped on a worker thread may hold the last handle of the log.
+pub(crate) fn join_others(threads: Vec<JoinHandle<()>>) {
+    let this = thread::current();
+    for thread in threads.into_iter().filter(|thread| thread.thread().id() != this.id()) {
+        // The panic hook has already reported a panic.
+        let _ = thread.join();
+    }
+}
+
+/// Runs blocking work on a new thread.
+pub(crate) async fn spawn_blocking<T: Send + 'static>(
+    operation: &'static str,
+    path: PathBuf,
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let (done, outcome) = oneshot::channel();
+    let thread = thread::Builder::new().name("procession-work".to_owned());
+    thread.spawn(move || drop(done.send(work()))).map_err(|e| spawn_failed(operation, &path, e))?;
+    outcome.await.unwrap_or_else(|_| {
+        let error = Error::new(ErrorKind::Unavailable, operation).at_path(path);
+        Err(error.with_hint("the background thread panicked; see its message on standard error"))
+    })
 }

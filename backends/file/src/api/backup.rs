@@ -18,16 +18,18 @@ use std::sync::Arc;
 use procession_core::{Error, ErrorKind, Offset};
 
 use crate::api::log::FileLog;
-use crate::api::options::on_a_thread;
-use crate::append::appender::Shared;
-use crate::disk::{Disk, Kind, parent, read_full, read_whole, write_all, zero_fill};
+use crate::disk::{Disk, Kind, read_full, read_whole, write_all, zero_fill};
 use crate::errors::system;
 use crate::format::meta::Meta;
 use crate::format::segment::SegmentHeader;
-use crate::recovery::check_segment;
+use crate::recovery::check::check_segment;
+use crate::requests::progress::ProgressRequest;
 use crate::segment::checkpoint::{Checkpoint, Extent};
-use crate::segment::folder::{Folder, META, Segment, UNFINISHED_BACKUP, is_system_entry};
+use crate::segment::file::Segment;
+use crate::segment::folder::{Folder, META, UNFINISHED_BACKUP, create_folder, is_system_entry};
+use crate::segment::stream::SegmentStream;
 use crate::segment::trims::Trims;
+use crate::worker::spawn_blocking;
 
 /// What a backup holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +95,7 @@ impl FileLog {
     /// ```
     pub async fn backup(&self, dest: impl AsRef<Path> + Send) -> Result<BackupReport, Error> {
         let (log, dest) = (self.clone(), dest.as_ref().to_path_buf());
-        on_a_thread(OPERATION, dest.clone(), move || Backup::new(&log, dest).run()).await
+        spawn_blocking(OPERATION, dest.clone(), move || Backup::new(&log, dest).run()).await
     }
 }
 
@@ -101,7 +103,7 @@ const OPERATION: &str = "back up the log";
 
 struct Backup<'a> {
     log: &'a FileLog,
-    shared: &'a Shared,
+    stream: &'a SegmentStream,
     disk: &'a dyn Disk,
     /// The copy.
     folder: Folder,
@@ -109,10 +111,10 @@ struct Backup<'a> {
 
 impl<'a> Backup<'a> {
     fn new(log: &'a FileLog, dest: PathBuf) -> Self {
-        let shared = &**log.shared();
-        let from = &shared.folder;
+        let stream = &*log.handles().stream;
+        let from = &stream.folder;
         let folder = Folder::new(Arc::clone(&from.disk), dest, from.segment_bytes);
-        Self { log, shared, disk: &*from.disk, folder }
+        Self { log, stream, disk: &*from.disk, folder }
     }
 
     fn run(&self) -> Result<BackupReport, Error> {
@@ -120,7 +122,8 @@ impl<'a> Backup<'a> {
         let mut attempts = 0;
         let (report, progress) = loop {
             // Before the segments: whatever it names is synced by now, and will be in them.
-            let (progress, trims) = futures::executor::block_on(self.log.store().image())?;
+            let (progress, trims) =
+                futures::executor::block_on(self.log.store().request(ProgressRequest::Image))?;
             if let Some(report) = self.segments(&trims)? {
                 break (report, progress);
             }
@@ -135,8 +138,8 @@ impl<'a> Backup<'a> {
         self.write(&self.folder.at(crate::progress::NAMES[0]), &progress)?;
         let extent =
             Extent { file: crate::progress::IMAGE_GENERATION, bytes: progress.len() as u64 };
-        Checkpoint::of_progress(&self.folder, self.shared.log).write_synced(extent);
-        let meta = self.shared.folder.at(META);
+        Checkpoint::of_progress(&self.folder, self.stream.log).write_synced(extent);
+        let meta = self.stream.folder.at(META);
         let read = || read_whole(&*self.disk.open_read(&meta)?);
         let bytes = read().map_err(|e| system(OPERATION, &meta, e))?;
         if Meta::decode(&bytes).is_err() {
@@ -157,17 +160,7 @@ impl<'a> Backup<'a> {
         let dest = &self.folder.path;
         let fail = |e| system(OPERATION, dest, e);
         match self.disk.kind(dest).map_err(fail)? {
-            Kind::Missing => {
-                let above = parent(dest);
-                if self.disk.kind(&above).map_err(fail)? != Kind::Folder {
-                    return Err(self.error(ErrorKind::NotFound).with_hint(format!(
-                        "the folder \"{}\" does not exist; create it, or correct the path",
-                        above.display()
-                    )));
-                }
-                self.disk.create_dir(dest).map_err(fail)?;
-                self.disk.sync_dir(&above).map_err(fail)?;
-            }
+            Kind::Missing => create_folder(self.disk, dest, OPERATION)?,
             Kind::Folder
                 if self.disk.list(dest).map_err(fail)?.iter().all(|n| is_system_entry(n)) => {}
             Kind::Folder | Kind::File => {
@@ -186,7 +179,7 @@ impl<'a> Backup<'a> {
     /// Copies all segments that are not among the removed ones; `None` if others were removed
     /// meanwhile, which leaves no copy of any: the progress in the copy might not have let them go.
     fn segments(&self, trims: &Trims) -> Result<Option<BackupReport>, Error> {
-        let segments = self.shared.segments.all();
+        let segments = self.stream.segments();
         let segments: Vec<_> = segments.iter().filter(|s| !trims.contains(s.id())).collect();
         let ids: Vec<u64> = segments.iter().map(|segment| segment.id()).collect();
         let last = ids.last().copied().unwrap_or(0);
@@ -223,7 +216,7 @@ impl<'a> Backup<'a> {
     }
 
     fn is_gone(&self, segment: &Segment) -> bool {
-        !self.shared.segments.all().iter().any(|kept| kept.id() == segment.id())
+        !self.stream.segments().iter().any(|kept| kept.id() == segment.id())
     }
 
     /// Copies one segment up to `end`; gives the bytes of its batches, and the next offsets.
@@ -234,8 +227,8 @@ impl<'a> Backup<'a> {
         let mut bytes = vec![0; end as usize];
         let n = read_full(&*file, &mut bytes, 0).map_err(fail)?;
         bytes.truncate(n);
-        let sound = check_segment(&bytes, &segment.header, self.shared.info.routing.get());
-        if sound.end < end as usize && !self.shared.skip_corruption {
+        let sound = check_segment(&bytes, &segment.header, self.stream.info.routing.get());
+        if sound.end < end as usize && !self.stream.skip_corruption {
             return Err(self.error(ErrorKind::Corrupt).at_path(&segment.path).with_hint(format!(
                 "the bytes at {} do not read back as they were written; the log is damaged \
                  already: restore the file from an older copy, or open with \
@@ -259,7 +252,7 @@ impl<'a> Backup<'a> {
         write().map_err(|e| system(OPERATION, &path, e))?;
         if active {
             let extent = Extent { file: segment.id(), bytes: sound.end as u64 };
-            Checkpoint::of_segments(&self.folder, self.shared.log).write_synced(extent);
+            Checkpoint::of_segments(&self.folder, self.stream.log).write_synced(extent);
         } else {
             self.index(segment.id())?;
         }
@@ -269,7 +262,7 @@ impl<'a> Backup<'a> {
 
     /// Copies the index of a segment, if it has one: it is a cache, and checks itself.
     fn index(&self, id: u64) -> Result<(), Error> {
-        let path = self.shared.folder.index(id);
+        let path = self.stream.folder.index(id);
         let Ok(file) = self.disk.open_read(&path) else { return Ok(()) };
         let bytes = read_whole(&*file).map_err(|e| system(OPERATION, &path, e))?;
         self.write(&self.folder.index(id), &bytes)

@@ -1,10 +1,10 @@
 //! A log that is open for reading only, beside whoever writes it.
 
 use std::fmt;
-use std::future::poll_fn;
+
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -14,10 +14,16 @@ use procession_core::{
     LogInfo, Offset, Partition, Position, Version, Want,
 };
 
-use crate::api::history::History;
-use crate::append::appender::Shared;
+use super::history::History;
+use crate::append::appender::refuse_all;
+use crate::append::enlist::check_name;
 use crate::disk::Watch;
-use crate::read::Follower;
+use crate::errors::spawn_failed;
+use crate::read::follow::Follower;
+use crate::read::reader::Reader;
+use crate::requests::read::ReadClient;
+use crate::segment::stream::SegmentStream;
+use crate::worker::{join_others, spawn};
 
 /// A file log that is open for reading only, made by
 /// [`FileLog::open(path).read_only()`](crate::OpenOptions::read_only): in another process than the
@@ -59,94 +65,88 @@ use crate::read::Follower;
 /// without [`watch`](crate::disk::Disk::watch), or no inotify instance is left) it looks every
 /// 100 ms. It does not see what another machine writes over a network file system.
 #[derive(Clone)]
-pub struct FileReader(Arc<Handle>);
+pub struct FileReader(Arc<Inner>);
 
-struct Handle {
-    shared: Arc<Shared>,
+struct Inner {
+    reads: ReadClient,
     watch: Arc<dyn Watch>,
     stop: Arc<AtomicBool>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Vec<JoinHandle<()>>,
 }
 
 /// After an error of the system that may pass, it is tried again.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl FileReader {
-    /// Starts to follow; `read` is the thread that reads.
-    pub(crate) fn start(
-        shared: Arc<Shared>,
+    /// Starts the reader and follower threads.
+    pub(super) fn start(
+        reads: ReadClient,
         watch: Arc<dyn Watch>,
         follower: Follower,
-        read: JoinHandle<()>,
     ) -> Result<Self, Error> {
-        let stop = Arc::<AtomicBool>::default();
-        let threads = Mutex::new(vec![read]);
-        let this = Self(Arc::new(Handle { shared, watch, stop, threads }));
-        let Handle { shared, watch, stop, threads } = &*this.0;
-        let (s, w, stopped) = (Arc::clone(shared), Arc::clone(watch), Arc::clone(stop));
-        let following = move || follow(&s, &*w, &stopped, follower);
-        match thread::Builder::new().name("procession-follow".to_owned()).spawn(following) {
-            Ok(thread) => threads.lock().unwrap_or_else(PoisonError::into_inner).push(thread),
-            Err(e) => {
-                return Err(Error::new(ErrorKind::Unavailable, "start to follow the log")
-                    .at_path(&shared.folder.path)
-                    .with_hint(format!("the system refused a thread ({e})"))
-                    .caused_by(e));
-            }
-        }
-        Ok(this)
+        let (stream, stop) = (Arc::clone(reads.stream()), Arc::<AtomicBool>::default());
+        // If a thread fails to start, dropping this stops the other one.
+        let mut inner = Inner {
+            reads,
+            watch: Arc::clone(&watch),
+            stop: Arc::clone(&stop),
+            threads: Vec::new(),
+        };
+        let fail = |e| spawn_failed("open the log", &inner.reads.stream().folder.path, e);
+        inner.threads.push(spawn("read", Reader::new(&inner.reads, None), ()).map_err(fail)?);
+        let thread = thread::Builder::new().name("procession-follow".to_owned());
+        let following = thread.spawn(move || follow(&stream, &*watch, &stop, follower));
+        inner.threads.push(following.map_err(fail)?);
+        Ok(Self(Arc::new(inner)))
+    }
+
+    fn read_only_error(&self) -> Error {
+        let operation = format!("append to log \"{}\"", self.0.reads.stream().info.name);
+        Error::new(ErrorKind::Unsupported, operation)
+            .with_hint("the log is open for reading only; open it without `read_only()` to write")
     }
 
     /// Its folder.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.0.shared.folder.path
+        &self.0.reads.stream().folder.path
     }
 
     /// The past of a group; see [`FileLog::history`](crate::FileLog::history). Its newest record is
     /// looked for by a scan of the last segment first, then in the indexes.
     pub fn history(&self, key: impl Into<GroupKey>) -> History {
-        History::new(&self.0.shared, key.into())
+        History::new(&self.0.reads, key.into())
     }
 }
 
-fn follow(shared: &Shared, watch: &dyn Watch, stop: &AtomicBool, mut follower: Follower) {
-    let (log, mut again) = (&shared.info.name, None);
+fn follow(stream: &SegmentStream, watch: &dyn Watch, stop: &AtomicBool, mut follower: Follower) {
+    let (log, mut retry) = (&stream.info.name, None);
     while !stop.load(Ordering::SeqCst) {
-        again = match follower.look() {
+        retry = match follower.poll() {
             Ok(()) => None,
             Err(error) if error.is_retryable() => {
-                if again.is_none() {
-                    tracing::warn!(log, "{error}; retrying every {AGAIN:?}");
+                if retry.is_none() {
+                    tracing::warn!(log, "{error}; retrying every {RETRY_INTERVAL:?}");
                 }
-                Some(AGAIN)
+                Some(RETRY_INTERVAL)
             }
             Err(error) => {
                 tracing::error!(log, "{error}; no further records will be read");
-                return shared.end_of_changes(error);
+                return stream.close(error);
             }
         };
-        watch.wait(again);
+        watch.wait(retry);
     }
 }
 
-impl Drop for Handle {
+impl Drop for Inner {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
         self.watch.wake();
-        self.shared.reading.close();
-        let operation = format!("wait for log \"{}\"", self.shared.info.name);
-        self.shared.end_of_changes(Error::new(ErrorKind::Closed, operation));
-        let threads =
-            std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
-        let here = thread::current().id();
-        for thread in threads {
-            // A waker that is dropped on one of our threads may hold the last clone.
-            if thread.thread().id() != here {
-                // A panic was printed; there is nobody else to tell.
-                let _ = thread.join();
-            }
-        }
+        self.reads.mailbox().close();
+        let operation = format!("wait for log \"{}\"", self.reads.stream().info.name);
+        self.reads.stream().close(Error::new(ErrorKind::Closed, operation));
+        join_others(std::mem::take(&mut self.threads));
     }
 }
 
@@ -154,7 +154,7 @@ impl fmt::Debug for FileReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FileReader")
             .field("path", &self.path())
-            .field("info", &self.0.shared.info)
+            .field("info", &self.0.reads.stream().info)
             .finish_non_exhaustive()
     }
 }
@@ -163,7 +163,7 @@ impl fmt::Debug for FileReader {
 #[deny(clippy::missing_trait_methods)]
 impl Log for FileReader {
     fn info(&self) -> Arc<LogInfo> {
-        Arc::clone(&self.0.shared.info)
+        Arc::clone(&self.0.reads.stream().info)
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
@@ -172,15 +172,15 @@ impl Log for FileReader {
     }
 
     fn append(&self, batch: Batch) -> Appending {
-        self.0.shared.append(batch)
+        refuse_all(self.0.reads.stream(), batch, &self.read_only_error())
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.shared.read(wants, max).await
+        self.0.reads.read(wants, max).await
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.shared.ends(at).await
+        self.0.reads.ends(at).await
     }
 
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
@@ -189,10 +189,11 @@ impl Log for FileReader {
     }
 
     async fn enlist(&self, name: &str) -> Result<Enlisted, Error> {
-        self.0.shared.enlist(name).await
+        check_name(name, &self.0.reads.stream().info.name)?;
+        Err(self.read_only_error())
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        poll_fn(|cx| self.0.shared.poll_changed(seen, cx)).await
+        self.0.reads.stream().changed(seen).await
     }
 }

@@ -1,14 +1,13 @@
 //! One group's past, newest record first, without a scan of the log.
 
 use std::fmt;
-use std::sync::Arc;
 
-use futures::channel::oneshot;
-use procession_core::{Budget, Error, ErrorKind, GroupKey, Offset, Partition, Stored};
+use procession_core::{Budget, Error, ErrorKind, GroupKey, Partition, Stored};
 
-use crate::api::log::FileLog;
-use crate::append::appender::Shared;
-use crate::read::Question;
+use super::log::FileLog;
+use crate::requests::read::{
+    HistoryCursor, HistoryEnd, Page, PageRequest, ReadClient, ReadRequest,
+};
 
 /// Reads the records of one group backwards, page by page; made by [`FileLog::history`].
 ///
@@ -50,21 +49,11 @@ use crate::read::Question;
 /// otherwise; its records are copies, which keep no blocks alive.
 #[must_use = "nothing is read until a page is asked for"]
 pub struct History {
-    log: Arc<Shared>,
+    reads: ReadClient,
     partition: Partition,
     key: GroupKey,
     page: Budget,
-    step: Step,
-}
-
-/// Where a history ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum HistoryEnd {
-    /// At the group's first record: it is whole.
-    First,
-    /// At a part of the log that was trimmed away: there may have been more.
-    Trimmed,
+    cursor: HistoryCursor,
 }
 
 /// Part of a group's past, oldest first.
@@ -77,41 +66,20 @@ pub struct Past {
     pub end: Option<HistoryEnd>,
 }
 
-/// Where a history goes on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// At the group's newest record.
-    Newest,
-    At(u64),
-    End(HistoryEnd),
-}
-
-/// What the reader is asked for.
-#[derive(Debug)]
-pub(crate) struct PageWanted {
-    pub(crate) partition: Partition,
-    pub(crate) key: GroupKey,
-    pub(crate) step: Step,
-    pub(crate) page: Budget,
-}
-
-/// What it answers: records, newest first, and where to go on.
-pub(crate) type PageFound = (Vec<Stored>, Step);
-
 impl FileLog {
     /// The past of a group, newest record first, without a scan. The group is looked for where the
     /// log's router puts it; see [`History::in_partition`].
     pub fn history(&self, key: impl Into<GroupKey>) -> History {
-        History::new(self.shared(), key.into())
+        History::new(&self.handles().reads, key.into())
     }
 }
 
 impl History {
-    pub(crate) fn new(log: &Arc<Shared>, key: GroupKey) -> Self {
-        let info = &log.info;
+    pub(crate) fn new(reads: &ReadClient, key: GroupKey) -> Self {
+        let info = &reads.stream().info;
         let partition = Partition::new(info.router.route(key.as_ref(), info.partitions));
         let page = Budget::new(1_000, 1 << 20);
-        Self { log: Arc::clone(log), partition, key, page, step: Step::Newest }
+        Self { reads: reads.clone(), partition, key, page, cursor: HistoryCursor::Newest }
     }
 
     /// Looks in this partition instead: for records that were appended past the router.
@@ -129,9 +97,9 @@ impl History {
     /// Where the history ends, once its last page was given.
     #[must_use]
     pub const fn end(&self) -> Option<HistoryEnd> {
-        match self.step {
-            Step::End(end) => Some(end),
-            Step::Newest | Step::At(_) => None,
+        match self.cursor {
+            HistoryCursor::End(end) => Some(end),
+            HistoryCursor::Newest | HistoryCursor::At(_) => None,
         }
     }
 
@@ -145,8 +113,8 @@ impl History {
     /// [`NotFound`](ErrorKind::NotFound) for a partition that does not exist;
     /// [`Closed`](ErrorKind::Closed) once the log is closed.
     pub async fn next_page(&mut self) -> Result<Vec<Stored>, Error> {
-        let (records, step) = self.ask(self.page).await?;
-        self.step = step;
+        let (records, cursor) = self.ask(self.page).await?;
+        self.cursor = cursor;
         Ok(records)
     }
 
@@ -160,32 +128,36 @@ impl History {
         while self.end().is_none() && !left.is_spent() {
             let most =
                 Budget::new(self.page.records.min(left.records), self.page.bytes.min(left.bytes));
-            let (page, step) = self.ask(most).await?;
+            let (page, cursor) = self.ask(most).await?;
             let bytes = page.iter().map(|stored| stored.record.size_bytes() as u64).sum();
             // One record always comes, also one that is over the bound.
             if !records.is_empty() && bytes > left.bytes {
                 break;
             }
             left = left.minus(Budget::new(page.len() as u64, bytes));
-            self.step = step;
+            self.cursor = cursor;
             records.extend(page);
         }
         records.reverse();
         Ok(Past { records, end: self.end() })
     }
 
-    async fn ask(&self, page: Budget) -> Result<PageFound, Error> {
+    async fn ask(&self, page: Budget) -> Result<Page, Error> {
         if self.end().is_some() {
-            return Ok((Vec::new(), self.step));
+            return Ok((Vec::new(), self.cursor));
         }
-        let wanted =
-            PageWanted { partition: self.partition, key: self.key.clone(), step: self.step, page };
-        let (answer, answered) = oneshot::channel();
-        self.log.reading.ask(Question::History(wanted, answer));
-        answered.await.unwrap_or_else(|_| {
-            let operation = format!("read the history of a group of \"{}\"", self.log.info.name);
-            Err(Error::new(ErrorKind::Closed, operation).in_group(self.key.clone()))
-        })
+        let wanted = PageRequest {
+            partition: self.partition,
+            key: self.key.clone(),
+            cursor: self.cursor,
+            page,
+        };
+        let closed = || {
+            let operation =
+                format!("read the history of a group of \"{}\"", self.reads.stream().info.name);
+            Error::new(ErrorKind::Closed, operation).in_group(self.key.clone())
+        };
+        self.reads.mailbox().request(|reply| ReadRequest::History(wanted, reply), closed).await
     }
 }
 
@@ -194,18 +166,7 @@ impl fmt::Debug for History {
         f.debug_struct("History")
             .field("key", &self.key)
             .field("partition", &self.partition)
-            .field("step", &self.step)
+            .field("step", &self.cursor)
             .finish_non_exhaustive()
-    }
-}
-
-impl Step {
-    /// From a record to the one before it.
-    pub(crate) const fn before(previous: Option<Offset>, restarted: bool) -> Self {
-        match previous {
-            Some(offset) => Self::At(offset.get()),
-            None if restarted => Self::End(HistoryEnd::Trimmed),
-            None => Self::End(HistoryEnd::First),
-        }
     }
 }

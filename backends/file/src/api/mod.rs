@@ -2,8 +2,11 @@
 
 pub(crate) mod backup;
 pub(crate) mod file_reader;
+pub(crate) mod handles;
 pub(crate) mod history;
 pub(crate) mod log;
 pub(crate) mod options;
+pub(crate) mod parts;
 pub(crate) mod steps;
-pub(crate) mod subscribe;
+pub(crate) mod store;
+mod subscribe;

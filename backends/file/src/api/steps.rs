@@ -6,13 +6,10 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use crate::api::log::{FileLog, Hold};
-use crate::api::options::Parts;
-use crate::append::appender::Shared;
-use crate::maintenance::Keeper;
-use crate::progress::Filing;
-use crate::read::Reader;
-use crate::worker::{Bell, Pace, Worker};
+use super::log::{FileLog, WorkerGuard};
+use super::parts::Parts;
+use crate::disk::Clock;
+use crate::worker::{StepOutcome, Worker};
 
 /// The workers of a log that was opened with
 /// [`open_stepped`](crate::OpenOptions::open_stepped). For simulations.
@@ -24,11 +21,10 @@ use crate::worker::{Bell, Pace, Worker};
 /// Dropping this is what a kill is to a log with threads: what was not written is not written, the
 /// lock of the folder is free, and whoever waits for the log waits for ever.
 pub struct Steps {
-    shared: Arc<Shared>,
-    filing: Arc<Filing>,
-    posts: Vec<Post>,
+    clock: Arc<dyn Clock>,
+    slots: Vec<Slot>,
     /// Until every worker has stopped.
-    hold: Option<Hold>,
+    guard: Option<WorkerGuard>,
 }
 
 /// One worker of a log.
@@ -44,7 +40,7 @@ pub enum Crew {
     Keeper,
 }
 
-struct Post {
+struct Slot {
     name: Crew,
     worker: Box<dyn Worker>,
     state: State,
@@ -60,83 +56,74 @@ enum State {
 
 impl Steps {
     pub(crate) fn of(parts: Parts) -> (FileLog, Self) {
-        let Parts { shared, filing, membership, report, lock, writer, desk } = parts;
-        let post = |name, worker| Post { name, worker, state: State::Awake };
-        let reader = Reader::new(Arc::clone(&shared));
-        let keeper = Keeper::new(Arc::clone(&shared), Arc::clone(&filing));
-        let posts = vec![
-            post(Crew::Writer, Box::new(writer)),
-            post(Crew::Reader, Box::new(reader)),
-            post(Crew::Desk, Box::new(desk)),
-            post(Crew::Keeper, Box::new(keeper)),
+        let Parts { handles, report, lock, writer, progress_writer } = parts;
+        let slot = |name, worker| Slot { name, worker, state: State::Awake };
+        let reader = handles.reader();
+        let keeper = handles.maintenance_worker();
+        let slots = vec![
+            slot(Crew::Writer, Box::new(writer)),
+            slot(Crew::Reader, Box::new(reader)),
+            slot(Crew::Desk, Box::new(progress_writer)),
+            slot(Crew::Keeper, Box::new(keeper)),
         ];
-        let (ended, over) = oneshot::channel();
-        let (s, f) = (Arc::clone(&shared), Arc::clone(&filing));
-        let log = FileLog::start(s, f, membership, report, Vec::new(), over);
-        (log, Self { shared, filing, posts, hold: Some((lock, ended)) })
+        let (on_stop, stopped) = oneshot::channel();
+        let clock = Arc::clone(&handles.clock);
+        let log = FileLog::new(handles, report, Vec::new(), stopped);
+        (log, Self { clock, slots, guard: Some((lock, on_stop)) })
     }
 
     /// Which workers have something to do now, by the log's clock.
     #[must_use]
     pub fn ready(&self) -> Vec<Crew> {
-        self.posts.iter().filter(|post| self.is_ready(post)).map(|post| post.name).collect()
+        self.slots.iter().filter(|slot| self.is_ready(slot)).map(|slot| slot.name).collect()
     }
 
     /// When the next worker has something to do though nobody rings, on the log's clock; `None` if
     /// only that could wake one.
     #[must_use]
     pub fn next_due(&self) -> Option<Duration> {
-        let due = |post: &Post| match post.state {
+        let due = |slot: &Slot| match slot.state {
             State::Idle(until) => until,
             State::Awake => Some(Duration::ZERO),
             State::Stopped => None,
         };
-        self.posts.iter().filter_map(due).min()
+        self.slots.iter().filter_map(due).min()
     }
 
     /// Has one worker do one unit of work, whether it has any or not. After a
     /// [`close`](FileLog::close) a worker that has nothing left stops.
     pub fn step(&mut self, name: Crew) {
-        let Some(at) = self.posts.iter().position(|post| post.name == name) else { return };
-        if self.posts[at].state == State::Stopped {
+        let Some(at) = self.slots.iter().position(|slot| slot.name == name) else { return };
+        if self.slots[at].state == State::Stopped {
             return;
         }
         // Before the work: who rings meanwhile may have come too late for it.
-        self.bell(name).take();
-        let state = match self.posts[at].worker.step() {
-            Pace::More => State::Awake,
-            Pace::Idle(limit) => State::Idle(limit.map(|limit| self.shared.clock.now() + limit)),
-            Pace::Stop => State::Stopped,
+        self.slots[at].worker.parker().take_token();
+        let state = match self.slots[at].worker.step() {
+            StepOutcome::More => State::Awake,
+            StepOutcome::Idle(limit) => State::Idle(limit.map(|limit| self.clock.now() + limit)),
+            StepOutcome::Stop => State::Stopped,
         };
-        self.posts[at].state = state;
+        self.slots[at].state = state;
         if self.is_over() {
-            self.hold = None;
+            self.guard = None;
         }
     }
 
     /// Whether every worker has stopped: the log is closed, and its folder free.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.posts.iter().all(|post| post.state == State::Stopped)
+        self.slots.iter().all(|slot| slot.state == State::Stopped)
     }
 
-    fn is_ready(&self, post: &Post) -> bool {
-        match post.state {
+    fn is_ready(&self, slot: &Slot) -> bool {
+        match slot.state {
             State::Awake => true,
             State::Idle(until) => {
-                self.bell(post.name).is_rung()
-                    || until.is_some_and(|until| until <= self.shared.clock.now())
+                slot.worker.parker().has_token()
+                    || until.is_some_and(|until| until <= self.clock.now())
             }
             State::Stopped => false,
-        }
-    }
-
-    fn bell(&self, name: Crew) -> &Bell {
-        match name {
-            Crew::Writer => &self.shared.bell,
-            Crew::Reader => &self.shared.reading.bell,
-            Crew::Desk => &self.filing.bell,
-            Crew::Keeper => &self.shared.keeping.bell,
         }
     }
 }

@@ -5,11 +5,35 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use procession_core::{ConsumerBuilder, Error, ErrorKind, Producer};
 
-use crate::FileLog;
-use crate::progress::Request;
+use super::log::FileLog;
+use crate::append::enlist;
+use crate::requests::progress::ProgressRequest;
 use crate::retention::report::{SubscriptionState, Trimmed};
 
 impl FileLog {
+    /// Forgets the producer of this name: its numbers, and what it stored. If it enlists again it
+    /// is new, and what it sends again is stored again. For a log that has reached its bound of
+    /// [known producers](Self::producer_names). True if there was one.
+    ///
+    /// # Durability
+    /// Synced when this returns.
+    ///
+    /// # Errors
+    /// [`Full`](ErrorKind::Full) without room on the disk; what closes the log.
+    pub async fn forget_producer(&self, name: &str) -> Result<bool, Error> {
+        enlist::forget(&self.handles().appender, name).await
+    }
+
+    /// The names of the producers that the log knows, in order: at most 1,000 (segments of less
+    /// than 4 MiB hold fewer). Beyond that, enlisting another is refused as
+    /// [`Full`](ErrorKind::Full) until one is [forgotten](Self::forget_producer). Of each the last
+    /// 1,024 records are remembered with their receipts, in at most 40 MB for all; after a reopen
+    /// perhaps fewer: what a sixteenth of a segment can hold.
+    #[must_use]
+    pub fn producer_names(&self) -> Vec<String> {
+        self.handles().appender.with_queue(|queue| queue.producers().names())
+    }
+
     /// A producer with the defaults; [`Producer::builder`] has settings, and gives it an identity.
     ///
     /// With one, an application that keeps its records in a table until it knows that they are
@@ -51,7 +75,8 @@ impl FileLog {
     /// log's own progress store. Consumers of one subscription that run at the same time are its
     /// members and share the partitions; see [`LocalMembership`](procession_core::LocalMembership).
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        ConsumerBuilder::new(name, self.clone(), self.store()).membership(self.membership())
+        ConsumerBuilder::new(name, self.clone(), self.store())
+            .membership(self.handles().membership.clone())
     }
 
     /// Removes what retention lets go, now, and says who keeps what. It happens by itself too;
@@ -70,10 +95,10 @@ impl FileLog {
     /// # Cancel safety
     /// Once polled it happens even if this is dropped.
     pub async fn trim(&self) -> Result<Trimmed, Error> {
-        let (asker, answered) = oneshot::channel();
-        self.shared().keeping.trim(asker);
-        answered.await.unwrap_or_else(|_| {
-            let operation = format!("trim log \"{}\"", self.shared().info.name);
+        let (reply, response) = oneshot::channel();
+        self.handles().maintenance.trim(reply);
+        response.await.unwrap_or_else(|_| {
+            let operation = format!("trim log \"{}\"", self.handles().stream.info.name);
             Err(Error::new(ErrorKind::Closed, operation))
         })
     }
@@ -101,9 +126,9 @@ impl FileLog {
     /// [`Poisoned`](ErrorKind::Poisoned) if the progress store stopped,
     /// [`Closed`](ErrorKind::Closed).
     pub async fn subscriptions(&self) -> Result<Vec<SubscriptionState>, Error> {
-        let ends = self.shared().tail().ends.clone();
-        let segments = self.shared().segments.all();
-        self.store().ask(|answer| Request::Subscriptions(segments, ends, answer)).await
+        let ends = self.handles().stream.watermarks().ends().to_vec();
+        let segments = self.handles().stream.segments();
+        self.store().request(|reply| ProgressRequest::Subscriptions(segments, ends, reply)).await
     }
 
     /// Forgets all progress of a subscription in this log: it keeps no segment any more. Its epoch
@@ -138,6 +163,6 @@ impl FileLog {
     }
 
     async fn remove(&self, name: Arc<str>, force: bool) -> Result<(), Error> {
-        self.store().ask(|answer| Request::Remove { name, force, answer }).await
+        self.store().request(|reply| ProgressRequest::Remove { name, force, reply }).await
     }
 }

@@ -1,279 +1,225 @@
-//! What the handles and the workers of one open log share.
+//! The entry point of appends: owns the append lock and wakes the writer.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard};
 
-use procession_core::{
-    Appending, Batch, Durability, Error, ErrorKind, LETTER_HEADER, LogInfo, OneOrMany, Outcome,
-    Partition, PartitionId, Record, Stamp, Version,
-};
+use procession_core::{Appending, Batch, Durability, Error, OneOrMany, Outcome};
 
-use crate::append::pending::Parcel;
-use crate::append::producers::Judged;
-use crate::append::queue::{Front, Ready, State};
+use super::pending::{Admitted, Backlog, PendingBatch};
+use super::queue::{AppendQueue, PreparedRecord, State, WritePosition};
+use super::refusal::{bad_stamp, lookup_failed, validate};
+use super::sealed::SealedWrite;
 use crate::disk::Clock;
-use crate::errors::system;
-use crate::format::codec::Codec;
 use crate::format::frame;
-use crate::format::segment::SegmentHeader;
-use crate::maintenance::Keeping;
-use crate::read::Reading;
-use crate::retention::policy::{Decision, Rules};
-use crate::segment::folder::{Folder, Segment, Segments};
-use crate::segment::groups::GroupHash;
-use crate::segment::open_files::OpenFiles;
-use crate::worker::Bell;
-
-/// How far a dead letter may exceed `record_bytes_max`. A consumer adds headers with the origin,
-/// the subscription's name and up to 4 KiB of error text.
-const LETTER_HEADROOM: usize = 16 << 10;
+use crate::segment::groups::Groups;
+use crate::segment::stream::SegmentStream;
+use crate::sync::IgnorePoison;
+use crate::worker::Parker;
 
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) info: Arc<LogInfo>,
-    pub(crate) folder: Folder,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) log: u128,
-    pub(crate) open_count: u64,
-    pub(crate) durability: Durability,
-    /// How batches are packed.
-    pub(crate) codec: Codec,
-    /// The longest time that a written record stays unsynced.
-    pub(crate) sync_lag: Duration,
-    /// After this much quiet a mark proves the last round.
-    pub(crate) quiet: Duration,
-    /// Whether reads step over damaged bytes.
-    pub(crate) skip_corruption: bool,
-    /// Whether somebody else may write this log, and remove segments.
-    pub(crate) read_only: bool,
-    pub(crate) hash: GroupHash,
-    pub(crate) front: Mutex<Front>,
-    pub(crate) bell: Bell,
-    pub(crate) tail: Mutex<Tail>,
-    pub(crate) segments: Segments,
-    pub(crate) files: OpenFiles,
-    pub(crate) keeping: Arc<Keeping>,
-    /// What retention removes.
-    pub(crate) rules: Rules,
-    pub(crate) reading: Reading,
+pub(crate) struct Appender {
+    stream: Arc<SegmentStream>,
+    clock: Arc<dyn Clock>,
+    /// For batches that do not name a durability level.
+    durability: Durability,
+    /// The append lock. The order in which it is taken is the order of the log.
+    queues: Mutex<(AppendQueue, Backlog)>,
+    parker: Arc<Parker>,
 }
 
-/// What can be read.
-#[derive(Debug)]
-pub(crate) struct Tail {
-    /// The lowest offset of each partition.
-    pub(crate) earliest: Vec<u64>,
-    /// One above the highest readable offset of each partition.
-    pub(crate) ends: Vec<u64>,
-    pub(crate) version: u64,
-    pub(crate) wakers: Vec<Waker>,
-    /// Set when nothing more will come.
-    pub(crate) over: Option<Error>,
-}
-
-impl Shared {
-    pub(crate) fn front(&self) -> MutexGuard<'_, Front> {
-        self.front.lock().unwrap_or_else(PoisonError::into_inner)
+impl Appender {
+    pub(crate) fn new(
+        stream: Arc<SegmentStream>,
+        clock: Arc<dyn Clock>,
+        durability: Durability,
+        queue: AppendQueue,
+    ) -> Self {
+        let queues = Mutex::new((queue, Backlog::default()));
+        Self { stream, clock, durability, queues, parker: Arc::default() }
     }
 
-    pub(crate) fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Takes the batch in the order of the calls.
+    /// Queues a batch. Batches are stored in call order.
     pub(crate) fn append(&self, batch: Batch) -> Appending {
-        let level = batch.durability.unwrap_or(self.durability);
-        // What is absorbed is stored for good: a numbered record is always synced.
-        let level = if batch.stamp.is_some() { level.max(Durability::Synced) } else { level };
+        let level = level_of(&batch, self.durability);
         let plain = batch.stamp.is_none() && level <= Durability::Synced;
-        match batch.records {
-            OneOrMany::One((partition, record)) if plain => {
-                if let Some(error) = self.refusal(partition, &record, level) {
-                    return Appending::ready(Outcome::Refused(record, error));
-                }
-                let ready = Ready::new(partition, record, self.hash);
-                let size = frame::length(&ready.record);
-                let mut front = self.front();
-                let joins =
-                    matches!(front.state, State::Open) && front.held.is_empty() && front.room(size);
-                if !joins {
-                    drop(front);
-                    let waiting = VecDeque::from([(0, ready)]);
-                    return self.append_parcel(vec![None], waiting, level, None, batch.permit);
-                }
-                let (round, at) = front.current();
-                let round = Arc::clone(round);
-                if let Err(e) = front.push(&ready, None, || self.clock.wall()) {
-                    drop(front);
-                    return Appending::ready(Outcome::Refused(ready.record, self.lost_groups(e)));
-                }
-                front.wants(level, batch.permit);
-                let receipt = front.answers_at_once(level).then(|| front.receipt(at, level));
-                drop(front);
-                if at == 0 {
-                    self.bell.ring();
-                }
-                match receipt {
-                    Some(receipt) => Appending::ready(Outcome::Stored(receipt)),
-                    None => Appending::waiting(round, at, 1),
-                }
+        // Fast path: a single unstamped record joins the open write group without an allocation.
+        let (partition, record) = match batch.records {
+            OneOrMany::One(record) if plain => record,
+            _ => {
+                let count = batch.records.len();
+                return self.append_pending(prepare(&self.stream, batch, level), count);
             }
-            records => {
-                let stamped = batch.stamp.is_some();
-                let mut outcomes = Vec::with_capacity(records.len());
-                let mut waiting = VecDeque::with_capacity(records.len());
-                for (number, (partition, record)) in records.into_iter().enumerate() {
-                    match self.refusal(partition, &record, level) {
-                        Some(error) => outcomes.push(Some(Outcome::Refused(record, error))),
-                        None => {
-                            outcomes.push(None);
-                            let ready = Ready::new(partition, record, self.hash).stamped(stamped);
-                            waiting.push_back((number, ready));
-                        }
-                    }
-                }
-                self.append_parcel(outcomes, waiting, level, batch.stamp, batch.permit)
-            }
-        }
-    }
-
-    fn append_parcel(
-        &self,
-        outcomes: Vec<Option<Outcome>>,
-        waiting: VecDeque<(usize, Ready)>,
-        level: Durability,
-        stamp: Option<Stamp>,
-        permit: Option<procession_core::Permit>,
-    ) -> Appending {
-        let count = outcomes.len() as u32;
-        let parcel = Arc::new(Parcel::new(outcomes, waiting, level, stamp, permit));
-        let mut front = self.front();
-        if let Some(error) = front.state.refusal(&self.info.name) {
-            drop(front);
-            parcel.refuse(&error);
-            return Appending::waiting(parcel, 0, count);
-        }
-        let mut admitted = None;
-        if front.held.is_empty() {
-            admitted = Some(self.admit(&parcel, &mut front));
-        }
-        if admitted.as_ref().is_none_or(|admitted| !admitted.all) {
-            front.held.push_back(Arc::downgrade(&parcel));
-        }
-        drop(front);
-        if admitted.is_some_and(|admitted| admitted.pushed) {
-            self.bell.ring();
-        }
-        Appending::waiting(parcel, 0, count)
-    }
-
-    pub(crate) fn admit(
-        &self,
-        parcel: &Parcel,
-        front: &mut Front,
-    ) -> crate::append::pending::Admitted {
-        let objection = |judged: &Judged, ready: &Ready| self.objection(judged, ready);
-        parcel.admit(front, || self.clock.wall(), |e| self.lost_groups(e), objection)
-    }
-
-    fn refusal(&self, partition: Partition, record: &Record, level: Durability) -> Option<Error> {
-        let operation = || format!("append to log \"{}\"", self.info.name);
-        let (size, max) = (record.size_bytes(), self.info.record_bytes_max);
-        let error = if partition.get() >= self.info.partitions.get() {
-            let hint = format!("the log has {} partitions, from 0", self.info.partitions);
-            Error::new(ErrorKind::NotFound, operation()).with_hint(hint)
-        } else if size > max && !self.fits_as_letter(record) {
-            let hint = format!(
-                "the record has {size} bytes, the limit is {max}; raise `record_bytes_max` or \
-                 keep the body elsewhere"
-            );
-            Error::new(ErrorKind::TooLarge, operation()).with_hint(hint)
-        } else if level > Durability::Synced {
-            let hint =
-                format!("a file log cannot reach the level \"{level}\"; \"synced\" is its highest");
-            Error::new(ErrorKind::Unsupported, operation()).with_hint(hint)
-        } else {
-            return None;
         };
-        let error = error.in_partition(PartitionId { partition, ..PartitionId::default() });
-        Some(match record.key() {
-            Some(key) => error.in_group(key.clone()),
-            None => error,
+        if let Some(error) = validate(&self.stream, partition, &record, level) {
+            return Appending::ready(Outcome::Refused(record, error));
+        }
+        let prepared = PreparedRecord::new(partition, record, self.stream.hash);
+        let size = frame::length(&prepared.record);
+        let mut guard = self.lock();
+        let (queue, backlog) = &mut *guard;
+        if !(matches!(queue.state(), State::Open) && backlog.is_empty() && queue.make_room(size)) {
+            drop(guard);
+            let waiting = VecDeque::from([(0, prepared)]);
+            return self.append_pending(
+                PendingBatch::new(vec![None], waiting, level, None, batch.permit),
+                1,
+            );
+        }
+        let (write_group, at) = queue.current();
+        let write_group = Arc::clone(write_group);
+        if let Err(e) = queue.push(&prepared, None, || self.clock.wall()) {
+            drop(guard);
+            return Appending::ready(Outcome::Refused(
+                prepared.record,
+                lookup_failed(&self.stream, e),
+            ));
+        }
+        queue.attach(level, batch.permit);
+        let receipt = queue.acks_immediately(level).then(|| queue.receipt(at, level));
+        drop(guard);
+        if at == 0 {
+            self.parker.unpark();
+        }
+        match receipt {
+            Some(receipt) => Appending::ready(Outcome::Stored(receipt)),
+            None => Appending::waiting(write_group, at, 1),
+        }
+    }
+
+    /// Stops accepting appends. The writer drains the queue and stops.
+    pub(crate) fn close(&self) {
+        self.with_queue(AppendQueue::close);
+        self.parker.unpark();
+    }
+
+    /// The error that poisoned the log, if any.
+    pub(crate) fn failure(&self) -> Option<Error> {
+        self.with_queue(|queue| match queue.state() {
+            State::Failed(error) => Some(error.clone()),
+            State::Open | State::Closing => None,
         })
     }
 
-    fn fits_as_letter(&self, record: &Record) -> bool {
-        // It may get a round of its own, but must fit into a segment after the table of producers.
-        let header = SegmentHeader::size(self.info.partitions.get() as usize) as u64;
-        let room = self.folder.segment_bytes.saturating_sub(header) / 4 * 3;
-        record.size_bytes() <= self.info.record_bytes_max.saturating_add(LETTER_HEADROOM)
-            && frame::length(record) as u64 <= room
-            && record.headers().get(LETTER_HEADER).is_some()
+    /// Runs `f` on the group table, under the append lock.
+    pub(crate) fn with_groups<T>(&self, f: impl FnOnce(&mut Groups) -> T) -> T {
+        self.with_queue(|queue| f(queue.groups()))
     }
 
-    fn lost_groups(&self, cause: std::io::Error) -> Error {
-        let operation = format!("look up the last sequence of a group of \"{}\"", self.info.name);
-        system(operation, &self.folder.path, cause)
+    /// Runs `f` under the append lock.
+    pub(crate) fn with_queue<T>(&self, f: impl FnOnce(&mut AppendQueue) -> T) -> T {
+        f(&mut self.lock().0)
     }
 
-    /// Takes segments out of the stream. Their files are there still, and nobody's any more.
-    pub(crate) fn remove(&self, decision: &Decision) -> Vec<Arc<Segment>> {
-        self.remove_these(&decision.segments)
+    pub(super) const fn stream(&self) -> &Arc<SegmentStream> {
+        &self.stream
     }
 
-    pub(crate) fn remove_these(&self, ids: &[u64]) -> Vec<Arc<Segment>> {
-        let removed = {
-            // Who sees the shorter stream must see where it begins, or it would skip what is gone.
-            let mut tail = self.tail();
-            let removed = self.segments.remove(ids);
-            if let Some(oldest) = self.segments.all().first() {
-                tail.earliest.clone_from(&oldest.header.base);
-            }
-            removed
-        };
-        removed.iter().for_each(|segment| self.files.forget(segment));
-        removed
+    pub(super) fn clock(&self) -> &dyn Clock {
+        &*self.clock
     }
 
-    /// Ready when something can be read that `seen` does not cover, or never will be.
-    pub(crate) fn poll_changed(
+    pub(super) const fn parker(&self) -> &Arc<Parker> {
+        &self.parker
+    }
+
+    /// Takes the next write group, and refills the queue from the backlog.
+    pub(super) fn next_write(&self) -> (Option<SealedWrite>, State) {
+        let mut guard = self.lock();
+        let (queue, backlog) = &mut *guard;
+        let sealed = queue.take();
+        let mut admitted = backlog.admit(|batch| self.admit(batch, queue));
+        let next = (sealed.or_else(|| queue.take()), queue.state().clone());
+        drop(guard);
+        admitted
+            .iter_mut()
+            .filter_map(|(_, result)| result.waker.take())
+            .for_each(std::task::Waker::wake);
+        next
+    }
+
+    /// After a write found the disk full: rolls the queue back to `position`. Returns everything unwritten, and whether the disk was already known to be full.
+    pub(super) fn undo(
         &self,
-        seen: Version,
-        cx: &Context<'_>,
-    ) -> Poll<Result<Version, Error>> {
-        let mut tail = self.tail();
-        if tail.version > seen.0 {
-            return Poll::Ready(Ok(Version(tail.version)));
-        }
-        if let Some(error) = &tail.over {
-            return Poll::Ready(Err(error.clone()));
-        }
-        // Bounded by the number of tasks: a task's waker is kept once.
-        if !tail.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
-            tail.wakers.push(cx.waker().clone());
-        }
-        Poll::Pending
+        failed: SealedWrite,
+        position: WritePosition,
+    ) -> (Vec<SealedWrite>, Backlog, bool) {
+        let (queue, backlog) = &mut *self.lock();
+        let was_full = queue.is_full();
+        // The backlog was appended later, so it must not be stored without these records.
+        (queue.undo(failed, position), std::mem::take(backlog), was_full)
     }
 
-    /// Wakes those who wait for a change, though there is nothing new to read.
-    pub(crate) fn look_again(&self) {
-        let wakers = {
-            let mut tail = self.tail();
-            tail.version += 1;
-            std::mem::take(&mut tail.wakers)
-        };
-        wakers.into_iter().for_each(Waker::wake);
+    /// Poisons the log and returns everything unwritten.
+    pub(super) fn fail(&self, error: Error) -> (Vec<SealedWrite>, Backlog) {
+        let (queue, backlog) = &mut *self.lock();
+        (queue.fail(error), std::mem::take(backlog))
     }
 
-    /// Nothing more will be readable.
-    pub(crate) fn end_of_changes(&self, error: Error) {
-        let wakers = {
-            let mut tail = self.tail();
-            tail.over.get_or_insert(error);
-            std::mem::take(&mut tail.wakers)
-        };
-        wakers.into_iter().for_each(Waker::wake);
+    fn append_pending(&self, batch: PendingBatch, count: usize) -> Appending {
+        let batch = Arc::new(batch);
+        let mut guard = self.lock();
+        let (queue, backlog) = &mut *guard;
+        if let Some(error) = queue.state().refusal(&self.stream.info.name) {
+            drop(guard);
+            batch.refuse(&error);
+            return Appending::waiting(batch, 0, count as u32);
+        }
+        let admitted = backlog.is_empty().then(|| self.admit(&batch, queue));
+        if admitted.as_ref().is_none_or(|admitted| !admitted.all) {
+            backlog.push(&batch);
+        }
+        drop(guard);
+        if admitted.is_some_and(|admitted| admitted.pushed) {
+            self.parker.unpark();
+        }
+        Appending::waiting(batch, 0, count as u32)
     }
+
+    fn admit(&self, batch: &PendingBatch, queue: &mut AppendQueue) -> Admitted {
+        let stream = &*self.stream;
+        batch.admit(
+            queue,
+            || self.clock.wall(),
+            |e| lookup_failed(stream, e),
+            |check, record| bad_stamp(stream, check, record),
+        )
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (AppendQueue, Backlog)> {
+        self.queues.lock().ignore_poison()
+    }
+}
+
+/// Refuses every record of a batch: invalid ones with their own error, the others with `error`.
+pub(crate) fn refuse_all(stream: &SegmentStream, batch: Batch, error: &Error) -> Appending {
+    let (count, level) = (batch.records.len() as u32, level_of(&batch, Durability::Synced));
+    let batch = prepare(stream, batch, level);
+    batch.refuse(error);
+    Appending::waiting(Arc::new(batch), 0, count)
+}
+
+fn level_of(batch: &Batch, default: Durability) -> Durability {
+    let level = batch.durability.unwrap_or(default);
+    // A duplicate is answered with the original receipt, so stamped records are always synced.
+    if batch.stamp.is_some() { level.max(Durability::Synced) } else { level }
+}
+
+/// Validates and hashes the records of a batch, outside the append lock.
+fn prepare(stream: &SegmentStream, batch: Batch, level: Durability) -> PendingBatch {
+    let stamped = batch.stamp.is_some();
+    let mut outcomes = Vec::with_capacity(batch.records.len());
+    let mut waiting = VecDeque::with_capacity(batch.records.len());
+    for (number, (partition, record)) in batch.records.into_iter().enumerate() {
+        match validate(stream, partition, &record, level) {
+            Some(error) => outcomes.push(Some(Outcome::Refused(record, error))),
+            None => {
+                outcomes.push(None);
+                waiting.push_back((
+                    number,
+                    PreparedRecord::new(partition, record, stream.hash).stamped(stamped),
+                ));
+            }
+        }
+    }
+    PendingBatch::new(outcomes, waiting, level, batch.stamp, batch.permit)
 }

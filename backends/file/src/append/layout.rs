@@ -1,50 +1,25 @@
 //! A round on its way to the disk: which batches it has, and how they are written.
 
-use crate::append::producers::Change;
-use crate::append::queue::Sealed;
-use crate::append::write_group::Entry;
+use super::sealed::SealedWrite;
+use super::write_group::Entry;
 use crate::format::Salt;
-use crate::format::batch::{BATCH_HEADER, BatchHeader, BatchStamp, PRODUCERS};
+use crate::format::batch::{BATCH_HEADER, BatchHeader, PRODUCERS};
 use crate::format::codec::Codec;
 use crate::format::producers;
 
 /// Frames are compressed in batches of about this size: reading one record decompresses its batch.
 const PACKED_BYTES: usize = if cfg!(test) { 1 << 13 } else { 1 << 18 };
 
-/// One batch of a round: a header, and what lies behind it.
-#[derive(Debug)]
-pub(crate) struct Section {
-    /// Where its header goes, from the start of the round.
-    pub(crate) at: usize,
-    /// Its first record among those of the round.
-    pub(crate) first: usize,
-    pub(crate) stamp: Option<BatchStamp>,
-    /// It is a table of producers; this is what to take back if it is not stored.
-    pub(crate) change: Option<Change>,
-}
-
-impl Section {
-    /// Whether a record with this stamp belongs to it, as the one behind `records` others.
-    pub(crate) fn takes(&self, stamp: Option<BatchStamp>, records: usize) -> bool {
-        let next = |stamp: BatchStamp| BatchStamp { base: stamp.base + records as u64, ..stamp };
-        self.change.is_none() && self.stamp.map(next) == stamp
-    }
-
-    pub(crate) const fn is_plain(&self) -> bool {
-        self.stamp.is_none() && self.change.is_none()
-    }
-}
-
 /// How a round lies on the disk.
 #[derive(Debug, Default)]
-pub(crate) struct Laid {
+pub(crate) struct Layout {
     /// What to write, if it is not the bytes of the round as they are.
     pub(crate) packed: Option<Vec<u8>>,
-    batches: Vec<Placed>,
+    batches: Vec<BatchLayout>,
 }
 
 #[derive(Debug)]
-struct Placed {
+struct BatchLayout {
     /// Where its body begins in the round.
     from: usize,
     /// Where its header begins in what is written.
@@ -52,12 +27,12 @@ struct Placed {
     packed: bool,
 }
 
-impl Laid {
+impl Layout {
     /// Where reading a record may begin, from the start of what is written: at which header, and at
     /// which frame. `frame` is its position in the round.
-    pub(crate) fn spot(&self, frame: usize) -> (usize, usize) {
+    pub(crate) fn locate(&self, frame: usize) -> (usize, usize) {
         let after = self.batches.partition_point(|batch| batch.from <= frame);
-        let Placed { from, at, packed } = self.batches[after - 1];
+        let BatchLayout { from, at, packed } = self.batches[after - 1];
         // Packed frames can only be read from the first one on.
         (at, at + BATCH_HEADER + if packed { 0 } else { frame - from })
     }
@@ -66,14 +41,14 @@ impl Laid {
 /// Makes of a round what is written at `at` of its segment: fills in the headers, and packs the
 /// frames of batches that shrink.
 pub(crate) fn seal(
-    sealed: &mut Sealed,
+    sealed: &mut SealedWrite,
     blank: BatchHeader,
     salt: Salt,
     at: u64,
     codec: Codec,
-) -> Laid {
-    let Sealed { bytes, entries, sections, first_log_number, time, .. } = sealed;
-    let mut laid = Laid::default();
+) -> Layout {
+    let SealedWrite { bytes, entries, sections, first_log_number, time, .. } = sealed;
+    let mut layout = Layout::default();
     let mut out = Vec::new();
     for (number, section) in sections.iter().enumerate() {
         let (end, last) = match sections.get(number + 1) {
@@ -98,7 +73,7 @@ pub(crate) fn seal(
         };
         if !packs {
             header.encode(&mut bytes[section.at..], salt, here);
-            laid.batches.push(Placed { from: body_at, at: section.at, packed: false });
+            layout.batches.push(BatchLayout { from: body_at, at: section.at, packed: false });
             continue;
         }
         let start = out.len();
@@ -106,16 +81,16 @@ pub(crate) fn seal(
             pack(&bytes[..end], &entries[section.first..last], header, salt, at, codec, &mut out);
         // The round has room for one header per section; more must be paid for by compression.
         if !is_table && out.len() - start <= end - section.at {
-            laid.batches.extend(batches);
+            layout.batches.extend(batches);
             continue;
         }
         out.truncate(start);
         out.extend_from_slice(&bytes[section.at..end]);
         header.encode(&mut out[start..], salt, here);
-        laid.batches.push(Placed { from: body_at, at: start, packed: false });
+        layout.batches.push(BatchLayout { from: body_at, at: start, packed: false });
     }
-    laid.packed = (codec != Codec::Plain).then_some(out);
-    laid
+    layout.packed = (codec != Codec::Plain).then_some(out);
+    layout
 }
 
 /// Appends the frames of `entries`, which end where `bytes` ends, as batches of [`PACKED_BYTES`].
@@ -128,7 +103,7 @@ fn pack(
     at: u64,
     codec: Codec,
     out: &mut Vec<u8>,
-) -> Vec<Placed> {
+) -> Vec<BatchLayout> {
     let mut batches = Vec::new();
     while let Some(first) = entries.first() {
         let (from, start) = (first.at as usize, out.len());
@@ -144,7 +119,7 @@ fn pack(
         header.body = (out.len() - start - BATCH_HEADER) as u32;
         header.records = records as u32;
         header.encode(&mut out[start..], salt, at + start as u64);
-        batches.push(Placed { from, at: start, packed });
+        batches.push(BatchLayout { from, at: start, packed });
         header.log_number += records as u64;
         if let Some(stamp) = &mut header.stamp {
             stamp.base += records as u64;

@@ -3,8 +3,10 @@
 pub(crate) mod appender;
 pub(crate) mod enlist;
 pub(crate) mod layout;
-pub(crate) mod pending;
+mod pending;
 pub(crate) mod producers;
 pub(crate) mod queue;
+mod refusal;
+mod sealed;
 pub(crate) mod write_group;
 pub(crate) mod writer;

@@ -2,29 +2,30 @@
 //! spans several rounds, or there is no room for it yet.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
 
 use procession_core::{Durability, Error, OneOrMany, Outcome, Permit, Receipts, Stamp, Timestamp};
 
-use crate::append::producers::Judged;
-use crate::append::queue::{Front, Ready};
-use crate::append::write_group::{Entry, Round};
+use super::producers::StampCheck;
+use super::queue::{AppendQueue, PreparedRecord};
+use super::write_group::{Entry, WriteGroup};
 use crate::format::batch::{BATCH_HEADER, BatchStamp};
 use crate::format::frame;
+use crate::sync::IgnorePoison;
 
 /// Held by the caller's future; the log has only a weak reference while records wait here. So
 /// dropping the future before its records are queued means that they are not sent.
 #[derive(Debug)]
-pub(crate) struct Parcel(Mutex<Inside>);
+pub(crate) struct PendingBatch(Mutex<BatchState>);
 
 #[derive(Debug)]
-struct Inside {
+struct BatchState {
     /// By the record's number in the batch.
     outcomes: Vec<Option<Outcome>>,
     /// Not queued yet.
-    waiting: VecDeque<(usize, Ready)>,
-    queued: Vec<Part>,
+    waiting: VecDeque<(usize, PreparedRecord)>,
+    queued: Vec<QueuedRun>,
     level: Durability,
     stamp: Option<Stamp>,
     permit: Option<Permit>,
@@ -33,113 +34,118 @@ struct Inside {
 
 /// Records of the batch in one round: `count` from `first` on, which are these of the batch.
 #[derive(Debug)]
-struct Part {
-    round: Arc<Round>,
+struct QueuedRun {
+    write_group: Arc<WriteGroup>,
     /// Set if somebody else sent its first record before.
     repeat: u32,
     first: u32,
     records: Vec<usize>,
 }
 
-impl Part {
+impl QueuedRun {
     /// Whether record `at` of this round is the one behind it. Between a repeat and what is new there
     /// may be records of others.
-    fn goes_on(&self, round: &Arc<Round>, at: u32) -> bool {
-        Arc::ptr_eq(&self.round, round) && self.first + self.records.len() as u32 == at
+    fn continues_at(&self, write_group: &Arc<WriteGroup>, at: u32) -> bool {
+        Arc::ptr_eq(&self.write_group, write_group) && self.first + self.records.len() as u32 == at
     }
 }
 
-impl Parcel {
+impl PendingBatch {
     /// `outcomes` has one place per record, filled for those that were refused already.
     pub(crate) fn new(
         outcomes: Vec<Option<Outcome>>,
-        waiting: VecDeque<(usize, Ready)>,
+        waiting: VecDeque<(usize, PreparedRecord)>,
         level: Durability,
         stamp: Option<Stamp>,
         permit: Option<Permit>,
     ) -> Self {
         let (queued, waker) = (Vec::new(), None);
-        Self(Mutex::new(Inside { outcomes, waiting, queued, level, stamp, permit, waker }))
+        Self(Mutex::new(BatchState { outcomes, waiting, queued, level, stamp, permit, waker }))
     }
 
     /// Queues what there is room for; true if all is queued. Called under the front's lock.
     pub(crate) fn admit(
         &self,
-        front: &mut Front,
+        queue: &mut AppendQueue,
         now: impl Fn() -> Timestamp,
         failed: impl Fn(std::io::Error) -> Error,
-        objection: impl Fn(&Judged, &Ready) -> Error,
+        bad_stamp: impl Fn(&StampCheck, &PreparedRecord) -> Error,
     ) -> Admitted {
-        let mut inside = self.inside();
-        let header = if inside.stamp.is_some() { BATCH_HEADER } else { 0 };
-        let whole: usize = inside.waiting.iter().map(|(_, r)| frame::length(&r.record)).sum();
+        let mut state = self.state();
+        let header = if state.stamp.is_some() { BATCH_HEADER } else { 0 };
+        let whole: usize = state.waiting.iter().map(|(_, r)| frame::length(&r.record)).sum();
         let whole = whole + header;
-        let mut whole_fits = front.room(whole.min(front.round_room()));
-        let splits = whole > front.round_room();
+        let mut whole_fits = queue.make_room(whole.min(queue.write_capacity()));
+        let splits = whole > queue.write_capacity();
         let mut pushed = false;
-        while let Some((_, ready)) = inside.waiting.front() {
+        while let Some((_, prepared)) = state.waiting.front() {
             if splits {
-                whole_fits = front.room(frame::length(&ready.record) + header);
+                whole_fits = queue.make_room(frame::length(&prepared.record) + header);
             }
             if !whole_fits {
                 break;
             }
-            let Some((number, ready)) = inside.waiting.pop_front() else { break };
-            let stamp = match inside.judge(front, number, &ready) {
+            let Some((number, prepared)) = state.waiting.pop_front() else { break };
+            let stamp = match state.check_stamp(queue, number, &prepared) {
                 None => None,
-                Some(Judged::Next(stamp)) => Some(stamp),
-                Some(Judged::Repeat(place)) => {
+                Some(StampCheck::Next(stamp)) => Some(stamp),
+                Some(StampCheck::Repeat(place)) => {
                     let receipt = Entry::of(place).receipt(Durability::Synced);
-                    inside.outcomes[number] = Some(Outcome::Stored(receipt));
+                    state.outcomes[number] = Some(Outcome::Stored(receipt));
                     continue;
                 }
-                Some(Judged::Under(round, at)) => {
-                    let repeat = round.repeat();
-                    inside.queued.push(Part { round, repeat, first: at, records: vec![number] });
+                Some(StampCheck::InFlight(write_group, at)) => {
+                    let repeat = write_group.repeat();
+                    state.queued.push(QueuedRun {
+                        write_group,
+                        repeat,
+                        first: at,
+                        records: vec![number],
+                    });
                     continue;
                 }
                 Some(other) => {
-                    let error = objection(&other, &ready);
-                    inside.outcomes[number] = Some(Outcome::Refused(ready.record, error));
+                    let error = bad_stamp(&other, &prepared);
+                    state.outcomes[number] = Some(Outcome::Refused(prepared.record, error));
                     continue;
                 }
             };
-            let (round, at) = front.current();
-            let round = Arc::clone(round);
-            if let Err(e) = front.push(&ready, stamp, &now) {
-                inside.outcomes[number] = Some(Outcome::Refused(ready.record, failed(e)));
+            let (write_group, at) = queue.current();
+            let write_group = Arc::clone(write_group);
+            if let Err(e) = queue.push(&prepared, stamp, &now) {
+                state.outcomes[number] = Some(Outcome::Refused(prepared.record, failed(e)));
                 continue;
             }
             pushed = true;
-            if front.answers_at_once(inside.level) {
-                let receipt = front.receipt(at, Durability::Buffered);
-                inside.outcomes[number] = Some(Outcome::Stored(receipt));
+            if queue.acks_immediately(state.level) {
+                let receipt = queue.receipt(at, Durability::Buffered);
+                state.outcomes[number] = Some(Outcome::Stored(receipt));
             } else {
-                match inside.queued.last_mut() {
-                    Some(part) if part.goes_on(&round, at) => part.records.push(number),
+                match state.queued.last_mut() {
+                    Some(part) if part.continues_at(&write_group, at) => part.records.push(number),
                     _ => {
                         let records = vec![number];
-                        inside.queued.push(Part { round, repeat: 0, first: at, records });
+                        state.queued.push(QueuedRun { write_group, repeat: 0, first: at, records });
                     }
                 }
             }
-            let permit = if inside.waiting.is_empty() { inside.permit.take() } else { None };
-            front.wants(inside.level, permit);
+            let permit = if state.waiting.is_empty() { state.permit.take() } else { None };
+            queue.attach(state.level, permit);
         }
-        let all = inside.waiting.is_empty();
+        let all = state.waiting.is_empty();
         // Left only if every record was refused.
-        let permit = if all { inside.permit.take() } else { None };
-        Admitted { all, pushed, waker: if all { inside.waker.take() } else { None }, permit }
+        let permit = if all { state.permit.take() } else { None };
+        Admitted { all, pushed, waker: if all { state.waker.take() } else { None }, permit }
     }
 
     /// Nothing of what still waits will be sent.
     pub(crate) fn refuse(&self, error: &Error) {
         let (waker, permit) = {
-            let mut inside = self.inside();
-            while let Some((number, ready)) = inside.waiting.pop_front() {
-                inside.outcomes[number] = Some(Outcome::Refused(ready.record, error.clone()));
+            let mut state = self.state();
+            while let Some((number, prepared)) = state.waiting.pop_front() {
+                state.outcomes[number] = Some(Outcome::Refused(prepared.record, error.clone()));
             }
-            (inside.waker.take(), inside.permit.take())
+            (state.waker.take(), state.permit.take())
         };
         if let Some(waker) = waker {
             waker.wake();
@@ -147,28 +153,33 @@ impl Parcel {
         drop(permit);
     }
 
-    fn inside(&self) -> MutexGuard<'_, Inside> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, BatchState> {
+        self.0.lock().ignore_poison()
     }
 }
 
-impl Inside {
+impl BatchState {
     /// What becomes of a record of a batch with a stamp. The first one settles the base.
-    fn judge(&mut self, front: &Front, number: usize, ready: &Ready) -> Option<Judged> {
+    fn check_stamp(
+        &mut self,
+        queue: &mut AppendQueue,
+        number: usize,
+        prepared: &PreparedRecord,
+    ) -> Option<StampCheck> {
         let stamp = self.stamp.as_mut()?;
         let (producer, epoch) = (stamp.producer.get(), stamp.epoch.get());
         let asked = stamp.base.map(|base| base.saturating_add(number as u64));
-        let judged = front.producers.judge(producer, epoch, asked, ready.content);
-        if let Judged::Next(BatchStamp { base, .. }) = judged
+        let check = queue.producers().check_stamp(producer, epoch, asked, prepared.content);
+        if let StampCheck::Next(BatchStamp { base, .. }) = check
             && stamp.base.is_none()
         {
             stamp.base = base.checked_sub(number as u64);
         }
-        Some(judged)
+        Some(check)
     }
 }
 
-/// What [`Parcel::admit`] did. The waker is to be woken, and the permit to be dropped, outside the
+/// What [`PendingBatch::admit`] did. The waker is to be woken, and the permit to be dropped, outside the
 /// front's lock.
 #[derive(Debug)]
 pub(crate) struct Admitted {
@@ -179,17 +190,17 @@ pub(crate) struct Admitted {
     pub(crate) permit: Option<Permit>,
 }
 
-impl Receipts for Parcel {
+impl Receipts for PendingBatch {
     fn poll(&self, _: u32, _: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
-        let mut inside = self.inside();
-        if !inside.waiting.is_empty() {
-            inside.waker = Some(cx.waker().clone());
+        let mut state = self.state();
+        if !state.waiting.is_empty() {
+            state.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let Inside { outcomes, queued, .. } = &mut *inside;
+        let BatchState { outcomes, queued, .. } = &mut *state;
         let mut pending = false;
-        let poll = |part: &Part, cx| {
-            part.round.poll_as(part.repeat, part.first, part.records.len() as u32, cx)
+        let poll = |part: &QueuedRun, cx| {
+            part.write_group.poll_as(part.repeat, part.first, part.records.len() as u32, cx)
         };
         queued.retain(|part| match poll(part, cx) {
             Poll::Pending => {
@@ -210,6 +221,86 @@ impl Receipts for Parcel {
     }
 
     fn base(&self) -> Option<u64> {
-        self.inside().stamp.and_then(|stamp| stamp.base)
+        self.state().stamp.and_then(|stamp| stamp.base)
+    }
+}
+
+/// Batches that wait for room in the queue, in call order.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog(VecDeque<Weak<PendingBatch>>);
+
+impl Backlog {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn push(&mut self, batch: &Arc<PendingBatch>) {
+        self.0.push_back(Arc::downgrade(batch));
+    }
+
+    /// Admits batches in order until one does not fit. Wake and drop the results outside the append lock: they may call back.
+    pub(crate) fn admit(
+        &mut self,
+        mut admit: impl FnMut(&PendingBatch) -> Admitted,
+    ) -> Vec<(Arc<PendingBatch>, Admitted)> {
+        let mut results = Vec::new();
+        while let Some(first) = self.0.front() {
+            if let Some(batch) = first.upgrade() {
+                let admitted = admit(&batch);
+                let all = admitted.all;
+                results.push((batch, admitted));
+                if !all {
+                    break;
+                }
+            }
+            self.0.pop_front();
+        }
+        results
+    }
+
+    pub(crate) fn refuse(self, error: &Error) {
+        self.0.iter().filter_map(Weak::upgrade).for_each(|batch| batch.refuse(error));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use procession_core::ErrorKind;
+
+    use super::*;
+    use crate::append::queue::tests::{queue, record};
+
+    #[test]
+    fn the_backlog_skips_dropped_batches_and_stops_at_the_first_that_does_not_fit() {
+        let (mut queue, mut backlog) = (queue(), Backlog::default());
+        let [first, dropped, split, last] = [1, 1, 5, 1].map(|count| {
+            let waiting = (0..count).map(|number| (number, record())).collect();
+            let outcomes = (0..count).map(|_| None).collect();
+            let batch =
+                Arc::new(PendingBatch::new(outcomes, waiting, Durability::Buffered, None, None));
+            backlog.push(&batch);
+            batch
+        });
+        drop(dropped);
+        let now = || Timestamp::from_millis(0);
+        let results = backlog.admit(|batch| {
+            batch.admit(&mut queue, now, |e| panic!("{e}"), |check, _| panic!("{check:?}"))
+        });
+        assert_eq!(results.iter().map(|(_, result)| result.all).collect::<Vec<_>>(), [true, false]);
+        backlog.refuse(&Error::new(ErrorKind::Closed, "test"));
+        let offsets = |batch: &PendingBatch| {
+            let Poll::Ready(outcomes) = batch.poll(0, 0, &mut Context::from_waker(Waker::noop()))
+            else {
+                panic!("pending")
+            };
+            let offset = |outcome| match outcome {
+                Outcome::Stored(receipt) => Some(receipt.offset.get()),
+                _ => None,
+            };
+            outcomes.into_iter().map(offset).collect::<Vec<_>>()
+        };
+        assert_eq!(offsets(&first), [Some(0)]);
+        assert_eq!(offsets(&split), [Some(1), Some(2), None, None, None]);
+        assert_eq!(offsets(&last), [None]);
     }
 }

@@ -8,9 +8,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use crate::append::write_group::Round;
+use crate::append::write_group::WriteGroup;
 use crate::format::batch::BatchStamp;
-use crate::format::producers::{ENTRY, NumberedPlace, PLACE, ProducerEntry, encode};
+use crate::format::producers::{ENTRY, PLACE, ProducerEntry, StampedRecord, encode};
 
 /// Producers of a log with segments of 4 MiB and more.
 const PRODUCERS_MAX: usize = 1000;
@@ -35,30 +35,30 @@ struct Producer {
     epoch: u32,
     next: u64,
     /// The last records before `next`, without a gap.
-    places: VecDeque<Remembered>,
+    places: VecDeque<RecentRecord>,
 }
 
 #[derive(Clone, Debug)]
-struct Remembered {
-    place: NumberedPlace,
+struct RecentRecord {
+    place: StampedRecord,
     /// While its round is under way somebody holds it; its number there.
-    round: Weak<Round>,
+    write_group: Weak<WriteGroup>,
     at: u32,
 }
 
 /// What becomes of a numbered record.
 #[derive(Debug)]
-pub(crate) enum Judged {
+pub(crate) enum StampCheck {
     /// It is the next one.
     Next(BatchStamp),
     /// It is stored.
-    Repeat(NumberedPlace),
+    Repeat(StampedRecord),
     /// It was queued before: the same becomes of it.
-    Under(Arc<Round>, u32),
+    InFlight(Arc<WriteGroup>, u32),
     /// Stored so long ago that its place is not known any more.
-    Old,
+    Expired,
     /// Another record has the number.
-    Other,
+    Conflict,
     /// The next number is this.
     Gap(u64),
     /// The latest epoch is this.
@@ -77,7 +77,7 @@ pub(crate) struct Change {
 
 /// Why a producer cannot be enlisted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoRoom {
+pub(crate) enum EnlistError {
     Producers(usize),
     Epochs,
 }
@@ -92,37 +92,37 @@ impl Producers {
     }
 
     /// What becomes of a record with this content; `number` is `None` for the next one.
-    pub(crate) fn judge(
+    pub(crate) fn check_stamp(
         &self,
         producer: u64,
         epoch: u64,
         number: Option<u64>,
         content: u32,
-    ) -> Judged {
+    ) -> StampCheck {
         let found = u32::try_from(producer).ok().and_then(|n| Some((n, self.by_number.get(&n)?)));
-        let Some((producer, known)) = found else { return Judged::Unknown };
+        let Some((producer, known)) = found else { return StampCheck::Unknown };
         if epoch < known.epoch.into() {
-            return Judged::Fenced(known.epoch);
+            return StampCheck::Fenced(known.epoch);
         } else if epoch > known.epoch.into() {
-            return Judged::Unknown;
+            return StampCheck::Unknown;
         }
         let number = number.unwrap_or(known.next);
         if number > known.next {
-            return Judged::Gap(known.next);
+            return StampCheck::Gap(known.next);
         }
         if number == known.next {
-            return Judged::Next(BatchStamp { producer, epoch: known.epoch, base: number });
+            return StampCheck::Next(BatchStamp { producer, epoch: known.epoch, base: number });
         }
         let back = usize::try_from(known.next - number).unwrap_or(usize::MAX);
-        let Some(at) = known.places.len().checked_sub(back) else { return Judged::Old };
+        let Some(at) = known.places.len().checked_sub(back) else { return StampCheck::Expired };
         let remembered = &known.places[at];
         if remembered.place.content != content {
-            return Judged::Other;
+            return StampCheck::Conflict;
         }
-        match remembered.round.upgrade() {
+        match remembered.write_group.upgrade() {
             // It may still fail: not stored before its round is.
-            Some(round) => Judged::Under(round, remembered.at),
-            None => Judged::Repeat(remembered.place),
+            Some(write_group) => StampCheck::InFlight(write_group, remembered.at),
+            None => StampCheck::Repeat(remembered.place),
         }
     }
 
@@ -130,12 +130,12 @@ impl Producers {
     pub(crate) fn queued(
         &mut self,
         producer: u32,
-        place: NumberedPlace,
-        round: &Arc<Round>,
+        place: StampedRecord,
+        write_group: &Arc<WriteGroup>,
         at: u32,
     ) {
         if let Some(known) = self.by_number.get_mut(&producer) {
-            known.remember(Remembered { place, round: Arc::downgrade(round), at });
+            known.remember(RecentRecord { place, write_group: Arc::downgrade(write_group), at });
         }
     }
 
@@ -150,17 +150,17 @@ impl Producers {
     }
 
     /// The next epoch of a producer, and the table that says so.
-    pub(crate) fn enlist(&mut self, name: &str) -> Result<(Change, ProducerEntry), NoRoom> {
+    pub(crate) fn enlist(&mut self, name: &str) -> Result<(Change, ProducerEntry), EnlistError> {
         let (number, highest) = match self.by_name.get(name) {
             Some(number) => (*number, self.highest),
             None if self.by_number.len() >= self.producers_max => {
-                return Err(NoRoom::Producers(self.producers_max));
+                return Err(EnlistError::Producers(self.producers_max));
             }
-            None => (self.highest.checked_add(1).ok_or(NoRoom::Epochs)?, self.highest),
+            None => (self.highest.checked_add(1).ok_or(EnlistError::Epochs)?, self.highest),
         };
         let before = self.by_number.get(&number).cloned();
         let epoch = before.as_ref().map_or(0, |producer| producer.epoch);
-        let epoch = epoch.checked_add(1).ok_or(NoRoom::Epochs)?;
+        let epoch = epoch.checked_add(1).ok_or(EnlistError::Epochs)?;
         let known = self.by_number.entry(number).or_insert_with(|| Producer::new(name));
         known.epoch = epoch;
         let next = known.next;
@@ -181,7 +181,7 @@ impl Producers {
     }
 
     /// The change was not stored after all.
-    pub(crate) fn take_back(&mut self, change: Change) {
+    pub(crate) fn undo_change(&mut self, change: Change) {
         if let Some(now) = self.by_number.remove(&change.number) {
             self.by_name.remove(&now.name);
         }
@@ -237,13 +237,13 @@ impl Producers {
             known.epoch = known.epoch.max(entry.epoch);
             if entry.next > known.next || (entry.next == known.next && known.places.is_empty()) {
                 known.next = entry.next;
-                known.places = entry.places.into_iter().map(Remembered::settled).collect();
+                known.places = entry.places.into_iter().map(RecentRecord::settled).collect();
             }
         }
     }
 
     /// A record found by recovery.
-    pub(crate) fn replayed(&mut self, producer: u32, number: u64, place: NumberedPlace) {
+    pub(crate) fn replayed(&mut self, producer: u32, number: u64, place: StampedRecord) {
         let Some(known) = self.by_number.get_mut(&producer) else { return };
         if number < known.next {
             return;
@@ -253,7 +253,7 @@ impl Producers {
             known.places.clear();
             known.next = number;
         }
-        known.remember(Remembered::settled(place));
+        known.remember(RecentRecord::settled(place));
     }
 
     /// The names that are known, in order.
@@ -269,7 +269,7 @@ impl Producer {
         Self { name: name.into(), epoch: 0, next: 0, places: VecDeque::new() }
     }
 
-    fn remember(&mut self, place: Remembered) {
+    fn remember(&mut self, place: RecentRecord) {
         if self.places.len() >= PLACES_MAX {
             self.places.pop_front();
         }
@@ -278,8 +278,8 @@ impl Producer {
     }
 }
 
-impl Remembered {
-    const fn settled(place: NumberedPlace) -> Self {
-        Self { place, round: Weak::new(), at: 0 }
+impl RecentRecord {
+    const fn settled(place: StampedRecord) -> Self {
+        Self { place, write_group: Weak::new(), at: 0 }
     }
 }

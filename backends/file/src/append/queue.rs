@@ -11,40 +11,37 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use procession_core::{Durability, Error, ErrorKind, Partition, Permit, Record, Timestamp};
 
-use crate::append::layout::Section;
-use crate::append::pending::Parcel;
-use crate::append::producers::{Change, Producers};
-use crate::append::write_group::{Entry, NO_SEQUENCE, Round};
+use super::producers::{Change, Producers};
+use super::sealed::{SealedWrite, Section, SegmentRoll};
+use super::write_group::{Entry, NO_SEQUENCE, WriteGroup};
 use crate::format::Salt;
 use crate::format::batch::{BATCH_HEADER, BatchStamp};
-use crate::format::frame::{self, Frame, NO_PREVIOUS, Place};
-use crate::format::producers::{NumberedPlace, ProducerEntry};
-use crate::segment::groups::{GroupHash, Groups, Rolled};
+use crate::format::frame::{self, Frame, NO_PREVIOUS, RecordPosition};
+use crate::format::producers::{ProducerEntry, StampedRecord};
+use crate::segment::groups::Groups;
+use crate::segment::lookup::GroupHash;
 
 /// Full rounds that may wait behind the one being written.
 const READY_MAX: usize = 1;
 
 #[derive(Debug)]
-pub(crate) struct Front {
-    open: Open,
-    ready: VecDeque<Sealed>,
-    /// Batches for which there is no room yet, in the order of their calls.
-    pub(crate) held: VecDeque<Weak<Parcel>>,
+pub(crate) struct AppendQueue {
+    open: OpenWrite,
+    ready: VecDeque<SealedWrite>,
     /// The next offset of each partition.
-    pub(crate) next: Vec<u64>,
+    next: Vec<u64>,
     /// Log number of the next record.
-    pub(crate) log_number: u64,
-    pub(crate) groups: Groups,
-    pub(crate) producers: Producers,
-    pub(crate) plan: Plan,
+    log_number: u64,
+    groups: Groups,
+    producers: Producers,
+    position: WritePosition,
     /// Log time of the last round.
     time: i64,
-    pub(crate) state: State,
+    state: State,
     /// The last round that was tried found no room on the disk.
     full: bool,
     spare: Vec<Vec<u8>>,
@@ -57,7 +54,7 @@ pub(crate) enum State {
     /// No more appends; what is here is still written.
     Closing,
     /// Nothing more is written. The reason.
-    Dead(Error),
+    Failed(Error),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +69,7 @@ pub(crate) struct Limits {
 
 /// Where the open round will go, if all before it succeed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct WritePosition {
     pub(crate) segment: u64,
     pub(crate) salt: Salt,
     pub(crate) byte: u64,
@@ -80,8 +77,8 @@ pub(crate) struct Plan {
 
 /// A round that takes records.
 #[derive(Debug, Default)]
-struct Open {
-    round: Arc<Round>,
+struct OpenWrite {
+    write_group: Arc<WriteGroup>,
     bytes: Vec<u8>,
     entries: Vec<Entry>,
     sections: Vec<Section>,
@@ -89,42 +86,12 @@ struct Open {
     first_log_number: u64,
     time: i64,
     wants_sync: bool,
-    roll: Option<Roll>,
-}
-
-/// A round on its way to the writer.
-#[derive(Debug)]
-pub(crate) struct Sealed {
-    pub(crate) round: Arc<Round>,
-    /// Batches: room for the header, then the frames.
-    pub(crate) bytes: Vec<u8>,
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) sections: Vec<Section>,
-    pub(crate) permits: Vec<Permit>,
-    pub(crate) first_log_number: u64,
-    pub(crate) time: i64,
-    pub(crate) wants_sync: bool,
-    /// Under which its frames are sealed: that of the segment it must go to.
-    pub(crate) salt: Salt,
-    /// The next offsets after this round.
-    pub(crate) ends: Vec<u64>,
-    /// Set if the segment begins with this round.
-    pub(crate) roll: Option<Roll>,
-}
-
-/// What a new segment must know of the one before.
-#[derive(Debug)]
-pub(crate) struct Roll {
-    pub(crate) rolled: Rolled,
-    pub(crate) base: Vec<u64>,
-    pub(crate) log_number: u64,
-    /// The table of producers that it begins with.
-    pub(crate) table: Option<Vec<u8>>,
+    roll: Option<SegmentRoll>,
 }
 
 /// A record with what can be computed outside the lock.
 #[derive(Debug)]
-pub(crate) struct Ready {
+pub(crate) struct PreparedRecord {
     pub(crate) partition: Partition,
     pub(crate) record: Record,
     pub(crate) hash: u64,
@@ -132,7 +99,7 @@ pub(crate) struct Ready {
     pub(crate) content: u32,
 }
 
-impl Ready {
+impl PreparedRecord {
     pub(crate) fn new(partition: Partition, record: Record, hash: GroupHash) -> Self {
         let hash = record.key().map_or(0, |key| hash.hash(partition.get(), key.as_ref()));
         Self { partition, record, hash, content: 0 }
@@ -147,7 +114,7 @@ impl Ready {
     }
 }
 
-impl Front {
+impl AppendQueue {
     pub(crate) fn new(
         limits: Limits,
         next: Vec<u64>,
@@ -155,17 +122,17 @@ impl Front {
         time: i64,
         groups: Groups,
         producers: Producers,
-        plan: Plan,
+        position: WritePosition,
     ) -> Self {
         Self {
-            open: Open::default(),
+            open: OpenWrite::default(),
             ready: VecDeque::new(),
-            held: VecDeque::new(),
+
             next,
             log_number,
             groups,
             producers,
-            plan,
+            position,
             time,
             state: State::Open,
             full: false,
@@ -176,7 +143,7 @@ impl Front {
 
     /// Whether the open round can take frames of `bytes`, which is at most a whole round; closes
     /// it and opens another if that helps.
-    pub(crate) fn room(&mut self, bytes: usize) -> bool {
+    pub(crate) fn make_room(&mut self, bytes: usize) -> bool {
         loop {
             // Behind a batch with a stamp comes another header.
             let header = match self.open.sections.last() {
@@ -186,7 +153,7 @@ impl Front {
             let bytes = bytes + header;
             let used = self.open.bytes.len().max(BATCH_HEADER);
             // Behind every round there is room for the mark of an orderly close.
-            let end = self.plan.byte + (used + bytes + BATCH_HEADER) as u64;
+            let end = self.position.byte + (used + bytes + BATCH_HEADER) as u64;
             let fits_round = used + bytes <= self.limits.round_bytes_max;
             let fits_segment = end <= self.limits.segment_bytes;
             if fits_round && fits_segment {
@@ -213,33 +180,37 @@ impl Front {
     /// If the group's last sequence cannot be read; nothing has changed then.
     pub(crate) fn push(
         &mut self,
-        ready: &Ready,
+        prepared: &PreparedRecord,
         stamp: Option<BatchStamp>,
         now: impl FnOnce() -> Timestamp,
     ) -> io::Result<()> {
-        let partition = ready.partition.get();
+        let partition = prepared.partition.get();
         let offset = self.next[partition as usize];
-        let place = match ready.record.key() {
+        let place = match prepared.record.key() {
             Some(key) => {
-                self.groups.next(ready.hash, partition, key.as_ref(), offset, self.log_number)?
+                self.groups.next(prepared.hash, partition, key.as_ref(), offset, self.log_number)?
             }
-            None => {
-                Place { partition, offset, sequence: 0, previous: NO_PREVIOUS, restarted: false }
-            }
+            None => RecordPosition {
+                partition,
+                offset,
+                sequence: 0,
+                previous: NO_PREVIOUS,
+                restarted: false,
+            },
         };
         let first = self.open.entries.len();
-        let takes = |last: &Section| last.takes(stamp, first - last.first);
-        if !self.open.sections.last().is_some_and(takes) {
+        let accepts = |last: &Section| last.accepts(stamp, first - last.first);
+        if !self.open.sections.last().is_some_and(accepts) {
             self.begin_section(stamp, None, now);
         }
         let at = self.open.bytes.len() as u32;
         let time = Timestamp::from_millis(self.open.time);
-        frame::encode(&mut self.open.bytes, self.plan.salt, place, time, &ready.record);
-        let sequence = if ready.record.key().is_some() { place.sequence } else { NO_SEQUENCE };
+        frame::encode(&mut self.open.bytes, self.position.salt, place, time, &prepared.record);
+        let sequence = if prepared.record.key().is_some() { place.sequence } else { NO_SEQUENCE };
         self.open.entries.push(Entry { offset, sequence, partition, at });
         if let Some(stamp) = stamp {
-            let place = NumberedPlace { partition, offset, sequence, content: ready.content };
-            self.producers.queued(stamp.producer, place, &self.open.round, first as u32);
+            let place = StampedRecord { partition, offset, sequence, content: prepared.content };
+            self.producers.queued(stamp.producer, place, &self.open.write_group, first as u32);
         }
         self.next[partition as usize] = offset + 1;
         self.log_number += 1;
@@ -270,16 +241,16 @@ impl Front {
         entry: ProducerEntry,
         change: Change,
         now: impl FnOnce() -> Timestamp,
-    ) -> (Arc<Round>, u32) {
+    ) -> (Arc<WriteGroup>, u32) {
         self.begin_section(None, Some(change), now);
         let table = self.producers.table(entry);
         self.open.bytes.extend_from_slice(&table);
         self.open.wants_sync = true;
-        (Arc::clone(&self.open.round), self.open.sections.len() as u32)
+        (Arc::clone(&self.open.write_group), self.open.sections.len() as u32)
     }
 
     /// Notes what the batch that was just pushed wants of its round.
-    pub(crate) fn wants(&mut self, level: Durability, permit: Option<Permit>) {
+    pub(crate) fn attach(&mut self, level: Durability, permit: Option<Permit>) {
         self.open.wants_sync |= level >= Durability::Synced;
         let Some(mut permit) = permit else { return };
         for kept in &mut self.open.permits {
@@ -292,13 +263,13 @@ impl Front {
     }
 
     /// Bytes of frames that fit into an empty round.
-    pub(crate) const fn round_room(&self) -> usize {
+    pub(crate) const fn write_capacity(&self) -> usize {
         self.limits.round_bytes_max - BATCH_HEADER
     }
 
     /// The round that records go to now, and how many it has.
-    pub(crate) fn current(&self) -> (&Arc<Round>, u32) {
-        (&self.open.round, self.open.entries.len() as u32)
+    pub(crate) fn current(&self) -> (&Arc<WriteGroup>, u32) {
+        (&self.open.write_group, self.open.entries.len() as u32)
     }
 
     pub(crate) fn receipt(&self, at: u32, level: Durability) -> procession_core::Receipt {
@@ -306,16 +277,56 @@ impl Front {
     }
 
     /// The next round to write, if there is one.
-    pub(crate) fn take(&mut self) -> Option<Sealed> {
+    pub(crate) fn take(&mut self) -> Option<SealedWrite> {
         if self.ready.is_empty() && !self.open.bytes.is_empty() {
             self.seal();
         }
         self.ready.pop_front()
     }
 
-    /// Log time of the last round.
-    pub(crate) const fn last_time(&self) -> i64 {
-        self.time
+    /// The next log number, and the log time of the last write group.
+    pub(crate) const fn last(&self) -> (u64, i64) {
+        (self.log_number, self.time)
+    }
+
+    pub(crate) const fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Stops accepting appends. Queued records are still written.
+    pub(crate) fn close(&mut self) {
+        if matches!(self.state, State::Open) {
+            self.state = State::Closing;
+        }
+    }
+
+    /// Enters the failed state and returns everything unwritten.
+    pub(crate) fn fail(&mut self, error: Error) -> Vec<SealedWrite> {
+        self.state = State::Failed(error);
+        self.take_all()
+    }
+
+    pub(crate) const fn groups(&mut self) -> &mut Groups {
+        &mut self.groups
+    }
+
+    pub(crate) const fn producers(&mut self) -> &mut Producers {
+        &mut self.producers
+    }
+
+    /// Reserves space for a mark at `byte` of the active segment. Fails if records are queued or the segment is full.
+    pub(crate) fn reserve_mark(&mut self, segment: u64, byte: u64) -> bool {
+        let end = byte + BATCH_HEADER as u64;
+        let reserved = self.is_empty() && end <= self.limits.segment_bytes;
+        if reserved && self.position.segment == segment {
+            self.position.byte = end;
+        }
+        reserved
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn position(&self) -> WritePosition {
+        self.position
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -328,13 +339,13 @@ impl Front {
     }
 
     /// Everything that is not written yet, oldest first.
-    pub(crate) fn take_all(&mut self) -> Vec<Sealed> {
+    fn take_all(&mut self) -> Vec<SealedWrite> {
         std::iter::from_fn(|| self.take()).collect()
     }
 
     /// Whether who asks for this level has a receipt before anything is written. Not while the disk
     /// is full: whoever sends on and on would never hear that nothing of it is kept.
-    pub(crate) fn answers_at_once(&self, level: Durability) -> bool {
+    pub(crate) fn acks_immediately(&self, level: Durability) -> bool {
         level == Durability::Buffered && !self.full
     }
 
@@ -349,19 +360,26 @@ impl Front {
 
     /// A round of `segment` took so many bytes less than it was thought to.
     pub(crate) fn shrunk(&mut self, segment: u64, bytes: u64) {
-        if self.plan.segment == segment {
-            self.plan.byte -= bytes;
+        if self.position.segment == segment {
+            self.position.byte -= bytes;
         }
     }
 
-    /// Forgets rounds that found no room, oldest first, and goes on at `plan`: offsets and
+    /// Forgets rounds that found no room, oldest first, and goes on at `position`: offsets and
     /// sequences are given again.
-    pub(crate) fn undo(&mut self, rounds: &mut [Sealed], plan: Plan, hash: GroupHash) {
+    pub(crate) fn undo(
+        &mut self,
+        failed: SealedWrite,
+        position: WritePosition,
+    ) -> Vec<SealedWrite> {
+        let mut write_groups = vec![failed];
+        write_groups.extend(self.take_all());
+        let hash = GroupHash::of(self.limits.log);
         // Newest first: the open round's segment was begun after all of these.
         if let Some(roll) = self.open.roll.take() {
             self.groups.unroll(roll.rolled);
         }
-        for sealed in rounds.iter_mut().rev() {
+        for sealed in write_groups.iter_mut().rev() {
             for entry in sealed.entries.iter().rev() {
                 let bytes = &sealed.bytes[entry.at as usize..];
                 let Some(frame) = Frame::peek(bytes, bytes.len()) else { continue };
@@ -376,7 +394,7 @@ impl Front {
                     self.producers.undo(stamp);
                 }
                 if let Some(change) = section.change {
-                    self.producers.take_back(change);
+                    self.producers.undo_change(change);
                 }
             }
             self.log_number = sealed.first_log_number;
@@ -384,18 +402,19 @@ impl Front {
                 self.groups.unroll(roll.rolled);
             }
         }
-        self.plan = plan;
+        self.position = position;
         self.full = true;
+        write_groups
     }
 
     fn roll(&mut self) {
-        let segment = self.plan.segment + 1;
+        let segment = self.position.segment + 1;
         let rolled = self.groups.roll(segment);
         let table = self.producers.snapshot();
         let table_bytes = table.as_ref().map_or(0, |table| (BATCH_HEADER + table.len()) as u64);
         let (base, log_number) = (self.next.clone(), self.log_number);
-        self.open.roll = Some(Roll { rolled, base, log_number, table });
-        self.plan = Plan {
+        self.open.roll = Some(SegmentRoll { rolled, base, log_number, table });
+        self.position = WritePosition {
             segment,
             salt: Salt::of(self.limits.log, segment, self.limits.open_count),
             byte: self.limits.segment_header + table_bytes,
@@ -406,10 +425,11 @@ impl Front {
         let mut bytes = self.spare.pop().unwrap_or_default();
         bytes.clear();
         let entries = Vec::with_capacity(self.open.entries.len());
-        let open = std::mem::replace(&mut self.open, Open { bytes, entries, ..Open::default() });
-        self.plan.byte += open.bytes.len() as u64;
-        self.ready.push_back(Sealed {
-            round: open.round,
+        let open =
+            std::mem::replace(&mut self.open, OpenWrite { bytes, entries, ..OpenWrite::default() });
+        self.position.byte += open.bytes.len() as u64;
+        self.ready.push_back(SealedWrite {
+            write_group: open.write_group,
             bytes: open.bytes,
             entries: open.entries,
             sections: open.sections,
@@ -417,28 +437,10 @@ impl Front {
             first_log_number: open.first_log_number,
             time: open.time,
             wants_sync: open.wants_sync,
-            salt: self.plan.salt,
+            salt: self.position.salt,
             ends: self.next.clone(),
             roll: open.roll,
         });
-    }
-}
-
-impl Sealed {
-    /// The records come back to who sent them.
-    pub(crate) fn refuse(self, error: Error) {
-        self.round.resolve(crate::append::write_group::Fate::Refused(
-            self.entries,
-            Bytes::from(self.bytes),
-            error,
-        ));
-        drop(self.permits);
-    }
-
-    /// Nobody knows.
-    pub(crate) fn leave_unknown(self, error: Error) {
-        self.round.resolve(crate::append::write_group::Fate::Unknown(error));
-        drop(self.permits);
     }
 }
 
@@ -450,7 +452,87 @@ impl State {
             Self::Closing => {
                 Some(Error::new(ErrorKind::Closed, format!("append to log \"{name}\"")))
             }
-            Self::Dead(error) => Some(error.clone()),
+            Self::Failed(error) => Some(error.clone()),
         }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// One partition. A write group holds two records of [`record`], a segment five.
+    pub(in crate::append) fn queue() -> AppendQueue {
+        let limits = Limits {
+            log: 1,
+            open_count: 1,
+            round_bytes_max: 2200,
+            segment_bytes: 5500,
+            segment_header: 0,
+        };
+        let position = WritePosition { segment: 1, salt: Salt::of(1, 1, 1), byte: 0 };
+        let groups = Groups::new(8, 1, Vec::new(), false);
+        AppendQueue::new(limits, vec![0], 0, 0, groups, Producers::new(1 << 20), position)
+    }
+
+    /// A record with a frame of 1,000 bytes.
+    pub(in crate::append) fn record() -> PreparedRecord {
+        let record = Record::new("k", vec![0; 999 - frame::FRAME_HEADER]);
+        PreparedRecord::new(Partition::new(0), record, GroupHash::of(1))
+    }
+
+    fn push(queue: &mut AppendQueue, now: i64) -> bool {
+        queue.make_room(1000) && queue.push(&record(), None, || Timestamp::from_millis(now)).is_ok()
+    }
+
+    fn numbers(sealed: &SealedWrite) -> Vec<(u64, u64)> {
+        sealed.entries.iter().map(|entry| (entry.offset, entry.sequence)).collect()
+    }
+
+    #[test]
+    fn at_most_two_write_groups_are_buffered_and_log_time_never_decreases() {
+        let mut queue = queue();
+        assert_eq!(
+            [9, 9, 5, 5, 5].map(|now| push(&mut queue, now)),
+            [true, true, true, true, false]
+        );
+        let [first, second] = &queue.take_all()[..] else { panic!("expected two write groups") };
+        assert_eq!((numbers(first), numbers(second)), (vec![(0, 0), (1, 1)], vec![(2, 2), (3, 3)]));
+        assert_eq!((first.time, second.time), (9, 9));
+    }
+
+    #[test]
+    fn the_write_group_that_overflows_a_segment_starts_the_next_one() {
+        let mut queue = queue();
+        let rolls: Vec<_> = (0..6)
+            .map(|_| {
+                assert!(push(&mut queue, 0));
+                queue.take().unwrap().roll.map(|roll| roll.base)
+            })
+            .collect();
+        assert_eq!(rolls, [None, None, None, None, None, Some(vec![5])]);
+    }
+
+    #[test]
+    fn undo_reuses_the_numbers_and_defers_buffered_receipts_until_a_write_succeeds() {
+        let mut queue = queue();
+        let start = queue.position();
+        assert!((0..3).all(|_| push(&mut queue, 0)));
+        let failed = queue.take().unwrap();
+        assert_eq!(queue.undo(failed, start).len(), 2);
+        assert!(!queue.acks_immediately(Durability::Buffered) && push(&mut queue, 0));
+        let retried = queue.take().unwrap();
+        assert_eq!(numbers(&retried), [(0, 0)]);
+        queue.written(retried.bytes);
+        assert!(queue.acks_immediately(Durability::Buffered));
+    }
+
+    #[test]
+    fn close_does_not_hide_a_failure() {
+        let mut queue = queue();
+        assert!(push(&mut queue, 0) && !queue.reserve_mark(1, 0));
+        assert_eq!(queue.fail(Error::new(ErrorKind::Poisoned, "test")).len(), 1);
+        queue.close();
+        assert_eq!(queue.state().refusal("log").unwrap().kind(), ErrorKind::Poisoned);
     }
 }

@@ -9,8 +9,8 @@ use procession_core::{
 };
 
 use crate::format::frame::Frame;
-use crate::format::producers::NumberedPlace;
-use crate::sync::{Mutex, MutexGuard, PoisonError};
+use crate::format::producers::StampedRecord;
+use crate::sync::{IgnorePoison, Mutex};
 
 /// Where one record of a round lies.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +27,8 @@ pub(crate) const NO_SEQUENCE: u64 = u64::MAX;
 
 impl Entry {
     /// Of a record that was stored before; where its frame lies does not matter.
-    pub(crate) const fn of(place: NumberedPlace) -> Self {
-        let NumberedPlace { partition, offset, sequence, .. } = place;
+    pub(crate) const fn of(place: StampedRecord) -> Self {
+        let StampedRecord { partition, offset, sequence, .. } = place;
         Self { offset, sequence, partition, at: 0 }
     }
 
@@ -40,13 +40,13 @@ impl Entry {
 
 /// One write, as its waiters see it.
 #[derive(Debug, Default)]
-pub(crate) struct Round {
-    fate: OnceLock<Fate>,
+pub(crate) struct WriteGroup {
+    outcome: OnceLock<WriteOutcome>,
     waiting: Mutex<Waiting>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Fate {
+pub(crate) enum WriteOutcome {
     Stored(Vec<Entry>, Durability),
     /// Not stored, and the records are still here.
     Refused(Vec<Entry>, Bytes, Error),
@@ -65,27 +65,23 @@ struct Waiting {
 /// it first.
 type Waiter = (u32, u32);
 
-impl Round {
+impl WriteGroup {
     /// Tells everybody. Wakes outside of any lock.
-    pub(crate) fn resolve(&self, fate: Fate) {
-        if self.fate.set(fate).is_ok() {
-            let wakers = std::mem::take(&mut self.waiting().wakers);
+    pub(crate) fn resolve(&self, outcome: WriteOutcome) {
+        if self.outcome.set(outcome).is_ok() {
+            let wakers = std::mem::take(&mut self.waiting.lock().ignore_poison().wakers);
             for (_, waker) in wakers {
                 waker.wake();
             }
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn outcomes(fate: &Fate, first: u32, count: u32) -> OneOrMany<Outcome> {
+    fn outcomes(outcome: &WriteOutcome, first: u32, count: u32) -> OneOrMany<Outcome> {
         let range = first as usize..(first + count) as usize;
-        let each = |at: usize| match fate {
-            Fate::Stored(entries, level) => Outcome::Stored(entries[at].receipt(*level)),
-            Fate::Unknown(error) => Outcome::Unknown(error.clone()),
-            Fate::Refused(entries, bytes, error) => {
+        let each = |at: usize| match outcome {
+            WriteOutcome::Stored(entries, level) => Outcome::Stored(entries[at].receipt(*level)),
+            WriteOutcome::Unknown(error) => Outcome::Unknown(error.clone()),
+            WriteOutcome::Refused(entries, bytes, error) => {
                 let at = entries[at].at as usize;
                 match Frame::peek(&bytes[at..], bytes.len() - at).and_then(|f| f.record(bytes, at))
                 {
@@ -99,32 +95,28 @@ impl Round {
             _ => OneOrMany::Many(range.map(each).collect()),
         }
     }
-}
 
-impl Round {
     /// Whether it is stored, once that is known. `at` tells waiters apart that hold no record.
     pub(crate) fn settled(&self, at: u32, cx: &Context<'_>) -> Poll<Result<(), Error>> {
-        if self.fate.get().is_none() {
-            let mut waiting = self.waiting();
-            if self.fate.get().is_none() {
+        if self.outcome.get().is_none() {
+            let mut waiting = self.waiting.lock().ignore_poison();
+            if self.outcome.get().is_none() {
                 waiting.add((u32::MAX - at, 0), cx.waker());
                 return Poll::Pending;
             }
         }
-        match self.fate.get() {
-            Some(Fate::Stored(..)) => Poll::Ready(Ok(())),
-            Some(Fate::Refused(.., error) | Fate::Unknown(error)) => {
+        match self.outcome.get() {
+            Some(WriteOutcome::Stored(..)) => Poll::Ready(Ok(())),
+            Some(WriteOutcome::Refused(.., error) | WriteOutcome::Unknown(error)) => {
                 Poll::Ready(Err(error.clone()))
             }
             None => Poll::Pending,
         }
     }
-}
 
-impl Round {
     /// Somebody else waits for a record that is here already: the number of this repeat.
     pub(crate) fn repeat(&self) -> u32 {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock().ignore_poison();
         waiting.repeats += 1;
         waiting.repeats
     }
@@ -137,22 +129,22 @@ impl Round {
         count: u32,
         cx: &Context<'_>,
     ) -> Poll<OneOrMany<Outcome>> {
-        if self.fate.get().is_none() {
-            let mut waiting = self.waiting();
+        if self.outcome.get().is_none() {
+            let mut waiting = self.waiting.lock().ignore_poison();
             // Looked at again under the lock: `resolve` sets the fate before it takes the wakers.
-            if self.fate.get().is_none() {
+            if self.outcome.get().is_none() {
                 waiting.add((first, repeat), cx.waker());
                 return Poll::Pending;
             }
         }
-        match self.fate.get() {
-            Some(fate) => Poll::Ready(Self::outcomes(fate, first, count)),
+        match self.outcome.get() {
+            Some(outcome) => Poll::Ready(Self::outcomes(outcome, first, count)),
             None => Poll::Pending,
         }
     }
 }
 
-impl Receipts for Round {
+impl Receipts for WriteGroup {
     fn poll(&self, first: u32, count: u32, cx: &mut Context<'_>) -> Poll<OneOrMany<Outcome>> {
         self.poll_as(0, first, count, cx)
     }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Disk, DiskFile, Kind, parent};
+use crate::sync::IgnorePoison;
 
 /// A disk in memory, for tests and simulations.
 ///
@@ -301,7 +302,7 @@ impl MemoryDisk {
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().ignore_poison()
     }
 }
 
@@ -608,7 +609,7 @@ impl DiskFile for MemoryFile {
                 return Ok(false);
             }
             node.locked = true;
-            *self.owns_lock.lock().unwrap_or_else(PoisonError::into_inner) = true;
+            *self.owns_lock.lock().ignore_poison() = true;
             Ok(true)
         })
     }
@@ -616,7 +617,7 @@ impl DiskFile for MemoryFile {
 
 impl Drop for MemoryFile {
     fn drop(&mut self) {
-        if *self.owns_lock.lock().unwrap_or_else(PoisonError::into_inner) {
+        if *self.owns_lock.lock().ignore_poison() {
             let mut world = self.disk.world();
             if world.boot == self.boot
                 && let Some(node) = world.nodes.get_mut(&self.node)

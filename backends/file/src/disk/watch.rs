@@ -1,8 +1,10 @@
 //! Waiting for somebody else to change a folder.
 
 use std::fmt;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex};
 use std::time::Duration;
+
+use crate::sync::IgnorePoison;
 
 /// Wakes whoever waits for changes of the segments in a folder.
 pub trait Watch: Send + Sync + fmt::Debug {
@@ -29,13 +31,13 @@ impl TimedWatch {
 impl Watch for TimedWatch {
     fn wait(&self, limit: Option<Duration>) {
         let limit = limit.map_or(Self::EVERY, |limit| limit.min(Self::EVERY));
-        let woken = self.woken.lock().unwrap_or_else(PoisonError::into_inner);
+        let woken = self.woken.lock().ignore_poison();
         let waited = self.changed.wait_timeout_while(woken, limit, |woken| !*woken);
-        *waited.unwrap_or_else(PoisonError::into_inner).0 = false;
+        *waited.ignore_poison().0 = false;
     }
 
     fn wake(&self) {
-        *self.woken.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.woken.lock().ignore_poison() = true;
         self.changed.notify_all();
     }
 }

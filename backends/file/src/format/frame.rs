@@ -37,7 +37,7 @@ pub(crate) const NO_PREVIOUS: u64 = u64::MAX;
 
 /// The numbers a log gives to a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct RecordPosition {
     pub(crate) partition: u32,
     pub(crate) offset: u64,
     pub(crate) sequence: u64,
@@ -51,7 +51,13 @@ pub(crate) fn length(record: &Record) -> usize {
 }
 
 /// Appends the frame of `record` to `out`.
-pub(crate) fn encode(out: &mut Vec<u8>, salt: Salt, place: Place, at: Timestamp, record: &Record) {
+pub(crate) fn encode(
+    out: &mut Vec<u8>,
+    salt: Salt,
+    place: RecordPosition,
+    at: Timestamp,
+    record: &Record,
+) {
     let key = record.key().map_or(&[][..], AsRef::as_ref);
     let payload = record.payload().map_or(&[][..], AsRef::as_ref);
     let headers = &record.headers().encoded()[..];
@@ -116,7 +122,7 @@ pub(crate) fn reseal(frame: &mut [u8], salt: Salt) {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame {
     pub(crate) length: usize,
-    pub(crate) place: Place,
+    pub(crate) place: RecordPosition,
     key_len: usize,
     headers_len: usize,
     flags: u32,
@@ -140,7 +146,7 @@ impl Frame {
         if parts > length || length > limit || flags & !FLAGS != 0 || absent_but_there {
             return None;
         }
-        let place = Place {
+        let place = RecordPosition {
             partition: u32_at(bytes, 8),
             offset: u64_at(bytes, 24),
             sequence: u64_at(bytes, 32),

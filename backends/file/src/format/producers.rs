@@ -28,7 +28,7 @@ pub(crate) const PLACE: usize = 24;
 
 /// Where a numbered record lies, and what it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NumberedPlace {
+pub(crate) struct StampedRecord {
     pub(crate) partition: u32,
     pub(crate) offset: u64,
     /// `NO_SEQUENCE` for a record without a key.
@@ -44,7 +44,7 @@ pub(crate) struct ProducerEntry {
     pub(crate) next: u64,
     pub(crate) name: Box<str>,
     /// Of the records before `next`.
-    pub(crate) places: Vec<NumberedPlace>,
+    pub(crate) places: Vec<StampedRecord>,
 }
 
 /// The table, for [`seal`] to finish.
@@ -100,8 +100,8 @@ pub(crate) fn decode(table: &[u8], salt: Salt, at: u64) -> Option<(u32, Vec<Prod
     rest.is_empty().then_some((highest, entries))
 }
 
-fn place(bytes: &[u8]) -> NumberedPlace {
-    NumberedPlace {
+fn place(bytes: &[u8]) -> StampedRecord {
+    StampedRecord {
         partition: u32_at(bytes, 0),
         offset: u64_at(bytes, 4),
         sequence: u64_at(bytes, 12),

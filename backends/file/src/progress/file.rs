@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use procession_core::{Error, ErrorKind, Key};
 
-use super::format::{self, FILE_HEADER, FileHeader, Frame, Said};
+use super::format::{self, FILE_HEADER, FileHeader, Frame, FrameKind};
 use crate::disk::{DiskFile, read_whole, write_all, zero_fill};
 use crate::errors::system;
 use crate::format::Salt;
@@ -24,7 +24,7 @@ pub(crate) const FILE_BYTES: usize = if cfg!(test) { 16 << 10 } else { 1 << 20 }
 
 /// What is known of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct ProgressEntry {
     pub(super) epoch: u64,
     /// `None` once forgotten: only the epoch stays, as a floor.
     pub(super) progress: Option<Bytes>,
@@ -33,7 +33,7 @@ pub(super) struct Known {
 }
 
 /// In order: two equal runs write equal files.
-pub(super) type Entries = BTreeMap<Key, Known>;
+pub(super) type Entries = BTreeMap<Key, ProgressEntry>;
 
 /// What counts of everything that was ever written.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ pub(crate) fn was_closed(folder: &Folder, log: u128) -> bool {
     let Some((generation, version, bytes)) = newest(folder, log) else { return false };
     let (salt, mut at, mut closed) = (Salt::of(log, generation, 0), FILE_HEADER, false);
     while let Some(found) = format::decode(&bytes, salt, at, version) {
-        (at, closed) = (at + found.length, found.said == Said::Mark);
+        (at, closed) = (at + found.length, found.kind == FrameKind::Mark);
     }
     closed
 }
@@ -235,7 +235,7 @@ impl Files {
     /// Appends frames and syncs them, all with one sync.
     pub(super) fn append<'a>(
         &mut self,
-        frames: impl Iterator<Item = (&'a Key, &'a Known)>,
+        frames: impl Iterator<Item = (&'a Key, &'a ProgressEntry)>,
         trims: Option<&Trims>,
     ) -> io::Result<()> {
         let mut out = Vec::new();
@@ -252,7 +252,7 @@ impl Files {
     pub(super) fn close(&mut self, contents: &Contents) -> io::Result<()> {
         self.room(contents, 64)?;
         let mut out = Vec::new();
-        format::encode(&mut out, self.salt(), self.byte, self.byte, &Said::Mark);
+        format::encode(&mut out, self.salt(), self.byte, self.byte, &FrameKind::Mark);
         self.write(&out)?;
         self.write_checkpoint();
         Ok(())
@@ -273,7 +273,7 @@ impl Files {
             encode_trims(&mut out, salt, FILE_HEADER, FILE_HEADER, &contents.trims);
         }
         let end = FILE_HEADER + out.len();
-        format::encode(&mut out, salt, end, end, &Said::Mark);
+        format::encode(&mut out, salt, end, end, &FrameKind::Mark);
         let mut file = format::encode_header(self.log, generation);
         file.resize(FILE_HEADER, 0);
         file.extend_from_slice(&out);
@@ -281,7 +281,7 @@ impl Files {
     }
 
     /// Bytes of the frame of this entry.
-    pub(super) fn length(key: &Key, known: &Known) -> usize {
+    pub(super) fn length(key: &Key, known: &ProgressEntry) -> usize {
         let mut out = Vec::new();
         encode(&mut out, Salt(0), 0, 0, key, known);
         out.len()
@@ -352,7 +352,14 @@ impl Files {
 }
 
 /// Appends the frame of an entry to `out`, the first byte of which will lie at `start`.
-fn encode(out: &mut Vec<u8>, salt: Salt, start: usize, synced: usize, key: &Key, known: &Known) {
+fn encode(
+    out: &mut Vec<u8>,
+    salt: Salt,
+    start: usize,
+    synced: usize,
+    key: &Key,
+    known: &ProgressEntry,
+) {
     let frame = Frame {
         subscription: &key.subscription,
         log: key.log,
@@ -362,12 +369,12 @@ fn encode(out: &mut Vec<u8>, salt: Salt, start: usize, synced: usize, key: &Key,
         moved: known.moved,
     };
     let at = start + out.len();
-    format::encode(out, salt, at, synced, &Said::Entry(frame));
+    format::encode(out, salt, at, synced, &FrameKind::Entry(frame));
 }
 
 fn encode_trims(out: &mut Vec<u8>, salt: Salt, start: usize, synced: usize, trims: &Trims) {
     let at = start + out.len();
-    format::encode(out, salt, at, synced, &Said::Trims(&trims.encode()));
+    format::encode(out, salt, at, synced, &FrameKind::Trims(&trims.encode()));
 }
 
 /// Reads all frames; the position of proven bytes that are damaged is an error unless skipped.
@@ -381,10 +388,10 @@ fn load(
     let mut at = FILE_HEADER;
     loop {
         while let Some(found) = format::decode(file, salt, at, version) {
-            match found.said {
-                Said::Mark => {}
-                Said::Trims(bytes) => contents.trims = Trims::decode(bytes).ok_or(at)?,
-                Said::Entry(frame) => {
+            match found.kind {
+                FrameKind::Mark => {}
+                FrameKind::Trims(bytes) => contents.trims = Trims::decode(bytes).ok_or(at)?,
+                FrameKind::Entry(frame) => {
                     let key = Key {
                         subscription: frame.subscription.into(),
                         log: frame.log,
@@ -392,7 +399,7 @@ fn load(
                     };
                     let progress = frame.progress.map(Bytes::copy_from_slice);
                     let (epoch, moved) = (frame.epoch, frame.moved);
-                    contents.entries.insert(key, Known { epoch, progress, moved });
+                    contents.entries.insert(key, ProgressEntry { epoch, progress, moved });
                 }
             }
             at += found.length;

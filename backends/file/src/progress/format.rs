@@ -88,7 +88,7 @@ pub(super) fn decode_header(bytes: &[u8], log: u128) -> FileHeader {
 
 /// What one frame says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Said<'a> {
+pub(super) enum FrameKind<'a> {
     /// Everything before was durable.
     Mark,
     Entry(Frame<'a>),
@@ -112,28 +112,34 @@ pub(super) struct Frame<'a> {
 pub(super) struct Found<'a> {
     pub(super) length: usize,
     pub(super) synced: usize,
-    pub(super) said: Said<'a>,
+    pub(super) kind: FrameKind<'a>,
 }
 
 /// Appends a frame that will lie at `at` of its file.
-pub(super) fn encode(out: &mut Vec<u8>, salt: Salt, at: usize, synced: usize, say: &Said<'_>) {
+pub(super) fn encode(
+    out: &mut Vec<u8>,
+    salt: Salt,
+    at: usize,
+    synced: usize,
+    kind: &FrameKind<'_>,
+) {
     let start = out.len();
     out.resize(start + FRAME, 0);
-    match say {
-        Said::Mark => {}
-        Said::Entry(frame) => {
+    match kind {
+        FrameKind::Mark => {}
+        FrameKind::Entry(frame) => {
             out.extend_from_slice(frame.subscription.as_bytes());
             out.extend_from_slice(frame.progress.unwrap_or_default());
         }
-        Said::Trims(trims) => out.extend_from_slice(trims),
+        FrameKind::Trims(trims) => out.extend_from_slice(trims),
     }
     let bytes = &mut out[start..];
     put(bytes, 4, &(bytes.len() as u32).to_le_bytes());
     put(bytes, 8, &FRAME_MAGIC);
-    match say {
-        Said::Mark => put(bytes, 12, &MARK.to_le_bytes()),
-        Said::Trims(_) => put(bytes, 12, &TRIMS.to_le_bytes()),
-        Said::Entry(frame) => {
+    match kind {
+        FrameKind::Mark => put(bytes, 12, &MARK.to_le_bytes()),
+        FrameKind::Trims(_) => put(bytes, 12, &TRIMS.to_le_bytes()),
+        FrameKind::Entry(frame) => {
             let flags = if frame.progress.is_none() { FORGOTTEN } else { 0 };
             put(bytes, 12, &flags.to_le_bytes());
             put(bytes, 16, &frame.partition.get().to_le_bytes());
@@ -172,12 +178,12 @@ pub(super) fn decode(file: &[u8], salt: Salt, at: usize, version: u16) -> Option
             moved: if version < 2 { 0 } else { u64_at(bytes, 52) as i64 },
         })
     };
-    let said = match flags {
-        _ if flags & MARK != 0 => Said::Mark,
-        _ if flags & TRIMS != 0 => Said::Trims(progress),
-        _ => Said::Entry(entry()?),
+    let kind = match flags {
+        _ if flags & MARK != 0 => FrameKind::Mark,
+        _ if flags & TRIMS != 0 => FrameKind::Trims(progress),
+        _ => FrameKind::Entry(entry()?),
     };
-    Some(Found { length, synced: u32_at(bytes, 44) as usize, said })
+    Some(Found { length, synced: u32_at(bytes, 44) as usize, kind })
 }
 
 /// The next sound frame at or after `from`.

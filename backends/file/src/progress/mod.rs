@@ -7,14 +7,15 @@
 //!
 //! The same files keep what retention removed: it is durable before the first segment goes.
 
-mod care;
+mod context;
 mod file;
 mod format;
-mod store;
+mod staged;
 #[cfg(test)]
 mod tests;
+mod writer;
 
-pub(crate) use care::Care;
+pub(crate) use context::RetentionContext;
 pub(crate) use file::{FILE_BYTES, IMAGE_GENERATION, NAMES, exists, removed_segments, was_closed};
-pub use store::FileStore;
-pub(crate) use store::{Desk, Filing, Request};
+
+pub(crate) use writer::ProgressWriter;

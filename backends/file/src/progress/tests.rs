@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use procession_core::{Key, LogUuid, Partition};
 
-use super::file::{Contents, Files, Known};
+use super::file::{Contents, Files, ProgressEntry};
 use crate::disk::MemoryDisk;
 use crate::segment::folder::Folder;
 
@@ -13,7 +13,10 @@ fn contents(epoch: u64, bytes: [usize; 2]) -> Contents {
     let entry = |name: &str, bytes: usize| {
         let (log, partition) = (LogUuid::from_u128(9), Partition::new(0));
         let progress = Some(vec![7; bytes].into());
-        (Key { subscription: name.into(), log, partition }, Known { epoch, progress, moved: 1 })
+        (
+            Key { subscription: name.into(), log, partition },
+            ProgressEntry { epoch, progress, moved: 1 },
+        )
     };
     Contents { entries: [entry("a", bytes[0]), entry("b", bytes[1])].into(), ..Contents::default() }
 }

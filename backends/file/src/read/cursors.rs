@@ -4,29 +4,34 @@ use std::collections::VecDeque;
 
 use procession_core::Partition;
 
-use crate::segment::index::Spot;
+use crate::segment::index::IndexEntry;
 
 /// Cursors per partition. A read without one starts from the index, up to 64 KiB earlier.
 const CURSORS_MAX: usize = 4;
 
 /// By partition: a segment id, and a position that no record from the spot's offset on precedes.
 #[derive(Debug)]
-pub(super) struct Cursors(Vec<VecDeque<(u64, Spot)>>);
+pub(super) struct Cursors(Vec<VecDeque<(u64, IndexEntry)>>);
 
 impl Cursors {
     pub(super) fn new(partitions: usize) -> Self {
         Self(vec![VecDeque::new(); partitions])
     }
 
-    pub(super) fn take(&mut self, partition: Partition, segment: u64, offset: u64) -> Option<Spot> {
+    pub(super) fn take(
+        &mut self,
+        partition: Partition,
+        segment: u64,
+        offset: u64,
+    ) -> Option<IndexEntry> {
         let cursors = &mut self.0[partition.get() as usize];
-        let at = cursors.iter().position(|(id, spot)| (*id, spot.offset) == (segment, offset))?;
-        cursors.remove(at).map(|(_, spot)| spot)
+        let at = cursors.iter().position(|(id, entry)| (*id, entry.offset) == (segment, offset))?;
+        cursors.remove(at).map(|(_, entry)| entry)
     }
 
-    pub(super) fn put(&mut self, partition: Partition, segment: u64, spot: Spot) {
+    pub(super) fn put(&mut self, partition: Partition, segment: u64, entry: IndexEntry) {
         let cursors = &mut self.0[partition.get() as usize];
         cursors.truncate(CURSORS_MAX - 1);
-        cursors.push_front((segment, spot));
+        cursors.push_front((segment, entry));
     }
 }

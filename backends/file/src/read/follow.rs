@@ -17,65 +17,66 @@ use std::sync::Arc;
 use procession_core::{Error, ErrorKind};
 
 use super::blocks::Blocks;
-use super::scan::{Scan, SegmentStart, Stop};
-use crate::append::appender::Shared;
+use super::scan::{Scan, ScanError};
 use crate::disk::{DiskFile, read_full, read_whole};
 use crate::errors::system;
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
-use crate::format::codec::Codec;
 use crate::format::segment::SegmentHeader;
 use crate::progress::removed_segments;
-use crate::recovery::Recovery;
-use crate::segment::folder::{Cached, Folder, Segment};
-use crate::segment::index::{Spot, Spots};
+use crate::recovery::inspect::Inspector;
+use crate::segment::file::{Cached, Segment};
+use crate::segment::folder::Folder;
+use crate::segment::index::{IndexEntry, SparseIndex};
+use crate::segment::stream::SegmentStream;
 use crate::segment::trims::Trims;
 
 #[derive(Debug)]
 pub(crate) struct Follower {
-    shared: Arc<Shared>,
+    stream: Arc<SegmentStream>,
     /// Everything before, in the last segment of the list, is published.
     at: u64,
     /// The next offsets there.
     ends: Vec<u64>,
     /// Where reading may begin there. What readers have is a copy: theirs may be dropped.
-    spots: Spots,
+    sparse_index: SparseIndex,
     /// The segment files at the last check, and its result. Reading the progress files costs
     /// megabytes, so the check is repeated only when the files change.
-    checked: RefCell<Option<(Vec<u64>, There)>>,
+    checked: RefCell<Option<(Vec<u64>, Listing)>>,
 }
 
 /// A folder that changes while it is looked at is looked at again, at most so often.
-const LOOKS_MAX: usize = 1000;
+const ATTEMPTS_MAX: usize = 1000;
 const OPERATION: &str = "follow the log";
 
 impl Follower {
-    /// Reads the log of `shared`, which has no segments yet.
-    pub(crate) fn open(shared: Arc<Shared>) -> Result<Self, Error> {
-        let spots = Spots::default();
-        let mut this = Self { shared, at: 0, ends: Vec::new(), spots, checked: RefCell::default() };
+    /// Reads the log of `stream`, which has no segments yet.
+    pub(crate) fn open(stream: Arc<SegmentStream>) -> Result<Self, Error> {
+        let sparse_index = SparseIndex::default();
+        let mut this =
+            Self { stream, at: 0, ends: Vec::new(), sparse_index, checked: RefCell::default() };
         // Before the segments are listed: a writer only adds to what these say.
-        let reached = this.recovery().reached()?;
-        let durable = this.recovery().checkpoint().read().unwrap_or_default();
+        let reached = this.inspector().reached()?;
+        let durable = this.inspector().checkpoint().read().unwrap_or_default();
         if reached > 0 && this.ids()?.is_empty() {
-            return Err(this.recovery().end_missing(reached));
+            return Err(this.inspector().end_missing(reached));
         }
-        let mut looks = 0;
+        let mut attempts = 0;
         // What was listed may be removed before it is opened.
-        while let Err(error) = this.begin() {
-            looks += 1;
-            if error.kind() != ErrorKind::Unavailable || looks == LOOKS_MAX {
+        while let Err(error) = this.reload() {
+            attempts += 1;
+            if error.kind() != ErrorKind::Unavailable || attempts == ATTEMPTS_MAX {
                 return Err(error);
             }
         }
-        this.look()?;
-        if let Some(last) = this.shared.segments.all().last()
-            && !this.shared.skip_corruption
+        this.poll()?;
+        if let Some(last) = this.stream.segments().last()
+            && !this.stream.skip_corruption
         {
             // If retention overtook the first look, the list is behind but the folder is not.
             if last.id() < reached && this.ids()?.last() < Some(&reached) {
-                return Err(this.recovery().missing(last.id() + 1));
+                return Err(this.inspector().missing(last.id() + 1));
             }
-            this.recovery().check_closed(last.id())?;
+            this.inspector().check_closed(last.id())?;
             if last.id() == durable.file
                 && let Err(error) = this.publish(last, durable.bytes)
             {
@@ -89,10 +90,10 @@ impl Follower {
     ///
     /// # Errors
     /// If the log cannot be followed any further; what was published stays.
-    pub(crate) fn look(&mut self) -> Result<(), Error> {
+    pub(crate) fn poll(&mut self) -> Result<(), Error> {
         self.forget_removed()?;
         loop {
-            let segments = self.shared.segments.all();
+            let segments = self.stream.segments();
             let Some(last) = segments.last() else { return Ok(()) };
             let next = self.next_of(last)?;
             let proven = match &next {
@@ -106,14 +107,14 @@ impl Follower {
                 return self.failed(last, error);
             }
             let Some((next, _)) = next else { return Ok(()) };
-            self.go_on(next);
+            self.start_segment(next);
         }
     }
 
     /// The segments that are there, each of which ends where the next one says.
-    fn begin(&mut self) -> Result<(), Error> {
-        let There { ids, trims } = self.there()?;
-        let error = |kind| Error::new(kind, OPERATION).at_path(&self.shared.folder.path);
+    fn reload(&mut self) -> Result<(), Error> {
+        let Listing { ids, trims } = self.listing()?;
+        let error = |kind| Error::new(kind, OPERATION).at_path(&self.stream.folder.path);
         if ids.is_empty() {
             return Err(error(ErrorKind::NotFound)
                 .with_hint("it has no segments yet; open it for writing once"));
@@ -130,42 +131,37 @@ impl Follower {
         let start = SegmentHeader::size(headers[0].base.len()) as u64;
         let ends: Vec<u64> = ends.chain([start]).collect();
         for (id, end) in ids.iter().zip(&ends) {
-            let folder = &self.shared.folder;
+            let folder = &self.stream.folder;
             // Retention may have removed it by now.
             if let Ok(size) = folder.file_size(&folder.segment(*id)) {
-                self.recovery().check_size(*id, size, *end)?;
+                self.inspector().check_size(*id, size, *end)?;
             }
         }
         self.ends.clone_from(&headers[headers.len() - 1].base);
         self.at = start;
-        let earliest = headers[0].base.clone();
         let segments = headers.into_iter().zip(ends).map(|(header, end)| {
-            let path = self.shared.folder.segment(header.id);
+            let path = self.stream.folder.segment(header.id);
             // How large its file is matters to whoever removes it.
             Arc::new(Segment::new(header, path, end, end, Cached::default()))
         });
         let segments: Vec<_> = segments.collect();
-        self.spots = Spots::new(self.ends.len());
+        self.sparse_index = SparseIndex::new(self.ends.len());
         if let Some(active) = segments.last() {
-            active.cached().spots = Some(self.spots.clone());
+            active.cached().sparse_index = Some(self.sparse_index.clone());
         }
-        let mut tail = self.shared.tail();
-        self.shared.segments.replace(segments);
-        tail.earliest = earliest;
-        tail.ends.clone_from(&self.ends);
-        tail.version += 1;
+        self.stream.reset(segments, self.ends.clone());
         Ok(())
     }
 
     /// Removed segments leave the list. If all are gone, reading goes on with what is there.
     fn forget_removed(&mut self) -> Result<(), Error> {
-        let There { ids, .. } = self.there()?;
+        let Listing { ids, .. } = self.listing()?;
         if ids.is_empty() {
             return Err(Error::new(ErrorKind::NotFound, OPERATION)
-                .at_path(&self.shared.folder.path)
+                .at_path(&self.stream.folder.path)
                 .with_hint("its segments are gone"));
         }
-        let segments = self.shared.segments.all();
+        let segments = self.stream.segments();
         let kept = |segment: &Arc<Segment>| ids.binary_search(&segment.id()).is_ok();
         let gone: Vec<u64> = segments.iter().filter(|s| !kept(s)).map(|s| s.id()).collect();
         if gone.is_empty() {
@@ -176,15 +172,15 @@ impl Follower {
             let known = segments.last().map_or(0, |last| last.id());
             // Retention removes a segment only once a newer one exists. List again: a listing may
             // miss a file that is renamed meanwhile.
-            if !self.shared.skip_corruption
+            if !self.stream.skip_corruption
                 && ids.last() < Some(&known)
                 && self.ids()?.last() < Some(&known)
             {
-                return Err(self.recovery().missing(known));
+                return Err(self.inspector().missing(known));
             }
-            return self.begin();
+            return self.reload();
         }
-        self.shared.remove_these(&gone);
+        self.stream.remove(&gone);
         Ok(())
     }
 
@@ -195,54 +191,54 @@ impl Follower {
             let end = next.previous_end;
             return Ok(Some((next, end)));
         }
-        let There { ids, trims } = self.there()?;
-        let Some(next) = ids.into_iter().find(|there| *there > id) else { return Ok(None) };
+        let Listing { ids, trims } = self.listing()?;
+        let Some(next) = ids.into_iter().find(|next| *next > id) else { return Ok(None) };
         let Some(header) = self.header(next)? else { return Ok(None) };
         let end = trims.end_of(id).unwrap_or(header.previous_end);
         Ok(Some((header, end)))
     }
 
     /// The segments that are there and not removed. One that is neither was lost.
-    fn there(&self) -> Result<There, Error> {
-        let mut looks = 0;
+    fn listing(&self) -> Result<Listing, Error> {
+        let mut attempts = 0;
         loop {
             // What is missing in this list was removed before it was made, so the progress files say
             // so by now.
             let mut ids = self.ids()?;
-            if let Some((listed, there)) = &*self.checked.borrow()
+            if let Some((listed, listing)) = &*self.checked.borrow()
                 && *listed == ids
             {
-                return Ok(there.clone());
+                return Ok(listing.clone());
             }
             let listed = ids.clone();
-            let trims = removed_segments(&self.shared.folder, self.shared.log);
+            let trims = removed_segments(&self.stream.folder, self.stream.log);
             ids.retain(|id| !trims.contains(*id));
             let last = ids.last().copied().unwrap_or(0);
             let lost = (1..last).find(|id| ids.binary_search(id).is_err() && !trims.contains(*id));
-            let Some(lost) = lost.filter(|_| !self.shared.skip_corruption) else {
-                let there = There { ids, trims };
-                self.checked.replace(Some((listed, there.clone())));
-                return Ok(there);
+            let Some(lost) = lost.filter(|_| !self.stream.skip_corruption) else {
+                let listing = Listing { ids, trims };
+                self.checked.replace(Some((listed, listing.clone())));
+                return Ok(listing);
             };
-            looks += 1;
+            attempts += 1;
             // A list may miss what gets its name while it is made, and the files of the progress
             // may be in between two generations.
-            if looks == LOOKS_MAX {
-                return Err(self.recovery().missing(lost));
+            if attempts == ATTEMPTS_MAX {
+                return Err(self.inspector().missing(lost));
             }
         }
     }
 
     /// The segment may be gone by now: then there is nothing wrong with it.
     fn failed(&mut self, segment: &Segment, error: Error) -> Result<(), Error> {
-        match self.there()?.ids.binary_search(&segment.id()) {
+        match self.listing()?.ids.binary_search(&segment.id()) {
             Ok(_) => Err(error),
             Err(_) => self.forget_removed(),
         }
     }
 
     fn ids(&self) -> Result<Vec<u64>, Error> {
-        let folder = &self.shared.folder;
+        let folder = &self.stream.folder;
         let names = folder.disk.list(&folder.path);
         let names = names.map_err(|e| system(OPERATION, &folder.path, e))?;
         let mut ids: Vec<u64> = names.iter().filter_map(|name| Folder::parse(name)).collect();
@@ -250,29 +246,23 @@ impl Follower {
         Ok(ids)
     }
 
-    fn recovery(&self) -> Recovery<'_> {
-        let shared = &*self.shared;
-        Recovery {
-            folder: &shared.folder,
-            log: shared.log,
-            partitions: shared.info.partitions.get() as usize,
-            routing: shared.info.routing.get(),
-            groups_max: 1,
-            skip_corruption: shared.skip_corruption,
-            segment_bytes: shared.folder.segment_bytes,
-            codec: Codec::Plain,
-            now: 0,
-            trims: Trims::default(),
+    fn inspector(&self) -> Inspector<'_> {
+        let SegmentStream { folder, log, skip_corruption, info, .. } = &*self.stream;
+        Inspector {
+            folder,
+            log: *log,
+            partitions: info.partitions.get() as usize,
+            skip_corruption: *skip_corruption,
         }
     }
 
     /// The header of a segment; `None` if it is not there.
     fn header(&self, id: u64) -> Result<Option<SegmentHeader>, Error> {
-        match self.recovery().header(id) {
+        match self.inspector().header(id) {
             Ok((header, _)) => Ok(Some(header)),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
             // Removed and used again while it was read.
-            Err(e) => match self.there()?.ids.binary_search(&id) {
+            Err(e) => match self.listing()?.ids.binary_search(&id) {
                 Ok(_) => Err(e),
                 Err(_) => Ok(None),
             },
@@ -283,7 +273,7 @@ impl Follower {
     /// and not proven, without believing any of it: it may still be cut, and written anew.
     fn proven(&self, segment: &Arc<Segment>) -> io::Result<u64> {
         const BLOCK: usize = 1 << 16;
-        let file = self.shared.files.file(segment, &*self.shared.folder.disk)?;
+        let file = self.stream.files.file(segment, &*self.stream.folder.disk)?;
         let (mut at, mut proven) = (self.at, self.at);
         let (mut block, mut block_at) = (vec![0; BLOCK], u64::MAX);
         loop {
@@ -325,41 +315,34 @@ impl Follower {
             self.walk(segment, proven)?;
             self.at = proven;
         }
-        segment.publish(self.at.max(SegmentStart::of(segment)));
-        let wakers = {
-            let mut tail = self.shared.tail();
-            if tail.ends == self.ends {
-                return Ok(());
-            }
-            tail.ends.clone_from(&self.ends);
-            tail.version += 1;
-            std::mem::take(&mut tail.wakers)
-        };
-        wakers.into_iter().for_each(std::task::Waker::wake);
+        segment.publish(self.at.max(segment.start()));
+        if self.stream.watermarks().ends() != self.ends {
+            self.stream.publish(self.ends.clone());
+        }
         Ok(())
     }
 
     fn walk(&mut self, segment: &Arc<Segment>, proven: u64) -> Result<(), Error> {
         let fail = |e| system(OPERATION, &segment.path, e);
-        let file = self.shared.files.file(segment, &*self.shared.folder.disk).map_err(fail)?;
-        let mut spots = std::mem::take(&mut self.spots);
+        let file = self.stream.files.file(segment, &*self.stream.folder.disk).map_err(fail)?;
+        let mut sparse_index = std::mem::take(&mut self.sparse_index);
         let mut at = self.at;
         let mut blocks = Blocks::default();
         let result = loop {
             let mut scan = Scan::new(segment, &*file, &mut blocks, at);
             scan.end = proven;
-            match self.walk_from(&mut scan, &mut spots) {
+            match self.walk_from(&mut scan, &mut sparse_index) {
                 Ok(()) => break Ok(()),
-                Err(Stop::System(e)) => break Err(fail(e)),
-                Err(Stop::Damaged(damaged)) if self.shared.skip_corruption => {
-                    let (log, file) = (&self.shared.info.name, &segment.path);
+                Err(ScanError::System(e)) => break Err(fail(e)),
+                Err(ScanError::Damaged(damaged)) if self.stream.skip_corruption => {
+                    let (log, file) = (&self.stream.info.name, &segment.path);
                     tracing::warn!(log, ?file, at = damaged, "skipped damaged records");
                     match scan.after(damaged).map_err(fail)? {
                         Some(next) => at = next,
                         None => break Ok(()),
                     }
                 }
-                Err(Stop::Damaged(damaged)) => {
+                Err(ScanError::Damaged(damaged)) => {
                     break Err(Error::new(ErrorKind::Corrupt, OPERATION)
                         .at_path(&segment.path)
                         .with_hint(format!(
@@ -370,12 +353,16 @@ impl Follower {
                 }
             }
         };
-        segment.cached().spots.get_or_insert_default().catch_up(&spots);
-        self.spots = spots;
+        segment.cached().sparse_index.get_or_insert_default().catch_up(&sparse_index);
+        self.sparse_index = sparse_index;
         result
     }
 
-    fn walk_from(&mut self, scan: &mut Scan<'_>, spots: &mut Spots) -> Result<(), Stop> {
+    fn walk_from(
+        &mut self,
+        scan: &mut Scan<'_>,
+        sparse_index: &mut SparseIndex,
+    ) -> Result<(), ScanError> {
         while let Some(header) = scan.header()? {
             let batch = scan.at;
             let (mut at, end) = scan.frames(&header)?;
@@ -383,13 +370,13 @@ impl Follower {
                 let frame = scan.frame(at, end)?;
                 let place = frame.place;
                 let Some(next) = self.ends.get_mut(place.partition as usize) else {
-                    return Err(Stop::Damaged(at));
+                    return Err(ScanError::Damaged(at));
                 };
                 *next = (*next).max(place.offset + 1);
                 // Packed frames can only be read from the first one on.
                 let frame_at = if header.codec == 0 { at } else { batch + BATCH_HEADER as u64 };
                 let (offset, batch, frame_at) = (place.offset, batch as u32, frame_at as u32);
-                spots.add(place.partition, Spot { offset, batch, frame: frame_at });
+                sparse_index.add(place.partition, IndexEntry { offset, batch, frame: frame_at });
                 at += frame.length as u64;
             }
             scan.leave(&header);
@@ -397,32 +384,32 @@ impl Follower {
         Ok(())
     }
 
-    fn go_on(&mut self, next: SegmentHeader) {
+    fn start_segment(&mut self, next: SegmentHeader) {
         let start = SegmentHeader::size(next.base.len()) as u64;
         // Progress may have named more than the log held: then its offsets begin higher.
         for (end, base) in self.ends.iter_mut().zip(&next.base) {
             *end = (*end).max(*base);
         }
-        self.spots = Spots::new(next.base.len());
-        let spots = Some(self.spots.clone());
-        let path = self.shared.folder.segment(next.id);
-        let cached = Cached { spots, file: None, indexed: false };
+        self.sparse_index = SparseIndex::new(next.base.len());
+        let sparse_index = Some(self.sparse_index.clone());
+        let path = self.stream.folder.segment(next.id);
+        let cached = Cached { sparse_index, file: None, indexed: false };
         let segment = Segment::new(next, path, start, start, cached);
-        let sealed = self.shared.segments.all().last().cloned();
-        self.shared.segments.push(Arc::new(segment));
+        let sealed = self.stream.segments().last().cloned();
+        self.stream.push(Arc::new(segment));
         self.at = start;
         if let Some(sealed) = sealed {
             // Its spots can be had from its index, or without one by reading from its start: they
             // need not stay when its file is closed.
             sealed.cached().indexed = true;
-            self.shared.files.limit_spots();
+            self.stream.files.limit_indexes();
         }
     }
 }
 
 /// What is in the folder.
 #[derive(Clone, Debug)]
-struct There {
+struct Listing {
     ids: Vec<u64>,
     trims: Trims,
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use procession_core::{Budget, Partition, RoutingEpoch, Stored, Timestamp};
 
 use super::copier::Copier;
-use super::scan::{Scan, Stop};
+use super::scan::{Scan, ScanError};
 use crate::format::batch::BatchHeader;
 use crate::format::frame::Frame;
-use crate::segment::folder::Segment;
-use crate::segment::index::Spot;
+use crate::segment::file::Segment;
+use crate::segment::index::IndexEntry;
 
 /// A pass that has found something stops after so many bytes.
 const PASS_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1 << 23 };
@@ -40,8 +40,8 @@ pub(super) struct Start {
 }
 
 impl Start {
-    pub(super) fn of(segment: usize, spot: Spot) -> Self {
-        Self { segment, batch: spot.batch.into(), frame: spot.frame.into() }
+    pub(super) fn of(segment: usize, entry: IndexEntry) -> Self {
+        Self { segment, batch: entry.batch.into(), frame: entry.frame.into() }
     }
 }
 
@@ -50,9 +50,10 @@ impl Track {
     pub(super) fn seek(&mut self, segments: &[Arc<Segment>]) {
         let segment = segment_of(segments, self.partition, self.next);
         let cached = segments[segment].cached();
-        let spot = cached.spots.as_ref().and_then(|s| s.before(self.partition.get(), self.next));
+        let entry =
+            cached.sparse_index.as_ref().and_then(|s| s.before(self.partition.get(), self.next));
         let first = Start { segment, batch: 0, frame: 0 };
-        self.start = self.start.max(spot.map_or(first, |spot| Start::of(segment, spot)));
+        self.start = self.start.max(entry.map_or(first, |entry| Start::of(segment, entry)));
     }
 }
 
@@ -76,7 +77,7 @@ pub(super) struct Pass<'a> {
     copier: &'a mut Copier,
 }
 
-const NOBODY: u32 = u32::MAX;
+const UNWANTED: u32 = u32::MAX;
 
 impl<'a> Pass<'a> {
     pub(super) fn new(
@@ -85,10 +86,10 @@ impl<'a> Pass<'a> {
         max: Budget,
         copier: &'a mut Copier,
     ) -> Self {
-        let mut by_partition = vec![NOBODY; partitions];
+        let mut by_partition = vec![UNWANTED; partitions];
         for (number, track) in tracks.iter_mut().enumerate() {
             let place = &mut by_partition[track.partition.get() as usize];
-            if *place == NOBODY {
+            if *place == UNWANTED {
                 *place = number as u32;
             } else {
                 // Asked for twice: the first one is served.
@@ -152,7 +153,7 @@ impl<'a> Pass<'a> {
         start: Start,
         segments: &[Arc<Segment>],
         load_index: impl Fn(),
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ScanError> {
         let mut frame_at = (start.frame > start.batch).then_some(start.frame);
         let (gap_max, mut gap) = (GAP + 64 * self.tracks.len(), 0);
         while let Some(header) = scan.header()? {
@@ -190,10 +191,10 @@ impl<'a> Pass<'a> {
         frame: &Frame,
         header: &BatchHeader,
         at: u64,
-    ) -> Result<bool, Stop> {
+    ) -> Result<bool, ScanError> {
         let number =
-            *self.by_partition.get(frame.place.partition as usize).ok_or(Stop::Damaged(at))?;
-        if number == NOBODY {
+            *self.by_partition.get(frame.place.partition as usize).ok_or(ScanError::Damaged(at))?;
+        if number == UNWANTED {
             return Ok(false);
         }
         let track = &mut self.tracks[number as usize];

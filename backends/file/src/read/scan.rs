@@ -10,7 +10,7 @@ use crate::disk::{DiskFile, read_full};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::codec;
 use crate::format::frame::{FRAME_HEADER, Frame};
-use crate::segment::folder::Segment;
+use crate::segment::file::Segment;
 
 /// The first read of a scan. Each further one is twice as large, up to a block.
 const FIRST_READ: usize = BLOCK / 64;
@@ -36,38 +36,38 @@ impl<'a> Scan<'a> {
         blocks: &'a mut Blocks,
         at: u64,
     ) -> Self {
-        let at = at.max(SegmentStart::of(segment));
+        let at = at.max(segment.start());
         let (block, block_at, block_bytes) = (Bytes::new(), 0, FIRST_READ);
         Self { segment, file, blocks, at, end: segment.end(), block, block_at, block_bytes }
     }
 
     /// The header of the batch at `at`; `None` at the end of the segment.
-    pub(super) fn header(&mut self) -> Result<Option<BatchHeader>, Stop> {
+    pub(super) fn header(&mut self) -> Result<Option<BatchHeader>, ScanError> {
         if self.at >= self.end {
             return Ok(None);
         }
         let at = self.at;
         let salt = self.segment.salt;
         let bytes = self.bytes(at, BATCH_HEADER)?;
-        let header = BatchHeader::check(bytes, salt, at).ok_or(Stop::Damaged(at))?;
+        let header = BatchHeader::check(bytes, salt, at).ok_or(ScanError::Damaged(at))?;
         if at + BATCH_HEADER as u64 + u64::from(header.body) > self.end {
-            return Err(Stop::Damaged(at));
+            return Err(ScanError::Damaged(at));
         }
         Ok(Some(header))
     }
 
     /// The frame at `at`, whole in the current block. Whose it is, is believed only if the whole is
     /// sound: a damaged one that nobody seems to want may be the one that is wanted.
-    pub(super) fn frame(&mut self, at: u64, end: u64) -> Result<Frame, Stop> {
+    pub(super) fn frame(&mut self, at: u64, end: u64) -> Result<Frame, ScanError> {
         if at + FRAME_HEADER as u64 > end {
-            return Err(Stop::Damaged(at));
+            return Err(ScanError::Damaged(at));
         }
         let limit = (end - at) as usize;
         let bytes = self.bytes(at, FRAME_HEADER)?;
-        let frame = Frame::peek(bytes, limit).ok_or(Stop::Damaged(at))?;
+        let frame = Frame::peek(bytes, limit).ok_or(ScanError::Damaged(at))?;
         let salt = self.segment.salt;
         let bytes = self.bytes(at, frame.length)?;
-        Frame::check(&bytes[..frame.length], salt).ok_or(Stop::Damaged(at))
+        Frame::check(&bytes[..frame.length], salt).ok_or(ScanError::Damaged(at))
     }
 
     /// A copy of the record whose frame was just checked.
@@ -76,9 +76,9 @@ impl<'a> Scan<'a> {
         frame: &Frame,
         at: u64,
         copier: &mut Copier,
-    ) -> Result<procession_core::Record, Stop> {
+    ) -> Result<procession_core::Record, ScanError> {
         let from = (at - self.block_at) as usize;
-        frame.record_with(from, |part| copier.copy(&self.block[part])).ok_or(Stop::Damaged(at))
+        frame.record_with(from, |part| copier.copy(&self.block[part])).ok_or(ScanError::Damaged(at))
     }
 
     /// Where the next sound batch header behind damage is.
@@ -90,7 +90,7 @@ impl<'a> Scan<'a> {
     }
 
     /// At least `len` bytes from `at` on, which lie before the end.
-    pub(super) fn bytes(&mut self, at: u64, len: usize) -> Result<&[u8], Stop> {
+    pub(super) fn bytes(&mut self, at: u64, len: usize) -> Result<&[u8], ScanError> {
         let covers = |from: u64, size: usize| at >= from && at + len as u64 <= from + size as u64;
         if !covers(self.block_at, self.block.len()) {
             (self.block, self.block_at) = match self.blocks.raw.find(self.segment.id(), covers) {
@@ -101,7 +101,7 @@ impl<'a> Scan<'a> {
         Ok(&self.block[(at - self.block_at) as usize..])
     }
 
-    fn read(&mut self, at: u64, len: usize) -> Result<Bytes, Stop> {
+    fn read(&mut self, at: u64, len: usize) -> Result<Bytes, ScanError> {
         // After a large frame, read only the next headers: a partial frame would be read twice.
         let mut size = len + BATCH_HEADER + FRAME_HEADER;
         if len < BLOCK / 8 {
@@ -110,9 +110,9 @@ impl<'a> Scan<'a> {
         }
         let size = (size as u64).min(self.end.saturating_sub(at)) as usize;
         let mut block = self.blocks.raw.buffer(size);
-        let n = read_full(self.file, &mut block, at).map_err(Stop::System)?;
+        let n = read_full(self.file, &mut block, at).map_err(ScanError::System)?;
         if n < len {
-            return Err(Stop::Damaged(at));
+            return Err(ScanError::Damaged(at));
         }
         block.truncate(n);
         let block = block.freeze();
@@ -126,7 +126,7 @@ impl<'a> Scan<'a> {
     pub(super) fn walk(
         &mut self,
         mut visit: impl FnMut(&BatchHeader, &Frame, &[u8]) -> bool,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), ScanError> {
         while let Some(header) = self.header()? {
             let (mut at, end) = self.frames(&header)?;
             while at < end {
@@ -142,7 +142,7 @@ impl<'a> Scan<'a> {
     }
 
     /// From where to where `frame` finds the frames of the batch at `at`.
-    pub(super) fn frames(&mut self, header: &BatchHeader) -> Result<(u64, u64), Stop> {
+    pub(super) fn frames(&mut self, header: &BatchHeader) -> Result<(u64, u64), ScanError> {
         let from = self.at + BATCH_HEADER as u64;
         if header.records == 0 {
             // A mark, or a table of producers.
@@ -158,7 +158,7 @@ impl<'a> Scan<'a> {
             None => {
                 let packed = &self.bytes(from, body)?[..body];
                 let plain = codec::unpack(header.codec, packed, salt, at, BytesMut::zeroed)
-                    .ok_or(Stop::Damaged(at))?;
+                    .ok_or(ScanError::Damaged(at))?;
                 self.blocks.unpacked.insert(id, from, plain.clone());
                 plain
             }
@@ -178,15 +178,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-pub(super) struct SegmentStart;
-
-impl SegmentStart {
-    pub(super) fn of(segment: &Segment) -> u64 {
-        crate::format::segment::SegmentHeader::size(segment.header.base.len()) as u64
-    }
-}
-
-pub(super) enum Stop {
+pub(super) enum ScanError {
     Damaged(u64),
     System(io::Error),
 }

@@ -5,7 +5,7 @@ use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, StreamPosition};
 use crate::format::segment::SegmentHeader;
 
 /// How far the bytes of a segment are sound, and a batch header that may follow them.
-pub(crate) struct Sound {
+pub(crate) struct VerifiedSegment {
     /// Up to where all batches and frames are whole.
     pub(crate) end: usize,
     /// By partition, the next offset behind them.
@@ -14,7 +14,7 @@ pub(crate) struct Sound {
 }
 
 /// Reads the bytes of a segment, its header included.
-pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, routing: u32) -> Sound {
+pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, routing: u32) -> VerifiedSegment {
     let start = SegmentHeader::size(header.base.len());
     let scanned = scan(bytes, header, start, header.log_number);
     let numbers = scanned.pieces.iter().map(|p| p.first_log_number + u64::from(p.records));
@@ -31,10 +31,10 @@ pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, routing: u32) 
         let place = frame.place;
         ends[place.partition as usize] = ends[place.partition as usize].max(place.offset + 1);
     });
-    Sound { end: scanned.end, ends, next }
+    VerifiedSegment { end: scanned.end, ends, next }
 }
 
-impl Sound {
+impl VerifiedSegment {
     /// The mark of an orderly close behind what is sound.
     pub(crate) fn closing_mark(&self, header: &SegmentHeader) -> [u8; BATCH_HEADER] {
         let mut mark = [0; BATCH_HEADER];

@@ -11,7 +11,7 @@ use crate::format::segment::SegmentHeader;
 
 /// A run of sound frames of one batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece {
+pub(super) struct ScannedBatch {
     pub(super) header: BatchHeader,
     /// Where its header was.
     pub(super) at: usize,
@@ -21,7 +21,7 @@ pub(super) struct Piece {
     pub(super) first_log_number: u64,
 }
 
-impl Piece {
+impl ScannedBatch {
     /// Its packed frames, which were sound when they were scanned.
     pub(super) fn unpack(&self, bytes: &[u8], salt: Salt) -> Bytes {
         let body = &bytes[self.frames_from..self.frames_to];
@@ -38,7 +38,7 @@ impl Piece {
 /// The last segment, read.
 #[derive(Debug, Default)]
 pub(super) struct Scanned {
-    pub(super) pieces: Vec<Piece>,
+    pub(super) pieces: Vec<ScannedBatch>,
     /// Where sound bytes end.
     pub(super) end: usize,
     /// Everything before was durable when something later was written.
@@ -93,7 +93,7 @@ pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expecte
                 body.len() == header.body as usize && producers::decode(body, salt, here).is_some();
             at = if sound { body.len() } else { 0 };
         }
-        scanned.pieces.push(Piece {
+        scanned.pieces.push(ScannedBatch {
             header,
             at: scanned.end,
             frames_from: body_at,
@@ -170,8 +170,8 @@ pub(super) fn used(bytes: &[u8]) -> usize {
 pub(super) fn for_each(
     bytes: &[u8],
     salt: Salt,
-    pieces: &[Piece],
-    mut visit: impl FnMut(&Piece, usize, &Frame, &[u8]),
+    pieces: &[ScannedBatch],
+    mut visit: impl FnMut(&ScannedBatch, usize, &Frame, &[u8]),
 ) {
     for piece in pieces.iter().filter(|piece| piece.records > 0) {
         let packed = piece.header.codec != 0;
@@ -181,8 +181,8 @@ pub(super) fn for_each(
         while at < frames.len()
             && let Some(frame) = Frame::peek(&frames[at..], frames.len() - at)
         {
-            let spot = piece.frames_from + if packed { 0 } else { at };
-            visit(piece, spot, &frame, &frames[at..at + frame.length]);
+            let entry = piece.frames_from + if packed { 0 } else { at };
+            visit(piece, entry, &frame, &frames[at..at + frame.length]);
             at += frame.length;
         }
     }

@@ -1,36 +1,108 @@
-//! What is asked of an open log's reader.
+//! Requests to the reader, and the client that sends them.
 
-use futures::channel::oneshot;
-use procession_core::{Budget, Chunk, Error, ErrorKind, Offset, Position, Want};
+use std::sync::Arc;
 
-use crate::append::appender::Shared;
-use crate::read::Question;
+use procession_core::{
+    Budget, Chunk, Error, ErrorKind, GroupKey, Offset, Partition, Position, Stored, Timestamp, Want,
+};
 
-impl Shared {
+use super::mailbox::{Mailbox, Reply};
+use crate::segment::stream::SegmentStream;
+
+#[derive(Debug)]
+pub(crate) enum ReadRequest {
+    Read(Vec<Want>, Budget, Reply<Vec<Chunk>>),
+    OffsetsAt(Timestamp, Reply<Vec<Offset>>),
+    History(PageRequest, Reply<Page>),
+}
+
+/// The read operations of a log, whether it is open for writing or read-only.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadClient {
+    stream: Arc<SegmentStream>,
+    mailbox: Arc<Mailbox<ReadRequest>>,
+}
+
+impl ReadClient {
+    pub(crate) fn new(stream: Arc<SegmentStream>) -> Self {
+        Self { stream, mailbox: Arc::default() }
+    }
+
+    pub(crate) const fn stream(&self) -> &Arc<SegmentStream> {
+        &self.stream
+    }
+
+    pub(crate) const fn mailbox(&self) -> &Arc<Mailbox<ReadRequest>> {
+        &self.mailbox
+    }
+
     pub(crate) async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
         if wants.is_empty() {
             return Ok(Vec::new());
         }
-        let (answer, answered) = oneshot::channel();
-        self.reading.ask(Question::Read(wants.to_vec(), max, answer));
-        answered.await.unwrap_or_else(|_| Err(self.closed()))
+        self.mailbox
+            .request(|reply| ReadRequest::Read(wants.to_vec(), max, reply), || self.closed())
+            .await
     }
 
     pub(crate) async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
         let offsets = |list: &[u64]| list.iter().copied().map(Offset::new).collect();
         match at {
-            Position::Earliest => Ok(offsets(&self.tail().earliest)),
-            Position::End => Ok(offsets(&self.tail().ends)),
+            Position::Earliest => Ok(offsets(self.stream.watermarks().earliest())),
+            Position::End => Ok(offsets(self.stream.watermarks().ends())),
             Position::Time(time) => {
-                let (answer, answered) = oneshot::channel();
-                self.reading.ask(Question::At(time, answer));
-                answered.await.unwrap_or_else(|_| Err(self.closed()))
+                self.mailbox
+                    .request(|reply| ReadRequest::OffsetsAt(time, reply), || self.closed())
+                    .await
             }
-            _ => Err(Error::new(ErrorKind::Unsupported, "look up a position in a file log")),
+            _ => Err(Error::new(ErrorKind::Unsupported, "look up a position in a file log")
+                .with_hint("this position is not supported; use `Earliest`, `End` or `Time`")),
         }
     }
 
     fn closed(&self) -> Error {
-        Error::new(ErrorKind::Closed, format!("read log \"{}\"", self.info.name))
+        Error::new(ErrorKind::Closed, format!("read log \"{}\"", self.stream.info.name))
     }
 }
+
+/// Where a history ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HistoryEnd {
+    /// At the group's first record: it is whole.
+    First,
+    /// At a part of the log that was trimmed away: there may have been more.
+    Trimmed,
+}
+
+/// Where a history goes on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HistoryCursor {
+    /// At the group's newest record.
+    Newest,
+    At(u64),
+    End(HistoryEnd),
+}
+
+impl HistoryCursor {
+    /// From a record to the one before it.
+    pub(crate) const fn before(previous: Option<Offset>, restarted: bool) -> Self {
+        match previous {
+            Some(offset) => Self::At(offset.get()),
+            None if restarted => Self::End(HistoryEnd::Trimmed),
+            None => Self::End(HistoryEnd::First),
+        }
+    }
+}
+
+/// What the reader is asked for.
+#[derive(Debug)]
+pub(crate) struct PageRequest {
+    pub(crate) partition: Partition,
+    pub(crate) key: GroupKey,
+    pub(crate) cursor: HistoryCursor,
+    pub(crate) page: Budget,
+}
+
+/// What it answers: records, newest first, and where to go on.
+pub(crate) type Page = (Vec<Stored>, HistoryCursor);

@@ -17,12 +17,12 @@ use std::time::Duration;
 use procession_core::{Offset, Partition, Progress};
 
 use crate::retention::report::Pin;
-use crate::segment::folder::Segment;
+use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
 
 /// What was chosen when the log was opened.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Rules {
+pub(crate) struct RetentionRules {
     pub(crate) bytes: Option<u64>,
     pub(crate) age: Option<Duration>,
     /// Whether unfinished records go too.
@@ -30,9 +30,9 @@ pub(crate) struct Rules {
     pub(crate) expire: Option<Duration>,
 }
 
-impl Rules {
+impl RetentionRules {
     /// Whether anything is ever removed or forgotten.
-    pub(crate) const fn are_on(&self) -> bool {
+    pub(crate) const fn is_enabled(&self) -> bool {
         self.bytes.is_some() || self.age.is_some() || self.expire.is_some()
     }
 
@@ -61,7 +61,7 @@ impl Rules {
 
 /// How far a subscription got, in every partition that it has claimed.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct SubscriptionProgress {
     pub(crate) name: Arc<str>,
     /// Its last claim or commit, wall time in ms.
     pub(crate) moved: i64,
@@ -103,7 +103,7 @@ impl Finished {
     }
 }
 
-impl Standing {
+impl SubscriptionProgress {
     /// Its lowest unfinished record in a sealed segment; `next` is the segment behind it.
     pub(crate) fn pin(&self, segment: &Segment, next: &Segment) -> Option<(Partition, Offset)> {
         self.partitions.iter().find_map(|(partition, finished)| {
@@ -114,23 +114,31 @@ impl Standing {
         })
     }
 
-    fn last_sign(&self, rules: &Rules, now: i64) -> i64 {
+    fn last_sign(&self, rules: &RetentionRules, now: i64) -> i64 {
         if self.live && rules.expire.is_some() { now } else { self.moved }
     }
 }
 
 /// Names that are forgotten now.
-pub(crate) fn expired(standings: &[Standing], rules: &Rules, now: i64) -> Vec<Arc<str>> {
+pub(crate) fn expired(
+    subscriptions: &[SubscriptionProgress],
+    rules: &RetentionRules,
+    now: i64,
+) -> Vec<Arc<str>> {
     let Some(after) = rules.forget_after() else { return Vec::new() };
-    let over = |s: &&Standing| now.saturating_sub(s.last_sign(rules, now)) >= after;
-    standings.iter().filter(over).map(|s| Arc::clone(&s.name)).collect()
+    let over = |s: &&SubscriptionProgress| now.saturating_sub(s.last_sign(rules, now)) >= after;
+    subscriptions.iter().filter(over).map(|s| Arc::clone(&s.name)).collect()
 }
 
 /// Names whose life must be noted again.
-pub(crate) fn to_note(standings: &[Standing], rules: &Rules, now: i64) -> Vec<Arc<str>> {
+pub(crate) fn to_note(
+    subscriptions: &[SubscriptionProgress],
+    rules: &RetentionRules,
+    now: i64,
+) -> Vec<Arc<str>> {
     let Some(after) = rules.note_after() else { return Vec::new() };
-    let due = |s: &&Standing| s.live && now.saturating_sub(s.moved) >= after;
-    standings.iter().filter(due).map(|s| Arc::clone(&s.name)).collect()
+    let due = |s: &&SubscriptionProgress| s.live && now.saturating_sub(s.moved) >= after;
+    subscriptions.iter().filter(due).map(|s| Arc::clone(&s.name)).collect()
 }
 
 /// What goes, and who keeps what from going.
@@ -152,8 +160,8 @@ pub(crate) struct Decision {
 /// Decides over all segments, of which the last one is the active one; `now` is the log's time.
 pub(crate) fn decide(
     segments: &[Arc<Segment>],
-    rules: &Rules,
-    standings: &[Standing],
+    rules: &RetentionRules,
+    subscriptions: &[SubscriptionProgress],
     trims: &Trims,
     now: i64,
 ) -> Decision {
@@ -172,7 +180,7 @@ pub(crate) fn decide(
             decision.wake_at(old_at);
             continue;
         }
-        let pinned = !rules.unfinished && decision.pin(standings, segment, next);
+        let pinned = !rules.unfinished && decision.pin(subscriptions, segment, next);
         if !pinned && decision.trims.add(segment.id(), segment.header.previous_end) {
             decision.segments.push(segment.id());
         } else {
@@ -181,19 +189,19 @@ pub(crate) fn decide(
     }
     let first = first_left.or_else(|| segments.last());
     decision.earliest = first.map(|segment| segment.header.base.clone()).unwrap_or_default();
-    for standing in standings {
+    for subscription in subscriptions {
         let removed =
             |pair: &&[Arc<Segment>]| decision.segments.binary_search(&pair[0].id()).is_ok();
         if rules.unfinished
             && let Some((partition, offset)) = segments
                 .windows(2)
                 .filter(removed)
-                .find_map(|pair| standing.pin(&pair[0], &pair[1]))
+                .find_map(|pair| subscription.pin(&pair[0], &pair[1]))
         {
-            decision.overtaken.push((Arc::clone(&standing.name), partition, offset));
+            decision.overtaken.push((Arc::clone(&subscription.name), partition, offset));
         }
-        let after = if standing.live { rules.note_after() } else { rules.forget_after() };
-        decision.wake_at(after.map(|after| standing.moved.saturating_add(after.max(1))));
+        let after = if subscription.live { rules.note_after() } else { rules.forget_after() };
+        decision.wake_at(after.map(|after| subscription.moved.saturating_add(after.max(1))));
     }
     decision
 }
@@ -207,14 +215,19 @@ impl Decision {
     }
 
     /// Notes who has unfinished records in a segment.
-    fn pin(&mut self, standings: &[Standing], segment: &Segment, next: &Segment) -> bool {
+    fn pin(
+        &mut self,
+        subscriptions: &[SubscriptionProgress],
+        segment: &Segment,
+        next: &Segment,
+    ) -> bool {
         let before: u64 = self.pins.iter().map(|pin| pin.bytes).sum();
-        for standing in standings {
-            let Some((partition, offset)) = standing.pin(segment, next) else { continue };
-            match self.pins.iter_mut().find(|pin| pin.subscription == standing.name) {
+        for subscription in subscriptions {
+            let Some((partition, offset)) = subscription.pin(segment, next) else { continue };
+            match self.pins.iter_mut().find(|pin| pin.subscription == subscription.name) {
                 Some(pin) => pin.bytes += segment.size,
                 None => self.pins.push(Pin {
-                    subscription: Arc::clone(&standing.name),
+                    subscription: Arc::clone(&subscription.name),
                     partition,
                     offset,
                     bytes: segment.size,
@@ -235,7 +248,7 @@ mod tests {
 
     use super::*;
     use crate::format::segment::SegmentHeader;
-    use crate::segment::folder::Cached;
+    use crate::segment::file::Cached;
 
     /// Segments of 100 bytes and ten records of one partition, one a second.
     fn segments(count: u64) -> Vec<Arc<Segment>> {
@@ -255,19 +268,24 @@ mod tests {
         (1..=count).map(one).collect()
     }
 
-    fn standing(name: &str, next: u64, done: &[(u64, u64)]) -> Standing {
+    fn subscription(name: &str, next: u64, done: &[(u64, u64)]) -> SubscriptionProgress {
         let mut ranges = Ranges::default();
         done.iter().for_each(|(from, to)| ranges.push(Offset::new(*from), Offset::new(*to)));
         let finished = Finished::of(&Progress::with_done(Offset::new(next), ranges));
-        Standing { name: name.into(), moved: 0, live: false, partitions: vec![(0, finished)] }
+        SubscriptionProgress {
+            name: name.into(),
+            moved: 0,
+            live: false,
+            partitions: vec![(0, finished)],
+        }
     }
 
-    fn bytes(bytes: u64) -> Rules {
-        Rules { bytes: Some(bytes), ..Rules::default() }
+    fn bytes(bytes: u64) -> RetentionRules {
+        RetentionRules { bytes: Some(bytes), ..RetentionRules::default() }
     }
 
-    fn goes(rules: &Rules, standings: &[Standing], now: i64) -> Vec<u64> {
-        decide(&segments(5), rules, standings, &Trims::default(), now).segments
+    fn goes(rules: &RetentionRules, subscriptions: &[SubscriptionProgress], now: i64) -> Vec<u64> {
+        decide(&segments(5), rules, subscriptions, &Trims::default(), now).segments
     }
 
     #[test]
@@ -276,12 +294,13 @@ mod tests {
         assert_eq!(goes(&bytes(0), &[], 0), [1, 2, 3, 4]);
         assert_eq!(goes(&bytes(400), &[], 0), [1]);
         assert_eq!(goes(&bytes(401), &[], 0), [0; 0]);
-        assert_eq!(goes(&Rules::default(), &[], i64::MAX), [0; 0]);
+        assert_eq!(goes(&RetentionRules::default(), &[], i64::MAX), [0; 0]);
     }
 
     #[test]
     fn a_segment_is_old_when_its_newest_record_must_be_and_that_moment_is_known() {
-        let rules = Rules { age: Some(Duration::from_secs(10)), ..Rules::default() };
+        let rules =
+            RetentionRules { age: Some(Duration::from_secs(10)), ..RetentionRules::default() };
         assert_eq!(goes(&rules, &[], 12_999), [1, 2]);
         let decision = decide(&segments(5), &rules, &[], &Trims::default(), 12_999);
         assert_eq!(decision.due, Some(13_000));
@@ -291,7 +310,7 @@ mod tests {
 
     #[test]
     fn what_a_subscription_has_not_finished_stays_and_what_is_finished_behind_it_goes() {
-        let stuck = standing("stuck", 7, &[(8, 31), (32, 50)]);
+        let stuck = subscription("stuck", 7, &[(8, 31), (32, 50)]);
         let decision = decide(&segments(5), &bytes(0), &[stuck], &Trims::default(), 0);
         assert_eq!(decision.segments, [2, 3]);
         assert_eq!(decision.earliest, [0]);
@@ -301,36 +320,37 @@ mod tests {
 
     #[test]
     fn a_range_that_ends_inside_a_segment_leaves_the_rest_of_it_unfinished() {
-        let done = standing("s", 0, &[(1, 19), (25, 40)]);
+        let done = subscription("s", 0, &[(1, 19), (25, 40)]);
         assert_eq!(goes(&bytes(0), &[done], 0), [4]);
     }
 
     #[test]
     fn unfinished_records_go_only_where_that_was_chosen() {
-        let rules = Rules { unfinished: true, ..bytes(250) };
-        assert_eq!(goes(&rules, &[standing("s", 0, &[])], 0), [1, 2]);
+        let rules = RetentionRules { unfinished: true, ..bytes(250) };
+        assert_eq!(goes(&rules, &[subscription("s", 0, &[])], 0), [1, 2]);
     }
 
     #[test]
     fn a_live_subscription_never_expires_and_a_quiet_one_does() {
-        let rules = Rules { expire: Some(Duration::from_secs(8)), ..Rules::default() };
-        let mut standing = standing("s", 0, &[]);
-        let over = |standing: &Standing, now| {
+        let rules =
+            RetentionRules { expire: Some(Duration::from_secs(8)), ..RetentionRules::default() };
+        let mut subscription = subscription("s", 0, &[]);
+        let over = |subscription: &SubscriptionProgress, now| {
             (
-                expired(std::slice::from_ref(standing), &rules, now).len(),
-                to_note(std::slice::from_ref(standing), &rules, now).len(),
+                expired(std::slice::from_ref(subscription), &rules, now).len(),
+                to_note(std::slice::from_ref(subscription), &rules, now).len(),
             )
         };
-        assert_eq!(over(&standing, 8999), (0, 0));
-        assert_eq!(over(&standing, 9000), (1, 0));
-        standing.live = true;
-        assert_eq!(over(&standing, 999), (0, 0));
-        assert_eq!(over(&standing, 90_000), (0, 1));
+        assert_eq!(over(&subscription, 8999), (0, 0));
+        assert_eq!(over(&subscription, 9000), (1, 0));
+        subscription.live = true;
+        assert_eq!(over(&subscription, 999), (0, 0));
+        assert_eq!(over(&subscription, 90_000), (0, 1));
     }
 
     #[test]
     fn finished_ranges_do_not_count_as_lag() {
-        let Standing { partitions, .. } = standing("s", 5, &[(10, 20), (30, 40)]);
+        let SubscriptionProgress { partitions, .. } = subscription("s", 5, &[(10, 20), (30, 40)]);
         assert_eq!(partitions[0].1.unfinished(35), 35 - 5 - 10 - 5);
     }
 }

@@ -2,120 +2,17 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use crate::disk::{Disk, DiskFile, read_full, write_all, zero_fill};
-use crate::errors::is_full;
-use crate::format::Salt;
+use std::sync::{Arc, Mutex};
+
+use procession_core::{Error, ErrorKind};
+
+use super::file::{Cached, Segment};
+use crate::disk::{Disk, DiskFile, Kind, parent, read_full, write_all, zero_fill};
+use crate::errors::{is_full, system};
 use crate::format::segment::SegmentHeader;
-use crate::segment::index::Spots;
-
-/// One file of the stream.
-#[derive(Debug)]
-pub(crate) struct Segment {
-    pub(crate) header: SegmentHeader,
-    pub(crate) salt: Salt,
-    pub(crate) path: PathBuf,
-    /// Bytes its file takes.
-    pub(crate) size: u64,
-    /// Bytes that may be read: what is durable.
-    end: AtomicU64,
-    /// Set before its file is unlinked or used again.
-    removed: AtomicBool,
-    /// Loaded at need, and unloaded again.
-    cached: Mutex<Cached>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Cached {
-    pub(crate) spots: Option<Spots>,
-    pub(crate) file: Option<Arc<dyn DiskFile>>,
-    /// Whether the spots can be read again.
-    pub(crate) indexed: bool,
-}
-
-impl Segment {
-    pub(crate) fn new(
-        header: SegmentHeader,
-        path: PathBuf,
-        end: u64,
-        size: u64,
-        cached: Cached,
-    ) -> Self {
-        let (salt, cached) = (header.salt(), Mutex::new(cached));
-        let (end, removed) = (AtomicU64::new(end), AtomicBool::new(false));
-        Self { header, salt, path, size, end, removed, cached }
-    }
-
-    pub(crate) fn id(&self) -> u64 {
-        self.header.id
-    }
-
-    pub(crate) fn end(&self) -> u64 {
-        self.end.load(Ordering::Acquire)
-    }
-
-    /// More of it can be read.
-    pub(crate) fn publish(&self, end: u64) {
-        self.end.store(end, Ordering::Release);
-    }
-
-    pub(crate) fn cached(&self) -> MutexGuard<'_, Cached> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// What can be had again is dropped.
-    pub(crate) fn cool(&self) {
-        let mut cached = self.cached();
-        cached.file = None;
-        if cached.indexed {
-            cached.spots = None;
-        }
-    }
-
-    /// Whether retention has removed it: what its file holds now means nothing.
-    pub(crate) fn is_removed(&self) -> bool {
-        self.removed.load(Ordering::SeqCst)
-    }
-
-    fn remove(&self) {
-        self.removed.store(true, Ordering::SeqCst);
-    }
-}
-
-/// The stream, oldest segment first.
-#[derive(Debug, Default)]
-pub(crate) struct Segments(RwLock<Arc<Vec<Arc<Segment>>>>);
-
-impl Segments {
-    pub(crate) fn all(&self) -> Arc<Vec<Arc<Segment>>> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Another list: what was removed, and what came instead.
-    pub(crate) fn replace(&self, segments: Vec<Arc<Segment>>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(segments);
-    }
-
-    pub(crate) fn push(&self, segment: Arc<Segment>) {
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        Arc::make_mut(&mut all).push(segment);
-    }
-
-    /// Takes these out of the stream.
-    pub(crate) fn remove(&self, ids: &[u64]) -> Vec<Arc<Segment>> {
-        let goes = |segment: &&Arc<Segment>| ids.binary_search(&segment.id()).is_ok();
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let removed: Vec<_> = all.iter().filter(goes).cloned().collect();
-        let left: Vec<_> = all.iter().filter(|segment| !goes(segment)).cloned().collect();
-        *all = Arc::new(left);
-        drop(all);
-        // Whoever has the older list finds this before it finds the file changed.
-        removed.iter().for_each(|segment| segment.remove());
-        removed
-    }
-}
+use crate::segment::index::SparseIndex;
+use crate::sync::IgnorePoison;
 
 /// The folder of a log, and the one spare file in it.
 #[derive(Debug)]
@@ -169,13 +66,13 @@ impl Folder {
     /// Makes the spare segment if there is none: full of written zeros, so that rolling and
     /// reopening need no free space.
     pub(crate) fn ensure_spare(&self) -> io::Result<()> {
-        let _guard = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.spare.lock().ignore_poison();
         self.make_spare()
     }
 
     /// At open: a spare that an earlier attempt has begun to fill is wiped, in place.
     pub(crate) fn wipe_spare(&self) -> io::Result<()> {
-        let _guard = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.spare.lock().ignore_poison();
         let Some(file) = self.open_spare()? else { return Ok(()) };
         let mut head = vec![0; HEAD as usize];
         read_full(&*file, &mut head, 0)?;
@@ -189,7 +86,7 @@ impl Folder {
     /// Nothing refers to the file any more, and that it was removed is durable: a crash at any
     /// point leaves a file that the next open releases, or a spare that it finishes.
     pub(crate) fn release(&self, path: &Path, size: u64) -> io::Result<()> {
-        let _guard = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.spare.lock().ignore_poison();
         if size < self.segment_bytes || self.open_spare()?.is_some() {
             return self.unlink(path);
         }
@@ -252,7 +149,7 @@ impl Folder {
         batches: &[u8],
         partitions: usize,
     ) -> io::Result<(Arc<Segment>, Arc<dyn DiskFile>)> {
-        let _guard = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.spare.lock().ignore_poison();
         self.make_spare()?;
         let file = self.disk.open(&self.at(SPARE), false)?;
         let encoded = header.encode();
@@ -274,8 +171,8 @@ impl Folder {
         // From here on the segment may exist: not even a full disk is harmless any more.
         self.disk.sync_dir(&self.path).map_err(io::Error::other)?;
         let (end, size) = ((encoded.len() + batches.len()) as u64, file.size()?);
-        let (spots, open) = (Some(Spots::new(partitions)), Some(Arc::clone(&file)));
-        let cached = Cached { spots, file: open, indexed: false };
+        let (sparse_index, open) = (Some(SparseIndex::new(partitions)), Some(Arc::clone(&file)));
+        let cached = Cached { sparse_index, file: open, indexed: false };
         Ok((Arc::new(Segment::new(header, path, end, size, cached)), file))
     }
 
@@ -289,6 +186,22 @@ impl Folder {
         self.disk.rename(&unfinished, path)?;
         self.disk.sync_dir(&self.path)
     }
+}
+
+/// Creates a folder durably. Its parent must exist.
+pub(crate) fn create_folder(
+    disk: &dyn Disk,
+    path: &Path,
+    operation: &'static str,
+) -> Result<(), Error> {
+    let (parent, fail) = (parent(path), |e| system(operation, path, e));
+    if disk.kind(&parent).map_err(fail)? != Kind::Folder {
+        return Err(Error::new(ErrorKind::NotFound, operation).at_path(path).with_hint(format!(
+            "the folder \"{}\" does not exist; create it, or correct the path",
+            parent.display()
+        )));
+    }
+    disk.create_dir(path).and_then(|()| disk.sync_dir(&parent)).map_err(fail)
 }
 
 /// Whether a file system, an operating system or a tool puts this entry into otherwise empty folders.

@@ -8,55 +8,15 @@
 //! A [`Summary`] in front of the index files answers for keys that are in none of them.
 
 use std::collections::BTreeSet;
-use std::fmt;
-use std::hash::Hasher;
+
 use std::io;
 use std::sync::Arc;
 
 use hashbrown::HashTable;
-use siphasher::sip::SipHasher13;
 
-use crate::format::frame::{NO_PREVIOUS, Place};
+use super::lookup::{GroupLast, Lookup};
+use crate::format::frame::{NO_PREVIOUS, RecordPosition};
 use crate::segment::summary::{Summary, Update};
-
-/// Where groups of sealed segments are found.
-pub(crate) trait Lookup: Send + Sync + fmt::Debug {
-    /// The last sequence and offset of a group in one segment.
-    fn find(&self, hash: u64, partition: u32, key: &[u8]) -> io::Result<Option<(u64, u64)>>;
-
-    /// How many groups the segment has.
-    fn count(&self) -> u64;
-
-    /// Visits the hash of every group.
-    fn for_each_hash(&self, visit: &mut dyn FnMut(u64)) -> io::Result<()>;
-}
-
-/// What a sealed segment keeps of a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GroupLast {
-    pub(crate) hash: u64,
-    pub(crate) partition: u32,
-    pub(crate) key: Box<[u8]>,
-    pub(crate) sequence: u64,
-    pub(crate) offset: u64,
-}
-
-/// The hash of groups: keyed by the log's random UUID, so keys cannot be chosen to collide, and
-/// the same in every process, so it can be stored.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct GroupHash(u64, u64);
-
-impl GroupHash {
-    pub(crate) const fn of(log: u128) -> Self {
-        Self(log as u64, (log >> 64) as u64)
-    }
-
-    pub(crate) fn hash(self, partition: u32, key: &[u8]) -> u64 {
-        let mut hasher = SipHasher13::new_with_keys(self.0 ^ u64::from(partition), self.1);
-        hasher.write(key);
-        hasher.finish()
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct Groups {
@@ -135,7 +95,7 @@ impl Groups {
         key: &[u8],
         offset: u64,
         log_number: u64,
-    ) -> io::Result<Place> {
+    ) -> io::Result<RecordPosition> {
         let at = match self.at(hash, partition, key) {
             Some(at) => at,
             None => {
@@ -159,11 +119,11 @@ impl Groups {
             slot.segment = current;
             self.touched.push(at as u32);
         }
-        Ok(Place { partition, offset, sequence, previous, restarted })
+        Ok(RecordPosition { partition, offset, sequence, previous, restarted })
     }
 
     /// Takes back the group's last record, which had this place.
-    pub(crate) fn undo(&mut self, hash: u64, key: &[u8], place: Place) {
+    pub(crate) fn undo(&mut self, hash: u64, key: &[u8], place: RecordPosition) {
         if let Some(at) = self.at(hash, place.partition, key) {
             let slot = &mut self.slots[at];
             slot.offset = place.previous;
@@ -173,7 +133,7 @@ impl Groups {
     }
 
     /// A record found by recovery.
-    pub(crate) fn recovered(&mut self, hash: u64, key: &[u8], place: Place) {
+    pub(crate) fn recovered(&mut self, hash: u64, key: &[u8], place: RecordPosition) {
         let at = match self.at(hash, place.partition, key) {
             Some(at) => at,
             None => self.insert(hash, place.partition, key, NOTHING, NO_PREVIOUS),
@@ -364,8 +324,9 @@ pub(crate) struct Rolled {
 mod tests {
     use super::*;
     use crate::segment::index::GroupsList;
+    use crate::segment::lookup::GroupHash;
 
-    fn next(groups: &mut Groups, key: &str, offset: u64) -> Place {
+    fn next(groups: &mut Groups, key: &str, offset: u64) -> RecordPosition {
         groups
             .next(GroupHash::of(1).hash(0, key.as_bytes()), 0, key.as_bytes(), offset, offset)
             .unwrap()

@@ -19,21 +19,21 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, DiskFile, read_full, write_all};
 use crate::format::{VERSION, array, put, u16_at, u32_at, u64_at};
-use crate::segment::groups::{GroupLast, Lookup};
+use crate::segment::lookup::{GroupLast, Lookup};
 
 const MAGIC: [u8; 8] = *b"PRCNINDX";
 const HEAD: usize = 56;
 const SLOT: usize = 44;
-const SPOT: usize = 20;
+const ENTRY: usize = 20;
 /// A partition gets a spot every so many bytes of the stream.
 const SPACING: u32 = if cfg!(test) { 512 } else { 64 * 1024 };
 
 /// Where reading may begin: sparse, by partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Spots(Vec<Vec<Spot>>);
+pub(crate) struct SparseIndex(Vec<Vec<IndexEntry>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Spot {
+pub(crate) struct IndexEntry {
     pub(crate) offset: u64,
     /// Where the batch header of the frame begins.
     pub(crate) batch: u32,
@@ -41,37 +41,43 @@ pub(crate) struct Spot {
     pub(crate) frame: u32,
 }
 
-impl Spots {
+impl SparseIndex {
     pub(crate) fn new(partitions: usize) -> Self {
         Self(vec![Vec::new(); partitions])
     }
 
     pub(crate) fn size_bytes(&self) -> usize {
-        self.0.iter().map(|spots| size_of_val(spots) + spots.capacity() * size_of::<Spot>()).sum()
+        self.0
+            .iter()
+            .map(|sparse_index| {
+                size_of_val(sparse_index) + sparse_index.capacity() * size_of::<IndexEntry>()
+            })
+            .sum()
     }
 
     /// Remembers a frame if the partition's last spot is far enough behind.
-    pub(crate) fn add(&mut self, partition: u32, spot: Spot) {
-        let spots = &mut self.0[partition as usize];
-        if spots.last().is_none_or(|last| spot.frame >= last.frame.saturating_add(SPACING)) {
-            spots.push(spot);
+    pub(crate) fn add(&mut self, partition: u32, entry: IndexEntry) {
+        let sparse_index = &mut self.0[partition as usize];
+        if sparse_index.last().is_none_or(|last| entry.frame >= last.frame.saturating_add(SPACING))
+        {
+            sparse_index.push(entry);
         }
     }
 
     /// Appends what `newer`, a later state of the same spots, has in addition.
     pub(crate) fn catch_up(&mut self, newer: &Self) {
         self.0.resize_with(newer.0.len(), Vec::new);
-        for (spots, newer) in self.0.iter_mut().zip(&newer.0) {
-            spots.extend_from_slice(newer.get(spots.len()..).unwrap_or_default());
+        for (sparse_index, newer) in self.0.iter_mut().zip(&newer.0) {
+            sparse_index.extend_from_slice(newer.get(sparse_index.len()..).unwrap_or_default());
         }
     }
 
     /// The last spot at or before an offset.
-    pub(crate) fn before(&self, partition: u32, offset: u64) -> Option<Spot> {
-        let spots = self.0.get(partition as usize)?;
-        let at = spots.partition_point(|spot| spot.offset <= offset);
+    pub(crate) fn before(&self, partition: u32, offset: u64) -> Option<IndexEntry> {
+        let sparse_index = self.0.get(partition as usize)?;
+        let at = sparse_index.partition_point(|entry| entry.offset <= offset);
         // Nothing at or before it: the partition's first frame, if it has one.
-        spots.get(at.saturating_sub(1)).copied()
+        sparse_index.get(at.saturating_sub(1)).copied()
     }
 }
 
@@ -120,13 +126,13 @@ pub(crate) fn write(
     log: u128,
     segment: u64,
     end: u64,
-    spots: &Spots,
+    sparse_index: &SparseIndex,
     groups: &mut Vec<GroupLast>,
 ) -> io::Result<()> {
     groups.sort_unstable_by(|a, b| a.hash.cmp(&b.hash).then_with(|| a.key.cmp(&b.key)));
     groups.dedup_by(|a, b| a.hash == b.hash && a.partition == b.partition && a.key == b.key);
     let filter = Filter::of(groups);
-    let spot_count: usize = spots.0.iter().map(Vec::len).sum();
+    let entry_count: usize = sparse_index.0.iter().map(Vec::len).sum();
     let mut out = vec![0; HEAD];
     put(&mut out, 0, &MAGIC);
     put(&mut out, 8, &VERSION.to_le_bytes());
@@ -134,18 +140,18 @@ pub(crate) fn write(
     put(&mut out, 16, &log.to_le_bytes());
     put(&mut out, 32, &segment.to_le_bytes());
     put(&mut out, 40, &(filter.0.len() as u32).to_le_bytes());
-    put(&mut out, 44, &(spot_count as u32).to_le_bytes());
+    put(&mut out, 44, &(entry_count as u32).to_le_bytes());
     put(&mut out, 48, &(groups.len() as u32).to_le_bytes());
     let crc = crc32c::crc32c(&out[..52]);
     put(&mut out, 52, &crc.to_le_bytes());
     section(&mut out, &filter.0);
-    let mut encoded = Vec::with_capacity(spot_count * SPOT);
-    for (partition, spots) in spots.0.iter().enumerate() {
-        for spot in spots {
+    let mut encoded = Vec::with_capacity(entry_count * ENTRY);
+    for (partition, sparse_index) in sparse_index.0.iter().enumerate() {
+        for entry in sparse_index {
             encoded.extend_from_slice(&(partition as u32).to_le_bytes());
-            encoded.extend_from_slice(&spot.batch.to_le_bytes());
-            encoded.extend_from_slice(&spot.frame.to_le_bytes());
-            encoded.extend_from_slice(&spot.offset.to_le_bytes());
+            encoded.extend_from_slice(&entry.batch.to_le_bytes());
+            encoded.extend_from_slice(&entry.frame.to_le_bytes());
+            encoded.extend_from_slice(&entry.offset.to_le_bytes());
         }
     }
     section(&mut out, &encoded);
@@ -220,7 +226,7 @@ pub(crate) fn read(
     segment: u64,
     end: u64,
     partitions: usize,
-) -> io::Result<Option<(Spots, GroupsFile)>> {
+) -> io::Result<Option<(SparseIndex, GroupsFile)>> {
     read_index(disk, path, log, segment, Some(end), partitions)
 }
 
@@ -243,7 +249,7 @@ fn read_index(
     segment: u64,
     end: Option<u64>,
     partitions: usize,
-) -> io::Result<Option<(Spots, GroupsFile)>> {
+) -> io::Result<Option<(SparseIndex, GroupsFile)>> {
     let file = match disk.open(path, false) {
         Ok(file) => file,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -262,23 +268,23 @@ fn read_index(
     if !sound {
         return Ok(None);
     }
-    let (filter_len, spot_count) = (u32_at(&head, 40) as usize, u32_at(&head, 44) as usize);
+    let (filter_len, entry_count) = (u32_at(&head, 40) as usize, u32_at(&head, 44) as usize);
     let spots_at = HEAD + filter_len + 4;
-    let slots_at = (spots_at + spot_count * SPOT + 4) as u64;
+    let slots_at = (spots_at + entry_count * ENTRY + 4) as u64;
     if file.size()? < slots_at {
         return Ok(None);
     }
     let Some(filter) = read_section(&*file, HEAD, filter_len)? else { return Ok(None) };
-    let Some(encoded) = read_section(&*file, spots_at, spot_count * SPOT)? else {
+    let Some(encoded) = read_section(&*file, spots_at, entry_count * ENTRY)? else {
         return Ok(None);
     };
-    let mut spots = Spots::new(partitions);
-    for spot in encoded.chunks_exact(SPOT) {
-        let Some(list) = spots.0.get_mut(u32_at(spot, 0) as usize) else { return Ok(None) };
-        list.push(Spot {
-            batch: u32_at(spot, 4),
-            frame: u32_at(spot, 8),
-            offset: u64_at(spot, 12),
+    let mut sparse_index = SparseIndex::new(partitions);
+    for entry in encoded.chunks_exact(ENTRY) {
+        let Some(list) = sparse_index.0.get_mut(u32_at(entry, 0) as usize) else { return Ok(None) };
+        list.push(IndexEntry {
+            batch: u32_at(entry, 4),
+            frame: u32_at(entry, 8),
+            offset: u64_at(entry, 12),
         });
     }
     let count = u64::from(u32_at(&head, 48));
@@ -292,7 +298,7 @@ fn read_index(
     }
     let filter = Filter(filter);
     Ok(Some((
-        spots,
+        sparse_index,
         GroupsFile { disk: Arc::clone(disk), path: path.into(), filter, count, slots_at },
     )))
 }
@@ -412,7 +418,7 @@ impl Lookup for GroupsFile {
 mod tests {
     use super::*;
     use crate::disk::MemoryDisk;
-    use crate::segment::groups::GroupHash;
+    use crate::segment::lookup::GroupHash;
 
     #[test]
     fn finds_every_group_and_nothing_else() {
@@ -426,7 +432,7 @@ mod tests {
             })
             .collect();
         let path = Path::new("/1.idx");
-        write(&*disk, path, 7, 1, 5000, &Spots::new(3), &mut groups).unwrap();
+        write(&*disk, path, 7, 1, 5000, &SparseIndex::new(3), &mut groups).unwrap();
         let list = GroupsList::new(groups.clone());
         let (_, file) = read(&disk, path, 7, 1, 5000, 3).unwrap().unwrap();
         for group in &groups {
@@ -449,7 +455,7 @@ mod tests {
         let memory = MemoryDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         let path = Path::new("/1.idx");
-        write(&*disk, path, 7, 1, 5000, &Spots::new(3), &mut Vec::new()).unwrap();
+        write(&*disk, path, 7, 1, 5000, &SparseIndex::new(3), &mut Vec::new()).unwrap();
         assert!(read(&disk, path, 8, 1, 5000, 3).unwrap().is_none());
         assert!(read(&disk, path, 7, 2, 5000, 3).unwrap().is_none());
         let good = memory.bytes(path);

@@ -2,14 +2,15 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{Disk, DiskFile};
-use crate::segment::folder::Segment;
-use crate::segment::index::Spots;
+use crate::segment::file::Segment;
+use crate::segment::index::SparseIndex;
+use crate::sync::IgnorePoison;
 
 /// Bytes of reloadable spots that stay in memory, beside those of the two segments used last.
-const SPOT_BYTES_MAX: usize = 4 << 20;
+const INDEX_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
@@ -56,13 +57,13 @@ impl OpenFiles {
     }
 
     /// Unloads the coldest spots. With many partitions they take megabytes per segment.
-    pub(crate) fn limit_spots(&self) {
+    pub(crate) fn limit_indexes(&self) {
         let mut bytes = 0;
         for segment in self.open().iter().rev().skip(2) {
             let mut cached = segment.cached();
             if cached.indexed {
-                bytes += cached.spots.as_ref().map_or(0, Spots::size_bytes);
-                cached.spots.take_if(|_| bytes > SPOT_BYTES_MAX);
+                bytes += cached.sparse_index.as_ref().map_or(0, SparseIndex::size_bytes);
+                cached.sparse_index.take_if(|_| bytes > INDEX_BYTES_MAX);
             }
         }
     }
@@ -74,6 +75,6 @@ impl OpenFiles {
     }
 
     fn open(&self) -> MutexGuard<'_, VecDeque<Arc<Segment>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().ignore_poison()
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, io, vec};
 
-use crate::segment::groups::Lookup;
+use crate::segment::lookup::Lookup;
 
 /// About 1 % false positives at capacity. A full filter is rebuilt for twice the retained groups.
 const BITS_PER_GROUP: u64 = 12;

@@ -36,34 +36,34 @@ fn a_batch_of_nothing_or_of_many_rounds_is_answered_whole() {
     let disk = MemoryDisk::new();
     let log = open(&disk);
     assert!(block_on(log.append(Batch::many([]))).is_empty());
-    let home = Arc::new(Home::default());
+    let returned = Arc::new(ReturnedBytes::default());
     let records = (0..500).map(|i| (Partition::new(i % 3), record("a", &format!("{i:0>400}"))));
     let mut batch = Batch::many(records);
-    batch.permit = Some(home.permit(77));
+    batch.permit = Some(returned.permit(77));
     let outcomes = block_on(log.append(batch));
     assert_eq!(outcomes.len(), 500);
     assert!(outcomes.iter().all(|o| matches!(o, Outcome::Stored(_))));
     let total: usize = (0..3).map(|p| contents(&log, p).len()).sum();
     assert_eq!(total, 500);
     block_on(log.close()).unwrap();
-    assert_eq!(*home.0.lock().unwrap(), 77);
+    assert_eq!(*returned.0.lock().unwrap(), 77);
 }
 
 #[test]
 fn permits_come_back_whatever_becomes_of_the_batch() {
     let disk = MemoryDisk::new();
     let log = open(&disk);
-    let home = Arc::new(Home::default());
+    let returned = Arc::new(ReturnedBytes::default());
     for (partition, size) in [(0, 10), (9, 10), (0, 5000)] {
         let mut batch = Batch::one(Partition::new(partition), Record::new("a", vec![0; size]));
-        batch.permit = Some(home.permit(1));
+        batch.permit = Some(returned.permit(1));
         block_on(log.append(batch));
     }
     let mut last = Batch::one(Partition::new(0), record("a", "b"));
-    last.permit = Some(home.permit(1));
+    last.permit = Some(returned.permit(1));
     drop(log.append(last));
     block_on(log.close()).unwrap();
-    assert_eq!(*home.0.lock().unwrap(), 4);
+    assert_eq!(*returned.0.lock().unwrap(), 4);
 }
 
 #[test]

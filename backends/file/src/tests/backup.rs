@@ -214,7 +214,7 @@ fn a_backup_while_segments_are_removed_is_whole_or_says_so() {
         }
     }
     // Some went by themselves.
-    let trimmed = log.shared().segments.all()[0].id() - 1;
+    let trimmed = log.handles().stream.segments()[0].id() - 1;
     assert!(made > 0 && trimmed > 20, "no evidence: {made} made, {trimmed} trimmed");
 }
 

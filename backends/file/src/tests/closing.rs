@@ -13,9 +13,9 @@ use crate::FileLog;
 use crate::disk::MemoryDisk;
 
 /// Does this with the thread that gives a permit back.
-struct Home<F>(Mutex<Option<F>>);
+struct ReturnedBytes<F>(Mutex<Option<F>>);
 
-impl<F: FnOnce() + Send> Credit for Home<F> {
+impl<F: FnOnce() + Send> Credit for ReturnedBytes<F> {
     fn give_back(&self, _: u64) {
         let does = self.0.lock().unwrap().take().unwrap();
         does();
@@ -25,7 +25,7 @@ impl<F: FnOnce() + Send> Credit for Home<F> {
 /// Appends a record, and does this with the writer's thread once it is written.
 fn append_and_then(log: &FileLog, then: impl FnOnce() + Send + 'static) -> Appending {
     let mut batch = Batch::one(Partition::new(0), record("a", "1"));
-    batch.permit = Some(Permit::new(Arc::new(Home(Mutex::new(Some(then)))), 1));
+    batch.permit = Some(Permit::new(Arc::new(ReturnedBytes(Mutex::new(Some(then)))), 1));
     log.append(batch)
 }
 

@@ -66,7 +66,7 @@ fn compressed_batches_give_back_what_was_appended_in_less_room() {
             assert_eq!(past.end, Some(HistoryEnd::First));
         };
         check(&log);
-        let count = log.shared().segments.all().len();
+        let count = log.handles().stream.segments().len();
         assert!(codecs(&disk, &first_segment()).contains(&u16::from(packed)));
         crash(log, &disk, 11);
         // Recovery rewrites, and reads without being told that there is anything compressed.
@@ -160,7 +160,7 @@ fn a_damaged_compressed_batch_of_an_older_segment_is_an_error_of_the_read() {
     let log = open_packed(&disk, true);
     fill(&log);
     fill(&log);
-    assert!(log.shared().segments.all().len() > 1);
+    assert!(log.handles().stream.segments().len() > 1);
     block_on(log.close()).unwrap();
     let mut image = image(&disk);
     file_of(&mut image, "1.seg")[SegmentHeader::size(3) + BATCH_HEADER + 30] ^= 1;

@@ -88,7 +88,7 @@ fn fill_and_trim(path: &Path) -> (FileLog, u64) {
         let outcomes = block_on(log.append(Batch::one(Partition::new(0), record)));
         assert!(outcomes.iter().all(|o| matches!(o, Outcome::Stored(_))));
     }
-    let stuck = log.shared().segments.all()[1].header.base[0] + 1;
+    let stuck = log.handles().stream.segments()[1].header.base[0] + 1;
     finish(&log, &key, stuck, &[(stuck + 1, 60)]);
     trim(&log);
     (log, stuck)

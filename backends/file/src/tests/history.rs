@@ -37,7 +37,7 @@ fn history_gives_a_group_newest_first_across_segments_and_reopens() {
     let disk = MemoryDisk::new();
     let log = open(&disk);
     fill(&log);
-    assert!(log.shared().segments.all().len() > 3);
+    assert!(log.handles().stream.segments().len() > 3);
     let check = |log: &FileLog| {
         for group in 0..8_u32 {
             for partition in 0..3_u32 {
@@ -110,13 +110,13 @@ fn a_history_that_leads_into_a_trimmed_part_ends_there_and_says_so() {
     let disk = MemoryDisk::new();
     let log = open(&disk);
     fill(&log);
-    let segments = log.shared().segments.all().len() as u64;
+    let segments = log.handles().stream.segments().len() as u64;
     block_on(log.close()).unwrap();
     let whole = image(&disk);
     let retain = |disk: &MemoryDisk| {
         let log = options(disk).retain_bytes((segments - 2) * (64 << 10)).open_blocking().unwrap();
         trim(&log);
-        assert!(earliest(&log, 0) > 0 && log.shared().segments.all().len() > 1);
+        assert!(earliest(&log, 0) > 0 && log.handles().stream.segments().len() > 1);
         log
     };
     let log = retain(&disk_of(&whole));
@@ -134,9 +134,10 @@ fn a_history_that_leads_into_a_trimmed_part_ends_there_and_says_so() {
 
     // Also where one in the middle is gone.
     let log = open(&disk);
-    let segments = log.shared().segments.all();
+    let segments = log.handles().stream.segments();
     let without = segments.iter().enumerate().filter(|(at, _)| *at != 2);
-    log.shared().segments.replace(without.map(|(_, segment)| Arc::clone(segment)).collect());
+    let ends = log.handles().stream.watermarks().ends().to_vec();
+    log.handles().stream.reset(without.map(|(_, segment)| Arc::clone(segment)).collect(), ends);
     let (records, end, _) = all(log.history("case-0").in_partition(Partition::new(0)));
     assert_eq!(end, HistoryEnd::Trimmed);
     let first = &segments[3].header.base;

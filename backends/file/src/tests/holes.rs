@@ -82,7 +82,7 @@ fn an_empty_chunk_leads_over_a_gap_when_another_partition_got_everything() {
     fill(&log, 1, "b", 3);
     trim(&log);
     assert_eq!(segment_files(&disk), [1, 7]);
-    let behind = log.shared().segments.all()[1].header.base[1];
+    let behind = log.handles().stream.segments()[1].header.base[1];
     let want = |partition, from| Want {
         partition: Partition::new(partition),
         from: Offset::new(from),

@@ -77,7 +77,7 @@ fn thousands_of_segments_are_read_with_a_few_open_files() {
     let path = folder.path().join("log");
     let log = options(&path).open_blocking().unwrap();
     let mut records = 0;
-    while log.shared().segments.all().len() < SEGMENTS {
+    while log.handles().stream.segments().len() < SEGMENTS {
         append(&log);
         records += 1;
     }

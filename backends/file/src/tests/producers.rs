@@ -62,7 +62,7 @@ fn a_repeat_gets_its_first_receipt_after_rolls_crashes_and_reopens() {
                 receipt(one(&log, enlisted, n))
             })
             .collect();
-        let segments = log.shared().segments.all().len();
+        let segments = log.handles().stream.segments().len();
         assert!(segments > 4);
         if clean {
             block_on(log.close()).unwrap();
@@ -73,7 +73,7 @@ fn a_repeat_gets_its_first_receipt_after_rolls_crashes_and_reopens() {
         let log = options(&last_only).retain_bytes(0).open_blocking().unwrap();
         // Some may have gone by themselves since the open.
         trim(&log);
-        assert_eq!(log.shared().segments.all().len(), 1);
+        assert_eq!(log.handles().stream.segments().len(), 1);
         if clean {
             block_on(log.close()).unwrap();
         } else {
@@ -134,14 +134,15 @@ fn a_repeat_of_what_is_under_way_shares_its_fate() {
     for full in [false, true] {
         let disk = MemoryDisk::new();
         let mut parts = options(&disk).open_parts().unwrap();
-        let shared = Arc::clone(&parts.shared);
-        let mut enlisting = Box::pin(async { shared.enlist("orders").await });
+        let appender = Arc::clone(&parts.handles.appender);
+        let mut enlisting =
+            Box::pin(async { crate::append::enlist::enlist(&appender, "orders").await });
         assert!((&mut enlisting).now_or_never().is_none(), "not before it is durable");
         parts.writer.step();
         let enlisted = (&mut enlisting).now_or_never().unwrap().unwrap();
         let batch = || numbered(enlisted, 0, &["0".to_owned()]);
-        let mut first = parts.shared.append(batch());
-        let mut again = parts.shared.append(batch());
+        let mut first = parts.handles.appender.append(batch());
+        let mut again = parts.handles.appender.append(batch());
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut again).now_or_never().is_none(), "not before the first is durable");
         assert_eq!((first.base(), again.base()), (Some(0), Some(0)));
@@ -159,7 +160,7 @@ fn a_repeat_of_what_is_under_way_shares_its_fate() {
             }
         }
         // What found no room took no number.
-        let mut later = parts.shared.append(batch());
+        let mut later = parts.handles.appender.append(batch());
         let stored_already = (&mut later).now_or_never();
         assert_eq!(stored_already.is_some(), !full);
         if full {
@@ -167,7 +168,7 @@ fn a_repeat_of_what_is_under_way_shares_its_fate() {
             let outcome = later.now_or_never().unwrap().into_iter().next().unwrap();
             assert_eq!(receipt(outcome).offset, Offset::ZERO);
         }
-        assert_eq!(parts.shared.tail().ends[0], 1);
+        assert_eq!(parts.handles.stream.watermarks().ends()[0], 1);
     }
 }
 
@@ -183,10 +184,10 @@ fn a_batch_that_begins_with_a_repeat_gets_what_is_its_own() {
         block_on(log.close()).unwrap();
         let mut parts = options(&disk).open_parts().unwrap();
         let payloads = ["0", "1"].map(str::to_owned);
-        let first = parts.shared.append(numbered(enlisted, 0, &payloads[..1]));
+        let first = parts.handles.appender.append(numbered(enlisted, 0, &payloads[..1]));
         let other = Batch::one(Partition::new(0), record("other", "not theirs"));
-        let other = parts.shared.append(other);
-        let both = parts.shared.append(numbered(enlisted, 0, &payloads));
+        let other = parts.handles.appender.append(other);
+        let both = parts.handles.appender.append(numbered(enlisted, 0, &payloads));
         if full {
             let (op, path) = (FaultOp::Write, ".seg".to_owned());
             let kind = io::ErrorKind::StorageFull;
@@ -227,7 +228,8 @@ fn everybody_who_waits_for_one_numbered_record_is_woken() {
     let mut parts = options(&disk).open_parts().unwrap();
     let mut waiting: Vec<_> = (0..200)
         .map(|_| {
-            let mut appending = parts.shared.append(numbered(enlisted, 0, &["0".to_owned()]));
+            let mut appending =
+                parts.handles.appender.append(numbered(enlisted, 0, &["0".to_owned()]));
             let woken = Arc::new(Woken::default());
             let waker = Arc::clone(&woken).into();
             assert!(appending.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
@@ -253,10 +255,12 @@ fn no_batch_of_a_round_that_was_handed_back_is_found_behind_the_next_round() {
     let enlisted = enlist(&log, "orders");
     block_on(log.close()).unwrap();
     let mut parts = options(&disk).open_parts().unwrap();
-    let plain =
-        |payload: &str| parts.shared.append(Batch::one(Partition::new(0), record("case", payload)));
+    let plain = |payload: &str| {
+        parts.handles.appender.append(Batch::one(Partition::new(0), record("case", payload)))
+    };
     let numbered = numbered(enlisted, 0, &["numbered".to_owned()]);
-    let sent = [plain("small"), parts.shared.append(numbered), plain(&"large".repeat(600))];
+    let sent =
+        [plain("small"), parts.handles.appender.append(numbered), plain(&"large".repeat(600))];
     let (op, path, kind) = (FaultOp::TornWrite, ".seg".to_owned(), io::ErrorKind::StorageFull);
     disk.fail(Fault { op, path, after: 0, kind, stays: false });
     parts.writer.step();

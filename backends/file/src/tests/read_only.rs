@@ -12,20 +12,21 @@ use futures::executor::block_on;
 use procession_core::*;
 
 use super::support::*;
-use crate::api::options::Parts;
-use crate::append::appender::Shared;
+use crate::api::parts::Parts;
 use crate::disk::{Disk, Fault, FaultOp, MemoryDisk};
 use crate::format::batch::BATCH_HEADER;
-use crate::maintenance::Keeper;
-use crate::progress::Request;
-use crate::read::{Follower, Reader};
+use crate::maintenance::MaintenanceWorker;
+use crate::read::follow::Follower;
+use crate::read::reader::Reader;
+use crate::requests::progress::ProgressRequest;
+use crate::requests::read::ReadClient;
 use crate::segment::folder::Folder;
-use crate::worker::{Pace, Worker};
+use crate::worker::{StepOutcome, Worker};
 use crate::{FileLog, FileReader, HistoryEnd};
 
 /// A reader whose steps the test makes.
 struct Stepped {
-    shared: Arc<Shared>,
+    reads: ReadClient,
     follower: Follower,
     reader: Reader,
     /// What it has given: partition, offset, payload.
@@ -37,16 +38,16 @@ struct Stepped {
 
 impl Stepped {
     fn open(disk: &MemoryDisk) -> Result<Self, Error> {
-        let (shared, follower) = options(disk).read_only().open_parts()?;
-        let reader = Reader::new(Arc::clone(&shared));
-        let next = shared.tail().earliest.clone();
+        let (reads, follower) = options(disk).read_only().open_parts()?;
+        let reader = Reader::new(&reads, None);
+        let next = reads.stream().watermarks().earliest().to_vec();
         let (seen, passed) = (Vec::new(), Vec::new());
-        Ok(Self { shared, follower, reader, seen, next, passed })
+        Ok(Self { reads, follower, reader, seen, next, passed })
     }
 
     /// Reads the earliest record that it knows of, which may be gone by now.
     fn read_only_what_is_left(&mut self) {
-        let from = Offset::new(self.shared.tail().earliest[0]);
+        let from = Offset::new(self.reads.stream().watermarks().earliest()[0]);
         let want = Want { partition: Partition::new(0), from, max: Budget::new(1, u64::MAX) };
         match self.ask(&want) {
             Ok(chunks) => assert!(chunks.iter().all(|chunk| chunk.records[0].offset == from)),
@@ -55,8 +56,8 @@ impl Stepped {
     }
 
     fn ask(&mut self, want: &Want) -> Result<Vec<Chunk>, Error> {
-        let shared = Arc::clone(&self.shared);
-        let mut reading = Box::pin(shared.read(std::slice::from_ref(want), want.max));
+        let reads = self.reads.clone();
+        let mut reading = Box::pin(reads.read(std::slice::from_ref(want), want.max));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         loop {
             match reading.as_mut().poll(&mut context) {
@@ -68,7 +69,7 @@ impl Stepped {
 
     /// Looks, and reads everything that is new to it; what was trimmed before it was read is passed.
     fn read(&mut self) {
-        self.follower.look().unwrap();
+        self.follower.poll().unwrap();
         for partition in 0..3 {
             let mut looks = 0;
             loop {
@@ -76,8 +77,8 @@ impl Stepped {
                 assert!(looks < 1000, "it never ends");
                 let at = partition as usize;
                 let (earliest, end) = {
-                    let tail = self.shared.tail();
-                    (tail.earliest[at], tail.ends[at])
+                    let tail = self.reads.stream().watermarks();
+                    (tail.earliest()[at], tail.ends()[at])
                 };
                 self.next[at] = self.next[at].max(earliest);
                 if self.next[at] >= end {
@@ -89,7 +90,7 @@ impl Stepped {
                 let chunks = match self.ask(&want) {
                     Ok(chunks) => chunks,
                     Err(error) if error.kind() == ErrorKind::Trimmed => {
-                        self.follower.look().unwrap();
+                        self.follower.poll().unwrap();
                         continue;
                     }
                     Err(error) => panic!("{error:?}"),
@@ -115,15 +116,15 @@ fn parts(disk: &MemoryDisk, clock: &Arc<TestClock>) -> Parts {
 /// A writer with its chores and its progress store, whose steps the test makes.
 struct Life {
     parts: Parts,
-    keeper: Keeper,
+    maintenance: MaintenanceWorker,
 }
 
 impl Life {
     fn begin(disk: &MemoryDisk, clock: &Arc<TestClock>) -> Self {
         let options = options(disk).clock(Arc::clone(clock) as _).retain_bytes(128 << 10);
         let parts = options.open_parts().unwrap();
-        let keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
-        Self { parts, keeper }
+        let maintenance = parts.handles.maintenance_worker();
+        Self { parts, maintenance }
     }
 
     /// What a consumer would have committed.
@@ -132,23 +133,28 @@ impl Life {
         done.iter().for_each(|(from, to)| ranges.push(Offset::new(*from), Offset::new(*to)));
         let progress = Progress::with_done(Offset::new(next), ranges).to_bytes();
         let (answer, claimed) = oneshot::channel();
-        self.parts.filing.add(Request::Claim(
+        self.parts.handles.progress.send(ProgressRequest::Claim(
             key.clone(),
             Epoch::FIRST,
             Some(Offset::ZERO),
             answer,
         ));
-        while self.parts.desk.step() == Pace::More {}
+        while self.parts.progress_writer.step() == StepOutcome::More {}
         let Some(Ok(Ok(Some((epoch, _))))) = claimed.now_or_never() else { return };
         let (answer, _) = oneshot::channel();
-        self.parts.filing.add(Request::Commit(vec![(key.clone(), epoch, progress.into())], answer));
-        while self.parts.desk.step() == Pace::More {}
+        self.parts
+            .handles
+            .progress
+            .send(ProgressRequest::Commit(vec![(key.clone(), epoch, progress.into())], answer));
+        while self.parts.progress_writer.step() == StepOutcome::More {}
     }
 
     /// Removes what retention lets go, with the files of the removed used again or not.
     fn trim(&mut self) {
-        self.parts.shared.keeping.look_again();
-        while [self.keeper.step(), self.parts.desk.step()].contains(&Pace::More) {}
+        self.parts.handles.maintenance.request_retention();
+        while [self.maintenance.step(), self.parts.progress_writer.step()]
+            .contains(&StepOutcome::More)
+        {}
     }
 }
 
@@ -173,7 +179,7 @@ fn readers_opened_at_any_moment_give_only_what_is_synced_and_stays() {
         let mut log = Life::begin(&disk, &clock);
         let key = Key {
             subscription: "keeps".into(),
-            log: log.parts.shared.info.uuid,
+            log: log.parts.handles.stream.info.uuid,
             partition: Partition::new(0),
         };
         let mut readers: Vec<Stepped> = Vec::new();
@@ -189,10 +195,10 @@ fn readers_opened_at_any_moment_give_only_what_is_synced_and_stays() {
                         let partition = Partition::new((sent % 3) as u32);
                         let mut batch = Batch::one(partition, record);
                         batch.durability = [None, Some(Durability::Flushed)][chance(2) as usize];
-                        drop(log.parts.shared.append(batch));
+                        drop(log.parts.handles.appender.append(batch));
                     }
                 }
-                8..12 => while chance(4) > 0 && log.parts.writer.step() == Pace::More {},
+                8..12 => while chance(4) > 0 && log.parts.writer.step() == StepOutcome::More {},
                 12 => {
                     clock.now.fetch_add(chance(300), Ordering::SeqCst);
                 }
@@ -200,15 +206,16 @@ fn readers_opened_at_any_moment_give_only_what_is_synced_and_stays() {
                     let which = chance(readers.len() as u64) as usize;
                     let reader = &mut readers[which];
                     reader.read();
-                    let (writer, reader) = (log.parts.shared.tail(), reader.shared.tail());
-                    for (synced, given) in writer.ends.iter().zip(&reader.ends) {
+                    let (writer, reader) =
+                        (log.parts.handles.stream.watermarks(), reader.reads.stream().watermarks());
+                    for (synced, given) in writer.ends().iter().zip(reader.ends()) {
                         assert!(given <= synced, "seed {seed}: more than the writer has synced");
                     }
                 }
                 17 if readers.len() < 4 => readers.push(Stepped::open(&disk).unwrap()),
                 18 if chance(4) == 0 => {
                     // What a subscription has not finished stays: the oldest, or one in the middle.
-                    let end = log.parts.shared.tail().ends[0];
+                    let end = log.parts.handles.stream.watermarks().ends()[0];
                     let next = end.saturating_sub(chance(60));
                     let done = [(next + 1, next + 2 + chance(60))];
                     log.finish(&key, next, if done[0].1 < end { &done } else { &[] });
@@ -224,19 +231,19 @@ fn readers_opened_at_any_moment_give_only_what_is_synced_and_stays() {
                             let (op, kind) = (FaultOp::Sync, io::ErrorKind::Other);
                             let path = ".seg".to_owned();
                             disk.fail(Fault { op, path, after: 0, kind, stays: false });
-                            while log.parts.writer.step() == Pace::More {}
+                            while log.parts.writer.step() == StepOutcome::More {}
                         }
                         1 => {
                             let (op, kind) = (FaultOp::TornWrite, io::ErrorKind::StorageFull);
                             let path = ".seg".to_owned();
                             disk.fail(Fault { op, path, after: 0, kind, stays: false });
-                            while log.parts.writer.step() == Pace::More {}
+                            while log.parts.writer.step() == StepOutcome::More {}
                             disk.heal();
                             continue;
                         }
                         2 => {
-                            log.parts.shared.front().state = crate::append::queue::State::Closing;
-                            while log.parts.writer.step() == Pace::More {}
+                            log.parts.handles.appender.close();
+                            while log.parts.writer.step() == StepOutcome::More {}
                         }
                         _ => {}
                     }
@@ -249,7 +256,7 @@ fn readers_opened_at_any_moment_give_only_what_is_synced_and_stays() {
             }
         }
         disk.heal();
-        while log.parts.writer.step() == Pace::More {}
+        while log.parts.writer.step() == StepOutcome::More {}
         drop(log);
         let log = open(&disk);
         for mut reader in readers.into_iter().chain([Stepped::open(&disk).unwrap()]) {
@@ -399,12 +406,12 @@ fn the_last_record_is_proven_while_the_log_is_quiet_however_full_its_segment_is(
         let send = |log: &mut Parts, bytes: usize| {
             let record =
                 Record::from_parts(None, Some(vec![7; bytes].into()), Headers::EMPTY, None);
-            drop(log.shared.append(Batch::one(Partition::new(0), record)));
-            while log.writer.step() == Pace::More {}
+            drop(log.handles.appender.append(Batch::one(Partition::new(0), record)));
+            while log.writer.step() == StepOutcome::More {}
         };
         let overhead = BATCH_HEADER + crate::format::frame::FRAME_HEADER;
         let room = |log: &Parts| {
-            let plan = log.shared.front().plan;
+            let plan = log.handles.appender.with_queue(|queue| queue.position());
             (64 << 10) - plan.byte as usize - 2 * overhead
         };
         while room(&log) > 8000 {
@@ -415,14 +422,18 @@ fn the_last_record_is_proven_while_the_log_is_quiet_however_full_its_segment_is(
         // Behind it there is room for the mark of an orderly close, and `left` bytes more.
         let last = room(&log) + overhead - BATCH_HEADER - left;
         send(&mut log, last);
-        assert_eq!(log.shared.segments.all().len(), 1, "{left} bytes left");
+        assert_eq!(log.handles.stream.segments().len(), 1, "{left} bytes left");
         clock.now.fetch_add(200, Ordering::SeqCst);
-        while log.writer.step() == Pace::More {}
+        while log.writer.step() == StepOutcome::More {}
         let mut reader = Stepped::open(&disk).unwrap();
         reader.read();
-        assert_eq!(reader.seen.len() as u64, log.shared.tail().ends[0], "{left} bytes left");
-        log.shared.front().state = crate::append::queue::State::Closing;
-        while log.writer.step() == Pace::More {}
+        assert_eq!(
+            reader.seen.len() as u64,
+            log.handles.stream.watermarks().ends()[0],
+            "{left} bytes left"
+        );
+        log.handles.appender.close();
+        while log.writer.step() == StepOutcome::More {}
         drop(log);
         let log = open(&disk);
         assert!(log.recovery().clean, "{left} bytes left");
@@ -494,7 +505,7 @@ fn a_reader_passes_gaps_and_takes_no_lost_segment_for_one() {
         assert!(error.path().unwrap().ends_with(format!("{lost:020}.seg")), "{error}");
         assert!(error.to_string().contains("not removed by retention"), "{error}");
     };
-    says(&reader.follower.look().unwrap_err());
+    says(&reader.follower.poll().unwrap_err());
     says(&Stepped::open(&disk).map(drop).unwrap_err());
     // Whoever gives it up reads the rest.
     let skip = options(&disk).skip_corruption(true).read_only().open_blocking().unwrap();

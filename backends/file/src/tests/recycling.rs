@@ -14,11 +14,10 @@ use crate::OpenOptions;
 use crate::disk::{Disk, DiskFile, Fault, FaultOp, Kind, MemoryDisk};
 use crate::format::Salt;
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
-use crate::format::frame::{self, Frame, NO_PREVIOUS, Place};
-use crate::maintenance::Keeper;
-use crate::read::{Question, Reader};
+use crate::format::frame::{self, Frame, NO_PREVIOUS, RecordPosition};
+use crate::requests::read::ReadRequest;
 use crate::segment::folder::{Folder, SPARE};
-use crate::worker::{Pace, Worker};
+use crate::worker::{StepOutcome, Worker};
 
 fn keeping(disk: &MemoryDisk, bytes: u64) -> OpenOptions {
     options(disk).retain_bytes(bytes)
@@ -104,13 +103,13 @@ fn cut_while_trimming(oldest_goes: bool, changes: u64, what: &str) -> (bool, usi
     disk.sync_dir(Path::new(FOLDER)).unwrap();
     let options = keeping(&disk, 0).clock(Arc::new(TestClock::default()));
     let mut parts = options.open_parts().unwrap();
-    let mut keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
+    let mut maintenance = parts.handles.maintenance_worker();
     let until = disk.changes() + changes;
     disk.power_off_after(changes);
-    while [keeper.step(), parts.desk.step()].contains(&Pace::More) {}
+    while [maintenance.step(), parts.progress_writer.step()].contains(&StepOutcome::More) {}
     let through = disk.changes() < until;
     disk.crash(changes * 31 + 7);
-    drop((keeper, parts));
+    drop((maintenance, parts));
     let mut before = None;
     for life in 0..2 {
         let log = keeping(&disk, u64::MAX).open_blocking().expect(what);
@@ -121,7 +120,7 @@ fn cut_while_trimming(oldest_goes: bool, changes: u64, what: &str) -> (bool, usi
         assert!(found.contains(&stuck) && found.contains(&(next + 1)), "{what}: {found:?}");
         assert!(found.is_sorted_by(|a, b| a < b), "{what}, life {life}: {found:?}");
         assert_eq!(*found.last().unwrap(), end - 1, "{what}, life {life}");
-        let there = log.shared().segments.all();
+        let there = log.handles().stream.segments();
         let there: Vec<u64> = there.iter().map(|segment| segment.id()).collect();
         assert_eq!(segment_files(&disk), there, "{what}, life {life}");
         let stale = |id| has(&disk, &format!("{id:020}.idx"));
@@ -199,7 +198,7 @@ fn a_file_that_cannot_be_removed_is_an_error_and_goes_at_the_next_open() {
     block_on(log.close()).unwrap();
     disk.heal();
     let log = keeping(&disk, 0).open_blocking().unwrap();
-    let there = log.shared().segments.all();
+    let there = log.handles().stream.segments();
     let there: Vec<u64> = there.iter().map(|segment| segment.id()).collect();
     assert_eq!(segment_files(&disk), there);
 }
@@ -383,18 +382,20 @@ fn a_segment_removed_in_the_middle_of_a_read_is_read_whole_or_said_to_be_trimmed
             let interrupted = Interrupted { disk: disk.clone(), hook: Arc::clone(&hook) };
             let options = keeping(&disk, 0).clock(Arc::new(TestClock::default()));
             let parts = options.disk(Arc::new(interrupted)).open_parts().unwrap();
-            let mut keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
-            let mut reader = Reader::new(Arc::clone(&parts.shared));
-            let mut desk = parts.desk;
-            let trim = move || while [keeper.step(), desk.step()].contains(&Pace::More) {};
+            let mut maintenance = parts.handles.maintenance_worker();
+            let mut reader = parts.handles.reader();
+            let mut progress_writer = parts.progress_writer;
+            let trim = move || {
+                while [maintenance.step(), progress_writer.step()].contains(&StepOutcome::More) {}
+            };
             *hook.lock().unwrap() = Some((after, Box::new(trim) as Hook));
             let (answer, mut answered) = oneshot::channel();
             // The first one that goes, which becomes the spare.
-            let from = parts.shared.segments.all()[usize::from(gap)].header.base[0];
+            let from = parts.handles.stream.segments()[usize::from(gap)].header.base[0];
             let want =
                 Want { partition: Partition::new(0), from: Offset::new(from), max: Budget::MAX };
-            parts.shared.reading.ask(Question::Read(vec![want], Budget::MAX, answer));
-            assert_eq!(reader.step(), Pace::More);
+            parts.handles.reads.mailbox().send(ReadRequest::Read(vec![want], Budget::MAX, answer));
+            assert_eq!(reader.step(), StepOutcome::More);
             match answered.try_recv().unwrap().expect("it was answered") {
                 Ok(chunks) => {
                     let found: Vec<u64> =
@@ -460,8 +461,13 @@ fn stale_frames_of_a_file_that_is_used_again_never_decode() {
 /// Wiping comes first; this is what still stands where a disk kept the old bytes all the same.
 #[test]
 fn a_frame_of_another_segment_or_of_an_earlier_life_of_its_file_is_none() {
-    let place =
-        Place { partition: 0, offset: 3, sequence: 1, previous: NO_PREVIOUS, restarted: false };
+    let place = RecordPosition {
+        partition: 0,
+        offset: 3,
+        sequence: 1,
+        previous: NO_PREVIOUS,
+        restarted: false,
+    };
     let (log, now) = (7, Timestamp::from_millis(0));
     let own = Salt::of(log, 1, 1);
     let (mut frame, mut header) = (Vec::new(), [0; BATCH_HEADER]);

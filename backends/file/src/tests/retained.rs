@@ -229,6 +229,6 @@ proptest! {
             }
         }
         model.check(&log);
-        prop_assert!(log.shared().segments.all().len() as u64 <= segments + 3);
+        prop_assert!(log.handles().stream.segments().len() as u64 <= segments + 3);
     }
 }

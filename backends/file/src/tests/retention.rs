@@ -11,8 +11,7 @@ use super::support::*;
 use crate::disk::{Fault, FaultOp, MemoryDisk};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::frame::Frame;
-use crate::maintenance::Keeper;
-use crate::worker::{Pace, Worker};
+use crate::worker::{StepOutcome, Worker};
 use crate::{FileLog, OpenOptions};
 
 const SEGMENT: u64 = 64 << 10;
@@ -54,17 +53,19 @@ fn retention_runs_by_itself_after_a_roll_and_after_progress_moved() {
     let disk = MemoryDisk::new();
     let options = || keeping(&disk, 2).clock(Arc::new(TestClock::default()));
     let mut parts = options().open_parts().unwrap();
-    let mut keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
-    let mut settle = |parts: &mut crate::api::options::Parts| {
-        while [parts.writer.step(), keeper.step(), parts.desk.step()].contains(&Pace::More) {}
+    let mut maintenance = parts.handles.maintenance_worker();
+    let mut settle = |parts: &mut crate::api::parts::Parts| {
+        while [parts.writer.step(), maintenance.step(), parts.progress_writer.step()]
+            .contains(&StepOutcome::More)
+        {}
     };
     settle(&mut parts);
-    let append = |parts: &crate::api::options::Parts| {
+    let append = |parts: &crate::api::parts::Parts| {
         let record = Record::new("a", vec![7; 3800]);
-        drop(parts.shared.append(Batch::one(Partition::new(0), record)));
+        drop(parts.handles.appender.append(Batch::one(Partition::new(0), record)));
     };
-    let roll = |parts: &mut crate::api::options::Parts, settle: &mut dyn FnMut(&mut _), to: u64| {
-        while parts.shared.segments.all().last().unwrap().id() < to {
+    let roll = |parts: &mut crate::api::parts::Parts, settle: &mut dyn FnMut(&mut _), to: u64| {
+        while parts.handles.stream.segments().last().unwrap().id() < to {
             append(parts);
             settle(parts);
         }
@@ -72,21 +73,24 @@ fn retention_runs_by_itself_after_a_roll_and_after_progress_moved() {
     roll(&mut parts, &mut settle, 5);
     assert_eq!(segment_files(&disk), [4, 5], "nobody asked for a trim");
     // A subscription keeps the next ones, until it gets on.
-    let key =
-        Key { subscription: "s".into(), log: parts.shared.info.uuid, partition: Partition::new(0) };
-    let start = parts.shared.tail().earliest[0];
+    let key = Key {
+        subscription: "s".into(),
+        log: parts.handles.stream.info.uuid,
+        partition: Partition::new(0),
+    };
+    let start = parts.handles.stream.watermarks().earliest()[0];
     let claim = request(&parts, |answer| {
         let start = Some(Offset::new(start));
-        crate::progress::Request::Claim(key.clone(), Epoch::FIRST, start, answer)
+        crate::requests::progress::ProgressRequest::Claim(key.clone(), Epoch::FIRST, start, answer)
     });
     settle(&mut parts);
     claim.now_or_panic().unwrap();
     roll(&mut parts, &mut settle, 8);
     assert_eq!(segment_files(&disk), [4, 5, 6, 7, 8]);
-    let progress = Progress::at(Offset::new(parts.shared.tail().ends[0]));
+    let progress = Progress::at(Offset::new(parts.handles.stream.watermarks().ends()[0]));
     let bytes = progress.to_bytes().into();
     let commit = request(&parts, |answer| {
-        crate::progress::Request::Commit(vec![(key, Epoch::FIRST, bytes)], answer)
+        crate::requests::progress::ProgressRequest::Commit(vec![(key, Epoch::FIRST, bytes)], answer)
     });
     settle(&mut parts);
     commit.now_or_panic();
@@ -105,13 +109,13 @@ fn progress_that_moves_right_behind_a_decision_is_not_overlooked() {
     block_on(log.close()).unwrap();
     let clock = Arc::new(TestClock::default());
     let mut parts = keeping(&disk, 0).clock(clock).open_parts().unwrap();
-    let mut keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
-    keeper.step();
+    let mut maintenance = parts.handles.maintenance_worker();
+    maintenance.step();
     let bytes = Progress::at(Offset::new(end)).to_bytes().into();
     let commit = request(&parts, |answer| {
-        crate::progress::Request::Commit(vec![(key, Epoch::FIRST, bytes)], answer)
+        crate::requests::progress::ProgressRequest::Commit(vec![(key, Epoch::FIRST, bytes)], answer)
     });
-    while [parts.desk.step(), keeper.step()].contains(&Pace::More) {}
+    while [parts.progress_writer.step(), maintenance.step()].contains(&StepOutcome::More) {}
     assert!(matches!(commit.now_or_panic()[..], [Committed::Done]));
     assert_eq!(segment_files(&disk), [4]);
 }
@@ -119,11 +123,13 @@ fn progress_that_moves_right_behind_a_decision_is_not_overlooked() {
 type Asked<T> = futures::channel::oneshot::Receiver<Result<T, Error>>;
 
 fn request<T>(
-    parts: &crate::api::options::Parts,
-    of: impl FnOnce(futures::channel::oneshot::Sender<Result<T, Error>>) -> crate::progress::Request,
+    parts: &crate::api::parts::Parts,
+    of: impl FnOnce(
+        futures::channel::oneshot::Sender<Result<T, Error>>,
+    ) -> crate::requests::progress::ProgressRequest,
 ) -> Asked<T> {
     let (answer, answered) = futures::channel::oneshot::channel();
-    parts.filing.add(of(answer));
+    parts.handles.progress.send(of(answer));
     answered
 }
 
@@ -144,33 +150,36 @@ fn a_segment_goes_when_it_is_old_and_one_timed_wait_leads_there() {
     let options =
         options(&disk).retain_for(Duration::from_secs(100)).clock(Arc::clone(&clock) as _);
     let mut parts = options.open_parts().unwrap();
-    let mut keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
+    let mut maintenance = parts.handles.maintenance_worker();
     for second in [0, 50, 70] {
         clock.wall.store(second * 1000, Ordering::SeqCst);
-        let count = parts.shared.segments.all().len();
-        while parts.shared.segments.all().len() == count {
+        let count = parts.handles.stream.segments().len();
+        while parts.handles.stream.segments().len() == count {
             let record = Record::new("a", vec![7; 3800]);
-            drop(parts.shared.append(Batch::one(Partition::new(0), record)));
-            while parts.writer.step() == Pace::More {}
+            drop(parts.handles.appender.append(Batch::one(Partition::new(0), record)));
+            while parts.writer.step() == StepOutcome::More {}
         }
     }
-    let mut settle = |desk: &mut crate::progress::Desk| loop {
-        if ![keeper.step(), desk.step()].contains(&Pace::More) {
-            return keeper.step();
+    let mut settle = |progress_writer: &mut crate::progress::ProgressWriter| loop {
+        if ![maintenance.step(), progress_writer.step()].contains(&StepOutcome::More) {
+            return maintenance.step();
         }
     };
-    let seconds = |n| Pace::Idle(Some(Duration::from_secs(n)));
+    let seconds = |n| StepOutcome::Idle(Some(Duration::from_secs(n)));
     // The first segment ended at 0, when the second began; the second one at 50.
-    assert_eq!(settle(&mut parts.desk), seconds(30));
+    assert_eq!(settle(&mut parts.progress_writer), seconds(30));
     assert_eq!(segment_files(&disk), [1, 2, 3, 4]);
     clock.wall.store(99_999, Ordering::SeqCst);
-    assert_eq!(settle(&mut parts.desk), Pace::Idle(Some(Duration::from_millis(1))));
+    assert_eq!(
+        settle(&mut parts.progress_writer),
+        StepOutcome::Idle(Some(Duration::from_millis(1)))
+    );
     clock.wall.store(100_000, Ordering::SeqCst);
-    assert_eq!(settle(&mut parts.desk), seconds(50));
+    assert_eq!(settle(&mut parts.progress_writer), seconds(50));
     assert_eq!(segment_files(&disk), [2, 3, 4]);
     clock.wall.store(1_000_000, Ordering::SeqCst);
     // The active one stays, and nothing is left to wait for.
-    assert_eq!(settle(&mut parts.desk), Pace::Idle(None));
+    assert_eq!(settle(&mut parts.progress_writer), StepOutcome::Idle(None));
     assert_eq!(segment_files(&disk), [4]);
 }
 
@@ -262,7 +271,7 @@ fn a_start_that_was_trimmed_meanwhile_is_raised_to_what_is_left() {
 
 /// Sequences in the active segment, and whether they restarted.
 fn flags(log: &FileLog, disk: &MemoryDisk) -> Vec<(u64, bool)> {
-    let segments = log.shared().segments.all();
+    let segments = log.handles().stream.segments();
     let active = segments.last().unwrap();
     let (bytes, mut flags, mut at) = (disk.bytes(&active.path), Vec::new(), 0);
     while let Some((found, header)) = BatchHeader::search(&bytes, active.salt, at) {
@@ -317,16 +326,16 @@ fn a_trim_that_the_progress_store_cannot_note_removes_nothing() {
     block_on(log.close()).unwrap();
     let clock = Arc::new(TestClock::default());
     let parts = keeping(&disk, 1).clock(clock).open_parts().unwrap();
-    let mut keeper = Keeper::new(Arc::clone(&parts.shared), Arc::clone(&parts.filing));
-    let mut desk = parts.desk;
+    let mut maintenance = parts.handles.maintenance_worker();
+    let mut progress_writer = parts.progress_writer;
     let (op, kind) = (FaultOp::Sync, std::io::ErrorKind::Other);
     disk.fail(Fault { op, path: "progress".into(), after: 0, kind, stays: false });
     let (asker, mut answered) = futures::channel::oneshot::channel();
-    parts.shared.keeping.trim(asker);
-    while [keeper.step(), desk.step()].contains(&Pace::More) {}
+    parts.handles.maintenance.trim(asker);
+    while [maintenance.step(), progress_writer.step()].contains(&StepOutcome::More) {}
     let error = answered.try_recv().unwrap().unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Poisoned);
-    drop((keeper, desk, parts.writer, parts.shared, parts.lock));
+    drop((maintenance, progress_writer, parts.writer, parts.handles, parts.lock));
     disk.crash(5);
     let log = open(&disk);
     assert_eq!(contents(&log, 0).len(), all.len());

@@ -9,10 +9,10 @@ use futures::executor::block_on;
 use procession_core::*;
 
 use super::support::*;
-use crate::api::options::Parts;
+use crate::api::parts::Parts;
 use crate::disk::{Fault, FaultOp, MemoryDisk};
 use crate::format::batch::BATCH_HEADER;
-use crate::worker::{Pace, Worker};
+use crate::worker::{StepOutcome, Worker};
 
 fn parts(disk: &MemoryDisk, clock: &Arc<TestClock>) -> Parts {
     options(disk).clock(Arc::clone(clock) as _).open_parts().unwrap()
@@ -20,7 +20,7 @@ fn parts(disk: &MemoryDisk, clock: &Arc<TestClock>) -> Parts {
 
 fn append(parts: &Parts, payload: usize) -> Appending {
     let record = Record::new("a", vec![7; payload]);
-    parts.shared.append(Batch::one(Partition::new(0), record))
+    parts.handles.appender.append(Batch::one(Partition::new(0), record))
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn one_step_writes_one_round_for_all_who_came_in() {
     let mut waiting: Vec<_> = (0..50).map(|_| append(&parts, 10)).collect();
     let before = disk.changes();
     assert!(waiting.iter_mut().all(|w| w.now_or_never().is_none()));
-    assert_eq!(parts.writer.step(), Pace::More);
+    assert_eq!(parts.writer.step(), StepOutcome::More);
     assert_eq!(disk.changes() - before, 2, "one write and one sync");
     for appending in &mut waiting {
         assert!(matches!(appending.now_or_never().unwrap().as_slice(), [Outcome::Stored(_)]));
@@ -42,24 +42,24 @@ fn beyond_two_full_rounds_a_batch_waits_with_its_caller_and_dropping_it_means_no
     let disk = MemoryDisk::new();
     let mut parts = parts(&disk, &Arc::default());
     // A round takes four of these; one round is open and one is ready.
-    let home = Arc::new(Home::default());
+    let returned = Arc::new(ReturnedBytes::default());
     let mut waiting: Vec<_> = (0..8).map(|_| append(&parts, 3800)).collect();
     let held: Vec<_> = (0..4)
         .map(|_| {
             let mut batch = Batch::one(Partition::new(0), Record::new("a", vec![7; 3800]));
-            batch.permit = Some(home.permit(1));
-            parts.shared.append(batch)
+            batch.permit = Some(returned.permit(1));
+            parts.handles.appender.append(batch)
         })
         .collect();
     let mut held: Vec<Option<Appending>> = held.into_iter().map(Some).collect();
     held[1] = None;
-    assert_eq!(*home.0.lock().unwrap(), 1, "what was dropped gives its permit back");
-    while parts.writer.step() == Pace::More {}
+    assert_eq!(*returned.0.lock().unwrap(), 1, "what was dropped gives its permit back");
+    while parts.writer.step() == StepOutcome::More {}
     for appending in waiting.iter_mut().chain(held.iter_mut().flatten()) {
         assert!(matches!(appending.now_or_never().unwrap().as_slice(), [Outcome::Stored(_)]));
     }
-    assert_eq!(parts.shared.tail().ends[0], 11);
-    assert_eq!(*home.0.lock().unwrap(), 4);
+    assert_eq!(parts.handles.stream.watermarks().ends()[0], 11);
+    assert_eq!(*returned.0.lock().unwrap(), 4);
 }
 
 /// Goal: on a full disk nothing is stored without what was sent before it, and nobody waits for ever.
@@ -69,14 +69,14 @@ fn beyond_two_full_rounds_a_batch_waits_with_its_caller_and_dropping_it_means_no
 fn a_full_disk_refuses_what_waits_for_room_too() {
     let disk = MemoryDisk::new();
     let mut parts = parts(&disk, &Arc::default());
-    let shared = Arc::clone(&parts.shared);
+    let appender = Arc::clone(&parts.handles.appender);
     // A round takes four of these: two rounds wait, then one is written while four more come in.
     let mut waiting: Vec<_> = (0..14).map(|_| append(&parts, 4000)).collect();
-    let mut enlisting = Box::pin(shared.enlist("orders"));
+    let mut enlisting = Box::pin(crate::append::enlist::enlist(&appender, "orders"));
     assert!((&mut enlisting).now_or_never().is_none());
     let (op, kind) = (FaultOp::Write, std::io::ErrorKind::StorageFull);
     disk.fail(Fault { op, path: ".seg".into(), after: 0, kind, stays: false });
-    while parts.writer.step() == Pace::More {}
+    while parts.writer.step() == StepOutcome::More {}
     for (number, appending) in waiting.iter_mut().enumerate() {
         let outcomes = appending.now_or_never().unwrap();
         assert!(
@@ -85,7 +85,7 @@ fn a_full_disk_refuses_what_waits_for_room_too() {
         );
     }
     assert!((&mut enlisting).now_or_never().is_none(), "it is written now");
-    while parts.writer.step() == Pace::More {}
+    while parts.writer.step() == StepOutcome::More {}
     assert!((&mut enlisting).now_or_never().is_some_and(|enlisted| enlisted.is_ok()));
 }
 
@@ -100,14 +100,14 @@ fn no_record_that_was_handed_back_is_found_in_a_torn_round() {
         let sizes = std::iter::once(PAGE - BATCH_HEADER).chain([PAGE; 15]);
         Batch::many(sizes.map(|bytes| (Partition::new(0), record_of(bytes, letter))))
     };
-    assert_eq!(parts.shared.segments.all()[0].end() as usize % PAGE, 0);
+    assert_eq!(parts.handles.stream.segments()[0].end() as usize % PAGE, 0);
     let (op, kind) = (FaultOp::TornWrite, std::io::ErrorKind::StorageFull);
     disk.fail(Fault { op, path: ".seg".into(), after: 0, kind, stays: false });
-    let refused = parts.shared.append(batch("r"));
+    let refused = parts.handles.appender.append(batch("r"));
     parts.writer.step();
     assert!(refused.now_or_never().unwrap().iter().all(|o| matches!(o, Outcome::Refused(..))));
     disk.die_after(1, 16);
-    let torn = parts.shared.append(batch("t"));
+    let torn = parts.handles.appender.append(batch("t"));
     parts.writer.step();
     assert!(torn.now_or_never().unwrap().iter().all(|o| matches!(o, Outcome::Unknown(_))));
     drop(parts);
@@ -127,9 +127,11 @@ fn a_segment_file_that_cannot_grow_refuses_and_goes_on_when_there_is_room() {
     let mut parts = options(&disk).segment_bytes(128 << 10).clock(clock).open_parts().unwrap();
     disk.space_left(Some(0));
     let mut send = |bytes: usize| {
-        let appending = parts.shared.append(Batch::one(Partition::new(0), record_of(bytes, "x")));
-        while parts.writer.step() == Pace::More {}
-        let left = (64_usize << 10).saturating_sub(parts.shared.segments.all()[0].end() as usize);
+        let appending =
+            parts.handles.appender.append(Batch::one(Partition::new(0), record_of(bytes, "x")));
+        while parts.writer.step() == StepOutcome::More {}
+        let left =
+            (64_usize << 10).saturating_sub(parts.handles.stream.segments()[0].end() as usize);
         (left, appending.now_or_never().unwrap().into_iter().next().unwrap())
     };
     let mut left = send(1000).0;
@@ -153,13 +155,13 @@ fn an_idle_log_proves_its_last_round_once_and_then_sleeps() {
     let clock = Arc::new(TestClock::default());
     let mut parts = parts(&disk, &clock);
     let appending = append(&parts, 10);
-    assert_eq!(parts.writer.step(), Pace::More);
+    assert_eq!(parts.writer.step(), StepOutcome::More);
     drop(appending);
-    assert_eq!(parts.writer.step(), Pace::Idle(Some(Duration::from_millis(200))));
+    assert_eq!(parts.writer.step(), StepOutcome::Idle(Some(Duration::from_millis(200))));
     clock.now.store(200, Ordering::SeqCst);
-    assert_eq!(parts.writer.step(), Pace::More);
+    assert_eq!(parts.writer.step(), StepOutcome::More);
     let changes = disk.changes();
-    assert_eq!(parts.writer.step(), Pace::Idle(None));
+    assert_eq!(parts.writer.step(), StepOutcome::Idle(None));
     assert_eq!(disk.changes(), changes);
     // Everything is proven: nothing is left to rewrite.
     drop(parts);
@@ -176,13 +178,13 @@ fn a_lower_level_is_synced_within_the_stated_time() {
     let options = options(&disk).durability(Durability::Flushed).clock(Arc::clone(&clock) as _);
     let mut parts = options.open_parts().unwrap();
     let mut appending = append(&parts, 10);
-    assert_eq!(parts.writer.step(), Pace::More);
+    assert_eq!(parts.writer.step(), StepOutcome::More);
     assert!(appending.now_or_never_mut());
-    assert_eq!(parts.shared.tail().ends[0], 0);
-    assert_eq!(parts.writer.step(), Pace::Idle(Some(Duration::from_millis(50))));
+    assert_eq!(parts.handles.stream.watermarks().ends()[0], 0);
+    assert_eq!(parts.writer.step(), StepOutcome::Idle(Some(Duration::from_millis(50))));
     clock.now.store(50, Ordering::SeqCst);
-    assert_eq!(parts.writer.step(), Pace::More);
-    assert_eq!(parts.shared.tail().ends[0], 1);
+    assert_eq!(parts.writer.step(), StepOutcome::More);
+    assert_eq!(parts.handles.stream.watermarks().ends()[0], 1);
 }
 
 /// Goal: a segment is found after a power cut before anything in it is answered. Method: nobody but
@@ -202,7 +204,7 @@ fn a_new_segment_is_in_its_folder_before_its_records_are_answered() {
             let mut answered = 0;
             for _ in 0..25 {
                 let mut appending = append(&parts, 3800);
-                while parts.writer.step() == Pace::More {}
+                while parts.writer.step() == StepOutcome::More {}
                 match appending.now_or_never_mut_outcome() {
                     Some(true) => answered += 1,
                     other => assert!(fails && other == Some(false), "seed {seed}: {other:?}"),
@@ -217,13 +219,13 @@ fn a_new_segment_is_in_its_folder_before_its_records_are_answered() {
     }
 }
 
-trait Known {
+trait ProgressEntry {
     fn now_or_never_mut(&mut self) -> bool;
     /// Whether it was stored, if that is known.
     fn now_or_never_mut_outcome(&mut self) -> Option<bool>;
 }
 
-impl Known for Appending {
+impl ProgressEntry for Appending {
     fn now_or_never_mut(&mut self) -> bool {
         self.now_or_never().is_some()
     }

@@ -115,7 +115,7 @@ pub(super) fn key(log: &FileLog, subscription: &str, partition: u32) -> Key {
 
 /// Appends to a partition until the log has begun `segments` more segments; gives the offsets.
 pub(super) fn fill(log: &FileLog, partition: u32, key: &str, segments: usize) -> Vec<u64> {
-    let active = || log.shared().segments.all().last().unwrap().id();
+    let active = || log.handles().stream.segments().last().unwrap().id();
     let until = active() + segments as u64;
     let mut offsets = Vec::new();
     while active() < until {
@@ -157,15 +157,15 @@ pub(super) fn crash(log: FileLog, disk: &MemoryDisk, seed: u64) {
 
 /// Counts the bytes that permits give back.
 #[derive(Debug, Default)]
-pub(super) struct Home(pub(super) Mutex<u64>);
+pub(super) struct ReturnedBytes(pub(super) Mutex<u64>);
 
-impl Credit for Home {
+impl Credit for ReturnedBytes {
     fn give_back(&self, bytes: u64) {
         *self.0.lock().unwrap() += bytes;
     }
 }
 
-impl Home {
+impl ReturnedBytes {
     pub(super) fn permit(self: &Arc<Self>, bytes: u64) -> Permit {
         Permit::new(Arc::clone(self) as Arc<dyn Credit>, bytes)
     }

@@ -2,34 +2,37 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use procession_core::{
     Durability, Error, ErrorKind, LocalMembership, LogInfo, LogUuid, Offset, Router, RoutingEpoch,
     SipRouter,
 };
 
-use crate::append::appender::{Shared, Tail};
-use crate::append::queue::{Front, Limits, Plan};
-use crate::append::writer::Writer;
-use crate::disk::{DiskFile, Kind, parent, read_whole, write_all};
+use super::{OpenOptions, PARTITIONS};
+use crate::api::handles::Handles;
+use crate::api::parts::Parts;
+use crate::append::appender::Appender;
+use crate::append::queue::{AppendQueue, Limits, WritePosition};
+use crate::append::writer::{Writer, WriterConfig};
+use crate::disk::{DiskFile, Kind, read_whole, write_all};
 use crate::errors::{is_full, system};
 use crate::format::batch::BATCH_HEADER;
 use crate::format::frame::FRAME_HEADER;
 use crate::format::meta::{BadMeta, Meta};
 use crate::format::segment::SegmentHeader;
-use crate::maintenance::{Chore, Keeping};
-use crate::progress::{Care, Desk, Filing, NAMES, removed_segments};
-use crate::read::Reading;
-use crate::recovery::Recovery;
+use crate::progress::{NAMES, ProgressWriter, RetentionContext, removed_segments};
+use crate::recovery::inspect::Inspector;
+use crate::recovery::repair::Recovery;
 use crate::recovery::report::{ProgressAhead, RecoveryReport};
+use crate::requests::mailbox::Mailbox;
+use crate::requests::maintenance::{Job, MaintenanceQueue};
+use crate::requests::read::ReadClient;
 use crate::segment::checkpoint::Extent;
-use crate::segment::folder::{Folder, LOCK, META, Segments, UNFINISHED_BACKUP, is_system_entry};
-use crate::segment::groups::GroupHash;
-use crate::segment::open_files::OpenFiles;
-use crate::worker::Bell;
-
-use super::{OpenOptions, PARTITIONS, QUIET};
+use crate::segment::folder::{
+    Folder, LOCK, META, UNFINISHED_BACKUP, create_folder, is_system_entry,
+};
+use crate::segment::stream::SegmentStream;
 
 impl OpenOptions {
     /// Everything but the threads.
@@ -47,20 +50,22 @@ impl OpenOptions {
         let has_progress = NAMES.iter().any(|name| names.iter().any(|n| n == name));
         let partitions = meta.partitions as usize;
         folder.wipe_spare().map_err(|e| system("open the log", &folder.path, e))?;
-        let mut recovery = Recovery {
+        let files = Inspector {
             folder: &folder,
             log: meta.log,
             partitions,
+            skip_corruption: self.skip_corruption,
+        };
+        let mut recovery = Recovery {
+            files,
             routing: meta.routing,
             groups_max: self.groups_max.max(1),
-            skip_corruption: self.skip_corruption,
-            segment_bytes: self.segment_bytes,
             codec: self.compression.codec(),
             now: self.clock.wall().as_millis(),
             trims: removed_segments(&folder, meta.log),
         };
         if ids.is_empty() && has_progress {
-            return Err(recovery.end_missing(recovery.reached()?.max(1)));
+            return Err(files.end_missing(files.reached()?.max(1)));
         }
         self.check_space(&folder, &names)?;
         let recovered = recovery.run(&ids, &mut report)?;
@@ -69,29 +74,29 @@ impl OpenOptions {
         };
         folder.drop_stale_indexes(&names, recovered.segments[0].id()..active.id());
         // After the first segment: a progress store without segments is how loss is noticed.
-        let filing = Arc::new(Filing::default());
+        let progress = Arc::new(Mailbox::default());
         let (begun, skip) = (recovered.log_number > 0, self.skip_corruption);
-        let (keeping, membership) = (Arc::new(Keeping::default()), LocalMembership::new());
-        let care = Care {
+        let (maintenance, membership) = (Arc::new(MaintenanceQueue::new()), LocalMembership::new());
+        let context = RetentionContext {
             log: LogUuid::from_u128(meta.log),
             rules: self.rules,
             clock: Arc::clone(&self.clock),
             membership: membership.clone(),
-            keeping: Arc::clone(&keeping),
+            maintenance: Arc::clone(&maintenance),
             earliest: recovered.segments[0].header.base.clone(),
         };
-        let mut desk = Desk::open(
+        let mut progress_writer = ProgressWriter::open(
             &folder,
             meta.log,
             begun,
             skip,
             self.progress_bytes,
-            Arc::clone(&filing),
-            care,
+            Arc::clone(&progress),
+            context,
         )?;
-        desk.adopt(recovered.trims)?;
+        progress_writer.adopt(recovered.trims)?;
         // Opening the progress store has synced the folder, so the segment's name is durable.
-        let checkpoint = recovery.checkpoint();
+        let checkpoint = files.checkpoint();
         let current = checkpoint.read().is_some_and(|extent| extent.file == active.id());
         if !current || !report.segments_missing.is_empty() {
             checkpoint.write_synced(Extent { file: active.id(), bytes: recovered.byte });
@@ -99,7 +104,9 @@ impl OpenOptions {
         recovery.release_removed(&ids)?;
         // An offset that any progress names was delivered, and is never given again.
         let mut next = recovered.next;
-        for (partition, floor) in desk.floors(meta.log, partitions)?.into_iter().enumerate() {
+        for (partition, floor) in
+            progress_writer.floors(meta.log, partitions)?.into_iter().enumerate()
+        {
             let end = next[partition];
             if floor > end {
                 report.progress_ahead.push(ProgressAhead {
@@ -110,12 +117,8 @@ impl OpenOptions {
                 next[partition] = floor;
             }
         }
-        let segments = Segments::default();
-        let earliest = recovered.segments[0].header.base.clone();
-        for segment in recovered.segments {
-            segments.push(segment);
-        }
-        let plan = Plan { segment: active.id(), salt: active.salt, byte: recovered.byte };
+        let position =
+            WritePosition { segment: active.id(), salt: active.salt, byte: recovered.byte };
         let limits = Limits {
             log: meta.log,
             open_count: recovered.open_count,
@@ -123,62 +126,67 @@ impl OpenOptions {
             segment_bytes: self.segment_bytes,
             segment_header: SegmentHeader::size(partitions) as u64,
         };
-        let front = Front::new(
+        let queue = AppendQueue::new(
             limits,
             next.clone(),
             recovered.log_number,
             recovered.time,
             recovered.groups,
             recovered.producers,
-            plan,
+            position,
         );
-        let tail = Tail { earliest, ends: next, version: 1, wakers: Vec::new(), over: None };
-        let shared = Arc::new(Shared {
-            info: Arc::new(LogInfo {
-                uuid: LogUuid::from_u128(meta.log),
-                name: self.name.unwrap_or_else(|| self.path.display().to_string()),
-                partitions: NonZeroU32::new(meta.partitions).unwrap_or(NonZeroU32::MIN),
-                routing: RoutingEpoch::new(meta.routing),
-                router,
-                delivers: Durability::Synced,
-                sequences: true,
-                rereadable: true,
-                absorbs: true,
-                record_bytes_max: self.record_bytes_max,
-            }),
-            folder,
-            clock: self.clock,
-            log: meta.log,
-            open_count: recovered.open_count,
-            durability: self.durability,
-            codec: self.compression.codec(),
-            sync_lag: self.sync_lag,
-            quiet: QUIET,
-            skip_corruption: self.skip_corruption,
-            read_only: false,
-            hash: GroupHash::of(meta.log),
-            front: Mutex::new(front),
-            bell: Bell::default(),
-            tail: Mutex::new(tail),
-            segments,
-            files: OpenFiles::new(self.open_files_max),
-            keeping,
-            rules: self.rules,
-            reading: Reading::default(),
-        });
-        report.log(&shared.info.name);
-        if shared.rules.are_on() {
-            shared.keeping.look_again();
+        let stream = Arc::new(self.stream(folder, &meta, router, true));
+        stream.reset(recovered.segments, next);
+        report.log(&stream.info.name);
+        if self.rules.is_enabled() {
+            maintenance.request_retention();
         }
-        shared.keeping.add(Chore::Spare);
+        maintenance.add(Job::Spare);
+        let Self { clock, durability, sync_lag, rules, compression, .. } = self;
+        let appender =
+            Arc::new(Appender::new(Arc::clone(&stream), Arc::clone(&clock), durability, queue));
+        let config = WriterConfig {
+            open_count: recovered.open_count,
+            codec: compression.codec(),
+            sync_lag,
+            rules,
+        };
         let writer = Writer::new(
-            Arc::clone(&shared),
+            config,
+            Arc::clone(&appender),
+            Arc::clone(&maintenance),
             active,
             recovered.file,
             recovered.byte,
             recovered.proven,
         );
-        Ok(Parts { shared, filing, membership, report, lock, writer, desk })
+        let reads = ReadClient::new(Arc::clone(&stream));
+        let handles =
+            Handles { stream, appender, reads, progress, maintenance, membership, rules, clock };
+        Ok(Parts { handles, report, lock, writer, progress_writer })
+    }
+
+    /// The stream of the log, without segments yet.
+    pub(super) fn stream(
+        &self,
+        folder: Folder,
+        meta: &Meta,
+        router: Arc<dyn Router>,
+        writable: bool,
+    ) -> SegmentStream {
+        let info = LogInfo {
+            uuid: LogUuid::from_u128(meta.log),
+            name: self.name.clone().unwrap_or_else(|| self.path.display().to_string()),
+            partitions: NonZeroU32::new(meta.partitions).unwrap_or(NonZeroU32::MIN),
+            routing: RoutingEpoch::new(meta.routing),
+            router,
+            delivers: Durability::Synced,
+            sequences: true,
+            rereadable: true,
+            absorbs: writable,
+            record_bytes_max: self.record_bytes_max,
+        };
+        SegmentStream::new(info, folder, self.skip_corruption, self.open_files_max)
     }
 
     pub(super) fn check(&self, partitions: u32) -> Result<(), Error> {
@@ -248,17 +256,7 @@ impl OpenOptions {
                     .error(ErrorKind::Mismatch)
                     .with_hint("it is a file; a log is a folder: choose another path"));
             }
-            Kind::Missing => {
-                let above = parent(&self.path);
-                if self.disk.kind(&above).map_err(fail)? != Kind::Folder {
-                    return Err(self.error(ErrorKind::NotFound).with_hint(format!(
-                        "the folder \"{}\" does not exist; create it, or correct the path",
-                        above.display()
-                    )));
-                }
-                self.disk.create_dir(&self.path).map_err(fail)?;
-                self.disk.sync_dir(&above).map_err(fail)?;
-            }
+            Kind::Missing => create_folder(&*self.disk, &self.path, "open the log")?,
         }
         self.refuse_foreign_folder()?;
         let path = self.path.join(LOCK);
@@ -381,18 +379,6 @@ impl OpenOptions {
         }
         Ok((meta, router))
     }
-}
-
-/// An open log whose workers do not run yet.
-#[derive(Debug)]
-pub(crate) struct Parts {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) filing: Arc<Filing>,
-    pub(crate) membership: LocalMembership,
-    pub(crate) report: RecoveryReport,
-    pub(crate) lock: Arc<dyn DiskFile>,
-    pub(crate) writer: Writer,
-    pub(crate) desk: Desk,
 }
 
 /// From the randomness that `std` gives to every process.

@@ -5,7 +5,7 @@ mod enter;
 mod read_only;
 mod retain;
 mod space;
-mod start;
+
 mod stepped;
 
 use std::fmt;
@@ -13,19 +13,19 @@ use std::future::{Future, IntoFuture};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::thread;
+
 use std::time::Duration;
 
-use futures::channel::oneshot;
-use procession_core::{Durability, Error, ErrorKind, Router};
+use procession_core::{Durability, Error, Router};
 
 use crate::api::log::FileLog;
 use crate::disk::{Clock, Disk, RealClock, RealDisk};
 use crate::progress::FILE_BYTES;
-use crate::retention::policy::Rules;
+use crate::retention::policy::RetentionRules;
+use crate::worker::spawn_blocking;
 
 pub use compression::Compression;
-pub(crate) use enter::Parts;
+
 pub use read_only::ReadOnlyOptions;
 
 /// How to open a [`FileLog`]. Await it, or call [`open_blocking`](Self::open_blocking).
@@ -44,7 +44,7 @@ pub struct OpenOptions {
     groups_max: usize,
     skip_corruption: bool,
     open_files_max: usize,
-    rules: Rules,
+    rules: RetentionRules,
     compression: Compression,
     progress_bytes: usize,
     /// What a new log draws in place of chance.
@@ -55,11 +55,17 @@ pub struct OpenOptions {
 
 /// Partitions of a new log, unless told otherwise.
 const PARTITIONS: u32 = 8;
-/// After this much quiet the last round is proven by a mark.
-const QUIET: Duration = Duration::from_millis(200);
+
+impl FileLog {
+    /// Opens the log in this folder, or creates it there; the folder above must exist. Await the
+    /// options, or call [`open_blocking`](OpenOptions::open_blocking).
+    pub fn open(path: impl AsRef<Path>) -> OpenOptions {
+        OpenOptions::new(path.as_ref())
+    }
+}
 
 impl OpenOptions {
-    pub(crate) fn new(path: &Path) -> Self {
+    fn new(path: &Path) -> Self {
         Self {
             path: path.to_path_buf(),
             name: None,
@@ -73,7 +79,7 @@ impl OpenOptions {
             groups_max: 1_000_000,
             skip_corruption: false,
             open_files_max: 64,
-            rules: Rules::default(),
+            rules: RetentionRules::default(),
             compression: Compression::None,
             progress_bytes: FILE_BYTES,
             entropy: None,
@@ -184,22 +190,21 @@ impl OpenOptions {
     /// Opens the log on this thread, which blocks for the recovery.
     ///
     /// # Errors
-    /// - [`Config`](ErrorKind::Config): an option makes no sense
-    /// - [`NotFound`](ErrorKind::NotFound): the folder above is missing
-    /// - [`Mismatch`](ErrorKind::Mismatch): the path is a file, a folder of something else, or a log
+    /// - [`Config`](procession_core::ErrorKind::Config): an option makes no sense
+    /// - [`NotFound`](procession_core::ErrorKind::NotFound): the folder above is missing
+    /// - [`Mismatch`](procession_core::ErrorKind::Mismatch): the path is a file, a folder of something else, or a log
     ///   with other partitions or another router; or files of another log lie in it
-    /// - [`Locked`](ErrorKind::Locked): somebody has it open; says who
-    /// - [`Denied`](ErrorKind::Denied): no permission, or a read-only file system
-    /// - [`Version`](ErrorKind::Version): a newer version wrote it
-    /// - [`Unsupported`](ErrorKind::Unsupported): it has compressed batches, and this build lacks the
+    /// - [`Locked`](procession_core::ErrorKind::Locked): somebody has it open; says who
+    /// - [`Denied`](procession_core::ErrorKind::Denied): no permission, or a read-only file system
+    /// - [`Version`](procession_core::ErrorKind::Version): a newer version wrote it
+    /// - [`Unsupported`](procession_core::ErrorKind::Unsupported): it has compressed batches, and this build lacks the
     ///   feature for them
-    /// - [`Corrupt`](ErrorKind::Corrupt): bytes that were proven durable do not read back, or a
+    /// - [`Corrupt`](procession_core::ErrorKind::Corrupt): bytes that were proven durable do not read back, or a
     ///   file is missing or truncated
-    /// - [`Full`](ErrorKind::Full): there is no room for the first files, for the segments that the
+    /// - [`Full`](procession_core::ErrorKind::Full): there is no room for the first files, for the segments that the
     ///   retention of a new log needs, or, without a spare segment, to set damaged bytes aside
     pub fn open_blocking(self) -> Result<FileLog, Error> {
-        let opened = self.open_parts()?;
-        opened.start()
+        self.open_parts()?.start()
     }
 }
 
@@ -210,26 +215,7 @@ impl IntoFuture for OpenOptions {
     /// Opens the log on a thread of its own.
     fn into_future(self) -> Self::IntoFuture {
         let path = self.path.clone();
-        Box::pin(on_a_thread("open the log", path, move || self.open_blocking()))
-    }
-}
-
-/// Does blocking work on a thread of its own.
-pub(crate) async fn on_a_thread<T: Send + 'static>(
-    operation: &'static str,
-    path: PathBuf,
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    let (done, outcome) = oneshot::channel();
-    let gone =
-        |hint: String| Error::new(ErrorKind::Unavailable, operation).at_path(path).with_hint(hint);
-    let work = move || drop(done.send(work()));
-    if let Err(e) = thread::Builder::new().name("procession-work".to_owned()).spawn(work) {
-        return Err(gone(format!("no thread could be started ({e})")));
-    }
-    match outcome.await {
-        Ok(result) => result,
-        Err(_) => Err(gone("its thread panicked".to_owned())),
+        Box::pin(spawn_blocking("open the log", path, move || self.open_blocking()))
     }
 }
 

@@ -8,27 +8,27 @@ use procession_core::{
 };
 
 use super::file::Contents;
-use super::store::Staged;
+use super::staged::Staged;
 use crate::disk::Clock;
-use crate::maintenance::Keeping;
-use crate::retention::policy::{self, Decision, Finished, Rules, Standing};
+use crate::requests::maintenance::MaintenanceQueue;
+use crate::retention::policy::{self, Decision, Finished, RetentionRules, SubscriptionProgress};
 use crate::retention::report::{PartitionState, SubscriptionState};
-use crate::segment::folder::Segment;
+use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
 
 /// What decisions need beside the progress itself.
-pub(crate) struct Care {
+pub(crate) struct RetentionContext {
     pub(crate) log: LogUuid,
-    pub(crate) rules: Rules,
+    pub(crate) rules: RetentionRules,
     pub(crate) clock: Arc<dyn Clock>,
     /// Who has joined through `FileLog::subscribe`.
     pub(crate) membership: LocalMembership,
-    pub(crate) keeping: Arc<Keeping>,
+    pub(crate) maintenance: Arc<MaintenanceQueue>,
     /// The lowest offsets that can be read, as far as it was decided.
     pub(crate) earliest: Vec<u64>,
 }
 
-impl Care {
+impl RetentionContext {
     /// A new subscription cannot begin below what is left: what its owner looked up may have been
     /// removed meanwhile.
     pub(super) fn raise(&self, key: &Key, start: Offset, earliest: &[u64]) -> Offset {
@@ -71,8 +71,12 @@ impl Care {
 
     /// How far every subscription of this log got, by name. One whose progress cannot be decoded
     /// counts as one that has finished nothing.
-    pub(super) fn standings(&self, contents: &Contents, staged: &Staged) -> Vec<Standing> {
-        let mut standings: BTreeMap<Arc<str>, Standing> = BTreeMap::new();
+    pub(super) fn subscriptions(
+        &self,
+        contents: &Contents,
+        staged: &Staged,
+    ) -> Vec<SubscriptionProgress> {
+        let mut subscriptions: BTreeMap<Arc<str>, SubscriptionProgress> = BTreeMap::new();
         let new = staged.entries.keys().filter(|key| !contents.entries.contains_key(*key));
         for key in contents.entries.keys().chain(new).filter(|key| key.log == self.log) {
             let known = staged.entries.get(key).or_else(|| contents.entries.get(key));
@@ -80,19 +84,23 @@ impl Care {
                 continue;
             };
             let progress = Progress::from_bytes(bytes).unwrap_or_default();
-            let standing =
-                standings.entry(Arc::clone(&key.subscription)).or_insert_with(|| Standing {
-                    name: Arc::clone(&key.subscription),
-                    moved: i64::MIN,
-                    live: self.membership.members(&key.subscription) > 0,
-                    partitions: Vec::new(),
+            let subscription =
+                subscriptions.entry(Arc::clone(&key.subscription)).or_insert_with(|| {
+                    SubscriptionProgress {
+                        name: Arc::clone(&key.subscription),
+                        moved: i64::MIN,
+                        live: self.membership.members(&key.subscription) > 0,
+                        partitions: Vec::new(),
+                    }
                 });
-            standing.moved = standing.moved.max(known.moved);
-            standing.partitions.push((key.partition.get(), Finished::of(&progress)));
+            subscription.moved = subscription.moved.max(known.moved);
+            subscription.partitions.push((key.partition.get(), Finished::of(&progress)));
         }
-        let mut standings: Vec<_> = standings.into_values().collect();
-        standings.iter_mut().for_each(|s| s.partitions.sort_by_key(|(partition, _)| *partition));
-        standings
+        let mut subscriptions: Vec<_> = subscriptions.into_values().collect();
+        subscriptions
+            .iter_mut()
+            .for_each(|s| s.partitions.sort_by_key(|(partition, _)| *partition));
+        subscriptions
     }
 
     /// Who is forgotten now, and whose life must be noted.
@@ -105,9 +113,9 @@ impl Care {
         if self.rules.expire.is_none() {
             return (Vec::new(), Vec::new());
         }
-        let standings = self.standings(contents, staged);
-        let expired = policy::expired(&standings, &self.rules, now);
-        (expired, policy::to_note(&standings, &self.rules, now))
+        let subscriptions = self.subscriptions(contents, staged);
+        let expired = policy::expired(&subscriptions, &self.rules, now);
+        (expired, policy::to_note(&subscriptions, &self.rules, now))
     }
 
     pub(super) fn decide(
@@ -118,37 +126,39 @@ impl Care {
         trims: &Trims,
         now: i64,
     ) -> Decision {
-        let standings = self.standings(contents, staged);
+        let subscriptions = self.subscriptions(contents, staged);
         // The log's time never falls, even if the clock does.
         let now = segments.last().map_or(now, |active| now.max(active.header.log_time));
-        policy::decide(segments, &self.rules, &standings, trims, now)
+        policy::decide(segments, &self.rules, &subscriptions, trims, now)
     }
 }
 
 /// What people want to know of the subscriptions.
 pub(super) fn describe(
-    standings: &[Standing],
+    subscriptions: &[SubscriptionProgress],
     segments: &[Arc<Segment>],
     ends: &[u64],
 ) -> Vec<SubscriptionState> {
-    let describe = |standing: &Standing| {
-        let pins: Vec<&[Arc<Segment>]> =
-            segments.windows(2).filter(|pair| standing.pin(&pair[0], &pair[1]).is_some()).collect();
+    let describe = |subscription: &SubscriptionProgress| {
+        let pins: Vec<&[Arc<Segment>]> = segments
+            .windows(2)
+            .filter(|pair| subscription.pin(&pair[0], &pair[1]).is_some())
+            .collect();
         let partition = |(partition, finished): &(u32, Finished)| PartitionState {
             partition: Partition::new(*partition),
             next: Offset::new(finished.next),
             unfinished: finished.unfinished(ends.get(*partition as usize).copied().unwrap_or(0)),
         };
         SubscriptionState {
-            name: Arc::clone(&standing.name),
-            partitions: standing.partitions.iter().map(partition).collect(),
+            name: Arc::clone(&subscription.name),
+            partitions: subscription.partitions.iter().map(partition).collect(),
             pinned_bytes: pins.iter().map(|pair| pair[0].size).sum(),
             pins_oldest: pins
                 .first()
                 .is_some_and(|pair| segments.first().is_some_and(|s| s.id() == pair[0].id())),
-            last_moved: Timestamp::from_millis(standing.moved),
-            live: standing.live,
+            last_moved: Timestamp::from_millis(subscription.moved),
+            live: subscription.live,
         }
     };
-    standings.iter().map(describe).collect()
+    subscriptions.iter().map(describe).collect()
 }

@@ -1,19 +1,79 @@
 //! Detects segments that were deleted from the end of the log, or truncated.
 
+use std::sync::Arc;
+
 use procession_core::{Error, ErrorKind};
 
-use super::scan::scan;
-use super::{OPERATION, Recovery};
-use crate::disk::read_whole;
+use super::scan::{scan, used};
+use crate::disk::{DiskFile, read_full, read_whole};
 use crate::errors::system;
 use crate::format::batch::BATCH_HEADER;
-use crate::format::segment::SegmentHeader;
+use crate::format::codec;
+use crate::format::segment::{self, BadSegment, SegmentHeader};
 use crate::progress;
 use crate::segment::checkpoint::Checkpoint;
 use crate::segment::folder::Folder;
 use crate::segment::index;
 
-impl Recovery<'_> {
+pub(super) const OPERATION: &str = "recover the log";
+
+/// Read-only access to the segment files, shared by recovery and the follower.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Inspector<'a> {
+    pub(crate) folder: &'a Folder,
+    pub(crate) log: u128,
+    pub(crate) partitions: usize,
+    pub(crate) skip_corruption: bool,
+}
+
+impl Inspector<'_> {
+    /// The validated header of a segment, and the size of its file.
+    pub(crate) fn header(&self, id: u64) -> Result<(SegmentHeader, u64), Error> {
+        let path = self.folder.segment(id);
+        let file = self.open(id)?;
+        let mut bytes = vec![0; SegmentHeader::size(self.partitions)];
+        read_full(&*file, &mut bytes, 0).map_err(|e| system(OPERATION, &path, e))?;
+        let header = match SegmentHeader::decode(&bytes, self.partitions) {
+            Ok(header) => header,
+            Err(BadSegment::Newer(version)) => {
+                return Err(self.error(ErrorKind::Version).at_path(path).with_hint(format!(
+                    "format version {version}, this build reads {}; upgrade the program",
+                    segment::VERSION
+                )));
+            }
+            Err(BadSegment::Damaged) => {
+                return Err(self.error(ErrorKind::Corrupt).at_path(path).with_hint(
+                    "the header of the segment is damaged or truncated; restore the file from a \
+                     copy, or delete it and open with `skip_corruption(true)` to continue without \
+                     its records",
+                ));
+            }
+        };
+        if header.log != self.log || header.id != id {
+            return Err(self.error(ErrorKind::Mismatch).at_path(path).with_hint(format!(
+                "the file is segment {} of log {:032x}, here belongs segment {id} of log {:032x}; \
+                 put the right file back",
+                header.id, header.log, self.log
+            )));
+        }
+        if let Some(remedy) = codec::missing(header.codecs) {
+            return Err(self.error(ErrorKind::Unsupported).at_path(path).with_hint(format!(
+                "it may have compressed batches that this build cannot read; {remedy}"
+            )));
+        }
+        let size = file.size().map_err(|e| system(OPERATION, &self.folder.segment(id), e))?;
+        Ok((header, size))
+    }
+
+    pub(super) fn open(&self, id: u64) -> Result<Arc<dyn DiskFile>, Error> {
+        let path = self.folder.segment(id);
+        self.folder.disk.open(&path, false).map_err(|e| system(OPERATION, &path, e))
+    }
+
+    pub(super) fn error(&self, kind: ErrorKind) -> Error {
+        Error::new(kind, OPERATION)
+    }
+
     pub(crate) fn checkpoint(&self) -> Checkpoint {
         Checkpoint::of_segments(self.folder, self.log)
     }
@@ -44,7 +104,7 @@ impl Recovery<'_> {
         let (path, end) = (self.folder.index(id), scanned.end as u64);
         index::read(&self.folder.disk, &path, self.log, id, end, self.partitions).ok()??;
         // A recovery shortens the old segment only once the new one exists.
-        let untouched = super::used(&bytes) <= scanned.end;
+        let untouched = used(&bytes) <= scanned.end;
         Some(size == end || (scanned.end > start && untouched && !scanned.closed))
     }
 
@@ -55,7 +115,7 @@ impl Recovery<'_> {
             return Ok(());
         }
         let (header, size) = self.header(id)?;
-        if size >= self.segment_bytes {
+        if size >= self.folder.segment_bytes {
             return Ok(());
         }
         let bytes = read_whole(&*self.open(id)?)

@@ -1,0 +1,95 @@
+//! The public handle of the progress store.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use procession_core::{
+    Commit, Committed, Epoch, Error, ErrorKind, Key, LogInfo, Offset, OffsetStore, Progress,
+};
+
+use super::log::FileLog;
+use crate::requests::mailbox::Reply;
+use crate::requests::progress::ProgressRequest;
+
+/// The progress store in the folder of a [`FileLog`].
+///
+/// It keeps the progress of any subscription, for this log and for others. Cheap to clone; a clone
+/// keeps the log open.
+///
+/// # Durability
+/// Claims, commits and forgetting are synced before they are answered; what comes in while a sync
+/// runs shares the next one.
+///
+/// # Cancel safety
+/// A dropped call may or may not have happened; all of them may be repeated.
+#[derive(Clone)]
+pub struct FileStore {
+    log: FileLog,
+}
+
+impl FileLog {
+    /// The progress store in the same folder.
+    #[must_use]
+    pub fn store(&self) -> FileStore {
+        FileStore { log: self.clone() }
+    }
+}
+
+impl FileStore {
+    /// Sends a request to the progress writer and waits for the reply.
+    pub(super) async fn request<T>(
+        &self,
+        request: impl FnOnce(Reply<T>) -> ProgressRequest,
+    ) -> Result<T, Error> {
+        let closed = || {
+            let operation = format!("use the progress store of \"{}\"", self.log.path().display());
+            Error::new(ErrorKind::Closed, operation)
+        };
+        self.log.handles().progress.request(request, closed).await
+    }
+}
+
+impl fmt::Debug for FileStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FileStore").field("path", &self.log.path()).finish()
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl OffsetStore for FileStore {
+    async fn claim(
+        &self,
+        key: &Key,
+        floor: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        self.request(|reply| ProgressRequest::Claim(key.clone(), floor, start, reply)).await
+    }
+
+    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        if batch.is_empty() {
+            return Ok(Vec::new());
+        }
+        let items = batch
+            .iter()
+            .map(|commit| (commit.key.clone(), commit.epoch, commit.progress.to_bytes().into()))
+            .collect();
+        self.request(|reply| ProgressRequest::Commit(items, reply)).await
+    }
+
+    async fn list(&self) -> Result<Vec<Key>, Error> {
+        self.request(ProgressRequest::List).await
+    }
+
+    async fn list_of(&self, subscription: &str, _: &[Arc<LogInfo>]) -> Result<Vec<Key>, Error> {
+        let mut keys = self.list().await?;
+        keys.retain(|key| *key.subscription == *subscription);
+        Ok(keys)
+    }
+
+    async fn forget(&self, key: &Key) -> Result<(), Error> {
+        self.request(|reply| ProgressRequest::Forget(key.clone(), reply)).await
+    }
+}

@@ -1,0 +1,106 @@
+//! Validates records, and builds the errors for records that an append refuses.
+
+use procession_core::{
+    Durability, Error, ErrorKind, LETTER_HEADER, Partition, PartitionId, Record,
+};
+
+use super::producers::StampCheck;
+use super::queue::PreparedRecord;
+use crate::errors::{no_such_partition, system};
+use crate::format::frame;
+use crate::format::segment::SegmentHeader;
+use crate::segment::stream::SegmentStream;
+
+/// How far a dead letter may exceed `record_bytes_max`. A consumer adds headers with the origin,
+/// the subscription's name and up to 4 KiB of error text.
+const LETTER_HEADROOM: usize = 16 << 10;
+
+pub(super) fn validate(
+    stream: &SegmentStream,
+    partition: Partition,
+    record: &Record,
+    level: Durability,
+) -> Option<Error> {
+    let operation = || format!("append to log \"{}\"", stream.info.name);
+    let (size, max) = (record.size_bytes(), stream.info.record_bytes_max);
+    let error = if partition.get() >= stream.info.partitions.get() {
+        let hint = no_such_partition(stream.info.partitions.get() as usize);
+        Error::new(ErrorKind::NotFound, operation()).with_hint(hint)
+    } else if size > max && !fits_as_letter(stream, record) {
+        let hint = format!(
+            "the record has {size} bytes, the limit is {max}; raise `record_bytes_max` or \
+             keep the body elsewhere"
+        );
+        Error::new(ErrorKind::TooLarge, operation()).with_hint(hint)
+    } else if level > Durability::Synced {
+        let hint =
+            format!("a file log cannot reach the level \"{level}\"; \"synced\" is its highest");
+        Error::new(ErrorKind::Unsupported, operation()).with_hint(hint)
+    } else {
+        return None;
+    };
+    let error = error.in_partition(PartitionId { partition, ..PartitionId::default() });
+    Some(match record.key() {
+        Some(key) => error.in_group(key.clone()),
+        None => error,
+    })
+}
+
+fn fits_as_letter(stream: &SegmentStream, record: &Record) -> bool {
+    // It may get a round of its own, but must fit into a segment after the table of producers.
+    let header = SegmentHeader::size(stream.info.partitions.get() as usize) as u64;
+    let room = stream.folder.segment_bytes.saturating_sub(header) / 4 * 3;
+    record.size_bytes() <= stream.info.record_bytes_max.saturating_add(LETTER_HEADROOM)
+        && frame::length(record) as u64 <= room
+        && record.headers().get(LETTER_HEADER).is_some()
+}
+
+pub(super) fn lookup_failed(stream: &SegmentStream, cause: std::io::Error) -> Error {
+    let operation = format!("look up the last sequence of a group of \"{}\"", stream.info.name);
+    system(operation, &stream.folder.path, cause)
+}
+
+/// Why a numbered record is not stored.
+pub(super) fn bad_stamp(
+    stream: &SegmentStream,
+    check: &StampCheck,
+    prepared: &PreparedRecord,
+) -> Error {
+    let (kind, hint) = match check {
+        StampCheck::Expired => (
+            ErrorKind::Repeated,
+            "its producer stored this number already, too long ago for its receipt to be \
+             remembered; take it as stored"
+                .to_owned(),
+        ),
+        StampCheck::Conflict => (
+            ErrorKind::Mismatch,
+            "its producer stored another record under this number; two programs use one name, \
+             or numbers were given twice"
+                .to_owned(),
+        ),
+        StampCheck::Gap(next) => (
+            ErrorKind::NotYetWritten,
+            format!("the numbers of its producer go on at {next}; send what is missing first"),
+        ),
+        StampCheck::Fenced(epoch) => (
+            ErrorKind::Fenced,
+            format!("a newer producer of this name has enlisted (epoch {epoch}); this one ends"),
+        ),
+        StampCheck::Unknown
+        | StampCheck::Next(_)
+        | StampCheck::Repeat(_)
+        | StampCheck::InFlight(..) => (
+            ErrorKind::NotFound,
+            "the log knows no such producer in this epoch: it was forgotten, or never enlisted"
+                .to_owned(),
+        ),
+    };
+    let id = PartitionId { partition: prepared.partition, ..PartitionId::default() };
+    let error = Error::new(kind, format!("append to log \"{}\"", stream.info.name));
+    let error = error.in_partition(id).with_hint(hint);
+    match prepared.record.key() {
+        Some(key) => error.in_group(key.clone()),
+        None => error,
+    }
+}

@@ -1,0 +1,151 @@
+//! Jobs and retention triggers for the maintenance worker.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use procession_core::Error;
+
+use super::mailbox::{Mailbox, Reply};
+use crate::retention::policy::Decision;
+use crate::retention::report::Trimmed;
+use crate::segment::file::Segment;
+use crate::segment::lookup::GroupLast;
+use crate::segment::summary::Update;
+use crate::worker::Parker;
+
+pub(crate) enum Job {
+    /// Write the index of a sealed segment with these groups.
+    Index(Arc<Segment>, Vec<GroupLast>),
+    /// Start adding indexes to the summary of the groups.
+    Summarise(Update),
+    /// Make a spare segment if there is none.
+    Spare,
+    /// Remove what was decided upon, which is noted durably, and tell these.
+    Free(RetentionResult, Vec<Reply<Trimmed>>),
+}
+
+/// What was decided, and which subscriptions expired.
+pub(crate) type RetentionResult = Result<(Decision, Vec<Arc<str>>), Error>;
+
+#[derive(Debug)]
+pub(crate) struct MaintenanceQueue {
+    /// Stays open until the worker has drained it, because the writer adds jobs while it closes.
+    jobs: Mailbox<Job>,
+    /// Callers of `FileLog::trim`. Closing this mailbox starts the worker's shutdown.
+    trims: Mailbox<Reply<Trimmed>>,
+    retention_requested: AtomicBool,
+    /// Whether a subscription pins segments that retention would otherwise remove.
+    pinned: AtomicBool,
+}
+
+/// The work for one step of the maintenance worker.
+pub(crate) struct Work {
+    pub(crate) job: Option<Job>,
+    /// Set if retention should run: the callers that wait for its result.
+    pub(crate) retention: Option<Vec<Reply<Trimmed>>>,
+    pub(crate) closed: bool,
+}
+
+impl MaintenanceQueue {
+    pub(crate) fn new() -> Self {
+        let jobs = Mailbox::default();
+        let trims = Mailbox::new(Arc::clone(jobs.parker()));
+        Self { jobs, trims, retention_requested: false.into(), pinned: false.into() }
+    }
+
+    /// Queues a job. After the worker has stopped the job is dropped; the next open redoes it.
+    pub(crate) fn add(&self, job: Job) {
+        self.jobs.send(job);
+    }
+
+    /// Requests a retention run. Requests are coalesced.
+    pub(crate) fn request_retention(&self) {
+        self.retention_requested.store(true, Ordering::SeqCst);
+        self.parker().unpark();
+    }
+
+    /// Requests a retention run and its result. After `close` the reply is dropped.
+    pub(crate) fn trim(&self, reply: Reply<Trimmed>) {
+        self.trims.send(reply);
+    }
+
+    /// Called by the progress writer with each retention decision, before any later commit.
+    pub(crate) fn set_pinned(&self, pinned: bool) {
+        self.pinned.store(pinned, Ordering::SeqCst);
+    }
+
+    /// Progress was committed or deleted, which may have unpinned segments.
+    pub(crate) fn progress_moved(&self) {
+        if self.pinned.load(Ordering::SeqCst) {
+            self.request_retention();
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        self.trims.close();
+    }
+
+    pub(crate) const fn parker(&self) -> &Arc<Parker> {
+        self.jobs.parker()
+    }
+
+    /// Takes the next work. `timer_due` triggers retention; `retention_running` defers it.
+    pub(crate) fn next(&self, timer_due: bool, retention_running: bool) -> Work {
+        let (waiting, closed) = self.trims.status();
+        if closed {
+            drop(self.trims.take_all());
+            return Work { job: self.jobs.pop_or_close(), retention: None, closed };
+        }
+        // Read the triggers first: a job that was queued before a trigger must be seen with it.
+        let wanted = timer_due || waiting > 0 || self.retention_requested.load(Ordering::SeqCst);
+        let (job, _) = self.jobs.pop();
+        // Retention runs after the other jobs, so that every sealed segment has its index.
+        let idle = matches!(job, None | Some(Job::Spare));
+        let retention = (wanted && idle && !retention_running).then(|| {
+            self.retention_requested.store(false, Ordering::SeqCst);
+            self.trims.take_all().0.into()
+        });
+        Work { job, retention, closed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::channel::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn retention_waits_for_queued_jobs_and_the_previous_run_and_then_runs_once() {
+        let queue = MaintenanceQueue::new();
+        queue.add(Job::Free(Ok(Default::default()), Vec::new()));
+        queue.request_retention();
+        queue.trim(oneshot::channel().0);
+        assert!(queue.next(false, false).retention.is_none());
+        assert!(queue.next(false, true).retention.is_none());
+        assert_eq!(queue.next(false, false).retention.unwrap().len(), 1);
+        assert!(queue.next(false, false).retention.is_none());
+    }
+
+    #[test]
+    fn progress_triggers_retention_only_while_segments_are_pinned() {
+        let queue = MaintenanceQueue::new();
+        for pinned in [false, true] {
+            queue.set_pinned(pinned);
+            queue.progress_moved();
+            assert_eq!(queue.next(false, false).retention.is_some(), pinned);
+        }
+    }
+
+    #[test]
+    fn after_close_trims_fail_and_jobs_are_accepted_until_the_queue_is_drained() {
+        let (queue, (reply, mut response)) = (MaintenanceQueue::new(), oneshot::channel());
+        queue.trim(reply);
+        queue.close();
+        queue.add(Job::Spare);
+        assert!(queue.next(true, false).job.is_some() && response.try_recv().is_err());
+        assert!(queue.next(true, false).job.is_none());
+        queue.add(Job::Spare);
+        assert!(queue.next(true, false).job.is_none());
+    }
+}

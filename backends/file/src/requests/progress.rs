@@ -1,0 +1,49 @@
+//! Requests to the progress writer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use procession_core::{Committed, Epoch, Error, Key, Offset, Progress};
+
+use super::mailbox::Reply;
+use crate::retention::policy::Decision;
+use crate::retention::report::SubscriptionState;
+use crate::segment::file::Segment;
+use crate::segment::trims::Trims;
+
+pub(crate) enum ProgressRequest {
+    Claim(Key, Epoch, Option<Offset>, Reply<Option<(Epoch, Progress)>>),
+    Commit(Vec<(Key, Epoch, Bytes)>, Reply<Vec<Committed>>),
+    List(Reply<Vec<Key>>),
+    Forget(Key, Reply<()>),
+    /// Decide what may go of these segments, and note it; then call back.
+    Trim(Arc<Vec<Arc<Segment>>>, OnDecision),
+    /// The state of every subscription, with these ends.
+    Subscriptions(Arc<Vec<Arc<Segment>>>, Vec<u64>, Reply<Vec<SubscriptionState>>),
+    /// Forget all progress of a subscription; by force even if it has a live member.
+    Remove {
+        name: Arc<str>,
+        force: bool,
+        reply: Reply<()>,
+    },
+    Image(Reply<(Vec<u8>, Trims)>),
+}
+
+/// Told what was decided, and which subscriptions expired, once that is durable.
+pub(crate) type OnDecision = Box<dyn FnOnce(Result<(Decision, Vec<Arc<str>>), Error>) + Send>;
+
+impl ProgressRequest {
+    pub(crate) fn fail(self, error: &Error) {
+        let error = error.clone();
+        match self {
+            Self::Claim(_, _, _, reply) => drop(reply.send(Err(error))),
+            Self::Commit(_, reply) => drop(reply.send(Err(error))),
+            Self::List(reply) => drop(reply.send(Err(error))),
+            Self::Forget(_, reply) => drop(reply.send(Err(error))),
+            Self::Trim(_, then) => then(Err(error)),
+            Self::Subscriptions(_, _, reply) => drop(reply.send(Err(error))),
+            Self::Remove { reply, .. } => drop(reply.send(Err(error))),
+            Self::Image(reply) => drop(reply.send(Err(error))),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! One segment file: its header, readable length and cached index.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use super::index::SparseIndex;
+use crate::disk::DiskFile;
+use crate::format::Salt;
+use crate::format::segment::SegmentHeader;
+use crate::sync::IgnorePoison;
+
+/// One file of the stream.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) header: SegmentHeader,
+    pub(crate) salt: Salt,
+    pub(crate) path: PathBuf,
+    /// Bytes its file takes.
+    pub(crate) size: u64,
+    /// Bytes that may be read: what is durable.
+    end: AtomicU64,
+    /// Set before its file is unlinked or used again.
+    removed: AtomicBool,
+    /// Loaded at need, and unloaded again.
+    cached: Mutex<Cached>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Cached {
+    pub(crate) sparse_index: Option<SparseIndex>,
+    pub(crate) file: Option<Arc<dyn DiskFile>>,
+    /// Whether the spots can be read again.
+    pub(crate) indexed: bool,
+}
+
+impl Segment {
+    pub(crate) fn new(
+        header: SegmentHeader,
+        path: PathBuf,
+        end: u64,
+        size: u64,
+        cached: Cached,
+    ) -> Self {
+        let (salt, cached) = (header.salt(), Mutex::new(cached));
+        let (end, removed) = (AtomicU64::new(end), AtomicBool::new(false));
+        Self { header, salt, path, size, end, removed, cached }
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.header.id
+    }
+
+    pub(crate) fn end(&self) -> u64 {
+        self.end.load(Ordering::Acquire)
+    }
+
+    /// More of it can be read.
+    pub(crate) fn publish(&self, end: u64) {
+        self.end.store(end, Ordering::Release);
+    }
+
+    pub(crate) fn cached(&self) -> MutexGuard<'_, Cached> {
+        self.cached.lock().ignore_poison()
+    }
+
+    /// What can be had again is dropped.
+    pub(crate) fn cool(&self) {
+        let mut cached = self.cached();
+        cached.file = None;
+        if cached.indexed {
+            cached.sparse_index = None;
+        }
+    }
+
+    /// Whether retention has removed it: what its file holds now means nothing.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::SeqCst)
+    }
+
+    /// The position of the first batch.
+    pub(crate) fn start(&self) -> u64 {
+        SegmentHeader::size(self.header.base.len()) as u64
+    }
+
+    pub(super) fn mark_removed(&self) {
+        self.removed.store(true, Ordering::SeqCst);
+    }
+}
