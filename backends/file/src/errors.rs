@@ -1,26 +1,28 @@
-//! Errors of the system, with what a person needs to know.
+//! Converts I/O errors into errors with a path and a remedy.
 
 use std::io;
 use std::path::Path;
 
 use procession_core::{Error, ErrorKind};
 
-/// What the system refused to do with a file.
+/// An I/O operation on `path` failed.
 pub(crate) fn system(operation: impl Into<String>, path: &Path, cause: io::Error) -> Error {
     use io::ErrorKind as Io;
     let (kind, hint) = match cause.kind() {
         Io::StorageFull | Io::QuotaExceeded => {
-            (ErrorKind::Full, "the disk is full; free some space and try again")
+            (ErrorKind::Full, "the disk is full; free some space and retry")
         }
-        Io::PermissionDenied | Io::ReadOnlyFilesystem => {
-            (ErrorKind::Denied, "no permission, or the file system is read-only")
-        }
+        Io::PermissionDenied | Io::ReadOnlyFilesystem => (
+            ErrorKind::Denied,
+            "no permission, or the file system is read-only; check the owner, mode and mount \
+                 options",
+        ),
         Io::NotFound if path.extension().is_some_and(|extension| extension == "seg") => {
-            (ErrorKind::NotFound, "the segment does not exist; restore it from a copy")
+            (ErrorKind::NotFound, "the segment file does not exist; restore it from a backup")
         }
-        Io::NotFound => (ErrorKind::NotFound, "it does not exist"),
-        Io::InvalidData => (ErrorKind::Corrupt, "damaged bytes"),
-        _ => (ErrorKind::Unavailable, "the system refused"),
+        Io::NotFound => (ErrorKind::NotFound, "the file or folder does not exist; check the path"),
+        Io::InvalidData => (ErrorKind::Corrupt, "the file is damaged"),
+        _ => (ErrorKind::Unavailable, "I/O error"),
     };
     Error::new(kind, operation.into())
         .at_path(path)
@@ -28,18 +30,18 @@ pub(crate) fn system(operation: impl Into<String>, path: &Path, cause: io::Error
         .caused_by(cause)
 }
 
-/// A write or sync failed: the handle is dead, whatever the cause.
+/// A write or sync failed with an unknown outcome, which poisons the log.
 pub(crate) fn poisoned(operation: impl Into<String>, path: &Path, cause: io::Error) -> Error {
     Error::new(ErrorKind::Poisoned, operation.into())
         .at_path(path)
         .with_hint(format!(
-            "{cause}; what was in flight may or may not be stored, and this handle does nothing \
-             more: reopen the log"
+            "{cause}; writes in flight may or may not be stored, and further writes will fail; \
+             fix the cause and reopen the log"
         ))
         .caused_by(cause)
 }
 
-/// Whether nothing was written because there is no room.
+/// Whether the disk or the quota is full.
 pub(crate) fn is_full(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,5 +1,5 @@
-//! The writer's thread, and those who append and wait, at every moment. Run by
-//! `scripts/interleavings` alone; see `core/src/interleavings.rs`, which says what shuttle sees.
+//! Checks the parker and write groups under many thread schedules. Run by `scripts/interleavings`;
+//! `core/src/interleavings.rs` describes what shuttle can observe.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -15,7 +15,8 @@ use crate::append::write_group::{Entry, WriteGroup, WriteOutcome};
 use crate::sync::Mutex;
 use crate::worker::{Parker, StepOutcome, Worker, run};
 
-/// Half of the schedules by chance, half by PCT; `PROCESSION_SCHEDULES` is a number of per cent.
+/// Runs half of the schedules randomly and half with PCT. `PROCESSION_SCHEDULES` scales their
+/// number, in per cent.
 fn explore(schedules: usize, test: fn()) {
     let percent = std::env::var("PROCESSION_SCHEDULES");
     let percent = percent.map_or(100, |text| text.parse().expect("a number of per cent"));
@@ -33,14 +34,14 @@ fn go(scheduler: impl Scheduler + 'static, test: fn()) {
     Runner::new(scheduler, config).run(test);
 }
 
-/// What two threads append, what was taken of it, and the bell between.
+/// A queue and the parker of its worker.
 #[derive(Default)]
 struct Inbox {
     parker: Arc<Parker>,
     queue: Mutex<VecDeque<u32>>,
 }
 
-/// Takes one thing a step, and stops behind the fourth.
+/// Receives one message per step, and stops after the fourth.
 struct Receiver {
     inbox: Arc<Inbox>,
     taken: Vec<u32>,
@@ -60,8 +61,7 @@ impl Worker for Receiver {
     }
 }
 
-/// Goal: a worker that goes to sleep hears of what came meanwhile. Method: two threads bring two
-/// things each and ring; a ring that is not heard is a deadlock.
+/// Two threads each send two messages while the worker parks. A lost wake-up is a deadlock.
 #[test]
 fn a_ring_while_the_worker_goes_to_sleep_is_heard() {
     explore(10_000, || {
@@ -87,8 +87,7 @@ fn a_ring_while_the_worker_goes_to_sleep_is_heard() {
     });
 }
 
-/// Goal: whoever asks for a receipt while the round is resolved is told. Method: two appends of one
-/// round wait on their threads while a third resolves it.
+/// Two appends poll one write group while a third thread resolves it. Each must get its receipt.
 #[test]
 fn whoever_asks_while_a_round_is_resolved_gets_its_own_receipt() {
     explore(10_000, || {

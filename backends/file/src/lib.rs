@@ -1,23 +1,25 @@
-//! The embedded, durable log of procession: no server, one folder.
+//! An embedded, durable log for procession, stored in one folder. It needs no server.
 //!
-//! [`FileLog`] is a [`Log`](procession_core::Log), [`FileStore`] an
-//! [`OffsetStore`](procession_core::OffsetStore) in the same folder.
+//! [`FileLog`] implements [`Log`](procession_core::Log), and [`FileStore`] implements
+//! [`OffsetStore`](procession_core::OffsetStore) in the same folder. Start with [`FileLog::open`].
 //!
 //! ```text
-//!  append ──> front (numbers, frames) ──> round ──> writer: one write, one fdatasync
-//!                                                     │ receipts, and readers wake
-//!  read ──> reader: one pass over the stream for all partitions ──> copies of the records
-//!  claim, commit ──> desk: one fdatasync for all that came in meanwhile
-//!  retention ──> keeper: asks the desk what may go, then unlinks it or makes the spare of it
-//!  another process ──> follower: what headers say is synced ──> reader
+//!  append ──> append queue (offsets, frames) ──> writer: one write, one fdatasync
+//!  read ──> reader: one pass over the segments for all partitions
+//!  claim, commit ──> progress writer: one fdatasync for all queued requests
+//!  retention ──> maintenance worker: deletes or recycles the segments that progress allows
+//!  read-only open ──> follower: publishes what the writer has synced ──> reader
 //!
 //!  folder:  meta   lock   00000000000000000001.seg (.idx)   …   spare.seg
 //!           progress.a   progress.b   checkpoint   quarantine/
 //! ```
 //!
-//! The disk is behind a seam ([`disk::Disk`]), and each worker is a `step()`: a simulation runs
-//! the code that production runs.
+//! All I/O goes through [`disk::Disk`], and the workers can be stepped without threads ([`Steps`]),
+//! so simulations run the production code.
 
+// Layers, lowest first. A module imports only from earlier layers:
+// `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
+// < `append`, `progress` < `recovery` < `read`, `maintenance` < `api`.
 mod api;
 mod append;
 pub mod disk;

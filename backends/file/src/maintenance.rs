@@ -1,11 +1,11 @@
-//! Chores that nobody waits for: the indexes of sealed segments, the spare segment, retention.
+//! Background jobs: indexing sealed segments, preallocating the spare segment, and retention.
 //!
 //! ```text
-//!  keeper: what could go? ──> desk: decides, notes it, syncs ──> keeper: unlinks, or makes a spare
+//!  this worker: request ──> progress writer: decide, sync ──> this worker: delete
 //! ```
 //!
-//! Retention runs after a roll, after progress moved while somebody kept segments, when a segment
-//! reaches its age, and when asked. At most one decision is on its way.
+//! Retention runs after a roll, after a commit while segments are pinned, when a segment reaches
+//! its maximum age, and on request. At most one decision is in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::segment::stream::SegmentStream;
 use crate::segment::summary::Update;
 use crate::worker::{Parker, StepOutcome, Worker};
 
-/// Names of expired subscriptions that are kept until somebody asks.
+/// How many expired subscription names are kept for the next `trim` report.
 const EXPIRED_MAX: usize = 1000;
 
 #[derive(Debug)]
@@ -37,12 +37,12 @@ pub(crate) struct MaintenanceWorker {
     jobs: Arc<MaintenanceQueue>,
     progress: Arc<Mailbox<ProgressRequest>>,
     clock: Arc<dyn Clock>,
-    /// A decision is on its way; what follows it makes the spare.
+    /// A retention decision is in flight. The spare is created after it.
     deciding: bool,
-    /// When time alone may change what may go, wall time in ms.
+    /// When retention must run again, as wall time in ms.
     due: Option<i64>,
     expired: VecDeque<Arc<str>>,
-    /// Advanced while there is no other chore.
+    /// Advanced while there is no other job.
     update: Option<Update>,
     /// Whether the last attempt to create the spare failed; only the first failure is logged.
     spare_failed: bool,
@@ -92,7 +92,10 @@ impl MaintenanceWorker {
                 // Retention may have removed the index since the update was planned.
                 if e.kind() != std::io::ErrorKind::NotFound {
                     let log = &self.stream.info.name;
-                    tracing::warn!(log, "cannot read an index, which slows down appends: {e}");
+                    tracing::warn!(
+                        log,
+                        "cannot read an index; appends of new keys will be slower: {e}"
+                    );
                 }
                 self.appender.with_groups(|groups| groups.summarised(None));
             }
@@ -105,8 +108,8 @@ impl MaintenanceWorker {
         groups: &mut Vec<GroupLast>,
     ) -> std::io::Result<GroupsFile> {
         let stream = &*self.stream;
-        // Read or not, it is one of those whose file is open.
-        stream.files.note(segment);
+        // The writer left its file open, so it counts against the open-file limit.
+        stream.files.touch(segment);
         let (path, id, end) = (stream.folder.index(segment.id()), segment.id(), segment.end());
         let partitions = segment.header.base.len();
         let sparse_index =
@@ -116,7 +119,9 @@ impl MaintenanceWorker {
         stream.folder.disk.sync_dir(&stream.folder.path)?;
         let read = index::read(&stream.folder.disk, &path, stream.log, id, end, partitions)?;
         let Some((_, lookup)) = read else {
-            return Err(std::io::Error::other("the index does not read back"));
+            return Err(std::io::Error::other(
+                "the index failed verification right after it was written",
+            ));
         };
         segment.cached().indexed = true;
         stream.files.limit_indexes();
@@ -132,7 +137,7 @@ impl MaintenanceWorker {
         }
     }
 
-    /// Asks the progress store what may go.
+    /// Asks the progress writer which segments to remove.
     fn start_retention(&mut self, replies: Vec<Reply<Trimmed>>) {
         let (jobs, segments) = (Arc::clone(&self.jobs), self.stream.segments());
         self.deciding = true;
@@ -145,7 +150,7 @@ impl MaintenanceWorker {
         self.due = decision.due;
         let log = &self.stream.info.name;
         for subscription in &expired {
-            tracing::warn!(log, %subscription, "the subscription expired; its progress is deleted");
+            tracing::warn!(log, %subscription, "subscription expired; its progress was deleted");
         }
         for (subscription, partition, offset) in &decision.overtaken {
             tracing::warn!(log, %subscription, %partition, %offset, "retention removed unfinished records");
@@ -170,24 +175,27 @@ impl MaintenanceWorker {
             let mut freed = Ok(());
             for segment in &removed {
                 let released = folder.release(&segment.path, segment.size);
-                let released = released.map_err(|e| system("trim the log", &segment.path, e));
+                let released =
+                    released.map_err(|e| system("delete a segment or its index", &segment.path, e));
                 freed = freed.and(released);
             }
             for id in lost {
                 let path = folder.index(id);
-                let unlinked = folder.unlink(&path).map_err(|e| system("trim the log", &path, e));
+                let unlinked = folder
+                    .unlink(&path)
+                    .map_err(|e| system("delete a segment or its index", &path, e));
                 freed = freed.and(unlinked);
             }
             freed?;
             let synced = folder.disk.sync_dir(&folder.path);
-            synced.map_err(|e| system("trim the log", &folder.path, e))?;
+            synced.map_err(|e| system("delete a segment or its index", &folder.path, e))?;
         }
         trimmed.expired = self.expired.iter().cloned().collect();
         Ok(trimmed)
     }
 
     fn reply(&mut self, trimmed: Result<Trimmed, Error>, replies: Vec<Reply<Trimmed>>) {
-        // Whoever asked may be gone; that is no concern of ours.
+        // The caller may have dropped its future.
         for reply in replies {
             if reply.send(trimmed.clone()).is_ok() && trimmed.is_ok() {
                 self.expired.clear();
@@ -195,7 +203,7 @@ impl MaintenanceWorker {
         }
     }
 
-    /// Until time alone may change what may go.
+    /// The time until retention must run again.
     fn until_due(&self) -> Option<Duration> {
         let now = self.clock.wall().as_millis();
         let wait = self.due?.saturating_sub(now);
@@ -228,9 +236,9 @@ impl Worker for MaintenanceWorker {
                 self.update = Some(update);
                 StepOutcome::More
             }
-            // Behind a decision: a removed segment may become the spare.
+            // Wait for the decision: a removed segment may become the spare.
             Some(Job::Spare) if self.deciding && !closed => StepOutcome::More,
-            // Without a spare the next roll makes one itself, and says what is wrong.
+            // If this fails, the next roll creates the spare itself and reports the error.
             Some(Job::Spare) => {
                 self.ensure_spare();
                 StepOutcome::More

@@ -1,4 +1,4 @@
-//! Threads that do one step after another, and sleep without losing a wake-up.
+//! Runs workers on threads, and parks them without losing a wake-up.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,8 +16,8 @@ use crate::sync::thread::{self as parking, Thread};
 /// How long an idle worker spins before it parks: less than an unpark costs the caller.
 const SPIN: Duration = Duration::from_micros(30);
 
-/// Something that works in steps. The thread of a log only loops over it; a simulation calls
-/// `step` itself.
+/// A state machine that works in steps. A thread calls `step` in a loop; a simulation calls it
+/// directly.
 pub(crate) trait Worker: Send {
     /// One unit of work.
     fn step(&mut self) -> StepOutcome;
@@ -29,11 +29,11 @@ pub(crate) trait Worker: Send {
 /// What to do after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StepOutcome {
-    /// There may be more.
+    /// There may be more work.
     More,
-    /// Nothing to do before somebody rings, or this much time has passed.
+    /// No work until the worker is unparked or this much time has passed.
     Idle(Option<Duration>),
-    /// Never again.
+    /// The worker has finished.
     Stop,
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Parker {
 }
 
 impl Parker {
-    /// There is work. Cheap while the worker is awake.
+    /// Signals new work. Cheap while the worker is running.
     pub(crate) fn unpark(&self) {
         self.token.store(true, Ordering::SeqCst);
         if self.parked.load(Ordering::SeqCst)
@@ -57,18 +57,18 @@ impl Parker {
         }
     }
 
-    /// Whether it rang since it was last asked. For workers without a thread.
+    /// Consumes a pending wake-up. For workers without a thread.
     pub(crate) fn take_token(&self) -> bool {
         self.token.swap(false, Ordering::SeqCst)
     }
 
-    /// Whether it rang, and nobody took it yet.
+    /// Whether a wake-up is pending.
     pub(crate) fn has_token(&self) -> bool {
         self.token.load(Ordering::SeqCst)
     }
 
-    /// Waits until it rings. A short watchfulness first: a producer that waits for each record
-    /// answers within microseconds, and waking a thread costs more.
+    /// Waits for a wake-up. Spins first: a producer that awaits each receipt sends its next record
+    /// within microseconds, and unparking a thread takes longer.
     fn wait(&self, limit: Option<Duration>, spin: Duration) {
         let begin = Instant::now();
         while begin.elapsed() < spin {
@@ -114,7 +114,8 @@ pub(crate) fn spawn(
     })
 }
 
-/// Joins all threads but the current one: a waker or permit dropped on a worker thread may hold the last handle of the log.
+/// Joins all threads but the current one: a waker or permit dropped on a worker thread may hold the
+/// last handle of the log.
 pub(crate) fn join_others(threads: Vec<JoinHandle<()>>) {
     let this = thread::current();
     for thread in threads.into_iter().filter(|thread| thread.thread().id() != this.id()) {

@@ -1,16 +1,15 @@
-//! A copy of a log that is in use.
+//! Online backups.
 //!
 //! ```text
-//!  1  backup.unfinished, synced      whatever happens now, nobody takes it for a log
-//!  2  the progress, as it is now     first: what it names is synced, so it is copied below
+//!  1  backup.unfinished, synced      the folder cannot be opened as a log
+//!  2  the progress, as it is now     first: it refers only to synced records, copied next
 //!  3  the segments, oldest first     each checked whole; the last one up to what is synced, and
 //!                                    closed with a mark
 //!  4  progress.a, meta               all synced, and the folder
-//!  5  backup.unfinished goes         now it is a log
+//!  5  delete backup.unfinished       the folder is now a log
 //! ```
 //!
-//! Segments are copied, not linked: a segment that retention removes may be used again, and a link
-//! would be to its new contents.
+//! Segments are copied, not hard-linked, because retention may recycle a segment file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,52 +30,51 @@ use crate::segment::stream::SegmentStream;
 use crate::segment::trims::Trims;
 use crate::worker::spawn_blocking;
 
-/// What a backup holds.
+/// The result of [`FileLog::backup`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupReport {
-    /// How many segments were copied.
+    /// The number of segments copied.
     pub segments: usize,
-    /// Bytes of their batches, all of which were read back and checked.
+    /// The bytes of batches copied. All of them were checked against their checksums.
     pub bytes: u64,
-    /// By partition, one above the highest offset in it.
+    /// The end offset of each partition in the backup: one past its last record.
     pub ends: Vec<Offset>,
 }
 
-/// Where retention removes segments while they are copied, all of it is done again, so often.
+/// How often a backup is attempted if retention removes segments during the copy.
 const ATTEMPTS: usize = 3;
 
 impl FileLog {
-    /// Copies the log as it is now into a folder that is missing or empty, while it is appended to,
-    /// consumed and committed: everything that is synced when the last segment is reached, and
-    /// progress that names nothing else. The log itself waits for nothing.
+    /// Copies the log into a missing or empty folder, without blocking appends, reads or commits.
+    /// The copy holds every record that is synced when the last segment is reached, and progress
+    /// that refers only to those records.
     ///
     /// # Restoring
-    /// A backup is a log: open it where it is, or put the folder in the place of the lost one. It is
-    /// *the same* log at an earlier time, with the same identity, so that progress that is kept
-    /// elsewhere (in a database, by [`LogInfo::uuid`](procession_core::LogInfo::uuid)) still belongs
-    /// to it; where such progress names records above its end, their offsets are not given again
-    /// only if the progress is in the backup too. Never go on with both: the two would give the same
-    /// offsets to different records.
+    /// A backup is itself a log: open it in place, or move it to the original path. It has the same
+    /// [`LogInfo::uuid`](procession_core::LogInfo::uuid), so progress stored elsewhere, such as in
+    /// a database, still applies to it. If that progress is ahead of the backup, the offsets in
+    /// between are assigned again; only progress inside the backup prevents this. Never append to
+    /// both the original and the backup: they would assign the same offsets to different records.
     ///
     /// # Durability
-    /// Synced when this returns. One that was interrupted has a file `backup.unfinished`, and is
-    /// refused when it is opened; delete it and make another.
+    /// The backup is synced when this returns. An interrupted backup contains the file
+    /// `backup.unfinished` and cannot be opened; delete it and run the backup again.
     ///
     /// # Cancel safety
-    /// It goes on if this is dropped.
+    /// Once polled, the backup continues even if the future is dropped.
     ///
-    /// # Bounds
-    /// One segment at a time is in memory.
+    /// # Limits
+    /// One segment at a time is held in memory.
     ///
     /// # Errors
-    /// - [`Mismatch`](ErrorKind::Mismatch): there is something at `dest`
-    /// - [`NotFound`](ErrorKind::NotFound): the folder above is missing
-    /// - [`Full`](ErrorKind::Full), [`Denied`](ErrorKind::Denied): as the system says
-    /// - [`Corrupt`](ErrorKind::Corrupt): a segment does not read back as it was written; with
-    ///   `skip_corruption` it is copied as it is
-    /// - [`Unavailable`](ErrorKind::Unavailable): retention removes segments faster than they can be
-    ///   copied
+    /// - [`Mismatch`](ErrorKind::Mismatch): `dest` is a file or a non-empty folder
+    /// - [`NotFound`](ErrorKind::NotFound): the parent of `dest` does not exist
+    /// - [`Full`](ErrorKind::Full), [`Denied`](ErrorKind::Denied): `dest` cannot be written
+    /// - [`Corrupt`](ErrorKind::Corrupt): a segment is damaged; with `skip_corruption` it is copied
+    ///   unchanged
+    /// - [`Unavailable`](ErrorKind::Unavailable): retention removes segments faster than they can
+    ///   be copied
     /// - [`Closed`](ErrorKind::Closed): the log is closed
     ///
     /// ```
@@ -105,7 +103,7 @@ struct Backup<'a> {
     log: &'a FileLog,
     stream: &'a SegmentStream,
     disk: &'a dyn Disk,
-    /// The copy.
+    /// The destination.
     folder: Folder,
 }
 
@@ -118,10 +116,11 @@ impl<'a> Backup<'a> {
     }
 
     fn run(&self) -> Result<BackupReport, Error> {
-        self.enter()?;
+        self.prepare_destination()?;
         let mut attempts = 0;
         let (report, progress) = loop {
-            // Before the segments: whatever it names is synced by now, and will be in them.
+            // Progress first: the records that it refers to are already synced, so they will be
+            // copied.
             let (progress, trims) =
                 futures::executor::block_on(self.log.store().request(ProgressRequest::Image))?;
             if let Some(report) = self.segments(&trims)? {
@@ -130,8 +129,8 @@ impl<'a> Backup<'a> {
             attempts += 1;
             if attempts == ATTEMPTS {
                 return Err(self.error(ErrorKind::Unavailable).with_hint(
-                    "retention removes segments faster than they can be copied; try again when \
-                     less is going on",
+                    "retention removes segments faster than they can be copied; retry when the \
+                     write rate is lower",
                 ));
             }
         };
@@ -144,7 +143,8 @@ impl<'a> Backup<'a> {
         let bytes = read().map_err(|e| system(OPERATION, &meta, e))?;
         if Meta::decode(&bytes).is_err() {
             return Err(self.error(ErrorKind::Corrupt).at_path(meta).with_hint(
-                "the metadata is damaged; restore the file from a copy (it never changes)",
+                "the metadata is damaged; restore the file from any backup of this log (it never \
+                 changes)",
             ));
         }
         self.write(&self.folder.at(META), &bytes)?;
@@ -155,8 +155,8 @@ impl<'a> Backup<'a> {
         Ok(report)
     }
 
-    /// Makes sure that there is nothing, and says that it is not finished.
-    fn enter(&self) -> Result<(), Error> {
+    /// Checks that the destination is empty, and marks it as unfinished.
+    fn prepare_destination(&self) -> Result<(), Error> {
         let dest = &self.folder.path;
         let fail = |e| system(OPERATION, dest, e);
         match self.disk.kind(dest).map_err(fail)? {
@@ -165,7 +165,7 @@ impl<'a> Backup<'a> {
                 if self.disk.list(dest).map_err(fail)?.iter().all(|n| is_system_entry(n)) => {}
             Kind::Folder | Kind::File => {
                 return Err(self.error(ErrorKind::Mismatch).with_hint(
-                    "there is something at this path; choose an empty folder or a new path",
+                    "the destination is not empty; choose an empty folder or a new path",
                 ));
             }
         }
@@ -176,8 +176,8 @@ impl<'a> Backup<'a> {
         self.sync()
     }
 
-    /// Copies all segments that are not among the removed ones; `None` if others were removed
-    /// meanwhile, which leaves no copy of any: the progress in the copy might not have let them go.
+    /// Copies the segments that are not in `trims`. If retention removed others meanwhile, deletes
+    /// the copies and returns `None`: the copied progress might still need those segments.
     fn segments(&self, trims: &Trims) -> Result<Option<BackupReport>, Error> {
         let segments = self.stream.segments();
         let segments: Vec<_> = segments.iter().filter(|s| !trims.contains(s.id())).collect();
@@ -186,7 +186,7 @@ impl<'a> Backup<'a> {
         if (1..last).any(|id| ids.binary_search(&id).is_err() && !trims.contains(id)) {
             return Ok(None);
         }
-        // The last one ends where it is synced now. It may grow meanwhile, and others may follow.
+        // The last segment is copied up to its synced end, even if it grows meanwhile.
         let ends = segments.iter().map(|segment| segment.end());
         let mut report = BackupReport { segments: segments.len(), bytes: 0, ends: Vec::new() };
         for (number, (segment, end)) in segments.iter().zip(ends).enumerate() {
@@ -201,7 +201,7 @@ impl<'a> Backup<'a> {
             }
         }
         if !segments.iter().any(|segment| self.is_gone(segment)) {
-            // The groups of removed segments go on in later ones.
+            // Sequences continue across removed segments, so their indexes are needed.
             let first = ids.first().copied().unwrap_or(last);
             trims.between(first, last).try_for_each(|removed| self.index(removed))?;
             return Ok(Some(report));
@@ -219,21 +219,20 @@ impl<'a> Backup<'a> {
         !self.stream.segments().iter().any(|kept| kept.id() == segment.id())
     }
 
-    /// Copies one segment up to `end`; gives the bytes of its batches, and the next offsets.
+    /// Copies one segment up to `end`. Returns the bytes of its batches and the next offsets.
     fn segment(&self, segment: &Segment, end: u64, active: bool) -> Result<(u64, Vec<u64>), Error> {
         let fail = |e| system(OPERATION, &segment.path, e);
-        // On its own: the log's open files are not ours to keep.
+        // Bypass the open-file cache, so that the backup does not evict files in use.
         let file = self.disk.open_read(&segment.path).map_err(fail)?;
         let mut bytes = vec![0; end as usize];
         let n = read_full(&*file, &mut bytes, 0).map_err(fail)?;
         bytes.truncate(n);
-        let sound = check_segment(&bytes, &segment.header, self.stream.info.routing.get());
-        if sound.end < end as usize && !self.stream.skip_corruption {
+        let verified = check_segment(&bytes, &segment.header, self.stream.info.routing.get());
+        if verified.end < end as usize && !self.stream.skip_corruption {
             return Err(self.error(ErrorKind::Corrupt).at_path(&segment.path).with_hint(format!(
-                "the bytes at {} do not read back as they were written; the log is damaged \
-                 already: restore the file from an older copy, or open with \
-                 `skip_corruption(true)` to copy it as it is",
-                sound.end
+                "the file is damaged at byte {}; restore it from an older backup, or open with \
+                 `skip_corruption(true)` to copy it unchanged",
+                verified.end
             )));
         }
         let path = self.folder.segment(segment.id());
@@ -244,20 +243,20 @@ impl<'a> Backup<'a> {
                 zero_fill(&*copy, self.folder.segment_bytes)?;
             }
             write_all(&*copy, &bytes, 0)?;
-            if active && sound.end == end as usize {
-                write_all(&*copy, &sound.closing_mark(&segment.header), end)?;
+            if active && verified.end == end as usize {
+                write_all(&*copy, &verified.closing_mark(&segment.header), end)?;
             }
             copy.sync()
         };
         write().map_err(|e| system(OPERATION, &path, e))?;
         if active {
-            let extent = Extent { file: segment.id(), bytes: sound.end as u64 };
+            let extent = Extent { file: segment.id(), bytes: verified.end as u64 };
             Checkpoint::of_segments(&self.folder, self.stream.log).write_synced(extent);
         } else {
             self.index(segment.id())?;
         }
         let start = SegmentHeader::size(segment.header.base.len()) as u64;
-        Ok((end - start, sound.ends))
+        Ok((end - start, verified.ends))
     }
 
     /// Copies the index of a segment, if it has one: it is a cache, and checks itself.

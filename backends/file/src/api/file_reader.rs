@@ -1,4 +1,4 @@
-//! A log that is open for reading only, beside whoever writes it.
+//! The public handle of a log that is open read-only.
 
 use std::fmt;
 
@@ -25,14 +25,14 @@ use crate::requests::read::ReadClient;
 use crate::segment::stream::SegmentStream;
 use crate::worker::{join_others, spawn};
 
-/// A file log that is open for reading only, made by
-/// [`FileLog::open(path).read_only()`](crate::OpenOptions::read_only): in another process than the
-/// one that writes it, or in the same, on the same machine. Cheap to clone.
+/// A file log that is open read-only, created by
+/// [`FileLog::open(path).read_only()`](crate::OpenOptions::read_only). The writer may be in this
+/// process or in another one on the same machine. Cheap to clone.
 ///
-/// It takes no lock and writes nothing, not even in a folder that is full or read-only. It goes on
-/// while the writer is killed, recovers, or comes back later, and follows it into new segments and
-/// past those that are removed. It is a [`Log`], so a consumer can read it, with a progress store
-/// of its own; appends are refused as [`Unsupported`](ErrorKind::Unsupported) and handed back.
+/// It takes no lock and writes nothing, so it works on a full or read-only file system. It keeps
+/// following the log across writer crashes, restarts, new segments and retention. It implements
+/// [`Log`], so a consumer can read it with a separate progress store. Appends are refused with
+/// [`Unsupported`](ErrorKind::Unsupported), and their records are returned.
 ///
 /// ```
 /// # let folder = tempfile::tempdir().unwrap();
@@ -43,8 +43,7 @@ use crate::worker::{join_others, spawn};
 /// let log = FileLog::open(&path).await?;
 /// let reader = FileLog::open(&path).read_only().await?;
 /// log.producer().send(Record::new("case-10011", "submitted")).await?;
-/// // Woken when the writer has proven that the record is synced: with its next write, or within
-/// // 200 ms.
+/// // The record becomes visible with the next write, or after 200 ms without one.
 /// let mut seen = Version::NEVER;
 /// while reader.ends(Position::End).await? != log.ends(Position::End).await? {
 ///     seen = reader.changed(seen).await?;
@@ -53,17 +52,17 @@ use crate::worker::{join_others, spawn};
 /// ```
 ///
 /// # Durability
-/// It sees only what the writer has synced, and what says so: a record appears when the next write
-/// or the writer's mark after 200 ms of quiet names it as synced. So nothing that it has given is
-/// ever gone or another record later, unless it was trimmed away. After a crash of the writer, its
-/// last write appears when the log is opened for writing again.
+/// A record becomes visible once the segment states that it is synced: with the writer's next
+/// write, or after 200 ms without one. A record that was read is therefore never lost or replaced,
+/// except by retention. After a writer crash, its last write becomes visible when the log is next
+/// opened for writing.
 ///
 /// # Cost
-/// Opening reads the last segment whole, and later each new batch is read once when it is proven.
-/// Two threads: one reads, one waits for changes of the folder: inotify on Linux, which costs
-/// nothing while nothing is written. Where folders cannot be watched (other systems, `Disk`s
-/// without [`watch`](crate::disk::Disk::watch), or no inotify instance is left) it looks every
-/// 100 ms. It does not see what another machine writes over a network file system.
+/// Opening reads the whole last segment; after that, each new batch is scanned once. Two threads
+/// run: one serves reads, and one watches the folder, with inotify on Linux. If the folder cannot
+/// be watched (another OS, a `Disk` without [`watch`](crate::disk::Disk::watch), or no free inotify
+/// instance), it is polled every 100 ms. Writes from another machine over a network file system are
+/// not seen.
 #[derive(Clone)]
 pub struct FileReader(Arc<Inner>);
 
@@ -74,7 +73,7 @@ struct Inner {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// After an error of the system that may pass, it is tried again.
+/// The delay before a retry after a transient I/O error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl FileReader {
@@ -106,14 +105,15 @@ impl FileReader {
             .with_hint("the log is open for reading only; open it without `read_only()` to write")
     }
 
-    /// Its folder.
+    /// The folder of the log.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0.reads.stream().folder.path
     }
 
-    /// The past of a group; see [`FileLog::history`](crate::FileLog::history). Its newest record is
-    /// looked for by a scan of the last segment first, then in the indexes.
+    /// Reads the records of one group, newest first; see
+    /// [`FileLog::history`](crate::FileLog::history). To find the newest record, it scans the last
+    /// segment and then searches the indexes.
     pub fn history(&self, key: impl Into<GroupKey>) -> History {
         History::new(&self.0.reads, key.into())
     }
@@ -184,7 +184,7 @@ impl Log for FileReader {
     }
 
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
-        // All of them are known at once.
+        // The ends of all partitions are computed together.
         Ok(self.ends(at).await?.get(partition.get() as usize).copied())
     }
 

@@ -1,4 +1,4 @@
-//! One group's past, newest record first, without a scan of the log.
+//! Reads the history of one group without scanning the log.
 
 use std::fmt;
 
@@ -9,11 +9,11 @@ use crate::requests::read::{
     HistoryCursor, HistoryEnd, Page, PageRequest, ReadClient, ReadRequest,
 };
 
-/// Reads the records of one group backwards, page by page; made by [`FileLog::history`].
+/// Reads the records of one group, newest first, a page at a time. Created by [`FileLog::history`].
 ///
-/// Every record on disk names the offset of its group's record before it, and this follows the
-/// chain. It begins at the group's newest *synced* record when the first page is asked for, and
-/// sees nothing that is appended later.
+/// Each stored record holds the offset of the previous record of its group, and this follows those
+/// links. It starts at the group's newest *synced* record at the time of the first page, and does
+/// not see later appends.
 ///
 /// ```
 /// # let folder = tempfile::tempdir().unwrap();
@@ -29,24 +29,23 @@ use crate::requests::read::{
 /// let newest = history.next_page().await?;
 /// assert_eq!(newest[0].record.payload().unwrap(), "granted");
 ///
-/// // Or all of it, oldest first, up to a bound.
+/// // Or read the whole history, oldest first, up to a limit.
 /// let past = log.history("case-10011").oldest_first(Budget::new(1_000, 1 << 20)).await?;
 /// assert_eq!(past.records[0].record.payload().unwrap(), "submitted");
 /// assert_eq!(past.end, Some(HistoryEnd::First));
 /// # Ok::<_, Box<dyn std::error::Error>>(()) }).unwrap();
 /// ```
 ///
-/// # What a step costs
-/// For each record: one look-up in the sparse index of its segment, which is read from its `.idx`
-/// file when it is not in memory, then a read of its batch's header and of the block that holds
-/// the record, 64 KiB each, from the page cache or the disk. Neighbours that lie within one block
-/// share it. Within a compressed batch a step unpacks the whole batch. Where the group's newest
-/// record is not synced yet when the first page is asked for, the segment being written is scanned
-/// once instead. Reads of the log wait while a page is read.
+/// # Cost
+/// Each record costs one lookup in the sparse index of its segment (loaded from the `.idx` file if
+/// necessary), and reads of its batch header and of the block that holds it, up to 64 KiB each.
+/// Records in the same block share a read. A record in a compressed batch requires decompressing
+/// the whole batch. If the group's newest record is not yet synced at the first page, the active
+/// segment is scanned once. Other reads of the log wait while a page is read.
 ///
-/// # Bounds
-/// A page holds at most [`page`](Self::page) records and bytes, 1,000 and 1 MiB unless told
-/// otherwise; its records are copies, which keep no blocks alive.
+/// # Limits
+/// A page is limited by [`page`](Self::page): 1,000 records and 1 MiB by default. Its records are
+/// copies and keep no read buffers alive.
 #[must_use = "nothing is read until a page is asked for"]
 pub struct History {
     reads: ReadClient,
@@ -56,19 +55,19 @@ pub struct History {
     cursor: HistoryCursor,
 }
 
-/// Part of a group's past, oldest first.
+/// The newest records of a group, returned by [`History::oldest_first`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Past {
-    /// The records.
+    /// The records, oldest first.
     pub records: Vec<Stored>,
-    /// Where the past ends; `None` if there is more of it beyond the bound.
+    /// Why there are no older records; `None` if the limit was reached first.
     pub end: Option<HistoryEnd>,
 }
 
 impl FileLog {
-    /// The past of a group, newest record first, without a scan. The group is looked for where the
-    /// log's router puts it; see [`History::in_partition`].
+    /// Reads the records of one group, newest first, without scanning the log. The log's router
+    /// selects the partition; override it with [`History::in_partition`].
     pub fn history(&self, key: impl Into<GroupKey>) -> History {
         History::new(&self.handles().reads, key.into())
     }
@@ -82,19 +81,19 @@ impl History {
         Self { reads: reads.clone(), partition, key, page, cursor: HistoryCursor::Newest }
     }
 
-    /// Looks in this partition instead: for records that were appended past the router.
+    /// Reads from this partition, for records that were appended without the router.
     pub const fn in_partition(mut self, partition: Partition) -> Self {
         self.partition = partition;
         self
     }
 
-    /// How much a page holds at the most; one record always fits.
+    /// Sets the page limit: 1,000 records and 1 MiB by default. A page always fits one record.
     pub const fn page(mut self, max: Budget) -> Self {
         self.page = max;
         self
     }
 
-    /// Where the history ends, once its last page was given.
+    /// Why the history ended; `None` until the last page has been returned.
     #[must_use]
     pub const fn end(&self) -> Option<HistoryEnd> {
         match self.cursor {
@@ -103,26 +102,29 @@ impl History {
         }
     }
 
-    /// The next records, newest first; empty at the end.
+    /// Returns the next page, newest record first. It is empty at the end of the history.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing: the same page is given next time.
+    /// Cancel safe: after a dropped call, the next call returns the same page.
     ///
     /// # Errors
-    /// [`Corrupt`](ErrorKind::Corrupt) for damaged bytes, also those that were set aside;
-    /// [`NotFound`](ErrorKind::NotFound) for a partition that does not exist;
-    /// [`Closed`](ErrorKind::Closed) once the log is closed.
+    /// - [`Corrupt`](ErrorKind::Corrupt): a record is damaged or was quarantined
+    /// - [`NotFound`](ErrorKind::NotFound): the partition does not exist
+    /// - [`Closed`](ErrorKind::Closed): the log is closed
     pub async fn next_page(&mut self) -> Result<Vec<Stored>, Error> {
         let (records, cursor) = self.ask(self.page).await?;
         self.cursor = cursor;
         Ok(records)
     }
 
-    /// All records that are left, oldest first, but no more than the newest `max` of them: that
-    /// much is in memory.
+    /// Collects the remaining records in memory and returns them oldest first. If they exceed
+    /// `max`, only the newest ones are returned.
+    ///
+    /// # Cancel safety
+    /// Dropping the future drops the history. The log is not affected.
     ///
     /// # Errors
-    /// As [`next_page`](Self::next_page).
+    /// The same as [`next_page`](Self::next_page).
     pub async fn oldest_first(mut self, max: Budget) -> Result<Past, Error> {
         let (mut records, mut left) = (Vec::new(), max);
         while self.end().is_none() && !left.is_spent() {
@@ -130,7 +132,7 @@ impl History {
                 Budget::new(self.page.records.min(left.records), self.page.bytes.min(left.bytes));
             let (page, cursor) = self.ask(most).await?;
             let bytes = page.iter().map(|stored| stored.record.size_bytes() as u64).sum();
-            // One record always comes, also one that is over the bound.
+            // A page has at least one record, even if it exceeds the limit.
             if !records.is_empty() && bytes > left.bytes {
                 break;
             }
@@ -154,7 +156,7 @@ impl History {
         };
         let closed = || {
             let operation =
-                format!("read the history of a group of \"{}\"", self.reads.stream().info.name);
+                format!("read the history of a group in log \"{}\"", self.reads.stream().info.name);
             Error::new(ErrorKind::Closed, operation).in_group(self.key.clone())
         };
         self.reads.mailbox().request(|reply| ReadRequest::History(wanted, reply), closed).await

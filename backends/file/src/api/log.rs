@@ -1,4 +1,4 @@
-//! The handle of an open log.
+//! The public handle of a log that is open for writing.
 
 use std::fmt;
 
@@ -21,11 +21,11 @@ use crate::recovery::report::RecoveryReport;
 use crate::sync::IgnorePoison;
 use crate::worker::join_others;
 
-/// A durable log in a folder of its own.
+/// A durable, partitioned log stored in one folder.
 ///
-/// All partitions share one stream of segment files, and all appends that come in while a sync
-/// runs share the next one. Cheap to clone: clones are the same log, which closes when the last
-/// one goes.
+/// All partitions share one sequence of segment files. Appends that arrive during a sync share the
+/// next one (group commit). Clones are cheap and refer to the same log, which closes when the last
+/// clone is dropped.
 ///
 /// ```no_run
 /// use procession_core::{Batch, Log, Partition, Record};
@@ -40,67 +40,75 @@ use crate::worker::join_others;
 /// ```
 ///
 /// # Durability
-/// A receipt at [`Synced`](procession_core::Durability::Synced), the default, is given after the
-/// `fdatasync` that covers its record. Only synced records are read. After a failed write or sync
-/// the handle is *poisoned*: every waiter is told, nothing is retried, and only reopening the log
-/// finds out what is stored. A full disk refuses records and hands them back; the log stays usable.
+/// At [`Synced`](procession_core::Durability::Synced), the default, a receipt is returned after the
+/// `fdatasync` that covers the record. Reads return only synced records.
+///
+/// A failed write or sync *poisons* the log: pending and later appends fail, nothing is retried,
+/// and the log must be reopened to find out what was stored. A full disk does not poison it: the
+/// records are refused and returned to the caller.
 ///
 /// # Cancel safety
-/// Dropping the future of an append cancels nothing once its records are queued, which they are
-/// at the call unless two whole rounds wait already; until then a dropped batch is not sent.
+/// Records are normally queued by the call to `append`, and dropping the future does not cancel
+/// them. If the queue is full (two pending writes of up to
+/// [`round_bytes_max`](crate::OpenOptions::round_bytes_max)), records wait in the future, and
+/// dropping it discards those not yet queued.
 ///
 /// # Limits
-/// One process at a time has a log open for writing; [others](crate::OpenOptions::read_only) may
-/// read it. Four threads per open log: one writes, one reads, one keeps the progress store, one
-/// does chores. Everything is kept unless
-/// [`retain_bytes`](crate::OpenOptions::retain_bytes) or [`retain_for`](crate::OpenOptions::retain_for) says
-/// otherwise. Memory holds up to
-/// [`groups_max`](crate::OpenOptions::groups_max) groups and the progress of every subscription; a group
-/// that is not in memory costs its next append a look-up in the index files, at the call. Records
-/// are copied out of the read buffers, into shared slabs of at most half a consumer's byte budget
-/// in total (512 KiB to 32 MiB), and beyond that into allocations of their own size.
+/// - One process at a time can open a log for writing; others can open it
+///   [read-only](crate::OpenOptions::read_only).
+/// - An open log runs four threads: writer, reader, progress writer and maintenance.
+/// - Records are kept forever unless [`retain_bytes`](crate::OpenOptions::retain_bytes) or
+///   [`retain_for`](crate::OpenOptions::retain_for) is set.
+/// - Memory holds the progress of every subscription and up to
+///   [`groups_max`](crate::OpenOptions::groups_max) groups. Appending to a group that is not in
+///   memory reads the index files during the call.
+/// - Reads copy records into shared slabs that total at most half of a consumer's byte budget (512
+///   KiB to 32 MiB). Beyond that, each record gets its own allocation.
 #[derive(Clone)]
 pub struct FileLog(Arc<Inner>);
 
 struct Inner {
     handles: Handles,
     report: RecoveryReport,
-    /// For a drop to wait for; empty once somebody closes the log, and in one without threads.
+    /// Joined on drop. Empty after `close`, and in a stepped log.
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// Resolves when every worker has let go of its [`WorkerGuard`].
+    /// Resolves when every worker has dropped its [`WorkerGuard`].
     stopped: future::Shared<oneshot::Receiver<()>>,
 }
 
-/// What the workers of a log hold together until the last of them has ended, whoever closed it: the
-/// lock of its folder, and then those who wait for the end. They go in this order.
+/// Shared by the workers until the last one stops. The fields drop in order: the folder lock is
+/// released before the callers of `close` are woken.
 pub(crate) type WorkerGuard = (Arc<dyn DiskFile>, oneshot::Sender<()>);
 
 impl FileLog {
-    /// Its folder.
+    /// The folder of the log.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0.handles.stream.folder.path
     }
 
-    /// What opening it had to repair.
+    /// What recovery found and repaired when the log was opened.
     #[must_use]
     pub fn recovery(&self) -> &RecoveryReport {
         &self.0.report
     }
 
-    /// Writes and syncs what is queued, marks the log as closed in order, and ends its threads.
-    /// Other clones, and stores, find it closed. Dropping the last clone does the same, but blocks
-    /// its thread for the last sync and cannot tell of an error.
+    /// Writes and syncs the queued records, marks the log as cleanly closed, and stops its threads.
+    /// Other clones and stores then fail with [`Closed`](procession_core::ErrorKind::Closed).
+    ///
+    /// Dropping the last clone also closes the log, but blocks the thread for the final sync and
+    /// cannot return an error.
     ///
     /// # Errors
-    /// [`Poisoned`](procession_core::ErrorKind::Poisoned) if something could not be written, now or before.
+    /// [`Poisoned`](procession_core::ErrorKind::Poisoned) if a write or sync failed, now or
+    /// earlier.
     ///
     /// # Cancel safety
-    /// Once polled, the log closes even if this is dropped.
+    /// Once polled, the log closes even if the future is dropped.
     pub async fn close(self) -> Result<(), Error> {
-        // They end on their own: dropping this must not block for them.
+        // Detach the threads, so that dropping the handle does not block.
         drop(self.0.close());
-        // Nothing is ever sent: the last of them drops the other end.
+        // Nothing is sent: the last worker drops the sender.
         let _ = self.0.stopped.clone().await;
         self.0.handles.appender.failure().map_or(Ok(()), Err)
     }
@@ -109,7 +117,8 @@ impl FileLog {
         &self.0.handles
     }
 
-    /// `threads` is empty for a stepped log. `stopped` is the other end of the workers' [`WorkerGuard`].
+    /// `threads` is empty for a stepped log. `stopped` is the other end of the workers'
+    /// [`WorkerGuard`].
     pub(super) fn new(
         handles: Handles,
         report: RecoveryReport,
@@ -170,7 +179,7 @@ impl Log for FileLog {
     }
 
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
-        // All of them are known at once.
+        // The ends of all partitions are computed together.
         Ok(self.ends(at).await?.get(partition.get() as usize).copied())
     }
 

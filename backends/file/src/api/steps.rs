@@ -1,4 +1,4 @@
-//! A log without threads: its workers, stepped by whoever holds them.
+//! Runs the workers of a log step by step, without threads.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,32 +11,31 @@ use super::parts::Parts;
 use crate::disk::Clock;
 use crate::worker::{StepOutcome, Worker};
 
-/// The workers of a log that was opened with
-/// [`open_stepped`](crate::OpenOptions::open_stepped). For simulations.
+/// The workers of a log opened with [`open_stepped`](crate::OpenOptions::open_stepped), for
+/// deterministic simulations.
 ///
-/// Each does one unit of work a [`step`](Self::step): a round is written and synced, a read is
-/// answered, what came in for the progress store is made durable. The order of the steps is the
-/// caller's choice; in a log with threads it is nobody's.
+/// Each [`step`](Self::step) does one unit of work, such as one write and sync, one read, or one
+/// batch of commits. The caller chooses the order.
 ///
-/// Dropping this is what a kill is to a log with threads: what was not written is not written, the
-/// lock of the folder is free, and whoever waits for the log waits for ever.
+/// Dropping this simulates a process kill: queued records are not written, the folder lock is
+/// released, and pending futures never complete.
 pub struct Steps {
     clock: Arc<dyn Clock>,
     slots: Vec<Slot>,
-    /// Until every worker has stopped.
+    /// Held until every worker has stopped.
     guard: Option<WorkerGuard>,
 }
 
-/// One worker of a log.
+/// Identifies one worker of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Crew {
-    /// Writes rounds, syncs them, gives receipts.
+    /// The writer: writes and syncs appended records, and returns receipts.
     Writer,
-    /// Answers reads.
+    /// The reader: serves reads.
     Reader,
-    /// Answers claims and commits.
+    /// The progress writer: serves claims and commits.
     Desk,
-    /// Does chores: indexes, the spare segment, retention.
+    /// The maintenance worker: writes indexes, preallocates the spare segment and runs retention.
     Keeper,
 }
 
@@ -49,7 +48,7 @@ struct Slot {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Awake,
-    /// Until its bell rings or this time of the log's clock has come.
+    /// Until it is unparked, or until this time on the log's clock.
     Idle(Option<Duration>),
     Stopped,
 }
@@ -59,12 +58,12 @@ impl Steps {
         let Parts { handles, report, lock, writer, progress_writer } = parts;
         let slot = |name, worker| Slot { name, worker, state: State::Awake };
         let reader = handles.reader();
-        let keeper = handles.maintenance_worker();
+        let maintenance = handles.maintenance_worker();
         let slots = vec![
             slot(Crew::Writer, Box::new(writer)),
             slot(Crew::Reader, Box::new(reader)),
             slot(Crew::Desk, Box::new(progress_writer)),
-            slot(Crew::Keeper, Box::new(keeper)),
+            slot(Crew::Keeper, Box::new(maintenance)),
         ];
         let (on_stop, stopped) = oneshot::channel();
         let clock = Arc::clone(&handles.clock);
@@ -72,14 +71,14 @@ impl Steps {
         (log, Self { clock, slots, guard: Some((lock, on_stop)) })
     }
 
-    /// Which workers have something to do now, by the log's clock.
+    /// The workers that have work at the current time of the log's clock.
     #[must_use]
     pub fn ready(&self) -> Vec<Crew> {
         self.slots.iter().filter(|slot| self.is_ready(slot)).map(|slot| slot.name).collect()
     }
 
-    /// When the next worker has something to do though nobody rings, on the log's clock; `None` if
-    /// only that could wake one.
+    /// The earliest time on the log's clock at which a worker must run; `None` if all of them wait
+    /// for requests or have stopped.
     #[must_use]
     pub fn next_due(&self) -> Option<Duration> {
         let due = |slot: &Slot| match slot.state {
@@ -90,14 +89,14 @@ impl Steps {
         self.slots.iter().filter_map(due).min()
     }
 
-    /// Has one worker do one unit of work, whether it has any or not. After a
-    /// [`close`](FileLog::close) a worker that has nothing left stops.
+    /// Runs one step of a worker, even if it is not ready. After [`close`](FileLog::close), a
+    /// worker with no work left stops.
     pub fn step(&mut self, name: Crew) {
         let Some(at) = self.slots.iter().position(|slot| slot.name == name) else { return };
         if self.slots[at].state == State::Stopped {
             return;
         }
-        // Before the work: who rings meanwhile may have come too late for it.
+        // Before the step, so that a wake-up during the step is not lost.
         self.slots[at].worker.parker().take_token();
         let state = match self.slots[at].worker.step() {
             StepOutcome::More => State::Awake,
@@ -110,7 +109,7 @@ impl Steps {
         }
     }
 
-    /// Whether every worker has stopped: the log is closed, and its folder free.
+    /// Whether every worker has stopped, so that the log is closed and its folder unlocked.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.slots.iter().all(|slot| slot.state == State::Stopped)

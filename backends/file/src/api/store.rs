@@ -12,24 +12,24 @@ use super::log::FileLog;
 use crate::requests::mailbox::Reply;
 use crate::requests::progress::ProgressRequest;
 
-/// The progress store in the folder of a [`FileLog`].
+/// The progress store in the folder of a [`FileLog`], returned by [`FileLog::store`].
 ///
-/// It keeps the progress of any subscription, for this log and for others. Cheap to clone; a clone
-/// keeps the log open.
+/// It can hold the progress of any subscription, on this log or on other logs. Cheap to clone; a
+/// clone keeps the log open.
 ///
 /// # Durability
-/// Claims, commits and forgetting are synced before they are answered; what comes in while a sync
-/// runs shares the next one.
+/// `claim`, `commit` and `forget` return after their change is synced. Requests that arrive during
+/// a sync share the next one.
 ///
 /// # Cancel safety
-/// A dropped call may or may not have happened; all of them may be repeated.
+/// A cancelled call may or may not have taken effect. Every call is safe to repeat.
 #[derive(Clone)]
 pub struct FileStore {
     log: FileLog,
 }
 
 impl FileLog {
-    /// The progress store in the same folder.
+    /// The progress store in the log's folder.
     #[must_use]
     pub fn store(&self) -> FileStore {
         FileStore { log: self.clone() }

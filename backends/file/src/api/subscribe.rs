@@ -1,4 +1,4 @@
-//! From a log to its producers and consumers, in one call each; and what it knows of them.
+//! Methods of `FileLog` for producers, subscriptions and retention.
 
 use std::sync::Arc;
 
@@ -11,33 +11,42 @@ use crate::requests::progress::ProgressRequest;
 use crate::retention::report::{SubscriptionState, Trimmed};
 
 impl FileLog {
-    /// Forgets the producer of this name: its numbers, and what it stored. If it enlists again it
-    /// is new, and what it sends again is stored again. For a log that has reached its bound of
-    /// [known producers](Self::producer_names). True if there was one.
+    /// Deletes the deduplication state of the producer `name`; its records stay in the log. Returns
+    /// whether the producer existed. Use it when the log has reached its [limit of
+    /// producers](Self::producer_names). If the name enlists again it is a new producer, and
+    /// records that it resends are stored again.
     ///
     /// # Durability
-    /// Synced when this returns.
+    /// The change is synced when this returns.
     ///
     /// # Errors
-    /// [`Full`](ErrorKind::Full) without room on the disk; what closes the log.
+    /// - [`Full`](ErrorKind::Full): the disk is full
+    /// - [`Poisoned`](ErrorKind::Poisoned): a write or sync failed
+    /// - [`Closed`](ErrorKind::Closed): the log is closed
+    ///
+    /// # Cancel safety
+    /// Once polled, the change may take effect even if the future is dropped.
     pub async fn forget_producer(&self, name: &str) -> Result<bool, Error> {
         enlist::forget(&self.handles().appender, name).await
     }
 
-    /// The names of the producers that the log knows, in order: at most 1,000 (segments of less
-    /// than 4 MiB hold fewer). Beyond that, enlisting another is refused as
-    /// [`Full`](ErrorKind::Full) until one is [forgotten](Self::forget_producer). Of each the last
-    /// 1,024 records are remembered with their receipts, in at most 40 MB for all; after a reopen
-    /// perhaps fewer: what a sixteenth of a segment can hold.
+    /// The names of the enlisted producers, sorted.
+    ///
+    /// A log holds at most 1,000 producers, or fewer with segments below 4 MiB. At the limit,
+    /// enlisting fails with [`Full`](ErrorKind::Full) until one is
+    /// [forgotten](Self::forget_producer). The receipts of each producer's last 1,024 records are
+    /// cached, in at most 40 MB in total. After a reopen the cache may be smaller: its stored form
+    /// is limited to a sixteenth of a segment.
     #[must_use]
     pub fn producer_names(&self) -> Vec<String> {
         self.handles().appender.with_queue(|queue| queue.producers().names())
     }
 
-    /// A producer with the defaults; [`Producer::builder`] has settings, and gives it an identity.
+    /// Creates a producer with default settings. Use [`Producer::builder`] to change them or to set
+    /// a producer id.
     ///
-    /// With one, an application that keeps its records in a table until it knows that they are
-    /// stored may send them again with their row numbers, also after a crash:
+    /// A producer with an id is idempotent. An application with an outbox table can resend rows
+    /// under their row numbers, even after a crash, and each is stored once:
     ///
     /// ```
     /// # let folder = tempfile::tempdir().unwrap();
@@ -51,19 +60,19 @@ impl FileLog {
     /// for (row, state) in rows.iter().enumerate().take(2) {
     ///     producer.send_as(row as u64, Record::new("case-10011", *state)).await?;
     /// }
-    /// // Here the process is killed, before it could note that the second row is stored.
+    /// // The process is killed before it marks the second row as sent.
     /// # drop((producer, log));
     /// let log = FileLog::open(&path).partitions(1).await?;
     /// let producer = Producer::builder(log.clone()).id("permit-office").build().await?;
     /// for (row, state) in rows.iter().enumerate().skip(1) {
     ///     match producer.send_as(row as u64, Record::new("case-10011", *state)).await {
     ///         Ok(receipt) => println!("row {row} is stored at {}", receipt.offset),
-    ///         // Stored too long ago for its receipt to be remembered.
+    ///         // Already stored, but the receipt is no longer cached.
     ///         Err(error) if error.kind() == ErrorKind::Repeated => println!("row {row} is stored"),
     ///         Err(error) => return Err(error.into()),
     ///     }
     /// }
-    /// assert_eq!(log.ends(Position::End).await?[0].get(), 3, "each of them once");
+    /// assert_eq!(log.ends(Position::End).await?[0].get(), 3, "each row is stored once");
     /// # Ok::<_, Box<dyn std::error::Error>>(()) }).unwrap();
     /// ```
     #[must_use]
@@ -71,29 +80,32 @@ impl FileLog {
         Producer::new(self.clone())
     }
 
-    /// A consumer of the subscription `name`: an independent position over this log, kept in the
-    /// log's own progress store. Consumers of one subscription that run at the same time are its
-    /// members and share the partitions; see [`LocalMembership`](procession_core::LocalMembership).
+    /// Starts building a consumer for the subscription `name`, whose progress is kept in the log's
+    /// own store. Consumers of one subscription that run at the same time share its partitions; see
+    /// [`LocalMembership`](procession_core::LocalMembership).
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         ConsumerBuilder::new(name, self.clone(), self.store())
             .membership(self.handles().membership.clone())
     }
 
-    /// Removes what retention lets go, now, and says who keeps what. It happens by itself too;
-    /// without [`retain_bytes`](crate::OpenOptions::retain_bytes) or
-    /// [`retain_for`](crate::OpenOptions::retain_for) nothing is removed.
+    /// Runs retention now, and reports what it removed and which subscriptions pin segments.
+    /// Retention also runs in the background. Nothing is removed unless
+    /// [`retain_bytes`](crate::OpenOptions::retain_bytes) or
+    /// [`retain_for`](crate::OpenOptions::retain_for) is set.
     ///
     /// # Durability
-    /// That a segment is removed is durable before its file goes. What a crash left of it goes at
-    /// the next open.
+    /// The removal is synced before any file is deleted. Files left by a crash are deleted at the
+    /// next open.
     ///
     /// # Errors
-    /// [`Poisoned`](ErrorKind::Poisoned) if the progress store stopped, [`Full`](ErrorKind::Full) if
-    /// it has to grow and cannot, [`Closed`](ErrorKind::Closed), or what the system says to the removal of a file: the segment
-    /// is gone all the same, its file goes at the next open.
+    /// - [`Poisoned`](ErrorKind::Poisoned): a write to the progress store failed
+    /// - [`Full`](ErrorKind::Full): the progress store must grow, and the disk is full
+    /// - [`Closed`](ErrorKind::Closed): the log is closed
+    /// - An I/O error from deleting a file: the segment is still removed from the log, and its file
+    ///   is deleted at the next open
     ///
     /// # Cancel safety
-    /// Once polled it happens even if this is dropped.
+    /// Once polled, retention runs even if the future is dropped.
     pub async fn trim(&self) -> Result<Trimmed, Error> {
         let (reply, response) = oneshot::channel();
         self.handles().maintenance.trim(reply);
@@ -103,8 +115,8 @@ impl FileLog {
         })
     }
 
-    /// The subscriptions that have progress in this log, by name: how far they got, what they keep
-    /// from being removed, who keeps the oldest segment.
+    /// Lists the subscriptions that have progress in this log, sorted by name, with their lag and
+    /// the segments that they pin.
     ///
     /// ```
     /// # use procession_core::*;
@@ -123,38 +135,43 @@ impl FileLog {
     /// ```
     ///
     /// # Errors
-    /// [`Poisoned`](ErrorKind::Poisoned) if the progress store stopped,
-    /// [`Closed`](ErrorKind::Closed).
+    /// - [`Poisoned`](ErrorKind::Poisoned): a write to the progress store failed
+    /// - [`Closed`](ErrorKind::Closed): the log is closed
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it changes nothing.
     pub async fn subscriptions(&self) -> Result<Vec<SubscriptionState>, Error> {
         let ends = self.handles().stream.watermarks().ends().to_vec();
         let segments = self.handles().stream.segments();
         self.store().request(|reply| ProgressRequest::Subscriptions(segments, ends, reply)).await
     }
 
-    /// Forgets all progress of a subscription in this log: it keeps no segment any more. Its epoch
-    /// stays as a floor, so members of its past stay fenced if it comes back.
+    /// Deletes all progress of a subscription in this log, so that it no longer pins segments. Its
+    /// epochs are kept, so earlier members stay fenced if the name is reused.
     ///
     /// # Durability
-    /// Synced when this returns.
+    /// The change is synced when this returns.
     ///
     /// # Cancel safety
-    /// Once polled it may happen even if this is dropped.
+    /// Once polled, the removal may take effect even if the future is dropped.
     ///
     /// # Errors
-    /// [`NotFound`](ErrorKind::NotFound) if it has no progress here,
-    /// [`Locked`](ErrorKind::Locked) while it has a live member that joined through
-    /// [`subscribe`](Self::subscribe) in this process, [`Poisoned`](ErrorKind::Poisoned) or
-    /// [`Full`](ErrorKind::Full) if the progress store cannot write, [`Closed`](ErrorKind::Closed).
+    /// - [`NotFound`](ErrorKind::NotFound): the subscription has no progress in this log
+    /// - [`Locked`](ErrorKind::Locked): it has a live member in this process, started with
+    ///   [`subscribe`](Self::subscribe)
+    /// - [`Poisoned`](ErrorKind::Poisoned), [`Full`](ErrorKind::Full): the progress store cannot
+    ///   write
+    /// - [`Closed`](ErrorKind::Closed): the log is closed
     pub async fn remove_subscription(&self, name: impl Into<Arc<str>>) -> Result<(), Error> {
         self.remove(name.into(), false).await
     }
 
-    /// As [`remove_subscription`](Self::remove_subscription), even while it has a live member: the
-    /// next commit of that member is refused, which ends its run with
-    /// [`NotFound`](ErrorKind::NotFound). Turns that were running may end first.
+    /// Like [`remove_subscription`](Self::remove_subscription), but also succeeds while the
+    /// subscription has a live member. That member's next commit fails, which stops it with
+    /// [`NotFound`](ErrorKind::NotFound). Its running turns may finish first.
     ///
     /// # Errors
-    /// As there, without `Locked`.
+    /// The same as `remove_subscription`, except `Locked`.
     pub async fn remove_subscription_by_force(
         &self,
         name: impl Into<Arc<str>>,

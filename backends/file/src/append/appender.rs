@@ -137,7 +137,8 @@ impl Appender {
         next
     }
 
-    /// After a write found the disk full: rolls the queue back to `position`. Returns everything unwritten, and whether the disk was already known to be full.
+    /// After a write found the disk full: rolls the queue back to `position`. Returns everything
+    /// unwritten, and whether the disk was already known to be full.
     pub(super) fn undo(
         &self,
         failed: SealedWrite,

@@ -1,4 +1,4 @@
-//! A round on its way to the disk: which batches it has, and how they are written.
+//! Encodes a write group as on-disk batches.
 
 use super::sealed::SealedWrite;
 use super::write_group::Entry;
@@ -10,17 +10,17 @@ use crate::format::producers;
 /// Frames are compressed in batches of about this size: reading one record decompresses its batch.
 const PACKED_BYTES: usize = if cfg!(test) { 1 << 13 } else { 1 << 18 };
 
-/// How a round lies on the disk.
+/// The on-disk layout of a write group.
 #[derive(Debug, Default)]
 pub(crate) struct Layout {
-    /// What to write, if it is not the bytes of the round as they are.
+    /// The bytes to write if compression is on; otherwise the write group's own buffer is written.
     pub(crate) packed: Option<Vec<u8>>,
     batches: Vec<BatchLayout>,
 }
 
 #[derive(Debug)]
 struct BatchLayout {
-    /// Where its body begins in the round.
+    /// Where its body begins in the write group.
     from: usize,
     /// Where its header begins in what is written.
     at: usize,
@@ -28,18 +28,18 @@ struct BatchLayout {
 }
 
 impl Layout {
-    /// Where reading a record may begin, from the start of what is written: at which header, and at
-    /// which frame. `frame` is its position in the round.
+    /// Maps a frame's position in the write group to the positions of its batch header and of the
+    /// frame to read from, relative to the start of the write.
     pub(crate) fn locate(&self, frame: usize) -> (usize, usize) {
         let after = self.batches.partition_point(|batch| batch.from <= frame);
         let BatchLayout { from, at, packed } = self.batches[after - 1];
-        // Packed frames can only be read from the first one on.
+        // Compressed frames can only be read from the first one on.
         (at, at + BATCH_HEADER + if packed { 0 } else { frame - from })
     }
 }
 
-/// Makes of a round what is written at `at` of its segment: fills in the headers, and packs the
-/// frames of batches that shrink.
+/// Encodes a write group for position `at` of its segment: fills in the headers, and compresses the
+/// batches that shrink.
 pub(crate) fn seal(
     sealed: &mut SealedWrite,
     blank: BatchHeader,
@@ -79,7 +79,8 @@ pub(crate) fn seal(
         let start = out.len();
         let batches =
             pack(&bytes[..end], &entries[section.first..last], header, salt, at, codec, &mut out);
-        // The round has room for one header per section; more must be paid for by compression.
+        // The write group has room for one header per section; more must be paid for by
+        // compression.
         if !is_table && out.len() - start <= end - section.at {
             layout.batches.extend(batches);
             continue;
@@ -128,7 +129,7 @@ fn pack(
     batches
 }
 
-/// A table of producers as a batch of its own, to lie at `at`.
+/// Encodes a producer table as a batch at position `at`.
 pub(crate) fn table_batch(mut table: Vec<u8>, blank: BatchHeader, salt: Salt, at: u64) -> Vec<u8> {
     producers::seal(&mut table, salt, at);
     let mut out = vec![0; BATCH_HEADER];

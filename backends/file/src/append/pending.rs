@@ -1,5 +1,5 @@
-//! A batch that does not simply join the open round: some of its records were refused, or it
-//! spans several rounds, or there is no room for it yet.
+//! The slow path of an append: batches that have several records or a stamp, or that find the queue
+//! full.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -14,8 +14,8 @@ use crate::format::batch::{BATCH_HEADER, BatchStamp};
 use crate::format::frame;
 use crate::sync::IgnorePoison;
 
-/// Held by the caller's future; the log has only a weak reference while records wait here. So
-/// dropping the future before its records are queued means that they are not sent.
+/// Owned by the caller's future. The backlog holds only a weak reference, so dropping the future
+/// discards the records that are not yet queued.
 #[derive(Debug)]
 pub(crate) struct PendingBatch(Mutex<BatchState>);
 
@@ -32,26 +32,27 @@ struct BatchState {
     waker: Option<Waker>,
 }
 
-/// Records of the batch in one round: `count` from `first` on, which are these of the batch.
+/// Consecutive entries of one write group, starting at `first`. `records` are their indexes in the
+/// batch.
 #[derive(Debug)]
 struct QueuedRun {
     write_group: Arc<WriteGroup>,
-    /// Set if somebody else sent its first record before.
+    /// Non-zero if this is a duplicate of a record in flight.
     repeat: u32,
     first: u32,
     records: Vec<usize>,
 }
 
 impl QueuedRun {
-    /// Whether record `at` of this round is the one behind it. Between a repeat and what is new there
-    /// may be records of others.
+    /// Whether entry `at` of `write_group` directly follows this run. Records of other batches may
+    /// lie between a duplicate and the next new record.
     fn continues_at(&self, write_group: &Arc<WriteGroup>, at: u32) -> bool {
         Arc::ptr_eq(&self.write_group, write_group) && self.first + self.records.len() as u32 == at
     }
 }
 
 impl PendingBatch {
-    /// `outcomes` has one place per record, filled for those that were refused already.
+    /// `outcomes` has one slot per record, already filled for invalid records.
     pub(crate) fn new(
         outcomes: Vec<Option<Outcome>>,
         waiting: VecDeque<(usize, PreparedRecord)>,
@@ -63,7 +64,7 @@ impl PendingBatch {
         Self(Mutex::new(BatchState { outcomes, waiting, queued, level, stamp, permit, waker }))
     }
 
-    /// Queues what there is room for; true if all is queued. Called under the front's lock.
+    /// Queues as many records as fit. Called under the append lock.
     pub(crate) fn admit(
         &self,
         queue: &mut AppendQueue,
@@ -138,7 +139,7 @@ impl PendingBatch {
         Admitted { all, pushed, waker: if all { state.waker.take() } else { None }, permit }
     }
 
-    /// Nothing of what still waits will be sent.
+    /// Refuses the records that are not yet queued.
     pub(crate) fn refuse(&self, error: &Error) {
         let (waker, permit) = {
             let mut state = self.state();
@@ -159,7 +160,7 @@ impl PendingBatch {
 }
 
 impl BatchState {
-    /// What becomes of a record of a batch with a stamp. The first one settles the base.
+    /// Checks a record of a stamped batch. The first new record fixes the batch's base sequence.
     fn check_stamp(
         &mut self,
         queue: &mut AppendQueue,
@@ -179,8 +180,8 @@ impl BatchState {
     }
 }
 
-/// What [`PendingBatch::admit`] did. The waker is to be woken, and the permit to be dropped, outside the
-/// front's lock.
+/// The result of [`PendingBatch::admit`]. Wake the waker and drop the permit outside the append
+/// lock.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     pub(crate) all: bool,
@@ -238,7 +239,8 @@ impl Backlog {
         self.0.push_back(Arc::downgrade(batch));
     }
 
-    /// Admits batches in order until one does not fit. Wake and drop the results outside the append lock: they may call back.
+    /// Admits batches in order until one does not fit. Wake and drop the results outside the append
+    /// lock: they may call back.
     pub(crate) fn admit(
         &mut self,
         mut admit: impl FnMut(&PendingBatch) -> Admitted,

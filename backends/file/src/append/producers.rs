@@ -1,9 +1,9 @@
-//! Who has numbered records here, which numbers are stored, and where the last of them lie.
+//! The producer table, which deduplicates the records of idempotent producers.
 //!
-//! Bounded: a log knows [`PRODUCERS_MAX`] producers, fewer if its segments are small, and refuses
-//! more until one is forgotten; of each it remembers the last [`PLACES_MAX`] records. Every segment
-//! begins with a table of this (in a sixteenth of a segment at the most, so a reopened log may
-//! remember fewer records), and later tables and stamps change it: the last segment says it all.
+//! It holds at most [`PRODUCERS_MAX`] producers, fewer with small segments, and the last
+//! [`RECENT_MAX`] records of each. Every segment starts with a snapshot, which later tables and
+//! stamps update, so recovery needs only the last segment. A snapshot takes at most a sixteenth of
+//! a segment, so a reopened log may remember fewer records.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -15,7 +15,7 @@ use crate::format::producers::{ENTRY, PLACE, ProducerEntry, StampedRecord, encod
 /// Producers of a log with segments of 4 MiB and more.
 const PRODUCERS_MAX: usize = 1000;
 /// Records of one producer of which the receipts are remembered.
-const PLACES_MAX: usize = if cfg!(test) { 64 } else { 1024 };
+const RECENT_MAX: usize = if cfg!(test) { 64 } else { 1024 };
 /// The longest name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 100;
 
@@ -23,7 +23,7 @@ pub(crate) const NAME_BYTES_MAX: usize = 100;
 pub(crate) struct Producers {
     by_number: HashMap<u32, Producer>,
     by_name: HashMap<Box<str>, u32>,
-    /// No number is ever given twice.
+    /// Producer ids are never reused.
     highest: u32,
     producers_max: usize,
     table_bytes_max: usize,
@@ -41,23 +41,23 @@ struct Producer {
 #[derive(Clone, Debug)]
 struct RecentRecord {
     place: StampedRecord,
-    /// While its round is under way somebody holds it; its number there.
+    /// Alive while the record is in flight. `at` is its index in the write group.
     write_group: Weak<WriteGroup>,
     at: u32,
 }
 
-/// What becomes of a numbered record.
+/// The result of checking a stamped record.
 #[derive(Debug)]
 pub(crate) enum StampCheck {
-    /// It is the next one.
+    /// It has the next sequence number.
     Next(BatchStamp),
-    /// It is stored.
+    /// It duplicates a stored record.
     Repeat(StampedRecord),
-    /// It was queued before: the same becomes of it.
+    /// It duplicates a record in flight, and shares that record's outcome.
     InFlight(Arc<WriteGroup>, u32),
-    /// Stored so long ago that its place is not known any more.
+    /// It duplicates a record whose receipt is no longer cached.
     Expired,
-    /// Another record has the number.
+    /// A different record has this sequence number.
     Conflict,
     /// The next number is this.
     Gap(u64),
@@ -67,7 +67,7 @@ pub(crate) enum StampCheck {
     Unknown,
 }
 
-/// A change that can be taken back.
+/// A change to the table, with the state needed to undo it.
 #[derive(Debug)]
 pub(crate) struct Change {
     number: u32,
@@ -91,7 +91,7 @@ impl Producers {
         Self { producers_max, table_bytes_max, ..Self::default() }
     }
 
-    /// What becomes of a record with this content; `number` is `None` for the next one.
+    /// Checks a record with this content checksum. `number` is `None` for the next sequence number.
     pub(crate) fn check_stamp(
         &self,
         producer: u64,
@@ -115,14 +115,14 @@ impl Producers {
         }
         let back = usize::try_from(known.next - number).unwrap_or(usize::MAX);
         let Some(at) = known.places.len().checked_sub(back) else { return StampCheck::Expired };
-        let remembered = &known.places[at];
-        if remembered.place.content != content {
+        let recent = &known.places[at];
+        if recent.place.content != content {
             return StampCheck::Conflict;
         }
-        match remembered.write_group.upgrade() {
-            // It may still fail: not stored before its round is.
-            Some(write_group) => StampCheck::InFlight(write_group, remembered.at),
-            None => StampCheck::Repeat(remembered.place),
+        match recent.write_group.upgrade() {
+            // It may still fail: not stored before its write group is.
+            Some(write_group) => StampCheck::InFlight(write_group, recent.at),
+            None => StampCheck::Repeat(recent.place),
         }
     }
 
@@ -149,7 +149,7 @@ impl Producers {
         }
     }
 
-    /// The next epoch of a producer, and the table that says so.
+    /// Starts the next epoch of a producer. Returns the change and the entry to store.
     pub(crate) fn enlist(&mut self, name: &str) -> Result<(Change, ProducerEntry), EnlistError> {
         let (number, highest) = match self.by_name.get(name) {
             Some(number) => (*number, self.highest),
@@ -196,7 +196,7 @@ impl Producers {
         encode(self.highest, &[entry])
     }
 
-    /// All there is to know, for the start of a segment; `None` if there never was a producer.
+    /// The whole table, for the start of a segment; `None` if there never was a producer.
     pub(crate) fn snapshot(&self) -> Option<Vec<u8>> {
         if self.highest == 0 {
             return None;
@@ -222,7 +222,7 @@ impl Producers {
         Some(encode(self.highest, &entries))
     }
 
-    /// A table found by recovery. It may say less than is known already.
+    /// Merges a table found by recovery. It may be older than the current state.
     pub(crate) fn recovered(&mut self, highest: u32, entries: Vec<ProducerEntry>) {
         self.highest = self.highest.max(highest);
         for entry in entries {
@@ -249,7 +249,7 @@ impl Producers {
             return;
         }
         if number > known.next {
-            // Damage took what is between.
+            // The records in between were lost to corruption.
             known.places.clear();
             known.next = number;
         }
@@ -270,7 +270,7 @@ impl Producer {
     }
 
     fn remember(&mut self, place: RecentRecord) {
-        if self.places.len() >= PLACES_MAX {
+        if self.places.len() >= RECENT_MAX {
             self.places.pop_front();
         }
         self.places.push_back(place);

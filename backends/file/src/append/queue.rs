@@ -1,13 +1,12 @@
-//! Where the order is taken: one short lock under which records get their numbers and become
-//! frames of the open round.
+//! Assigns offsets and sequences, and buffers frames in write groups. Runs under the append lock.
 //!
 //! ```text
-//!  append ──> held ──> open ──> ready ──> the writer
-//!          (by the user)  (filling)  (full; at most one)
+//!  append ──> backlog ──> open ──> ready ──> writer
+//!          (in futures) (filling) (full; at most one)
 //! ```
 //!
-//! Memory is bounded: at most one round is open, one ready and one being written, each at most
-//! `round_bytes_max`. Beyond that a batch stays inside the future its caller holds.
+//! Memory is bounded: at most one write group is open, one ready and one being written, each of at
+//! most `round_bytes_max`. Further batches stay in their callers' futures.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,7 +24,7 @@ use crate::format::producers::{ProducerEntry, StampedRecord};
 use crate::segment::groups::Groups;
 use crate::segment::lookup::GroupHash;
 
-/// Full rounds that may wait behind the one being written.
+/// Full write groups that may wait for the writer.
 const READY_MAX: usize = 1;
 
 #[derive(Debug)]
@@ -39,10 +38,10 @@ pub(crate) struct AppendQueue {
     groups: Groups,
     producers: Producers,
     position: WritePosition,
-    /// Log time of the last round.
+    /// Log time of the last write group.
     time: i64,
     state: State,
-    /// The last round that was tried found no room on the disk.
+    /// The last write found the disk full.
     full: bool,
     spare: Vec<Vec<u8>>,
     limits: Limits,
@@ -51,9 +50,9 @@ pub(crate) struct AppendQueue {
 #[derive(Clone, Debug)]
 pub(crate) enum State {
     Open,
-    /// No more appends; what is here is still written.
+    /// Appends are refused; queued records are still written.
     Closing,
-    /// Nothing more is written. The reason.
+    /// The log is poisoned by this error.
     Failed(Error),
 }
 
@@ -67,7 +66,7 @@ pub(crate) struct Limits {
     pub(crate) segment_header: u64,
 }
 
-/// Where the open round will go, if all before it succeed.
+/// Where the open write group will be written if all earlier ones succeed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WritePosition {
     pub(crate) segment: u64,
@@ -75,7 +74,7 @@ pub(crate) struct WritePosition {
     pub(crate) byte: u64,
 }
 
-/// A round that takes records.
+/// The write group that accepts records.
 #[derive(Debug, Default)]
 struct OpenWrite {
     write_group: Arc<WriteGroup>,
@@ -89,13 +88,13 @@ struct OpenWrite {
     roll: Option<SegmentRoll>,
 }
 
-/// A record with what can be computed outside the lock.
+/// A record with the hashes that are computed outside the append lock.
 #[derive(Debug)]
 pub(crate) struct PreparedRecord {
     pub(crate) partition: Partition,
     pub(crate) record: Record,
     pub(crate) hash: u64,
-    /// What it holds, in short; 0 unless its batch has a stamp.
+    /// The content checksum for deduplication; 0 if its batch has no stamp.
     pub(crate) content: u32,
 }
 
@@ -105,7 +104,7 @@ impl PreparedRecord {
         Self { partition, record, hash, content: 0 }
     }
 
-    /// With what a numbered record needs.
+    /// Computes the content checksum if the batch is stamped.
     pub(crate) fn stamped(mut self, stamped: bool) -> Self {
         if stamped {
             self.content = frame::content_of(&self.record);
@@ -141,18 +140,18 @@ impl AppendQueue {
         }
     }
 
-    /// Whether the open round can take frames of `bytes`, which is at most a whole round; closes
-    /// it and opens another if that helps.
+    /// Makes room for `bytes` of frames, sealing the open write group or rolling the segment if
+    /// necessary. Returns `false` if the queue is full. `bytes` must fit into an empty write group.
     pub(crate) fn make_room(&mut self, bytes: usize) -> bool {
         loop {
-            // Behind a batch with a stamp comes another header.
+            // A stamped batch is followed by another header.
             let header = match self.open.sections.last() {
                 Some(last) if !last.is_plain() => BATCH_HEADER,
                 _ => 0,
             };
             let bytes = bytes + header;
             let used = self.open.bytes.len().max(BATCH_HEADER);
-            // Behind every round there is room for the mark of an orderly close.
+            // Always leave room for the closing mark.
             let end = self.position.byte + (used + bytes + BATCH_HEADER) as u64;
             let fits_round = used + bytes <= self.limits.round_bytes_max;
             let fits_segment = end <= self.limits.segment_bytes;
@@ -165,7 +164,7 @@ impl AppendQueue {
                 }
                 self.seal();
             } else if fits_segment {
-                // A round holds at least one batch.
+                // A write group holds at least one batch.
                 return true;
             } else {
                 self.roll();
@@ -173,11 +172,11 @@ impl AppendQueue {
         }
     }
 
-    /// Gives the record its numbers and appends its frame to the open round, in which there is
-    /// room. `now` is asked once a round.
+    /// Assigns the record's offset and sequence, and appends its frame. Call `make_room` first.
+    /// `now` is called once per write group.
     ///
     /// # Errors
-    /// If the group's last sequence cannot be read; nothing has changed then.
+    /// If the group's last sequence cannot be read. The queue is then unchanged.
     pub(crate) fn push(
         &mut self,
         prepared: &PreparedRecord,
@@ -224,7 +223,7 @@ impl AppendQueue {
         now: impl FnOnce() -> Timestamp,
     ) {
         if self.open.bytes.is_empty() {
-            // Never falls, whatever the clock does.
+            // Log time never decreases, even if the clock does.
             self.time = self.time.max(now().as_millis());
             self.open.time = self.time;
             self.open.first_log_number = self.log_number;
@@ -234,8 +233,8 @@ impl AppendQueue {
         self.open.sections.push(Section { at, first, stamp, change });
     }
 
-    /// Appends a change of the table of producers to the open round, in which there is room. Gives
-    /// the round, and a number for this in it.
+    /// Appends a change to the producer table. Call `make_room` first. Returns the write group and
+    /// a waiter id within it.
     pub(crate) fn push_table(
         &mut self,
         entry: ProducerEntry,
@@ -249,7 +248,7 @@ impl AppendQueue {
         (Arc::clone(&self.open.write_group), self.open.sections.len() as u32)
     }
 
-    /// Notes what the batch that was just pushed wants of its round.
+    /// Attaches the durability level and permit of the batch that was just pushed.
     pub(crate) fn attach(&mut self, level: Durability, permit: Option<Permit>) {
         self.open.wants_sync |= level >= Durability::Synced;
         let Some(mut permit) = permit else { return };
@@ -262,12 +261,12 @@ impl AppendQueue {
         self.open.permits.push(permit);
     }
 
-    /// Bytes of frames that fit into an empty round.
+    /// Bytes of frames that fit into an empty write group.
     pub(crate) const fn write_capacity(&self) -> usize {
         self.limits.round_bytes_max - BATCH_HEADER
     }
 
-    /// The round that records go to now, and how many it has.
+    /// The open write group and its record count.
     pub(crate) fn current(&self) -> (&Arc<WriteGroup>, u32) {
         (&self.open.write_group, self.open.entries.len() as u32)
     }
@@ -276,7 +275,7 @@ impl AppendQueue {
         self.open.entries[at as usize].receipt(level)
     }
 
-    /// The next round to write, if there is one.
+    /// The next write group to write, if there is one.
     pub(crate) fn take(&mut self) -> Option<SealedWrite> {
         if self.ready.is_empty() && !self.open.bytes.is_empty() {
             self.seal();
@@ -314,7 +313,8 @@ impl AppendQueue {
         &mut self.producers
     }
 
-    /// Reserves space for a mark at `byte` of the active segment. Fails if records are queued or the segment is full.
+    /// Reserves space for a mark at `byte` of the active segment. Fails if records are queued or
+    /// the segment is full.
     pub(crate) fn reserve_mark(&mut self, segment: u64, byte: u64) -> bool {
         let end = byte + BATCH_HEADER as u64;
         let reserved = self.is_empty() && end <= self.limits.segment_bytes;
@@ -343,13 +343,13 @@ impl AppendQueue {
         std::iter::from_fn(|| self.take()).collect()
     }
 
-    /// Whether who asks for this level has a receipt before anything is written. Not while the disk
-    /// is full: whoever sends on and on would never hear that nothing of it is kept.
+    /// Whether appends at this level are acknowledged before the write. Not while the disk is full:
+    /// the sender would never learn that its records are being dropped.
     pub(crate) fn acks_immediately(&self, level: Durability) -> bool {
         level == Durability::Buffered && !self.full
     }
 
-    /// A round was written: gives its buffer back for the next one.
+    /// Records a successful write, and recycles its buffer.
     pub(crate) fn written(&mut self, mut bytes: Vec<u8>) {
         self.full = false;
         if self.spare.len() < READY_MAX + 1 {
@@ -358,15 +358,15 @@ impl AppendQueue {
         }
     }
 
-    /// A round of `segment` took so many bytes less than it was thought to.
+    /// Compression saved `bytes` in `segment`.
     pub(crate) fn shrunk(&mut self, segment: u64, bytes: u64) {
         if self.position.segment == segment {
             self.position.byte -= bytes;
         }
     }
 
-    /// Forgets rounds that found no room, oldest first, and goes on at `position`: offsets and
-    /// sequences are given again.
+    /// Rolls back `failed` and all later write groups after a full disk, and returns them, oldest
+    /// first. Writing resumes at `position`, and their offsets and sequences are reused.
     pub(crate) fn undo(
         &mut self,
         failed: SealedWrite,
@@ -375,7 +375,7 @@ impl AppendQueue {
         let mut write_groups = vec![failed];
         write_groups.extend(self.take_all());
         let hash = GroupHash::of(self.limits.log);
-        // Newest first: the open round's segment was begun after all of these.
+        // Newest first: the open write group's segment was begun after all of these.
         if let Some(roll) = self.open.roll.take() {
             self.groups.unroll(roll.rolled);
         }
@@ -445,7 +445,7 @@ impl AppendQueue {
 }
 
 impl State {
-    /// Why nothing can be appended, if so.
+    /// The error for an append in this state, if it is refused.
     pub(crate) fn refusal(&self, name: &str) -> Option<Error> {
         match self {
             Self::Open => None,

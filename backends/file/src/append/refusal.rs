@@ -28,13 +28,13 @@ pub(super) fn validate(
         Error::new(ErrorKind::NotFound, operation()).with_hint(hint)
     } else if size > max && !fits_as_letter(stream, record) {
         let hint = format!(
-            "the record has {size} bytes, the limit is {max}; raise `record_bytes_max` or \
-             keep the body elsewhere"
+            "the record has {size} bytes, but the limit is {max}; raise `record_bytes_max` or \
+             store the payload elsewhere"
         );
         Error::new(ErrorKind::TooLarge, operation()).with_hint(hint)
     } else if level > Durability::Synced {
         let hint =
-            format!("a file log cannot reach the level \"{level}\"; \"synced\" is its highest");
+            format!("a file log does not support durability \"{level}\"; use \"synced\" or lower");
         Error::new(ErrorKind::Unsupported, operation()).with_hint(hint)
     } else {
         return None;
@@ -47,7 +47,7 @@ pub(super) fn validate(
 }
 
 fn fits_as_letter(stream: &SegmentStream, record: &Record) -> bool {
-    // It may get a round of its own, but must fit into a segment after the table of producers.
+    // It may get a write group of its own, but must fit into a segment after the producer table.
     let header = SegmentHeader::size(stream.info.partitions.get() as usize) as u64;
     let room = stream.folder.segment_bytes.saturating_sub(header) / 4 * 3;
     record.size_bytes() <= stream.info.record_bytes_max.saturating_add(LETTER_HEADROOM)
@@ -56,7 +56,7 @@ fn fits_as_letter(stream: &SegmentStream, record: &Record) -> bool {
 }
 
 pub(super) fn lookup_failed(stream: &SegmentStream, cause: std::io::Error) -> Error {
-    let operation = format!("look up the last sequence of a group of \"{}\"", stream.info.name);
+    let operation = format!("look up the last sequence of a group in log \"{}\"", stream.info.name);
     system(operation, &stream.folder.path, cause)
 }
 
@@ -69,30 +69,36 @@ pub(super) fn bad_stamp(
     let (kind, hint) = match check {
         StampCheck::Expired => (
             ErrorKind::Repeated,
-            "its producer stored this number already, too long ago for its receipt to be \
-             remembered; take it as stored"
+            "the producer already stored this sequence number, and its receipt is no longer \
+             cached; treat the record as stored"
                 .to_owned(),
         ),
         StampCheck::Conflict => (
             ErrorKind::Mismatch,
-            "its producer stored another record under this number; two programs use one name, \
-             or numbers were given twice"
+            "the producer already stored a different record under this sequence number; check \
+             that no two programs share the producer name and that numbers are not reused"
                 .to_owned(),
         ),
         StampCheck::Gap(next) => (
             ErrorKind::NotYetWritten,
-            format!("the numbers of its producer go on at {next}; send what is missing first"),
+            format!(
+                "the producer's next sequence number is {next}; send the missing records first"
+            ),
         ),
         StampCheck::Fenced(epoch) => (
             ErrorKind::Fenced,
-            format!("a newer producer of this name has enlisted (epoch {epoch}); this one ends"),
+            format!(
+                "the producer is fenced by a newer producer with the same name (epoch {epoch}); \
+                 stop this one"
+            ),
         ),
         StampCheck::Unknown
         | StampCheck::Next(_)
         | StampCheck::Repeat(_)
         | StampCheck::InFlight(..) => (
             ErrorKind::NotFound,
-            "the log knows no such producer in this epoch: it was forgotten, or never enlisted"
+            "the producer id or epoch is unknown: the producer was forgotten or never enlisted; \
+             build a new producer"
                 .to_owned(),
         ),
     };

@@ -11,7 +11,7 @@ use crate::format::Salt;
 use crate::format::batch::BatchStamp;
 use crate::segment::groups::Rolled;
 
-/// A round on its way to the writer.
+/// A write group that accepts no more records.
 #[derive(Debug)]
 pub(crate) struct SealedWrite {
     pub(crate) write_group: Arc<WriteGroup>,
@@ -23,16 +23,16 @@ pub(crate) struct SealedWrite {
     pub(crate) first_log_number: u64,
     pub(crate) time: i64,
     pub(crate) wants_sync: bool,
-    /// Under which its frames are sealed: that of the segment it must go to.
+    /// The salt of its frame checksums, which is that of its target segment.
     pub(crate) salt: Salt,
-    /// The next offsets after this round.
+    /// The next offsets after this write group.
     pub(crate) ends: Vec<u64>,
-    /// Set if the segment begins with this round.
+    /// Set if the segment begins with this write group.
     pub(crate) roll: Option<SegmentRoll>,
 }
 
 impl SealedWrite {
-    /// The records come back to who sent them.
+    /// Returns the records to their senders.
     pub(crate) fn refuse(self, error: Error) {
         self.write_group.resolve(WriteOutcome::Refused(
             self.entries,
@@ -42,14 +42,14 @@ impl SealedWrite {
         drop(self.permits);
     }
 
-    /// Nobody knows.
+    /// Reports that the records may or may not be stored.
     pub(crate) fn leave_unknown(self, error: Error) {
         self.write_group.resolve(WriteOutcome::Unknown(error));
         drop(self.permits);
     }
 }
 
-/// What a new segment must know of the one before.
+/// The state that a new segment starts from.
 #[derive(Debug)]
 pub(crate) struct SegmentRoll {
     pub(crate) rolled: Rolled,
@@ -59,20 +59,20 @@ pub(crate) struct SegmentRoll {
     pub(crate) table: Option<Vec<u8>>,
 }
 
-/// One batch of a round: a header, and what lies behind it.
+/// One batch within a write group: a header and its body.
 #[derive(Debug)]
 pub(crate) struct Section {
-    /// Where its header goes, from the start of the round.
+    /// Where its header goes, from the start of the write group.
     pub(crate) at: usize,
-    /// Its first record among those of the round.
+    /// Its first record among those of the write group.
     pub(crate) first: usize,
     pub(crate) stamp: Option<BatchStamp>,
-    /// It is a table of producers; this is what to take back if it is not stored.
+    /// Set for a producer table: the change to undo if the write fails.
     pub(crate) change: Option<Change>,
 }
 
 impl Section {
-    /// Whether a record with this stamp belongs to it, as the one behind `records` others.
+    /// Whether a record with `stamp` can follow the first `records` records of this batch.
     pub(crate) fn accepts(&self, stamp: Option<BatchStamp>, records: usize) -> bool {
         let next = |stamp: BatchStamp| BatchStamp { base: stamp.base + records as u64, ..stamp };
         self.change.is_none() && self.stamp.map(next) == stamp

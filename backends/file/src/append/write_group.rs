@@ -1,4 +1,4 @@
-//! The shared fate of all records of one write: many appends wait for one answer.
+//! The shared result of one write, which many appends wait for.
 
 use std::sync::OnceLock;
 use std::task::{Context, Poll, Waker};
@@ -12,21 +12,21 @@ use crate::format::frame::Frame;
 use crate::format::producers::StampedRecord;
 use crate::sync::{IgnorePoison, Mutex};
 
-/// Where one record of a round lies.
+/// The numbers and frame position of one record in a write group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry {
     pub(crate) offset: u64,
     /// `NO_SEQUENCE` for a record without a key.
     pub(crate) sequence: u64,
     pub(crate) partition: u32,
-    /// Where its frame begins, from the start of the round.
+    /// Where its frame begins, from the start of the write group.
     pub(crate) at: u32,
 }
 
 pub(crate) const NO_SEQUENCE: u64 = u64::MAX;
 
 impl Entry {
-    /// Of a record that was stored before; where its frame lies does not matter.
+    /// The entry of a record that is already stored. Its frame position is unused.
     pub(crate) const fn of(place: StampedRecord) -> Self {
         let StampedRecord { partition, offset, sequence, .. } = place;
         Self { offset, sequence, partition, at: 0 }
@@ -48,7 +48,7 @@ pub(crate) struct WriteGroup {
 #[derive(Debug)]
 pub(crate) enum WriteOutcome {
     Stored(Vec<Entry>, Durability),
-    /// Not stored, and the records are still here.
+    /// Not stored. The frames are kept, so that the records can be returned.
     Refused(Vec<Entry>, Bytes, Error),
     Unknown(Error),
 }
@@ -61,12 +61,12 @@ struct Waiting {
     repeats: u32,
 }
 
-/// Who waits: the number of its first record, and which repeat of that record it is; 0 for who sent
-/// it first.
+/// Identifies a waiter: the index of its first record, and its duplicate number (0 for the original
+/// sender).
 type Waiter = (u32, u32);
 
 impl WriteGroup {
-    /// Tells everybody. Wakes outside of any lock.
+    /// Sets the outcome and wakes all waiters, outside any lock.
     pub(crate) fn resolve(&self, outcome: WriteOutcome) {
         if self.outcome.set(outcome).is_ok() {
             let wakers = std::mem::take(&mut self.waiting.lock().ignore_poison().wakers);
@@ -96,7 +96,7 @@ impl WriteGroup {
         }
     }
 
-    /// Whether it is stored, once that is known. `at` tells waiters apart that hold no record.
+    /// Polls the outcome for a waiter that has no record. `at` distinguishes such waiters.
     pub(crate) fn settled(&self, at: u32, cx: &Context<'_>) -> Poll<Result<(), Error>> {
         if self.outcome.get().is_none() {
             let mut waiting = self.waiting.lock().ignore_poison();
@@ -114,14 +114,14 @@ impl WriteGroup {
         }
     }
 
-    /// Somebody else waits for a record that is here already: the number of this repeat.
+    /// Allocates a duplicate number for another waiter on an existing record.
     pub(crate) fn repeat(&self) -> u32 {
         let mut waiting = self.waiting.lock().ignore_poison();
         waiting.repeats += 1;
         waiting.repeats
     }
 
-    /// As [`Receipts::poll`], for who sent these records first, which is 0, or for a repeat of them.
+    /// Like [`Receipts::poll`], for the original sender (`repeat` is 0) or a duplicate.
     pub(crate) fn poll_as(
         &self,
         repeat: u32,
@@ -131,7 +131,7 @@ impl WriteGroup {
     ) -> Poll<OneOrMany<Outcome>> {
         if self.outcome.get().is_none() {
             let mut waiting = self.waiting.lock().ignore_poison();
-            // Looked at again under the lock: `resolve` sets the fate before it takes the wakers.
+            // Check again under the lock: `resolve` sets the outcome before it takes the wakers.
             if self.outcome.get().is_none() {
                 waiting.add((first, repeat), cx.waker());
                 return Poll::Pending;

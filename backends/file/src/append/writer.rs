@@ -1,4 +1,4 @@
-//! The I/O thread: takes a round, writes it, syncs it, tells everybody.
+//! The writer: takes a write group, writes and syncs it, and resolves its waiters.
 
 use std::io;
 use std::sync::Arc;
@@ -46,11 +46,11 @@ pub(crate) struct Writer {
     byte: u64,
     /// Everything before is durable.
     synced: StreamPosition,
-    /// Written, not synced: since when, and the next offsets once it is.
+    /// Set while there are unsynced writes: the time of the first, and the end offsets to publish.
     unsynced: Option<(Duration, Vec<u64>)>,
-    /// When the last round ended, until a mark proves it.
+    /// When the last write group ended, until a mark proves it.
     unproven_since: Option<Duration>,
-    /// Where the last mark is, if nothing was written behind it.
+    /// Where the last mark is, if nothing was written after it.
     marked: Option<u64>,
     checkpoint: Checkpoint,
     /// The position in the segment when the checkpoint was last written.
@@ -68,7 +68,8 @@ const CHECKPOINT_BYTES: u64 = 1 << 20;
 const MARK_DELAY: Duration = Duration::from_millis(200);
 
 impl Writer {
-    /// `byte` is the end of what was recovered, all of it synced; `proven` whether the disk says so.
+    /// `byte` is the end of the recovered data, all of it synced. `proven` is whether a header on
+    /// disk already records that.
     pub(crate) fn new(
         config: WriterConfig,
         appender: Arc<Appender>,
@@ -116,17 +117,17 @@ impl Writer {
                 Err((e, _)) => {
                     let error = poisoned(operation(), &self.segment.path, e);
                     // Its records were not written anywhere.
-                    return self.poison(error, |sealed, error| sealed.refuse(error), Some(sealed));
+                    return self.poison(error, SealedWrite::refuse, Some(sealed));
                 }
             }
         }
         debug_assert_eq!(
             sealed.salt, self.segment.salt,
-            "a round goes to the segment it was made for"
+            "a write group must go to the segment whose salt it uses"
         );
         let at = self.byte;
-        let (blank_header, salt) = (self.blank_header(), self.segment.salt);
-        let layout = layout::seal(&mut sealed, blank_header, salt, at, self.config.codec);
+        let (blank, salt) = (self.blank(), self.segment.salt);
+        let layout = layout::seal(&mut sealed, blank, salt, at, self.config.codec);
         let bytes = layout.packed.as_ref().unwrap_or(&sealed.bytes);
         if let Err(e) = write_all(&*self.file, bytes, at) {
             let wiped = is_full(&e) && self.wipe_failed_write(at, bytes.len()).is_ok();
@@ -134,7 +135,7 @@ impl Writer {
                 return self.refuse(sealed, e);
             }
             let error = poisoned(operation(), &self.segment.path, e);
-            return self.poison(error, |sealed, error| sealed.leave_unknown(error), Some(sealed));
+            return self.poison(error, SealedWrite::leave_unknown, Some(sealed));
         }
         self.byte = at + bytes.len() as u64;
         self.marked = None;
@@ -150,11 +151,7 @@ impl Writer {
         let level = if sealed.wants_sync || self.byte - self.synced.byte > UNSYNCED_MAX {
             if let Err(e) = self.sync() {
                 let error = poisoned(operation(), &self.segment.path, e);
-                return self.poison(
-                    error,
-                    |sealed, error| sealed.leave_unknown(error),
-                    Some(sealed),
-                );
+                return self.poison(error, SealedWrite::leave_unknown, Some(sealed));
             }
             Durability::Synced
         } else {
@@ -170,11 +167,11 @@ impl Writer {
             self.maintenance.add(Job::Summarise(update));
         }
         write_group.resolve(WriteOutcome::Stored(entries, level));
-        // Gives bytes back to the producer, which may append at once.
+        // Releases the producer's byte budget, which may trigger further appends.
         drop(permits);
     }
 
-    /// Where reading may begin.
+    /// Adds the written frames to the segment's sparse index.
     fn index_frames(&self, sealed: &SealedWrite, layout: &Layout, at: u64) {
         let mut cached = self.segment.cached();
         if let Some(sparse_index) = &mut cached.sparse_index {
@@ -187,7 +184,7 @@ impl Writer {
         }
     }
 
-    fn blank_header(&self) -> BatchHeader {
+    fn blank(&self) -> BatchHeader {
         BatchHeader {
             body: 0,
             records: 0,
@@ -202,7 +199,7 @@ impl Writer {
         }
     }
 
-    /// Makes everything written durable, and lets readers have it.
+    /// Syncs all written data and publishes it to readers.
     fn sync(&mut self) -> io::Result<()> {
         let Some((_, ends)) = &mut self.unsynced else { return Ok(()) };
         self.file.sync()?;
@@ -223,7 +220,7 @@ impl Writer {
         Extent { file: self.segment.id(), bytes: self.marked.unwrap_or(self.synced.byte) }
     }
 
-    /// Goes on in a new segment. The roll comes back if nothing has changed.
+    /// Starts a new segment. On failure, `roll` is returned if nothing has changed.
     fn roll(
         &mut self,
         roll: SegmentRoll,
@@ -246,8 +243,8 @@ impl Writer {
         let table = roll.table.as_ref().map(|table| {
             let (salt, at) = (header.salt(), SegmentHeader::size(partitions) as u64);
             let (log_number, log_time) = (header.log_number, header.log_time);
-            let blank_header = BatchHeader { log_number, log_time, ..self.blank_header() };
-            layout::table_batch(table.clone(), blank_header, salt, at)
+            let blank = BatchHeader { log_number, log_time, ..self.blank() };
+            layout::table_batch(table.clone(), blank, salt, at)
         });
         let table = table.as_deref().unwrap_or_default();
         let (segment, file) = match self.stream.folder.begin(header, table, partitions) {
@@ -261,7 +258,8 @@ impl Writer {
         self.synced = StreamPosition { segment: segment.id(), byte: self.byte };
         self.checkpointed = self.byte;
         self.checkpoint.write_synced(self.extent());
-        // Before it counts as sealed: what retention removes has its index.
+        // Queue the index before the segment counts as sealed: retention removes only indexed
+        // segments.
         self.maintenance.add(Job::Index(old, roll.rolled.groups));
         self.stream.push(segment);
         if self.config.rules.is_enabled() {
@@ -271,15 +269,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes sure that nothing of a refused round is ever found: neither its batches, behind a later
-    /// round that ends where one of them begins, nor its frames, in a later round that is torn.
+    /// Zeroes a refused write. Otherwise recovery could find its batches after a later write that
+    /// ends where one of them starts, or its frames inside a later torn write.
     fn wipe_failed_write(&self, at: u64, bytes: usize) -> io::Result<()> {
         // What lies beyond the end was never written, and there may be no room for zeros.
         let end = (at + bytes as u64).min(self.file.size()?);
         wipe(&*self.file, at, end)
     }
 
-    /// The disk is full: everything that is not written goes back, and the log stays usable.
+    /// Handles a full disk: refuses everything unwritten. The log stays usable.
     fn refuse(&self, sealed: SealedWrite, cause: io::Error) {
         let operation = format!("append to log \"{}\"", self.stream.info.name);
         let mut error = system(operation, &self.segment.path, cause);
@@ -288,7 +286,7 @@ impl Writer {
             error = error.with_hint(format!(
                 "the disk is full; with `segment_bytes({segment_bytes})` retention needs {} MiB \
                  for segments, plus those with unfinished records (see `subscriptions()`); free \
-                 some space, or lower `segment_bytes` or the retention",
+                 some space, or lower `segment_bytes` or the retention limits",
                 needed.div_ceil(1 << 20)
             ));
             // No roll will trigger retention now, and its last run may have failed.
@@ -307,11 +305,11 @@ impl Writer {
             write_group.refuse(error.clone());
         }
         backlog.refuse(&error);
-        // A change of the table of producers may wait for room, of which there is some now.
+        // A change to the producer table may be waiting for room in the queue.
         self.stream.notify();
     }
 
-    /// A write or sync failed: nothing more is written, everybody is told.
+    /// Handles a failed write or sync: stops writing and fails all waiters.
     fn poison(
         &mut self,
         error: Error,
@@ -331,16 +329,12 @@ impl Writer {
         self.stream.close(error);
     }
 
-    /// A batch header without records, synced.
+    /// Writes and syncs a mark: a batch header without records.
     fn mark(&mut self, flags: u16) -> io::Result<()> {
         let mut bytes = [0; BATCH_HEADER];
-        BatchHeader { flags, ..self.blank_header() }.encode(
-            &mut bytes,
-            self.segment.salt,
-            self.byte,
-        );
+        BatchHeader { flags, ..self.blank() }.encode(&mut bytes, self.segment.salt, self.byte);
         match write_all(&*self.file, &bytes, self.byte) {
-            // A mark only proves; the next round takes its place.
+            // A mark is optional; the next write overwrites this one.
             Err(e) if is_full(&e) => return Ok(()),
             written => written?,
         }
@@ -381,14 +375,14 @@ impl Writer {
         Ok(StepOutcome::Idle(None))
     }
 
-    /// Everything was written: says so on the disk.
+    /// Syncs, and writes the closing mark.
     fn close(&mut self) -> io::Result<()> {
         self.sync()?;
         if self.reserve_mark() {
             return self.mark(CLOSED);
         }
-        // The last mark of a full segment gives way to this one. Were it torn, only the proof of the
-        // last round would be lost, not the round.
+        // In a full segment, overwrite the last mark. A torn write then loses only the proof of the
+        // last write group, not its records.
         if let Some(at) = self.marked {
             (self.byte, self.synced.byte) = (at, at);
             self.mark(CLOSED)?;

@@ -1,4 +1,4 @@
-//! A disk in memory that loses power and fails on request.
+//! An in-memory disk that simulates power cuts and I/O errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,12 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::{Disk, DiskFile, Kind, parent};
 use crate::sync::IgnorePoison;
 
-/// A disk in memory, for tests and simulations.
+/// An in-memory [`Disk`] with fault injection, for tests and simulations.
 ///
-/// Bytes that were written but not synced are kept or lost page by page at a [`crash`](Self::crash),
-/// in no order; entries of a folder that was not synced survive as a prefix of what was done. A
-/// failed sync leaves its pages readable, clean and *not* durable, as Linux does. Clones are the
-/// same disk.
+/// At a [`crash`](Self::crash), each unsynced page is independently kept or lost, and a prefix of
+/// the unsynced folder changes survives. As on Linux, a failed sync leaves its pages readable and
+/// clean, but *not* durable. Clones share the same disk.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<World>>);
 
@@ -23,7 +22,7 @@ pub struct MemoryDisk(Arc<Mutex<World>>);
 pub enum FaultOp {
     /// `write_at`.
     Write,
-    /// `write_at`, after half of its bytes.
+    /// `write_at`, after writing half of its bytes.
     TornWrite,
     /// `sync` of a file.
     Sync,
@@ -37,29 +36,29 @@ pub enum FaultOp {
     Create,
     /// `read_at`.
     Read,
-    /// `sync` of a file, which says that all is well: the bytes are readable, and gone at the next
-    /// [`crash`](MemoryDisk::crash). A disk that lies; no log can promise anything on it.
+    /// `sync` of a file, which reports success although the bytes are lost at the next
+    /// [`crash`](MemoryDisk::crash). No log can guarantee durability on such a disk.
     LostSync,
 }
 
-/// One failure to come.
+/// A failure to inject with [`MemoryDisk::fail`].
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// What fails.
+    /// The operation that fails.
     pub op: FaultOp,
-    /// Only on paths that contain this.
+    /// Only paths that contain this string are affected.
     pub path: String,
-    /// How many of these succeed before.
+    /// The number of matching operations that succeed first.
     pub after: u64,
-    /// As what it fails.
+    /// The kind of the injected error.
     pub kind: io::ErrorKind,
-    /// Whether it fails from then on, or once.
+    /// If `true`, every later matching operation fails too; otherwise only one does.
     pub stays: bool,
 }
 
 #[derive(Default)]
 struct World {
-    /// In order, so that a seed says the same of the same files.
+    /// Ordered, so that crashes are deterministic.
     nodes: BTreeMap<u64, Node>,
     names: BTreeMap<PathBuf, Entry>,
     durable: BTreeMap<PathBuf, Entry>,
@@ -144,12 +143,12 @@ impl MemoryDisk {
         disk
     }
 
-    /// Makes one operation fail later.
+    /// Schedules a fault.
     pub fn fail(&self, fault: Fault) {
         self.world().faults.push(fault);
     }
 
-    /// No more faults, and no limit of space or power.
+    /// Clears all faults and the space limit, and restores power.
     pub fn heal(&self) {
         let mut world = self.world();
         world.faults.clear();
@@ -157,42 +156,44 @@ impl MemoryDisk {
         world.power_off_at = None;
     }
 
-    /// From now on files may grow by this many bytes in total.
+    /// Limits the total growth of files to `bytes` from now on. `None` removes the limit.
     pub fn space_left(&self, bytes: Option<u64>) {
         self.world().space = bytes;
     }
 
-    /// The power goes after this many more changes: everything fails until [`crash`](Self::crash).
+    /// Cuts the power after `changes` more modifying operations. Later ones fail until
+    /// [`crash`](Self::crash) or [`heal`](Self::heal).
     pub fn power_off_after(&self, changes: u64) {
         let mut world = self.world();
         world.power_off_at = Some(world.changes + changes);
         world.last_part = 0;
     }
 
-    /// As [`power_off_after`](Self::power_off_after), but a write that is cut short leaves so many
-    /// 64ths of its bytes, as whole pages. With [`heal`](Self::heal) behind it, it is a process that dies inside a
-    /// write, of which the system keeps what it has; with [`crash`](Self::crash), a machine.
+    /// Like [`power_off_after`](Self::power_off_after), but the interrupted write leaves `part`/64
+    /// of its bytes, in whole pages. Follow it with [`heal`](Self::heal) to simulate a process
+    /// killed during a write, or with [`crash`](Self::crash) to simulate a power cut.
     pub fn die_after(&self, changes: u64, part: u8) {
         self.power_off_after(changes);
         self.world().last_part = u64::from(part.min(64));
     }
 
-    /// Whether the power is off: everything that would change something fails.
+    /// Whether the power is off, so that every modifying operation fails.
     #[must_use]
     pub fn is_off(&self) -> bool {
         self.world().is_off()
     }
 
-    /// How many pages of 512 bytes were written and not synced: what a crash may lose.
+    /// The number of unsynced 512-byte pages, which a crash may lose.
     #[must_use]
     pub fn unsynced_pages(&self) -> usize {
         self.world().nodes.values().map(|node| node.dirty.count()).sum()
     }
 
-    /// Turns one bit of a file over, for good: damage at rest. Nothing happens beyond its end.
+    /// Flips one bit of a file durably, to simulate corruption at rest. A bit beyond the end is
+    /// ignored.
     ///
     /// # Panics
-    /// If there is no such file.
+    /// If the file does not exist.
     pub fn flip(&self, path: &Path, bit: u64) {
         let mut world = self.world();
         let Some(Entry::File(id)) = world.names.get(path).copied() else {
@@ -208,14 +209,14 @@ impl MemoryDisk {
         }
     }
 
-    /// How many operations have changed something.
+    /// The number of modifying operations so far.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.world().changes
     }
 
-    /// Loses the power and comes back: old handles are dead, unsynced pages and entries are kept or
-    /// lost as `seed` says.
+    /// Simulates a power cut and reboot. Open files become invalid, and `seed` determines which
+    /// unsynced pages and folder changes survive.
     pub fn crash(&self, seed: u64) {
         let mut world = self.world();
         let mut state = seed | 1;
@@ -255,10 +256,10 @@ impl MemoryDisk {
         }
     }
 
-    /// A copy of a file's bytes, as a running process reads them.
+    /// Returns a file's current bytes, including unsynced ones.
     ///
     /// # Panics
-    /// If there is no such file.
+    /// If the file does not exist.
     #[must_use]
     pub fn bytes(&self, path: &Path) -> Vec<u8> {
         let world = self.world();
@@ -268,7 +269,7 @@ impl MemoryDisk {
         world.nodes[id].data.clone()
     }
 
-    /// Replaces a file's bytes, durably; makes its folder if there is none.
+    /// Creates or replaces a file durably, creating its parent folder if necessary.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
         let mut world = self.world();
         let folder = parent(path);
@@ -490,7 +491,7 @@ impl MemoryFile {
     ) -> io::Result<T> {
         let mut world = self.disk.world();
         if world.boot != self.boot {
-            return Err(io::Error::other("a file of before the crash"));
+            return Err(io::Error::other("the file was opened before the simulated crash"));
         }
         if let Some(op) = op {
             world.check(op, &self.path)?;
@@ -509,8 +510,8 @@ impl MemoryFile {
             }
             let node = world.nodes.get_mut(&id).ok_or(io::ErrorKind::NotFound)?;
             let (at, n) = (at as usize, buf.len() * world.last_part as usize / 64);
-            // Inside what the file has: it grows only with the whole of a write. And whole pages: what
-            // is smaller is never torn.
+            // Inside what the file has: it grows only with the whole of a write. And whole pages:
+            // what is smaller is never torn.
             let end = (at + n).min(node.data.len()) / PAGE * PAGE;
             let n = end.saturating_sub(at);
             if n > 0 {

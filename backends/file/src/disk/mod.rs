@@ -1,8 +1,7 @@
-//! The seam between the log and the machine: files, folders and clocks.
+//! The file system and clock interfaces of the log.
 //!
-//! Everything that touches a disk goes through [`Disk`], so that a simulation runs the code that
-//! production runs. [`RealDisk`] is the operating system; [`MemoryDisk`] is a disk that loses power
-//! and fails on request.
+//! All I/O goes through [`Disk`], so simulations run the production code. [`RealDisk`] uses the
+//! operating system; [`MemoryDisk`] simulates power cuts and I/O errors.
 
 mod memory;
 mod read_only;
@@ -23,80 +22,80 @@ pub use real::{RealClock, RealDisk};
 pub(crate) use watch::TimedWatch;
 pub use watch::Watch;
 
-/// A file system, as far as a log needs one.
+/// The file system operations that a log needs.
 pub trait Disk: Send + Sync + fmt::Debug {
-    /// Opens a file for reading and writing; creates an empty one if asked to and there is none.
+    /// Opens a file for reading and writing. With `create`, a missing file is created empty.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Opens a file that is there, for reading only.
+    /// Opens an existing file read-only.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.open(path, false)
     }
 
-    /// Watches a folder for changes of its segments, as a log that is open for reading only needs
-    /// it. Without one, as here, such a log looks every 100 ms.
+    /// Watches a folder for changes to segment files. The default is unsupported, in which case a
+    /// read-only log polls every 100 ms.
     ///
     /// # Errors
-    /// What the system says; `Unsupported` if it cannot be done.
+    /// Any I/O error; `Unsupported` if the folder cannot be watched.
     fn watch(&self, folder: &Path) -> io::Result<Arc<dyn Watch>> {
         let _ = folder;
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// How many more bytes fit on the volume of `folder`; `None`, the default, if that is unknown.
-    /// A new log with retention then finds out by writing a temporary file.
+    /// The free bytes on the volume of `folder`, or `None` (the default) if unknown. A new log with
+    /// retention then checks for space by writing a temporary file.
     fn free_bytes(&self, folder: &Path) -> Option<u64> {
         let _ = folder;
         None
     }
 
-    /// What lies at `path`.
+    /// The type of the entry at `path`.
     ///
     /// # Errors
-    /// What the system says; a missing entry is not an error.
+    /// Any I/O error. A missing entry is [`Kind::Missing`], not an error.
     fn kind(&self, path: &Path) -> io::Result<Kind>;
 
     /// Creates one folder; its parent must exist.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// The names inside a folder.
+    /// Lists the names of the entries in a folder.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    /// Renames a file, replacing what was there.
+    /// Renames a file, replacing any file at `to`.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn unlink(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the entries of a folder durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 }
 
-/// What lies at a path.
+/// The type of a file system entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing.
+    /// The path does not exist.
     Missing,
     /// A file.
     File,
@@ -104,48 +103,49 @@ pub enum Kind {
     Folder,
 }
 
-/// An open file. Closed, and its lock released, when the last reference goes.
+/// An open file. Dropping the last reference closes it and releases its lock.
 pub trait DiskFile: Send + Sync + fmt::Debug {
-    /// Reads up to `buf.len()` bytes; 0 at the end of the file.
+    /// Reads up to `buf.len()` bytes at position `at`. Returns the count, which is 0 at the end of
+    /// the file.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize>;
 
-    /// Writes some of `buf`.
+    /// Writes a prefix of `buf` at position `at`, and returns its length.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn write_at(&self, buf: &[u8], at: u64) -> io::Result<usize>;
 
-    /// Makes the data durable, and the length with it.
+    /// Makes the file's data and length durable, like `fdatasync`.
     ///
     /// # Errors
-    /// What the system says. After a failure nothing is known of any unsynced byte.
+    /// Any I/O error. After a failure, the state of all unsynced bytes is unknown.
     fn sync(&self) -> io::Result<()>;
 
     /// The length in bytes.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn size(&self) -> io::Result<u64>;
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn set_size(&self, size: u64) -> io::Result<()>;
 
-    /// Takes the exclusive lock of the file; false if somebody has it.
+    /// Tries to lock the file exclusively. Returns `false` if it is already locked.
     ///
     /// # Errors
-    /// What the system says.
+    /// Any I/O error.
     fn try_lock(&self) -> io::Result<bool>;
 }
 
-/// The two clocks of a log.
+/// The time source of a log.
 pub trait Clock: Send + Sync + fmt::Debug {
-    /// Time that only grows, for intervals.
+    /// Monotonic time, for intervals.
     fn now(&self) -> Duration;
 
     /// The wall clock, which may jump.
@@ -191,8 +191,8 @@ pub(crate) fn read_whole(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     Ok(buf)
 }
 
-/// Makes the file `size` bytes of written zeros, synced: later writes inside need neither free
-/// space nor a change of the file system's books, which makes a sync about twice as fast.
+/// Fills the file with `size` zeros and syncs it. Later overwrites need no free space and no
+/// metadata update, which makes a sync about twice as fast.
 pub(crate) fn zero_fill(file: &dyn DiskFile, size: u64) -> io::Result<()> {
     const CHUNK: usize = 1 << 20;
     let zeros = vec![0; CHUNK.min(usize::try_from(size).unwrap_or(CHUNK))];

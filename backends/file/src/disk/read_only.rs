@@ -1,4 +1,4 @@
-//! A disk on which nothing can be changed, whatever is tried.
+//! A disk wrapper that rejects every write.
 
 use std::io;
 use std::path::Path;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use super::{Disk, DiskFile, Kind, Watch};
 
-/// Another disk, for reading. A log that is open for reading only sees no other, so that no code
-/// that it shares with the writer can touch the folder.
+/// A read-only log uses only this disk, so code that it shares with the writer cannot modify the
+/// folder.
 #[derive(Debug)]
 pub(crate) struct ReadOnlyDisk(pub(crate) Arc<dyn Disk>);
 

@@ -17,7 +17,7 @@ use procession_core::Timestamp;
 use super::Watch;
 use super::{Clock, Disk, DiskFile, Kind};
 
-/// The file system of this machine, through `std`.
+/// The operating system's file system, accessed through `std`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -88,10 +88,10 @@ impl RealFile {
 
 impl Drop for RealFile {
     fn drop(&mut self) {
-        // Closing is not enough: a child process that is just being started shares the open file,
-        // and with it the lock, until it becomes another program.
+        // Closing is not enough: a forked child shares the open file, and its lock, until it calls
+        // `exec`.
         if *self.1.get_mut() {
-            // The file is closed next, which is the best that is left if this fails.
+            // If this fails, closing the file is the fallback.
             let _ = self.0.unlock();
         }
     }
@@ -136,7 +136,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// The clocks of this machine.
+/// The operating system's monotonic and wall clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct RealClock(Instant);
 

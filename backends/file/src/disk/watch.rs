@@ -1,4 +1,4 @@
-//! Waiting for somebody else to change a folder.
+//! Waits for another process to change a folder.
 
 use std::fmt;
 use std::sync::{Condvar, Mutex};
@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use crate::sync::IgnorePoison;
 
-/// Wakes whoever waits for changes of the segments in a folder.
+/// Waits for changes to the segment files in a folder.
 pub trait Watch: Send + Sync + fmt::Debug {
-    /// Returns when a segment may have changed since the last return, come or gone; when
-    /// [`wake`](Self::wake) was called; or when so much time has passed. It may return for nothing.
+    /// Blocks until a segment may have been written, created or removed since the last return,
+    /// until [`wake`](Self::wake) is called, or until `limit` elapses. Spurious returns are
+    /// allowed.
     fn wait(&self, limit: Option<Duration>);
 
-    /// Makes [`wait`](Self::wait) return, also if it is called only later.
+    /// Makes the current or next call to [`wait`](Self::wait) return.
     fn wake(&self);
 }
 
-/// For disks that cannot be watched: returns after [`EVERY`](Self::EVERY), changed or not. The one
-/// place where a log looks without being called, because nothing calls.
+/// The polling fallback for disks that cannot be watched: returns after [`EVERY`](Self::EVERY).
 #[derive(Debug, Default)]
 pub(crate) struct TimedWatch {
     woken: Mutex<bool>,
@@ -58,7 +58,7 @@ mod linux {
 
     use super::Watch;
 
-    /// inotify on a folder. It tells of changes made on this machine, not over a network.
+    /// inotify on a folder. It reports only changes made on this machine.
     #[derive(Debug)]
     pub(crate) struct FolderWatch {
         changes: OwnedFd,
@@ -79,14 +79,14 @@ mod linux {
             Ok(Self { changes, wakes })
         }
 
-        /// Takes what there is; whether any of it matters.
+        /// Consumes the pending events. Returns whether any is relevant.
         fn drain(&self) -> bool {
             let mut buffer = [MaybeUninit::uninit(); 4096];
             let mut reader = Reader::new(&self.changes, &mut buffer);
             let mut matters = false;
             // Ends with "would block".
             while let Ok(event) = reader.next() {
-                // Without a name it is about the folder itself, or too many to be told.
+                // An event without a name concerns the folder itself, or a queue overflow.
                 let name = event.file_name().map(|name| name.to_bytes().ends_with(b".seg"));
                 matters |=
                     name.unwrap_or(true) || event.events().contains(ReadFlags::QUEUE_OVERFLOW);
@@ -105,14 +105,14 @@ mod linux {
                     PollFd::new(&self.changes, PollFlags::IN),
                     PollFd::new(&self.wakes, PollFlags::IN),
                 ];
-                // Interrupted, at worst: then it is asked again.
+                // After an interruption the loop polls again.
                 let _ = poll(&mut both, timeout.as_ref());
                 let woken = !both[1].revents().is_empty();
                 if woken {
-                    // It was seen; if it cannot be taken it is only seen again.
+                    // If this read fails, the only effect is a spurious wake-up.
                     let _ = rustix::io::read(&self.wakes, &mut [0; 8]);
                 }
-                // Both, always: what is left here would wake at once.
+                // Always drain: unread events would end the next wait immediately.
                 if self.drain() || woken || left.is_some_and(|left| left.is_zero()) {
                     return;
                 }
@@ -120,7 +120,7 @@ mod linux {
         }
 
         fn wake(&self) {
-            // Full means that it was woken often enough.
+            // A full counter already wakes the waiter.
             let _ = rustix::io::write(&self.wakes, &1_u64.to_ne_bytes());
         }
     }

@@ -1,5 +1,5 @@
-//! The header in front of the frames of one batch, in front of a table of producers, or a *mark*
-//! with nothing behind it. The batches of one round lie one behind the other.
+//! The header in front of the frames of one batch, in front of a producer table, or a *mark* with
+//! nothing after it. The batches of one write group lie one after the other.
 //!
 //! ```text
 //!  0        4        8        12       16                24                32
@@ -22,18 +22,18 @@
 //! segment everything was durable when this was written: it proves the past, never itself.
 //!
 //! A stamp says that the records are those of one producer, numbered from the base sequence on.
-//! Version 1 of a segment has neither stamps nor tables nor packed frames.
+//! Version 1 of a segment has neither stamps nor tables nor compressed frames.
 
 use super::{Salt, put, u16_at, u32_at, u64_at};
 
 pub(crate) const BATCH_HEADER: usize = 80;
 const MAGIC: [u8; 4] = *b"BTCH";
-/// A mark, written when the log went quiet: it proves the last round.
+/// A mark, written when the log went quiet: it proves the last write group.
 pub(crate) const QUIET: u16 = 1;
-/// A mark, written by an orderly close: nothing comes behind it in this open.
+/// A mark, written by a clean shutdown: nothing comes after it in this open.
 pub(crate) const CLOSED: u16 = 2;
 
-/// Behind the header lies a table of producers, and no frame.
+/// After the header lies a producer table, and no frame.
 pub(crate) const PRODUCERS: u16 = 4;
 
 /// The producer of a batch, and the number of its first record.
@@ -61,7 +61,7 @@ pub(crate) struct BatchHeader {
     pub(crate) synced: StreamPosition,
     pub(crate) routing: u32,
     pub(crate) flags: u16,
-    /// How the frames are packed, 0 if they are not.
+    /// How the frames are compressed, 0 if they are not.
     pub(crate) codec: u16,
     pub(crate) stamp: Option<BatchStamp>,
 }

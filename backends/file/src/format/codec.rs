@@ -1,4 +1,4 @@
-//! Frames of a batch, packed.
+//! Compression of the frames of a batch.
 //!
 //! ```text
 //!  0      4        8
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `crc` is over the rest, started with the segment's salt and the position of the batch header:
-//! nothing is unpacked that was not written like this. The frames inside have their own.
+//! nothing is decompressed that was not written like this. The frames inside have their own.
 //!
 //! The batch header names the codec: 0 plain, 1 LZ4 (the block format, without a dictionary). The
 //! segment header has a bit for each codec that its batches may have, so that a build that lacks
@@ -21,10 +21,10 @@ use super::{Salt, put, u32_at};
 const HEAD: usize = 8;
 /// LZ4 cannot pack tighter than this many to one.
 const RATIO_MAX: usize = 255;
-/// No batch is longer than this once unpacked: a segment is below 4 GiB and a batch below half.
+/// No batch is longer than this once decompressed: a segment is below 4 GiB and a batch below half.
 const LENGTH_MAX: usize = 1 << 31;
 
-/// How frames are packed.
+/// How frames are compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Codec {
     #[default]
@@ -130,7 +130,7 @@ pub(crate) fn unpack(
         return None;
     }
     let (length, packed) = (u32_at(body, 4) as usize, &body[HEAD..]);
-    // Before anything is allocated on its word, sound as it is.
+    // Before anything is allocated on its word, valid as it is.
     if length > LENGTH_MAX.min(packed.len().saturating_mul(RATIO_MAX)) {
         return None;
     }

@@ -15,10 +15,10 @@
 //!  +-----+---------+---------+
 //! ```
 //!
-//! `crc` is the CRC-32C of everything behind it, started with the segment's salt. `previous` is
-//! the offset of the group's record before this one, all ones if there is none. Flags: 1 the key
-//! is absent (and the sequence means nothing), 2 the payload is absent, 4 the sequence restarted
-//! at the record's log number because the group's past was trimmed away.
+//! `crc` is the CRC-32C of everything after it, started with the segment's salt. `previous` is the
+//! offset of the group's record before this one, all ones if there is none. Flags: 1 the key is
+//! absent (and the sequence means nothing), 2 the payload is absent, 4 the sequence restarted at
+//! the record's log number because the group's past was trimmed away.
 
 use std::ops::Range;
 
@@ -35,7 +35,7 @@ const FLAGS: u32 = NO_KEY | NO_PAYLOAD | RESTARTED;
 /// `previous` of a group's first record.
 pub(crate) const NO_PREVIOUS: u64 = u64::MAX;
 
-/// The numbers a log gives to a record.
+/// The numbers that the log assigns to a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordPosition {
     pub(crate) partition: u32,
@@ -112,13 +112,13 @@ fn content(lengths: [usize; 2], flags: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, bytes)
 }
 
-/// Writes the checksum of a frame anew, under the salt of the segment it moves to.
+/// Recomputes the checksum of a frame with the salt of its new segment.
 pub(crate) fn reseal(frame: &mut [u8], salt: Salt) {
     let crc = crc32c::crc32c_append(salt.0, &frame[4..]);
     put(frame, 0, &crc.to_le_bytes());
 }
 
-/// The header of a frame whose lengths are sound.
+/// The header of a frame whose lengths are valid.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Frame {
     pub(crate) length: usize,
@@ -173,8 +173,8 @@ impl Frame {
         FRAME_HEADER..FRAME_HEADER + self.key_len
     }
 
-    /// What key, headers and payload are, in short: with other bytes it is another record. The
-    /// frame is at the start of `bytes`.
+    /// A checksum of the key, headers and payload, for deduplication. The frame starts at
+    /// `bytes[0]`.
     pub(crate) fn content(&self, bytes: &[u8]) -> u32 {
         content([self.key_len, self.headers_len], self.flags, &bytes[FRAME_HEADER..self.length])
     }

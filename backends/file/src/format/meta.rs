@@ -1,4 +1,4 @@
-//! The metadata of a log: what must never change behind its back.
+//! The metadata of a log, which never changes.
 //!
 //! ```text
 //!  0          8      10     12       16         32       36         44       48

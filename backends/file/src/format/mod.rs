@@ -1,4 +1,4 @@
-//! What lies on the disk, as pure functions over bytes. Nothing here does I/O.
+//! The on-disk formats, as pure functions over bytes. Nothing here does I/O.
 
 pub(crate) mod batch;
 pub(crate) mod codec;

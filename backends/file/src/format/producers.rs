@@ -1,4 +1,4 @@
-//! A table of producers: behind a batch header, instead of frames.
+//! A producer table: behind a batch header, instead of frames.
 //!
 //! ```text
 //!  0      4        8         12
@@ -26,7 +26,7 @@ const HEAD: usize = 12;
 pub(crate) const ENTRY: usize = 24;
 pub(crate) const PLACE: usize = 24;
 
-/// Where a numbered record lies, and what it is.
+/// The position and content checksum of a stamped record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StampedRecord {
     pub(crate) partition: u32,
@@ -75,7 +75,7 @@ pub(crate) fn seal(table: &mut [u8], salt: Salt, at: u64) {
     put(table, 0, &crc.to_le_bytes());
 }
 
-/// The highest number and the entries, if the bytes are a sound table.
+/// The highest number and the entries, if the bytes are a valid table.
 pub(crate) fn decode(table: &[u8], salt: Salt, at: u64) -> Option<(u32, Vec<ProducerEntry>)> {
     if table.len() < HEAD || checksum(table, salt, at) != u32_at(table, 0) {
         return None;

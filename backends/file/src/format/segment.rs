@@ -13,16 +13,16 @@
 //!  ..  crc of all that, then zeros up to a multiple of 4,096; batches follow
 //! ```
 //!
-//! The codecs are those that its batches may be packed with, one bit each.
+//! The codecs are those that its batches may be compressed with, one bit each.
 //!
-//! `previous end` says how many bytes of the segment before count. What lies behind them is the
-//! rest of a crash, and is never read.
+//! `previous end` says how many bytes of the segment before count. What lies after them is the rest
+//! of a crash, and is never read.
 
 use super::{Salt, array, put, u16_at, u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"PRCNSEGM";
-/// 2 since batches can have stamps and codecs, and there are tables of producers; a segment of version 1 is
-/// read, but nothing is added to it.
+/// 2 since batches can have stamps and codecs, and there are tables of producers; a segment of
+/// version 1 is read, but nothing is added to it.
 pub(crate) const VERSION: u16 = 2;
 const FIXED: usize = 72;
 const BLOCK: usize = 4096;

@@ -1,4 +1,4 @@
-//! What the store knows of the log's own subscriptions: who pins what, who is forgotten.
+//! Derives retention's inputs from the stored progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,21 +16,20 @@ use crate::retention::report::{PartitionState, SubscriptionState};
 use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
 
-/// What decisions need beside the progress itself.
+/// The inputs of retention other than progress.
 pub(crate) struct RetentionContext {
     pub(crate) log: LogUuid,
     pub(crate) rules: RetentionRules,
     pub(crate) clock: Arc<dyn Clock>,
-    /// Who has joined through `FileLog::subscribe`.
+    /// The members that joined through `FileLog::subscribe`.
     pub(crate) membership: LocalMembership,
     pub(crate) maintenance: Arc<MaintenanceQueue>,
-    /// The lowest offsets that can be read, as far as it was decided.
+    /// The earliest offsets after the last retention decision.
     pub(crate) earliest: Vec<u64>,
 }
 
 impl RetentionContext {
-    /// A new subscription cannot begin below what is left: what its owner looked up may have been
-    /// removed meanwhile.
+    /// Raises a start offset to the earliest one: retention may have run since it was looked up.
     pub(super) fn raise(&self, key: &Key, start: Offset, earliest: &[u64]) -> Offset {
         match earliest.get(key.partition.get() as usize) {
             Some(low) if key.log == self.log => start.max(Offset::new(*low)),
@@ -43,9 +42,9 @@ impl RetentionContext {
         let mut keys: Vec<Key> = Vec::new();
         let new = staged.entries.keys().filter(|key| !contents.entries.contains_key(*key));
         for key in contents.entries.keys().chain(new) {
-            let known = staged.entries.get(key).or_else(|| contents.entries.get(key));
+            let entry = staged.entries.get(key).or_else(|| contents.entries.get(key));
             let here = key.log == self.log && *key.subscription == *name;
-            if here && known.is_some_and(|known| known.progress.is_some()) {
+            if here && entry.is_some_and(|entry| entry.progress.is_some()) {
                 keys.push(key.clone());
             }
         }
@@ -57,20 +56,21 @@ impl RetentionContext {
         let error = |kind| Error::new(kind, format!("remove subscription \"{name}\""));
         if unknown {
             return Err(error(ErrorKind::NotFound).with_hint(
-                "it has no progress in this log; `subscriptions()` lists those that do",
+                "the subscription has no progress in this log; `subscriptions()` lists those that \
+                 do",
             ));
         }
         if !force && self.membership.members(name) > 0 {
             return Err(error(ErrorKind::Locked).with_hint(
-                "it has a live member in this process; shut that one down first, or remove it by \
-                 force with `remove_subscription_by_force`",
+                "the subscription has a live member in this process; shut it down first, or call \
+                 `remove_subscription_by_force`",
             ));
         }
         Ok(())
     }
 
-    /// How far every subscription of this log got, by name. One whose progress cannot be decoded
-    /// counts as one that has finished nothing.
+    /// The progress of every subscription of this log, by name. Undecodable progress counts as
+    /// nothing finished.
     pub(super) fn subscriptions(
         &self,
         contents: &Contents,
@@ -79,8 +79,8 @@ impl RetentionContext {
         let mut subscriptions: BTreeMap<Arc<str>, SubscriptionProgress> = BTreeMap::new();
         let new = staged.entries.keys().filter(|key| !contents.entries.contains_key(*key));
         for key in contents.entries.keys().chain(new).filter(|key| key.log == self.log) {
-            let known = staged.entries.get(key).or_else(|| contents.entries.get(key));
-            let Some((known, bytes)) = known.and_then(|k| Some((k, k.progress.as_ref()?))) else {
+            let entry = staged.entries.get(key).or_else(|| contents.entries.get(key));
+            let Some((entry, bytes)) = entry.and_then(|k| Some((k, k.progress.as_ref()?))) else {
                 continue;
             };
             let progress = Progress::from_bytes(bytes).unwrap_or_default();
@@ -93,7 +93,7 @@ impl RetentionContext {
                         partitions: Vec::new(),
                     }
                 });
-            subscription.moved = subscription.moved.max(known.moved);
+            subscription.moved = subscription.moved.max(entry.moved);
             subscription.partitions.push((key.partition.get(), Finished::of(&progress)));
         }
         let mut subscriptions: Vec<_> = subscriptions.into_values().collect();
@@ -103,8 +103,8 @@ impl RetentionContext {
         subscriptions
     }
 
-    /// Who is forgotten now, and whose life must be noted.
-    pub(super) fn signs_of_life(
+    /// The subscriptions that have expired, and the live ones whose timestamp must be refreshed.
+    pub(super) fn expired_and_stale(
         &self,
         contents: &Contents,
         staged: &Staged,
@@ -115,7 +115,7 @@ impl RetentionContext {
         }
         let subscriptions = self.subscriptions(contents, staged);
         let expired = policy::expired(&subscriptions, &self.rules, now);
-        (expired, policy::to_note(&subscriptions, &self.rules, now))
+        (expired, policy::to_refresh(&subscriptions, &self.rules, now))
     }
 
     pub(super) fn decide(
@@ -127,13 +127,13 @@ impl RetentionContext {
         now: i64,
     ) -> Decision {
         let subscriptions = self.subscriptions(contents, staged);
-        // The log's time never falls, even if the clock does.
+        // Log time never decreases, even if the clock does.
         let now = segments.last().map_or(now, |active| now.max(active.header.log_time));
         policy::decide(segments, &self.rules, &subscriptions, trims, now)
     }
 }
 
-/// What people want to know of the subscriptions.
+/// Builds the result of `FileLog::subscriptions`.
 pub(super) fn describe(
     subscriptions: &[SubscriptionProgress],
     segments: &[Arc<Segment>],

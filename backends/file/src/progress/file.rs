@@ -1,4 +1,4 @@
-//! The two files, and which one counts.
+//! Reads, appends to and compacts the two progress files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,23 +19,23 @@ use crate::segment::trims::Trims;
 pub(crate) const NAMES: [&str; 2] = ["progress.a", "progress.b"];
 /// The generation of the progress file in a backup.
 pub(crate) const IMAGE_GENERATION: u64 = 1;
-/// Both files are preallocated to at least this, unless told otherwise.
+/// The default minimum size of each file.
 pub(crate) const FILE_BYTES: usize = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 
-/// What is known of a key.
+/// The stored state of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ProgressEntry {
     pub(super) epoch: u64,
     /// `None` once forgotten: only the epoch stays, as a floor.
     pub(super) progress: Option<Bytes>,
-    /// Wall time in ms of the claim or commit that said this; 0 if an older version wrote it.
+    /// Wall time in ms of the last claim or commit; 0 if format version 1 wrote it.
     pub(super) moved: i64,
 }
 
-/// In order: two equal runs write equal files.
+/// Ordered, so that identical runs write identical files.
 pub(super) type Entries = BTreeMap<Key, ProgressEntry>;
 
-/// What counts of everything that was ever written.
+/// The live contents of the store.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) entries: Entries,
@@ -43,8 +43,7 @@ pub(super) struct Contents {
     pub(super) trims: Trims,
 }
 
-/// The segments that retention removed, before anything is repaired. What is wrong with the files
-/// is for [`Files::open`] to say.
+/// Reads the list of removed segments without repairing anything. [`Files::open`] reports damage.
 pub(crate) fn removed_segments(folder: &Folder, log: u128) -> Trims {
     let Some((generation, version, bytes)) = newest(folder, log) else { return Trims::default() };
     let mut contents = Contents::default();
@@ -92,7 +91,7 @@ pub(crate) struct Files {
     generation: u64,
     byte: usize,
     size: usize,
-    /// What each file has at least.
+    /// The minimum size of each file.
     bytes_min: usize,
     checkpoint: Checkpoint,
 }
@@ -100,8 +99,8 @@ pub(crate) struct Files {
 const OPERATION: &str = "open the progress store";
 
 impl Files {
-    /// Reads the store of a log, or begins one unless the log has `begun` already; always goes on in a fresh generation, so that
-    /// nothing unproven and nothing stale is ever built upon.
+    /// Reads the store, or creates it unless the log has already `begun`. Always compacts into a
+    /// new generation, so that later frames never follow unsynced or stale ones.
     pub(super) fn open(
         folder: &Folder,
         log: u128,
@@ -133,14 +132,15 @@ impl Files {
                 FileHeader::Damaged => damaged = Some(at),
                 FileHeader::Newer(version) => {
                     return Err(error(ErrorKind::Version).with_hint(format!(
-                        "format version {version}, this build reads {}; upgrade the program",
+                        "the file has format version {version}, but this build reads only up to \
+                         {}; upgrade the program",
                         format::VERSION
                     )));
                 }
                 FileHeader::Foreign(other) => {
                     return Err(error(ErrorKind::Mismatch).with_hint(format!(
-                        "it belongs to log {other:032x}, this is log {log:032x}; put the right \
-                         file back"
+                        "the file belongs to log {other:032x}, not to this log ({log:032x}); \
+                         restore the correct file"
                     )));
                 }
             }
@@ -155,26 +155,25 @@ impl Files {
                     return Err(Error::new(ErrorKind::Corrupt, OPERATION)
                         .at_path(&paths[at])
                         .with_hint(
-                            "the file is truncated; restore it from a copy, or open with \
-                             `skip_corruption(true)` to continue with the progress that is left: \
-                             records may be delivered again",
+                            "the file is truncated; restore it from a backup, or open with \
+                             `skip_corruption(true)` to continue with the remaining progress \
+                             (records may be redelivered)",
                         ));
                 }
                 if truncated || (size < bytes_min && size != durable) {
                     tracing::warn!(
                         file = %paths[at].display(),
                         "the progress file is shorter than expected; if it was truncated, records \
-                         may be delivered again"
+                         may be redelivered"
                     );
                 }
                 let salt = Salt::of(log, generation, 0);
                 let loaded = load(&bytes[at], salt, version, &mut contents, skip_corruption);
                 loaded.map_err(|byte| {
                     Error::new(ErrorKind::Corrupt, OPERATION).at_path(&paths[at]).with_hint(format!(
-                        "the bytes at {byte} were proven durable and do not read back as they were \
-                         written; restore the file from a copy, or open with \
-                         `skip_corruption(true)` to lose what they said: records may be delivered \
-                         again"
+                        "synced data is damaged at byte {byte}; restore the file from a backup, \
+                         or open with `skip_corruption(true)` to drop the damaged commits \
+                         (records may be redelivered)"
                     ))
                 })?;
             }
@@ -182,29 +181,31 @@ impl Files {
                 return Err(Error::new(ErrorKind::Corrupt, OPERATION)
                     .at_path(&paths[at])
                     .with_hint(
-                        "the header is damaged; restore the file from a copy, or open with \
-                     `skip_corruption(true)` to begin without any progress",
+                        "the header is damaged; restore the file from a backup, or open with \
+                         `skip_corruption(true)` to discard all progress",
                     ));
             }
-            // One of the two is always whole, from before the first record on.
+            // Once the log has records, one of the files always has a valid header.
             (None, None) if begun && !skip_corruption => {
                 return Err(Error::new(ErrorKind::Corrupt, OPERATION)
                     .at_path(&folder.path)
                     .with_hint(
-                        "the log has records, but the progress file in use (\"progress.a\" or \
-                         \"progress.b\") is missing or empty; restore both from a copy, or open \
-                         with `skip_corruption(true)` to begin without any progress",
+                        "the log has records, but the active progress file (\"progress.a\" or \
+                         \"progress.b\") is missing or empty; restore both from a backup, or open \
+                         with `skip_corruption(true)` to discard all progress",
                     ));
             }
             _ if begun => tracing::warn!(
                 folder = %folder.path.display(),
-                "the progress files are missing or damaged; every subscription starts again"
+                "the progress files are missing or damaged; every subscription restarts from its \
+                 start position"
             ),
             _ => {}
         }
         let (generation, active) = found.map_or((0, 1), |(generation, _, at)| (generation, at));
         if found.is_some() {
-            // A killed process may have left this header unsynced, and compaction blanks the only other one.
+            // A killed process may have left this header unsynced, and compaction blanks the only
+            // other one.
             files[active].sync().map_err(|e| system(OPERATION, &paths[active], e))?;
         }
         let size = bytes[active].len();
@@ -213,7 +214,7 @@ impl Files {
         this.compact(&contents, 0)
             .map_err(|e| system(OPERATION, &this.paths[1 - this.active], e))?;
         this.write_checkpoint();
-        // The one that is now the other needs its room too, for the next compaction.
+        // Preallocate the inactive file for the next compaction.
         this.preallocate(1 - this.active, bytes_min)
             .and_then(|()| folder.disk.sync_dir(&folder.path))
             .map_err(|e| system(OPERATION, &this.paths[1 - this.active], e))?;
@@ -224,7 +225,7 @@ impl Files {
         &self.paths[self.active]
     }
 
-    /// Makes room for frames of `bytes`, by compaction if need be. `contents` is what counts.
+    /// Makes room for `bytes` of frames, compacting `contents` if necessary.
     ///
     /// # Errors
     /// If the live entries outgrow the files and the disk is full: nothing has changed then.
@@ -239,8 +240,8 @@ impl Files {
         trims: Option<&Trims>,
     ) -> io::Result<()> {
         let mut out = Vec::new();
-        for (key, known) in frames {
-            encode(&mut out, self.salt(), self.byte, self.byte, key, known);
+        for (key, entry) in frames {
+            encode(&mut out, self.salt(), self.byte, self.byte, key, entry);
         }
         if let Some(trims) = trims {
             encode_trims(&mut out, self.salt(), self.byte, self.byte, trims);
@@ -248,7 +249,7 @@ impl Files {
         self.write(&out)
     }
 
-    /// Says that everything is durable, for the next open.
+    /// Writes the closing mark, which tells the next open that everything is durable.
     pub(super) fn close(&mut self, contents: &Contents) -> io::Result<()> {
         self.room(contents, 64)?;
         let mut out = Vec::new();
@@ -262,12 +263,12 @@ impl Files {
         self.checkpoint.write_synced(Extent { file: self.generation, bytes: self.byte as u64 });
     }
 
-    /// A file that holds this and was closed in order, for a copy of the log.
+    /// Encodes `contents` as a cleanly closed file, for a backup.
     pub(super) fn image(&self, contents: &Contents) -> Vec<u8> {
         let (generation, mut out) = (IMAGE_GENERATION, Vec::new());
         let salt = Salt::of(self.log, generation, 0);
-        for (key, known) in &contents.entries {
-            encode(&mut out, salt, FILE_HEADER, FILE_HEADER, key, known);
+        for (key, entry) in &contents.entries {
+            encode(&mut out, salt, FILE_HEADER, FILE_HEADER, key, entry);
         }
         if !contents.trims.is_empty() {
             encode_trims(&mut out, salt, FILE_HEADER, FILE_HEADER, &contents.trims);
@@ -281,9 +282,9 @@ impl Files {
     }
 
     /// Bytes of the frame of this entry.
-    pub(super) fn length(key: &Key, known: &ProgressEntry) -> usize {
+    pub(super) fn length(key: &Key, entry: &ProgressEntry) -> usize {
         let mut out = Vec::new();
-        encode(&mut out, Salt(0), 0, 0, key, known);
+        encode(&mut out, Salt(0), 0, 0, key, entry);
         out.len()
     }
 
@@ -312,13 +313,13 @@ impl Files {
         Ok(())
     }
 
-    /// Writes what counts into the other file, and makes that one the store.
+    /// Writes the live entries to the other file, and switches to it.
     fn compact(&mut self, contents: &Contents, room: usize) -> io::Result<()> {
         let (other, generation) = (1 - self.active, self.generation + 1);
         let salt = Salt::of(self.log, generation, 0);
         let mut out = Vec::new();
-        for (key, known) in &contents.entries {
-            encode(&mut out, salt, FILE_HEADER, FILE_HEADER, key, known);
+        for (key, entry) in &contents.entries {
+            encode(&mut out, salt, FILE_HEADER, FILE_HEADER, key, entry);
         }
         if !contents.trims.is_empty() {
             encode_trims(&mut out, salt, FILE_HEADER, FILE_HEADER, &contents.trims);
@@ -332,7 +333,7 @@ impl Files {
             write_all(file, &[0; 64], 0)?;
         }
         self.preallocate(other, size)?;
-        // Zeros behind them: an earlier attempt that was interrupted left frames of this generation.
+        // Zeros after them: an earlier attempt that was interrupted left frames of this generation.
         let whole = usize::try_from(file.size()?).map_err(io::Error::other)?;
         out.resize(whole - FILE_HEADER, 0);
         write_all(file, &out, FILE_HEADER as u64)?;
@@ -358,15 +359,15 @@ fn encode(
     start: usize,
     synced: usize,
     key: &Key,
-    known: &ProgressEntry,
+    entry: &ProgressEntry,
 ) {
     let frame = Frame {
         subscription: &key.subscription,
         log: key.log,
         partition: key.partition,
-        epoch: known.epoch,
-        progress: known.progress.as_deref(),
-        moved: known.moved,
+        epoch: entry.epoch,
+        progress: entry.progress.as_deref(),
+        moved: entry.moved,
     };
     let at = start + out.len();
     format::encode(out, salt, at, synced, &FrameKind::Entry(frame));
@@ -404,8 +405,8 @@ fn load(
             }
             at += found.length;
         }
-        // The end, a torn tail, or damage: a later frame that was written when this was durable
-        // tells. A later frame that was not tells nothing, pages land in any order.
+        // This is the end, a torn tail, or corruption. It is corruption only if a later frame was
+        // written after this position was synced: unsynced pages can reach the disk in any order.
         let mut next = at + 1;
         let proof = loop {
             let Some(found) = format::search(file, salt, next, version) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! The bytes of a progress file.
+//! The format of a progress file.
 //!
 //! ```text
 //!  0          8      10     16                32           40
@@ -19,11 +19,11 @@
 //!
 //! The checksum of a frame starts with the file's log, generation and the frame's own position.
 //! *Synced* is the position through which the file was durable when the frame was written, *moved*
-//! the wall time in ms. Flags: 1 the progress was forgotten (the epoch stays), 2 a mark of an
-//! orderly close, 4 the segments that retention removed, in place of a progress.
+//! the wall time in ms. Flags: 1 the progress was forgotten (the epoch stays), 2 a mark of a clean
+//! shutdown, 4 the segments that retention removed, in place of a progress.
 //!
-//! Version 1 has neither *moved* nor flag 4. It is read, and never written: opening goes on in the
-//! other file, in the newest version.
+//! Version 1 has neither *moved* nor flag 4. It is read, and never written: opening continues in
+//! the other file, in the newest version.
 
 use procession_core::{LogUuid, Partition};
 
@@ -86,7 +86,7 @@ pub(super) fn decode_header(bytes: &[u8], log: u128) -> FileHeader {
     }
 }
 
-/// What one frame says.
+/// The content of one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum FrameKind<'a> {
     /// Everything before was durable.
@@ -96,7 +96,7 @@ pub(super) enum FrameKind<'a> {
     Trims(&'a [u8]),
 }
 
-/// From now on, the entry of this key is this.
+/// The new entry of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame<'a> {
     pub(super) subscription: &'a str,
@@ -154,7 +154,7 @@ pub(super) fn encode(
     put(bytes, 0, &crc.to_le_bytes());
 }
 
-/// The frame at `at` of a file of this version, if there is a sound one.
+/// The frame at `at` of a file of this version, if there is a valid one.
 pub(super) fn decode(file: &[u8], salt: Salt, at: usize, version: u16) -> Option<Found<'_>> {
     let head = if version < 2 { FRAME_V1 } else { FRAME };
     let bytes = file.get(at..)?;
@@ -186,7 +186,7 @@ pub(super) fn decode(file: &[u8], salt: Salt, at: usize, version: u16) -> Option
     Some(Found { length, synced: u32_at(bytes, 44) as usize, kind })
 }
 
-/// The next sound frame at or after `from`.
+/// The next valid frame at or after `from`.
 pub(super) fn search(file: &[u8], salt: Salt, from: usize, version: u16) -> Option<usize> {
     let mut at = from;
     loop {

@@ -1,11 +1,12 @@
-//! The progress store: who owns a partition, and how far its subscription got.
+//! The progress store: the epoch and committed progress of each subscription and partition.
 //!
-//! Two preallocated files, `progress.a` and `progress.b`. One is in use: frames are appended to it,
-//! one sync for everything that came in meanwhile. When it is full, what counts is written into
-//! the other one, whose header is written last: that single sector is the switch. So neither a
-//! commit nor a compaction needs free space, until the live entries outgrow half a file.
+//! It uses two preallocated files, `progress.a` and `progress.b`. Frames are appended to the active
+//! one, with one sync per batch of requests. When it is full, the live entries are written to the
+//! other file, whose header is written last: that one sector switches files atomically. Commits and
+//! compactions therefore need no free space until the live entries outgrow half a file.
 //!
-//! The same files keep what retention removed: it is durable before the first segment goes.
+//! The same files list the segments that retention removed. The list is synced before any is
+//! deleted.
 
 mod context;
 mod file;

@@ -7,12 +7,12 @@ use procession_core::Key;
 use super::file::ProgressEntry;
 use crate::segment::trims::Trims;
 
-/// What a batch of requests changes: it lies on top until it is durable.
+/// The changes of one batch of requests, which overlay the contents until they are durable.
 #[derive(Default)]
 pub(super) struct Staged {
     pub(super) entries: BTreeMap<Key, ProgressEntry>,
     pub(super) trims: Option<Trims>,
     pub(super) earliest: Option<Vec<u64>>,
-    /// Whether any progress moved, or is no more.
+    /// Whether any progress was committed or deleted.
     pub(super) moved: bool,
 }

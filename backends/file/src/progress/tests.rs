@@ -1,4 +1,4 @@
-//! The two files by themselves.
+//! Tests of the progress files without a log.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ fn contents(epoch: u64, bytes: [usize; 2]) -> Contents {
     Contents { entries: [entry("a", bytes[0]), entry("b", bytes[1])].into(), ..Contents::default() }
 }
 
-/// Goal: what a compaction wrote that came to nothing is never read. Method: interrupt one after every
-/// number of changes; the frames of the next one end exactly where the last one of the first begins.
+/// Interrupts a compaction after every number of disk changes. The frames of the next compaction
+/// end exactly where the last frame of the first begins, and that frame must not be read.
 #[test]
 fn nothing_of_an_interrupted_compaction_is_read_behind_the_next_one() {
     const BYTES: usize = 16 << 10;

@@ -1,4 +1,4 @@
-//! The store as users see it, and the worker behind it.
+//! The progress writer: serves claims, commits and retention decisions.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::segment::folder::Folder;
 use crate::segment::trims::Trims;
 use crate::worker::{Parker, StepOutcome, Worker};
 
-/// The worker: takes everything that came in, decides, writes, syncs once, answers.
+/// Takes all queued requests, applies them, writes and syncs once, then replies.
 pub(crate) struct ProgressWriter {
     mailbox: Arc<Mailbox<ProgressRequest>>,
     files: Files,
@@ -27,7 +27,7 @@ pub(crate) struct ProgressWriter {
     failure: Option<Error>,
 }
 
-/// An answer that waits for the sync.
+/// A reply that waits for the sync.
 enum PendingReply {
     Claim(Reply<Option<(Epoch, Progress)>>, Option<(Epoch, Progress)>),
     Commit(Reply<Vec<Committed>>, Vec<Committed>),
@@ -47,13 +47,14 @@ impl ProgressWriter {
         context: RetentionContext,
     ) -> Result<Self, Error> {
         let (files, mut contents) = Files::open(folder, log, begun, skip_corruption, bytes_min)?;
-        // Nobody knows when they moved: they get the benefit of the doubt.
+        // Version 1 stored no times. Count such entries as just used, so that they do not expire
+        // early.
         let now = context.clock.wall().as_millis();
         contents.entries.values_mut().filter(|k| k.moved == 0).for_each(|k| k.moved = now);
         Ok(Self { mailbox, files, contents, context, failure: None })
     }
 
-    /// From now on these segments count as removed.
+    /// Durably replaces the list of removed segments.
     pub(crate) fn adopt(&mut self, trims: Trims) -> Result<(), Error> {
         if trims == self.contents.trims {
             return Ok(());
@@ -63,11 +64,11 @@ impl ProgressWriter {
         Ok(())
     }
 
-    /// One above every offset that any progress in this log names, by partition.
+    /// For each partition, one past the highest offset that any progress in this log covers.
     pub(crate) fn floors(&self, log: u128, partitions: usize) -> Result<Vec<u64>, Error> {
         let mut floors = vec![0; partitions];
-        for (key, known) in &self.contents.entries {
-            let Some(bytes) = &known.progress else { continue };
+        for (key, entry) in &self.contents.entries {
+            let Some(bytes) = &entry.progress else { continue };
             if key.log.as_u128() == log
                 && let Some(floor) = floors.get_mut(key.partition.get() as usize)
             {
@@ -86,7 +87,7 @@ impl ProgressWriter {
             match request {
                 ProgressRequest::List(reply) => {
                     let entries = self.contents.entries.iter();
-                    let keys = entries.filter(|(_, known)| known.progress.is_some());
+                    let keys = entries.filter(|(_, entry)| entry.progress.is_some());
                     let _ = reply.send(Ok(keys.map(|(key, _)| key.clone()).collect()));
                 }
                 ProgressRequest::Image(reply) => {
@@ -96,11 +97,11 @@ impl ProgressWriter {
                 ProgressRequest::Claim(key, floor, start, reply) => {
                     let earliest = staged.earliest.as_deref().unwrap_or(&self.context.earliest);
                     let start = start.map(|start| self.context.raise(&key, start, earliest));
-                    match claim(self.known(&staged, &key), &key, floor, start, now) {
+                    match claim(self.entry(&staged, &key), &key, floor, start, now) {
                         Err(error) => drop(reply.send(Err(error))),
                         Ok(None) => drop(reply.send(Ok(None))),
-                        Ok(Some((known, epoch, progress))) => {
-                            staged.entries.insert(key, known);
+                        Ok(Some((entry, epoch, progress))) => {
+                            staged.entries.insert(key, entry);
                             replies.push(PendingReply::Claim(reply, Some((epoch, progress))));
                         }
                     }
@@ -109,11 +110,11 @@ impl ProgressWriter {
                     let outcomes = items
                         .into_iter()
                         .map(|(key, epoch, bytes)| {
-                            let outcome = check_commit(self.known(&staged, &key), &key, epoch);
+                            let outcome = check_commit(self.entry(&staged, &key), &key, epoch);
                             if matches!(outcome, Committed::Done) {
                                 let (epoch, progress) = (epoch.get(), Some(bytes));
-                                let known = ProgressEntry { epoch, progress, moved: now };
-                                staged.entries.insert(key, known);
+                                let entry = ProgressEntry { epoch, progress, moved: now };
+                                staged.entries.insert(key, entry);
                                 staged.moved = true;
                             }
                             outcome
@@ -175,21 +176,21 @@ impl ProgressWriter {
         }
     }
 
-    /// What may go, with what was said before it in the same batch: all of it becomes durable with
-    /// one sync, in this order.
+    /// Decides retention, including the earlier changes of this batch. All of it becomes durable in
+    /// order, with one sync.
     fn decide(&self, segments: &[Arc<Segment>], staged: &mut Staged) -> (Decision, Vec<Arc<str>>) {
         let now = self.context.clock.wall().as_millis();
-        let (expired, noted) = self.context.signs_of_life(&self.contents, staged, now);
+        let (expired, stale) = self.context.expired_and_stale(&self.contents, staged, now);
         let keys_of = |names: &[Arc<str>], staged: &Staged| -> Vec<Key> {
             names.iter().flat_map(|n| self.context.keys_of(&self.contents, staged, n)).collect()
         };
         for key in keys_of(&expired, staged) {
             self.forget(staged, key);
         }
-        for key in keys_of(&noted, staged) {
-            if let Some(known) = self.known(staged, &key) {
-                let known = ProgressEntry { moved: now, ..known.clone() };
-                staged.entries.insert(key, known);
+        for key in keys_of(&stale, staged) {
+            if let Some(entry) = self.entry(staged, &key) {
+                let entry = ProgressEntry { moved: now, ..entry.clone() };
+                staged.entries.insert(key, entry);
             }
         }
         let trims = staged.trims.as_ref().unwrap_or(&self.contents.trims);
@@ -202,16 +203,16 @@ impl ProgressWriter {
         (decision, expired)
     }
 
-    /// The epoch stays, as a floor.
+    /// Deletes the progress but keeps the epoch, for fencing.
     fn forget(&self, staged: &mut Staged, key: Key) {
-        if let Some(known) = self.known(staged, &key) {
-            let known = ProgressEntry { progress: None, ..known.clone() };
-            staged.entries.insert(key, known);
+        if let Some(entry) = self.entry(staged, &key) {
+            let entry = ProgressEntry { progress: None, ..entry.clone() };
+            staged.entries.insert(key, entry);
             staged.moved = true;
         }
     }
 
-    fn known<'a>(&'a self, staged: &'a Staged, key: &Key) -> Option<&'a ProgressEntry> {
+    fn entry<'a>(&'a self, staged: &'a Staged, key: &Key) -> Option<&'a ProgressEntry> {
         staged.entries.get(key).or_else(|| self.contents.entries.get(key))
     }
 
@@ -221,7 +222,7 @@ impl ProgressWriter {
         if entries.is_empty() && trims.is_none() {
             return Ok(());
         }
-        let bytes: usize = entries.iter().map(|(key, known)| Files::length(key, known)).sum();
+        let bytes: usize = entries.iter().map(|(key, entry)| Files::length(key, entry)).sum();
         let bytes = bytes + trims.as_ref().map_or(0, Files::trims_length);
         if let Err(e) = self.files.room(&self.contents, bytes) {
             let path = self.files.path();
@@ -231,7 +232,8 @@ impl ProgressWriter {
                 poisoned(OPERATION, path, e)
             });
         }
-        // Removed segments come last: whatever frees them is read back before them.
+        // Removed segments come last, so that recovery reads the commits that allowed the removal
+        // first.
         let written = self.files.append(entries.iter(), trims.as_ref());
         written.map_err(|e| poisoned(OPERATION, self.files.path(), e))
     }
@@ -239,52 +241,57 @@ impl ProgressWriter {
 
 /// The entry after a claim, or `None` for a new key without a start.
 fn claim(
-    known: Option<&ProgressEntry>,
+    entry: Option<&ProgressEntry>,
     key: &Key,
     floor: Epoch,
     start: Option<Offset>,
     now: i64,
 ) -> Result<Option<(ProgressEntry, Epoch, Progress)>, Error> {
-    let progress = match known.and_then(|known| known.progress.as_ref()) {
+    let progress = match entry.and_then(|entry| entry.progress.as_ref()) {
         Some(bytes) => Progress::from_bytes(bytes)?,
         None => match start {
             Some(start) => Progress::at(start),
             None => return Ok(None),
         },
     };
-    let above = known.map_or(1, |known| known.epoch + 1);
+    let above = entry.map_or(1, |entry| entry.epoch + 1);
     let Some(epoch) = Epoch::new(above.max(floor.get())) else {
-        return Err(Error::new(ErrorKind::Exhausted, format!("claim {key}"))
-            .with_hint("the epochs of this key are used up"));
+        return Err(Error::new(ErrorKind::Exhausted, format!("claim {key}")).with_hint(
+            "the epoch counter of this partition is exhausted; use another subscription name",
+        ));
     };
     let bytes = progress.to_bytes().into();
-    let known = ProgressEntry { epoch: epoch.get(), progress: Some(bytes), moved: now };
-    Ok(Some((known, epoch, progress)))
+    let entry = ProgressEntry { epoch: epoch.get(), progress: Some(bytes), moved: now };
+    Ok(Some((entry, epoch, progress)))
 }
 
-fn check_commit(known: Option<&ProgressEntry>, key: &Key, epoch: Epoch) -> Committed {
-    match known {
-        Some(known) if epoch.get() < known.epoch => match Epoch::new(known.epoch) {
+fn check_commit(entry: Option<&ProgressEntry>, key: &Key, epoch: Epoch) -> Committed {
+    match entry {
+        Some(entry) if epoch.get() < entry.epoch => match Epoch::new(entry.epoch) {
             Some(newer) => Committed::Fenced(newer),
             None => Committed::Fenced(Epoch::LAST),
         },
-        Some(known) if epoch.get() == known.epoch && known.progress.is_some() => Committed::Done,
-        Some(known) if epoch.get() == known.epoch => Committed::Unknown(
+        Some(entry) if epoch.get() == entry.epoch && entry.progress.is_some() => Committed::Done,
+        Some(entry) if epoch.get() == entry.epoch => Committed::Unknown(
             Error::new(ErrorKind::NotFound, format!("commit progress of {key}")).with_hint(
-                "the subscription was removed, or forgotten, while this member ran; run it again \
-                 to begin anew",
+                "the subscription was removed or its progress deleted while this member was \
+                 running; restart the consumer to begin from its start position",
             ),
         ),
         _ => Committed::Unknown(
-            Error::new(ErrorKind::NotFound, format!("commit progress of {key}"))
-                .with_hint(format!("there is no claim of epoch {epoch}; claim it first")),
+            Error::new(ErrorKind::NotFound, format!("commit progress of {key}")).with_hint(
+                format!(
+                    "the partition was never claimed with epoch {epoch}; claim it before \
+                     committing"
+                ),
+            ),
         ),
     }
 }
 
 impl PendingReply {
     fn send(self) {
-        // Whoever asked may be gone; that is no concern of ours.
+        // The caller may have dropped its future.
         match self {
             Self::Claim(reply, claimed) => drop(reply.send(Ok(claimed))),
             Self::Commit(reply, outcomes) => drop(reply.send(Ok(outcomes))),
@@ -326,7 +333,7 @@ impl Worker for ProgressWriter {
         }
         if closed {
             if self.failure.is_none() {
-                // Without the mark the next open only proves less.
+                // The mark is optional: without it, the next open can verify less.
                 let _ = self.files.close(&self.contents);
             }
             return StepOutcome::Stop;

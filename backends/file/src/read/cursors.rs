@@ -9,7 +9,7 @@ use crate::segment::index::IndexEntry;
 /// Cursors per partition. A read without one starts from the index, up to 64 KiB earlier.
 const CURSORS_MAX: usize = 4;
 
-/// By partition: a segment id, and a position that no record from the spot's offset on precedes.
+/// For each partition: a segment id, and the position from which to read the entry's offset.
 #[derive(Debug)]
 pub(super) struct Cursors(Vec<VecDeque<(u64, IndexEntry)>>);
 

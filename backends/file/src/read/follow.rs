@@ -1,4 +1,4 @@
-//! Following a log that another process writes: what it has synced, and no more.
+//! Follows a log that another process writes, and publishes only synced records.
 //!
 //! ```text
 //!  segment n                                     segment n+1
@@ -6,9 +6,9 @@
 //!  ^ at          ^ proven: a later header says "synced through here"
 //! ```
 //!
-//! A header's word is true from the moment it is written, because the writer has synced before: it
-//! is enough that this process can read it. What is proven is read whole, once, and published. The
-//! next segment says where this one ends; when there is one, all of this one is proven.
+//! The writer syncs before it writes a header's synced position, so the position is valid as soon
+//! as it is readable. Proven data is scanned once and then published. A next segment proves all of
+//! the previous one, and stores where it ends.
 
 use std::cell::RefCell;
 use std::io;
@@ -37,14 +37,14 @@ pub(crate) struct Follower {
     at: u64,
     /// The next offsets there.
     ends: Vec<u64>,
-    /// Where reading may begin there. What readers have is a copy: theirs may be dropped.
+    /// The sparse index of that segment. Readers get a copy, which may be evicted.
     sparse_index: SparseIndex,
     /// The segment files at the last check, and its result. Reading the progress files costs
     /// megabytes, so the check is repeated only when the files change.
     checked: RefCell<Option<(Vec<u64>, Listing)>>,
 }
 
-/// A folder that changes while it is looked at is looked at again, at most so often.
+/// How often a folder is listed again if it changes during the listing.
 const ATTEMPTS_MAX: usize = 1000;
 const OPERATION: &str = "follow the log";
 
@@ -111,19 +111,21 @@ impl Follower {
         }
     }
 
-    /// The segments that are there, each of which ends where the next one says.
+    /// Loads all segments. Each one's end is stored in the header of the next.
     fn reload(&mut self) -> Result<(), Error> {
         let Listing { ids, trims } = self.listing()?;
         let error = |kind| Error::new(kind, OPERATION).at_path(&self.stream.folder.path);
         if ids.is_empty() {
-            return Err(error(ErrorKind::NotFound)
-                .with_hint("it has no segments yet; open it for writing once"));
+            return Err(error(ErrorKind::NotFound).with_hint(
+                "the log has no segments yet; open it for writing once to initialise it",
+            ));
         }
         let mut headers = Vec::new();
         for id in &ids {
             let header = self.header(*id)?;
             headers.push(header.ok_or_else(|| {
-                error(ErrorKind::Unavailable).with_hint("its segments come and go too fast")
+                error(ErrorKind::Unavailable)
+                    .with_hint("retention removes segments faster than they can be opened; retry")
             })?);
         }
         let ends = ids.iter().zip(headers.iter().skip(1));
@@ -141,7 +143,7 @@ impl Follower {
         self.at = start;
         let segments = headers.into_iter().zip(ends).map(|(header, end)| {
             let path = self.stream.folder.segment(header.id);
-            // How large its file is matters to whoever removes it.
+            // The file size matters only to retention, which runs in the writer.
             Arc::new(Segment::new(header, path, end, end, Cached::default()))
         });
         let segments: Vec<_> = segments.collect();
@@ -153,13 +155,15 @@ impl Follower {
         Ok(())
     }
 
-    /// Removed segments leave the list. If all are gone, reading goes on with what is there.
+    /// Removed segments leave the list. If all are gone, reading continues with what is there.
     fn forget_removed(&mut self) -> Result<(), Error> {
         let Listing { ids, .. } = self.listing()?;
         if ids.is_empty() {
             return Err(Error::new(ErrorKind::NotFound, OPERATION)
                 .at_path(&self.stream.folder.path)
-                .with_hint("its segments are gone"));
+                .with_hint(
+                    "all segment files are missing; check whether the folder was moved or deleted",
+                ));
         }
         let segments = self.stream.segments();
         let kept = |segment: &Arc<Segment>| ids.binary_search(&segment.id()).is_ok();
@@ -167,7 +171,7 @@ impl Follower {
         if gone.is_empty() {
             return Ok(());
         }
-        // The last one too, or all: what is there is looked at from the beginning.
+        // The last known segment is gone too: reload everything.
         if segments.last().is_some_and(|last| !kept(last)) {
             let known = segments.last().map_or(0, |last| last.id());
             // Retention removes a segment only once a newer one exists. List again: a listing may
@@ -184,7 +188,7 @@ impl Follower {
         Ok(())
     }
 
-    /// The segment behind this one, and where this one ends; those between them were removed.
+    /// The segment after this one, and where this one ends; those between them were removed.
     fn next_of(&self, segment: &Segment) -> Result<Option<(SegmentHeader, u64)>, Error> {
         let id = segment.id();
         if let Some(next) = self.header(id + 1)? {
@@ -198,12 +202,12 @@ impl Follower {
         Ok(Some((header, end)))
     }
 
-    /// The segments that are there and not removed. One that is neither was lost.
+    /// The existing segments that retention has not removed. Any other missing segment was lost.
     fn listing(&self) -> Result<Listing, Error> {
         let mut attempts = 0;
         loop {
-            // What is missing in this list was removed before it was made, so the progress files say
-            // so by now.
+            // What is missing in this list was removed before it was made, so the progress files
+            // say so by now.
             let mut ids = self.ids()?;
             if let Some((listed, listing)) = &*self.checked.borrow()
                 && *listed == ids
@@ -229,7 +233,7 @@ impl Follower {
         }
     }
 
-    /// The segment may be gone by now: then there is nothing wrong with it.
+    /// Ignores the error if retention has removed the segment.
     fn failed(&mut self, segment: &Segment, error: Error) -> Result<(), Error> {
         match self.listing()?.ids.binary_search(&segment.id()) {
             Ok(_) => Err(error),
@@ -269,8 +273,8 @@ impl Follower {
         }
     }
 
-    /// How far a header in the last segment says that all was synced. Steps over what is written
-    /// and not proven, without believing any of it: it may still be cut, and written anew.
+    /// The highest synced position in any header of the last segment. Unproven batches are skipped,
+    /// not trusted: recovery may still truncate or rewrite them.
     fn proven(&self, segment: &Arc<Segment>) -> io::Result<u64> {
         const BLOCK: usize = 1 << 16;
         let file = self.stream.files.file(segment, &*self.stream.folder.disk)?;
@@ -286,7 +290,7 @@ impl Follower {
             let rest = &block[(at - block_at) as usize..];
             let Some(header) = BatchHeader::check(rest, segment.salt, at) else {
                 let blank = rest.iter().take(BATCH_HEADER).all(|byte| *byte == 0);
-                // Half of a write that is under way, or damage: then a later header knows better.
+                // A write in progress, or corruption. A later header tells which.
                 return if blank { Ok(proven) } else { self.proven_behind(segment, &*file, at) };
             };
             if header.synced.segment == segment.id() && header.synced.byte <= at {
@@ -296,7 +300,7 @@ impl Follower {
         }
     }
 
-    /// As [`proven`](Self::proven), but by the headers behind bytes that are none.
+    /// Like [`proven`](Self::proven), using the headers after an invalid one.
     fn proven_behind(&self, segment: &Segment, file: &dyn DiskFile, at: u64) -> io::Result<u64> {
         let bytes = read_whole(file)?;
         let (mut from, mut proven) = (at as usize + 1, self.at);
@@ -309,7 +313,7 @@ impl Follower {
         Ok(proven)
     }
 
-    /// Reads what is proven, and lets readers have it.
+    /// Scans the newly proven data and makes it readable.
     fn publish(&mut self, segment: &Arc<Segment>, proven: u64) -> Result<(), Error> {
         if proven > self.at {
             self.walk(segment, proven)?;
@@ -346,9 +350,9 @@ impl Follower {
                     break Err(Error::new(ErrorKind::Corrupt, OPERATION)
                         .at_path(&segment.path)
                         .with_hint(format!(
-                            "the bytes at {damaged} were proven durable and do not read back as \
-                             they were written; restore the file from a copy, or open with \
-                             `skip_corruption(true)`"
+                            "synced data is damaged at byte {damaged}; restore the file from a \
+                             backup, or open with `skip_corruption(true)` to skip the damaged \
+                             records"
                         )));
                 }
             }
@@ -373,7 +377,7 @@ impl Follower {
                     return Err(ScanError::Damaged(at));
                 };
                 *next = (*next).max(place.offset + 1);
-                // Packed frames can only be read from the first one on.
+                // Compressed frames can only be read from the first one on.
                 let frame_at = if header.codec == 0 { at } else { batch + BATCH_HEADER as u64 };
                 let (offset, batch, frame_at) = (place.offset, batch as u32, frame_at as u32);
                 sparse_index.add(place.partition, IndexEntry { offset, batch, frame: frame_at });
@@ -386,7 +390,7 @@ impl Follower {
 
     fn start_segment(&mut self, next: SegmentHeader) {
         let start = SegmentHeader::size(next.base.len()) as u64;
-        // Progress may have named more than the log held: then its offsets begin higher.
+        // The base offsets are higher if recovery found progress ahead of the log.
         for (end, base) in self.ends.iter_mut().zip(&next.base) {
             *end = (*end).max(*base);
         }
@@ -399,15 +403,14 @@ impl Follower {
         self.stream.push(Arc::new(segment));
         self.at = start;
         if let Some(sealed) = sealed {
-            // Its spots can be had from its index, or without one by reading from its start: they
-            // need not stay when its file is closed.
+            // Its sparse index may now be evicted: reads can reload it, or scan from the start.
             sealed.cached().indexed = true;
             self.stream.files.limit_indexes();
         }
     }
 }
 
-/// What is in the folder.
+/// The segments in the folder, and those that retention removed.
 #[derive(Clone, Debug)]
 struct Listing {
     ids: Vec<u64>,

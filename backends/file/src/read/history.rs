@@ -1,4 +1,4 @@
-//! Following a group's chain backwards.
+//! Follows the links between a group's records, newest first.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ enum Found {
     Trimmed,
 }
 
-/// Returns the offset of a group's last appended record, synced or not. Takes the group's hash, partition and key.
+/// Returns the offset of a group's last appended record, synced or not. Takes the group's hash,
+/// partition and key.
 pub(crate) type LastOffset = Box<dyn Fn(u64, u32, &[u8]) -> std::io::Result<Option<u64>> + Send>;
 
 pub(super) struct HistoryReader<'a> {
@@ -87,21 +88,21 @@ impl<'a> HistoryReader<'a> {
         };
         let hash = self.stream.hash.hash(partition, key);
         let known = match self.last_offset {
-            // The groups are known to the writer.
+            // Only the writer has the group table.
             None => Ok(Some(u64::MAX)),
             Some(last_offset) => last_offset(hash, partition, key),
         };
         let known = known.map_err(|e| system(self.operation(), &self.stream.folder.path, e))?;
         match known {
             Some(offset) if offset < end => return Ok(HistoryCursor::At(offset)),
-            // The newest is on its way to the disk: the newest before it is in the segments.
+            // The newest record is not synced yet: search the segments for the one before it.
             Some(_) => {}
             None => return self.unknown(hash, wanted),
         }
         let segments = self.stream.segments();
         for (number, segment) in segments.iter().enumerate().rev() {
             let above = segments.get(number + 1).map(|above| above.id());
-            // What is below a gap is not the newest if there was anything in the gap.
+            // A record before a gap is the newest only if the gap had none of the group.
             let id = segment.id();
             if self.may_be_in(id + 1..above.unwrap_or(0), hash, wanted)? {
                 return Ok(HistoryCursor::End(HistoryEnd::Trimmed));
@@ -125,7 +126,8 @@ impl<'a> HistoryReader<'a> {
         Ok(HistoryCursor::End(self.without_records()))
     }
 
-    /// The end of a group that the log does not know. It knows those in gaps by their indexes.
+    /// The end of a group that the group table does not know. Gaps are checked through their
+    /// indexes.
     fn unknown(&self, hash: u64, wanted: &PageRequest) -> Result<HistoryCursor, Error> {
         for pair in self.stream.segments().windows(2) {
             if self.may_be_in(pair[0].id() + 1..pair[1].id(), hash, wanted)? {
@@ -246,10 +248,7 @@ impl<'a> HistoryReader<'a> {
         match stop {
             ScanError::System(e) => system(self.operation(), &segment.path, e),
             ScanError::Damaged(at) => {
-                let hint = format!(
-                    "the bytes at {at} do not read back as they were written; restore the file \
-                     from a copy"
-                );
+                let hint = format!("the file is damaged at byte {at}; restore it from a backup");
                 Error::new(ErrorKind::Corrupt, self.operation())
                     .at_path(&segment.path)
                     .with_hint(hint)
@@ -263,15 +262,15 @@ impl<'a> HistoryReader<'a> {
         let error = error.in_partition(id);
         match offset {
             Some(offset) => error.at_offset(Offset::new(offset)).with_hint(
-                "the record that the group's chain names is not there; damaged bytes may have been \
-                 set aside",
+                "the group's previous record is missing; it may have been quarantined as damaged \
+                 (see `FileLog::recovery`)",
             ),
             None => error.with_hint(no_such_partition(self.stream.info.partitions.get() as usize)),
         }
     }
 
     fn operation(&self) -> String {
-        format!("read the history of a group of \"{}\"", self.stream.info.name)
+        format!("read the history of a group in log \"{}\"", self.stream.info.name)
     }
 }
 

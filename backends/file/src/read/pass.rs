@@ -1,4 +1,4 @@
-//! What is wanted of the stream, while it goes by.
+//! One pass over the segments, which collects records for several partitions.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ const PASS_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1 << 23 };
 /// lookup per track, so each track adds 64 bytes.
 const GAP: usize = if cfg!(test) { 1 << 7 } else { 1 << 11 };
 
-/// One want on its way through the stream.
+/// The progress of one `Want` during a pass.
 pub(super) struct Track {
     pub(super) partition: Partition,
     pub(super) from: u64,
@@ -63,7 +63,7 @@ pub(super) fn segment_of(segments: &[Arc<Segment>], partition: Partition, offset
     segments.partition_point(|s| s.header.base[at] <= offset).saturating_sub(1)
 }
 
-/// What is still wanted, while the stream goes by.
+/// The state of one pass.
 pub(super) struct Pass<'a> {
     pub(super) tracks: &'a mut [Track],
     /// Number of the track of each partition.
@@ -101,7 +101,7 @@ impl<'a> Pass<'a> {
         Self { tracks, by_partition, left: max, found: false, scanned: 0, at, open, copier }
     }
 
-    /// Where to read on: at the stream position, or further if nobody wants what lies before.
+    /// Where to continue: at the current position, or later if no track needs the data in between.
     pub(super) fn next_start(&self) -> Option<Start> {
         if self.is_over() {
             return None;
@@ -110,7 +110,7 @@ impl<'a> Pass<'a> {
         Some(first.max(self.at))
     }
 
-    /// Goes on behind damage: at the next batch, or in the next segment.
+    /// Continues after damage, at the next batch or in the next segment.
     pub(super) fn skip_to(&mut self, segment: usize, next: Option<u64>, segments: &[Arc<Segment>]) {
         match next {
             Some(byte) => self.at = Start { segment, frame: byte, batch: byte },
@@ -129,7 +129,7 @@ impl<'a> Pass<'a> {
                     let base = next.header.base[track.partition.get() as usize];
                     if track.next < base {
                         let (partition, from) = (track.partition.get(), track.next);
-                        tracing::info!(file = ?next.path, partition, from, to = base, "skipped removed offsets");
+                        tracing::info!(file = ?next.path, partition, from, to = base, "skipped offsets that retention removed");
                     }
                     track.next = track.next.max(base.min(track.end));
                 }
@@ -184,7 +184,7 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Gives the frame to the track that wants it. False if none does.
+    /// Returns the frame to the track that wants it. False if none does.
     fn take(
         &mut self,
         scan: &Scan<'_>,

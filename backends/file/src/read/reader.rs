@@ -1,4 +1,4 @@
-//! Reading: one pass over the stream serves every partition that is asked for.
+//! The reader: one pass over the segments serves all requested partitions.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::segment::stream::SegmentStream;
 use crate::segment::watermarks::Watermarks;
 use crate::worker::{Parker, StepOutcome, Worker};
 
-/// A question about one partition.
+/// A read of a single partition.
 type PartitionRead = (Want, Budget, Reply<Vec<Chunk>>);
 
 pub(crate) struct Reader {
@@ -75,7 +75,7 @@ impl Worker for Reader {
 
     fn step(&mut self) -> StepOutcome {
         let (request, closed) = self.mailbox.pop();
-        // Whoever asked may be gone; that is no concern of ours.
+        // The caller may have dropped its future.
         match request {
             Some(ReadRequest::Read(wants, max, reply)) if !reply.is_canceled() => {
                 let others = match wants[..] {
@@ -106,7 +106,7 @@ impl Worker for Reader {
 }
 
 impl Reader {
-    /// One pass for all: each alone would check the frames of the others, too.
+    /// Serves several reads in one pass. Separate passes would each checksum the others' frames.
     fn read_together(&mut self, first: PartitionRead, others: Vec<PartitionRead>) {
         let all = || std::iter::once(&first).chain(&others);
         let least =
@@ -114,20 +114,19 @@ impl Reader {
         let wants: Vec<_> =
             all().map(|(want, max, _)| Want { max: least(want.max, *max), ..*want }).collect();
         let max = wants.iter().fold(Budget::new(0, 0), |sum, want| sum.plus(want.max));
-        // What is wrong with one of them is no concern of the others.
+        // On an error, each read is retried alone, so that only the faulty one fails.
         let mut chunks = self.read(&wants, max).unwrap_or_default();
         for (want, max, reply) in std::iter::once(first).chain(others) {
             let found = chunks.iter().position(|chunk| chunk.partition == want.partition);
             let _ = reply.send(match found {
                 Some(at) => Ok(vec![chunks.swap_remove(at)]),
-                // There is nothing, or the pass did not come so far.
+                // There are no records, or the pass ended early.
                 None => self.read(&[want], max),
             });
         }
     }
 
-    /// Reads, and looks again if a segment was removed meanwhile: what its file holds by then says
-    /// nothing. Every time there is one less of what was there at the call.
+    /// Reads, and retries if a segment was removed meanwhile. Each retry has one segment fewer.
     fn read(&mut self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
         let mut copier = std::mem::take(&mut self.copier);
         copier.prepare(wants);
@@ -150,7 +149,7 @@ impl Reader {
     ) -> Result<Vec<Chunk>, ReadError> {
         let (mut tracks, segments) = {
             let watermarks = self.stream.watermarks();
-            // Under one lock: what is removed between the two would be skipped unseen.
+            // Under one lock: a removal in between would be skipped silently.
             (self.tracks(&watermarks, wants)?, self.stream.segments())
         };
         self.position(&mut tracks, &segments)?;
@@ -174,8 +173,8 @@ impl Reader {
                 }
                 Err(ScanError::Damaged(at)) => {
                     let hint = format!(
-                        "the bytes at {at} do not read back as they were written; restore the file \
-                         from a copy, or open with `skip_corruption(true)`"
+                        "the file is damaged at byte {at}; restore it from a backup, or open with \
+                         `skip_corruption(true)` to skip the damaged records"
                     );
                     let error = self.source.error(ErrorKind::Corrupt).at_path(&segment.path);
                     return Err(error.with_hint(hint).into());
@@ -238,9 +237,9 @@ impl Reader {
                 self.refuse_trimmed(want.partition, from, watermarks.earliest())?;
                 if from > end {
                     let error = self.source.error(ErrorKind::NotYetWritten).in_partition(id);
-                    return Err(error
-                        .at_offset(want.from)
-                        .with_hint(format!("not yet written, the partition ends at {end}")));
+                    return Err(error.at_offset(want.from).with_hint(format!(
+                        "the offset is not yet written; the partition ends at {end}"
+                    )));
                 }
                 Ok(Track {
                     partition: want.partition,
@@ -265,11 +264,12 @@ impl Reader {
         let error =
             self.source.error(ErrorKind::Trimmed).in_partition(id).at_offset(Offset::new(from));
         Err(error.with_hint(format!(
-            "removed by retention, the partition begins at {earliest} now; read from there on"
+            "the offset was removed by retention; the partition begins at {earliest} now, so read \
+             from there"
         )))
     }
 
-    /// For each partition the first offset that was taken at or after `time`.
+    /// For each partition, the first offset appended at or after `time`.
     fn at_time(&self, time: Timestamp) -> Result<Vec<Offset>, Error> {
         loop {
             match self.at_time_once(time) {
@@ -304,9 +304,11 @@ impl Reader {
                 let operation = format!("look up a time in log \"{}\"", self.stream.info.name);
                 let error = match stop {
                     ScanError::System(e) => system(operation, &segment.path, e),
-                    ScanError::Damaged(at) => Error::new(ErrorKind::Corrupt, operation)
-                        .at_path(&segment.path)
-                        .with_hint(format!("damaged bytes at {at}")),
+                    ScanError::Damaged(at) => {
+                        Error::new(ErrorKind::Corrupt, operation).at_path(&segment.path).with_hint(
+                            format!("the file is damaged at byte {at}; restore it from a backup"),
+                        )
+                    }
                 };
                 return Err(error.into());
             }

@@ -1,4 +1,4 @@
-//! A segment, read block by block.
+//! Reads the batches and frames of a segment, block by block.
 
 use std::io;
 
@@ -56,8 +56,8 @@ impl<'a> Scan<'a> {
         Ok(Some(header))
     }
 
-    /// The frame at `at`, whole in the current block. Whose it is, is believed only if the whole is
-    /// sound: a damaged one that nobody seems to want may be the one that is wanted.
+    /// The frame at `at`, fully loaded and verified. Even unwanted frames are verified, because a
+    /// damaged partition number could hide a wanted one.
     pub(super) fn frame(&mut self, at: u64, end: u64) -> Result<Frame, ScanError> {
         if at + FRAME_HEADER as u64 > end {
             return Err(ScanError::Damaged(at));
@@ -81,7 +81,7 @@ impl<'a> Scan<'a> {
         frame.record_with(from, |part| copier.copy(&self.block[part])).ok_or(ScanError::Damaged(at))
     }
 
-    /// Where the next sound batch header behind damage is.
+    /// Where the next valid batch header after damage is.
     pub(super) fn after(&self, damage: u64) -> io::Result<Option<u64>> {
         let mut bytes = vec![0; self.end as usize];
         let n = read_full(self.file, &mut bytes, 0)?;
@@ -122,7 +122,7 @@ impl<'a> Scan<'a> {
         Ok(block)
     }
 
-    /// Every frame in order with its bytes, as long as `visit` says so.
+    /// Visits every frame in order, until `visit` returns `false`.
     pub(super) fn walk(
         &mut self,
         mut visit: impl FnMut(&BatchHeader, &Frame, &[u8]) -> bool,
@@ -141,11 +141,11 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// From where to where `frame` finds the frames of the batch at `at`.
+    /// The range in which `frame` finds the frames of the current batch.
     pub(super) fn frames(&mut self, header: &BatchHeader) -> Result<(u64, u64), ScanError> {
         let from = self.at + BATCH_HEADER as u64;
         if header.records == 0 {
-            // A mark, or a table of producers.
+            // A mark, or a producer table.
             return Ok((from, from));
         }
         let body = header.body as usize;
@@ -169,7 +169,7 @@ impl<'a> Scan<'a> {
         Ok((from, end))
     }
 
-    /// Goes on behind the batch at `at`.
+    /// Continues after the batch at `at`.
     pub(super) fn leave(&mut self, header: &BatchHeader) {
         if header.codec != 0 {
             self.block = Bytes::new();

@@ -31,9 +31,10 @@ impl Source {
         }
     }
 
-    /// Loads the spots of a sealed segment; without an index file reading begins at its start.
+    /// Loads the sparse index of a sealed segment. Without an index file, reads start at its
+    /// beginning.
     pub(super) fn load(&self, segment: &Arc<Segment>) -> Result<(), ReadError> {
-        self.stream.files.note(segment);
+        self.stream.files.touch(segment);
         if segment.cached().sparse_index.is_some() {
             return Ok(());
         }
@@ -51,7 +52,7 @@ impl Source {
         Ok(())
     }
 
-    /// The best place at or before a record.
+    /// The closest indexed position at or before a record.
     pub(super) fn start(
         &self,
         segments: &[Arc<Segment>],
@@ -72,16 +73,15 @@ impl Source {
         })
     }
 
-    /// Whether the file of a segment is gone or another one by now: the segment was removed, here or
-    /// by the writer of a log that this process only reads. It leaves the stream then, unless it is
-    /// all that is left; that is for whoever follows the writer to see.
+    /// Whether retention removed the segment, in this process or in the writer's. In the second
+    /// case it also leaves the stream, unless it is the only segment, which the follower handles.
     pub(super) fn is_gone(&self, segment: &Segment) -> bool {
         let stream = &*self.stream;
         let missing = || matches!(stream.folder.disk.kind(&segment.path), Ok(Kind::Missing));
         if segment.is_removed() {
             return true;
         }
-        // Lost is not removed: that is an error of the read.
+        // A missing segment that retention did not remove is a read error.
         let gone = self.read_only
             && missing()
             && crate::progress::removed_segments(&stream.folder, stream.log).contains(segment.id());
@@ -91,7 +91,7 @@ impl Source {
         gone
     }
 
-    /// The segment was removed: look again, unless there is nothing else to look at yet.
+    /// Retry if the segment has left the stream; otherwise fail with `Trimmed`.
     pub(super) fn removed(&self, segment: &Segment) -> ReadError {
         if segment.is_removed() {
             return ReadError::Removed;
@@ -108,9 +108,9 @@ impl Source {
     }
 }
 
-/// Why a pass came to nothing.
+/// Why a read attempt failed.
 pub(super) enum ReadError {
-    /// A segment in its way was removed: look again.
+    /// A segment was removed during the read: retry.
     Removed,
     Error(Error),
 }

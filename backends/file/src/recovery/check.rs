@@ -1,14 +1,14 @@
-//! Whether a segment reads back as it was written, for whoever copies it.
+//! Verifies a segment for a backup.
 
 use super::scan::{for_each, scan};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, StreamPosition};
 use crate::format::segment::SegmentHeader;
 
-/// How far the bytes of a segment are sound, and a batch header that may follow them.
+/// How far the bytes of a segment are valid, and a batch header that may follow them.
 pub(crate) struct VerifiedSegment {
     /// Up to where all batches and frames are whole.
     pub(crate) end: usize,
-    /// By partition, the next offset behind them.
+    /// By partition, the next offset after them.
     pub(crate) ends: Vec<u64>,
     next: BatchHeader,
 }
@@ -17,7 +17,7 @@ pub(crate) struct VerifiedSegment {
 pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, routing: u32) -> VerifiedSegment {
     let start = SegmentHeader::size(header.base.len());
     let scanned = scan(bytes, header, start, header.log_number);
-    let numbers = scanned.pieces.iter().map(|p| p.first_log_number + u64::from(p.records));
+    let numbers = scanned.batches.iter().map(|p| p.first_log_number + u64::from(p.records));
     let next = BatchHeader {
         log_number: numbers.max().unwrap_or(header.log_number),
         open_count: scanned.open_count,
@@ -27,7 +27,7 @@ pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, routing: u32) 
         ..BatchHeader::default()
     };
     let mut ends = header.base.clone();
-    for_each(bytes, header.salt(), &scanned.pieces, |_, _, frame, _| {
+    for_each(bytes, header.salt(), &scanned.batches, |_, _, frame, _| {
         let place = frame.place;
         ends[place.partition as usize] = ends[place.partition as usize].max(place.offset + 1);
     });
@@ -35,7 +35,7 @@ pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, routing: u32) 
 }
 
 impl VerifiedSegment {
-    /// The mark of an orderly close behind what is sound.
+    /// The mark of a clean shutdown after what is valid.
     pub(crate) fn closing_mark(&self, header: &SegmentHeader) -> [u8; BATCH_HEADER] {
         let mut mark = [0; BATCH_HEADER];
         let next = BatchHeader { flags: CLOSED, ..self.next };

@@ -10,10 +10,9 @@ use crate::disk::{DiskFile, write_all};
 use crate::errors::system;
 use crate::recovery::report::RecoveryReport;
 
-/// Writes the unproven tail again, the same bytes at the same place, and zeros over whatever
-/// lies behind it; then syncs. A crash on the way leaves on every page what was there or what
-/// is there now, which are the same where it matters. A batch that is not whole was never
-/// acknowledged, and goes.
+/// Rewrites the unproven tail with the same bytes, zeroes everything after it, and syncs. A crash
+/// leaves each page old or new, which is the same for valid data. An incomplete batch was never
+/// acknowledged, and is dropped.
 pub(super) fn rewrite_in_place(
     file: &dyn DiskFile,
     path: &Path,
@@ -22,7 +21,7 @@ pub(super) fn rewrite_in_place(
     proven: usize,
     report: &mut RecoveryReport,
 ) -> Result<(), Error> {
-    if let Some(torn) = scanned.pieces.pop_if(|piece| !piece.is_whole()) {
+    if let Some(torn) = scanned.batches.pop_if(|batch| !batch.is_whole()) {
         scanned.end = torn.at;
     }
     let (end, used) = (scanned.end, used(bytes));
@@ -30,8 +29,8 @@ pub(super) fn rewrite_in_place(
         report.cut_bytes = (used - end) as u64;
         report.cut_may_have_been_acknowledged = true;
     }
-    let tail = scanned.pieces.iter().filter(|piece| piece.at >= proven);
-    report.rewritten_records = tail.map(|piece| u64::from(piece.records)).sum();
+    let tail = scanned.batches.iter().filter(|batch| batch.at >= proven);
+    report.rewritten_records = tail.map(|batch| u64::from(batch.records)).sum();
     let zeros = vec![0; used.saturating_sub(end)];
     // Zeros first: nothing may follow the tail once it is proven.
     let written = write_all(file, &zeros, end as u64)

@@ -1,4 +1,4 @@
-//! Detects segments that were deleted from the end of the log, or truncated.
+//! Reads segment headers, and detects deleted or truncated segments.
 
 use std::sync::Arc;
 
@@ -37,28 +37,29 @@ impl Inspector<'_> {
             Ok(header) => header,
             Err(BadSegment::Newer(version)) => {
                 return Err(self.error(ErrorKind::Version).at_path(path).with_hint(format!(
-                    "format version {version}, this build reads {}; upgrade the program",
+                    "the file has format version {version}, but this build reads only up to {}; \
+                     upgrade the program",
                     segment::VERSION
                 )));
             }
             Err(BadSegment::Damaged) => {
                 return Err(self.error(ErrorKind::Corrupt).at_path(path).with_hint(
-                    "the header of the segment is damaged or truncated; restore the file from a \
-                     copy, or delete it and open with `skip_corruption(true)` to continue without \
-                     its records",
+                    "the segment header is damaged or truncated; restore the file from a backup, \
+                     or delete it and open with `skip_corruption(true)` to continue without its \
+                     records",
                 ));
             }
         };
         if header.log != self.log || header.id != id {
             return Err(self.error(ErrorKind::Mismatch).at_path(path).with_hint(format!(
-                "the file is segment {} of log {:032x}, here belongs segment {id} of log {:032x}; \
-                 put the right file back",
+                "the file is segment {} of log {:032x}, but segment {id} of log {:032x} was \
+                 expected; restore the correct file",
                 header.id, header.log, self.log
             )));
         }
         if let Some(remedy) = codec::missing(header.codecs) {
             return Err(self.error(ErrorKind::Unsupported).at_path(path).with_hint(format!(
-                "it may have compressed batches that this build cannot read; {remedy}"
+                "the segment may contain compressed batches that this build cannot read; {remedy}"
             )));
         }
         let size = file.size().map_err(|e| system(OPERATION, &self.folder.segment(id), e))?;
@@ -125,7 +126,7 @@ impl Inspector<'_> {
         if scanned.closed {
             return Ok(());
         }
-        let end = scanned.pieces.last().map_or(start, |p| p.frames_from + p.header.body as usize);
+        let end = scanned.batches.last().map_or(start, |p| p.frames_from + p.header.body as usize);
         self.check_size(id, size, (end + BATCH_HEADER) as u64)
     }
 
@@ -136,18 +137,19 @@ impl Inspector<'_> {
         }
         Err(self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(format!(
             "the segment is truncated to {size} of at least {end} bytes; restore the file from a \
-             copy, or open with `skip_corruption(true)` to continue without the lost records"
+             backup, or open with `skip_corruption(true)` to continue without the lost records"
         )))
     }
 
     pub(crate) fn missing(&self, id: u64) -> Error {
         let hint = if progress::exists(self.folder, self.log) {
-            "the segment is missing and was not removed by retention; restore it from a copy, or \
-             open with `skip_corruption(true)` to continue without its records"
+            "the segment is missing and was not removed by retention; restore it from a backup, \
+             or open with `skip_corruption(true)` to continue without its records"
         } else {
-            "the segment is missing, and \"progress.a\" or \"progress.b\", which list what retention \
-             removed, is missing or damaged; restore the lost files from a copy, or open with \
-             `skip_corruption(true)` to continue without these records and without any progress"
+            "the segment is missing, and the progress file that lists removed segments \
+             (\"progress.a\" or \"progress.b\") is missing or damaged; restore the files from a \
+             backup, or open with `skip_corruption(true)` to continue without these records and \
+             without any progress"
         };
         self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(hint)
     }
@@ -156,7 +158,7 @@ impl Inspector<'_> {
     pub(crate) fn end_missing(&self, id: u64) -> Error {
         self.error(ErrorKind::Corrupt).at_path(self.folder.segment(id)).with_hint(
             "the newest segments are missing, and the log cannot continue without them; restore \
-             them from a copy, or move the folder away to start an empty log",
+             them from a backup, or move the folder away to start an empty log",
         )
     }
 }

@@ -1,4 +1,4 @@
-//! Which segments there are, which were removed on purpose, and which were lost.
+//! Lists the segments, and distinguishes removed ones from lost ones.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ pub(super) struct SealedSegments {
     pub(super) segments: Vec<Arc<Segment>>,
     /// Where their groups are found, and those of removed segments between them.
     pub(super) older: Vec<(u64, Arc<dyn Lookup>)>,
-    /// Whether groups may have had a past that nobody remembers.
+    /// Whether an unknown group may have had records that were removed.
     pub(super) trimmed: bool,
 }
 
-/// The segments that are there, oldest first, and what they say of themselves.
+/// The existing segments, oldest first, with their headers and file sizes.
 pub(super) struct Inventory {
     pub(super) ids: Vec<u64>,
     pub(super) headers: Vec<SegmentHeader>,
@@ -57,7 +57,7 @@ pub(super) fn list_segments(
     Ok(Some(found))
 }
 
-/// Every number up to the last one is there, or was removed.
+/// Checks that every segment up to `last` exists or was removed.
 fn account_for_missing(
     files: &Inspector<'_>,
     trims: &mut Trims,
@@ -67,7 +67,7 @@ fn account_for_missing(
 ) -> Result<(), Error> {
     let above = trims.last().filter(|removed| *removed > last);
     if let Some(removed) = above {
-        // Whatever was behind the last removed one.
+        // The segments after the last removed one are lost.
         return Err(files.end_missing(removed + 1));
     }
     let mut before = 0;
@@ -93,7 +93,7 @@ fn account_for_missing(
     Ok(())
 }
 
-/// How far a segment reads well, where nothing says how far it must.
+/// The valid length of a segment whose successor is lost.
 fn valid_end(files: &Inspector<'_>, found: &Inventory, number: usize) -> Result<u64, Error> {
     let id = found.ids[number];
     let file = files.open(id)?;
@@ -126,7 +126,7 @@ pub(super) fn sealed_segments(
         for removed in trims.between(id, next) {
             match removed_index(files, removed)? {
                 Some(lookup) => older.push((removed, lookup)),
-                // A group found further down may have gone on in there.
+                // Older indexes may be stale: their groups may have continued in this segment.
                 None => {
                     older.clear();
                     trimmed = true;

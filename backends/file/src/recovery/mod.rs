@@ -1,11 +1,10 @@
-//! From the files of a log to a log that goes on.
+//! Recovers a log from its files at open.
 //!
-//! Sealed segments were synced before the next one began, and the next one says where they end:
-//! they are not scanned. The last one is. What a mark or a later header proves durable must read
-//! back, else it is corruption; what nothing proves is cut where it stops making sense, and what is
-//! left of it is rewritten into a fresh segment and synced, because after a failed sync a page
-//! that reads well need not be on the disk. Without room for a fresh segment it is rewritten where
-//! it is.
+//! Sealed segments are not scanned: each was synced before the next began, and the next stores its
+//! end. In the last segment, data that a mark or later header *proves* synced must be intact;
+//! otherwise it is corruption. The unproven tail is truncated at the first invalid frame, and the
+//! rest is rewritten to a new segment and synced, because after a failed sync a readable page may
+//! not be on disk. Without space for a new segment, the tail is rewritten in place.
 
 pub(crate) mod check;
 mod in_place;

@@ -42,10 +42,10 @@ pub(super) fn load_sealed(
     let file = files.open(id)?;
     let bytes = read_whole(&*file).map_err(|e| system(OPERATION, &path, e))?;
     let damaged = |at: usize| {
-        files.error(ErrorKind::Corrupt).at_path(&path).with_hint(format!(
-            "the bytes at {at} do not read back as they were written; restore the file \
-             from a copy"
-        ))
+        files
+            .error(ErrorKind::Corrupt)
+            .at_path(&path)
+            .with_hint(format!("the file is damaged at byte {at}; restore it from a backup"))
     };
     let bytes = &bytes[..bytes.len().min(end as usize)];
     let start = SegmentHeader::size(files.partitions);
@@ -53,21 +53,21 @@ pub(super) fn load_sealed(
     if scanned.end < bytes.len() && !files.skip_corruption {
         return Err(damaged(scanned.end));
     }
-    let mut pieces = scanned.pieces;
+    let mut batches = scanned.batches;
     let mut at = scanned.end;
     while let Some((found, next)) = BatchHeader::search(bytes, header.salt(), at) {
         let mut more = scan(bytes, &header, found, next.log_number);
-        pieces.append(&mut more.pieces);
+        batches.append(&mut more.batches);
         at = more.end.max(found + 1);
     }
-    let (sparse_index, groups) = index_contents(files, bytes, header.salt(), &pieces);
+    let (sparse_index, groups) = index_contents(files, bytes, header.salt(), &batches);
     let (cached, lookup) = write_index(files, id, end, sparse_index, groups)?;
     report.indexes_rebuilt += u64::from(cached.indexed);
     Ok((Arc::new(Segment::new(header, path, end, size, cached)), lookup))
 }
 
-/// Writes the index of a segment and reads it back. A full disk must not keep a log closed:
-/// without room for the file its groups and spots stay in memory until the next open.
+/// Writes the index of a segment and verifies it. If the disk is full, the index stays in memory
+/// until the next open, so that the log still opens.
 pub(super) fn write_index(
     files: &Inspector<'_>,
     id: u64,
@@ -88,26 +88,27 @@ pub(super) fn write_index(
     let read = index::read(disk, &path, files.log, id, end, files.partitions).map_err(fail)?;
     let Some((_, lookup)) = read else {
         return Err(files.error(ErrorKind::Corrupt).at_path(path).with_hint(
-            "an index that was just written does not read back; the disk or its memory is bad",
+            "the index failed verification right after it was written; check the disk and memory \
+             for faults",
         ));
     };
     Ok((Cached { indexed: true, ..Cached::default() }, Arc::new(lookup)))
 }
 
-/// What an index holds of these batches.
+/// Computes the index contents of these batches.
 pub(super) fn index_contents(
     files: &Inspector<'_>,
     bytes: &[u8],
     salt: Salt,
-    pieces: &[ScannedBatch],
+    batches: &[ScannedBatch],
 ) -> (SparseIndex, Vec<GroupLast>) {
     let hash = GroupHash::of(files.log);
     let mut sparse_index = SparseIndex::new(files.partitions);
     let mut last: Vec<LastByKey> = Vec::new();
     last.resize_with(files.partitions, HashMap::new);
-    for_each(bytes, salt, pieces, |piece, at, frame, bytes| {
+    for_each(bytes, salt, batches, |batch, at, frame, bytes| {
         let place = frame.place;
-        let (batch, at32) = (piece.at as u32, at as u32);
+        let (batch, at32) = (batch.at as u32, at as u32);
         sparse_index.add(place.partition, IndexEntry { offset: place.offset, batch, frame: at32 });
         if frame.has_key() {
             let (key, now) = (&bytes[frame.key()], (place.sequence, place.offset));

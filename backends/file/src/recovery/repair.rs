@@ -34,7 +34,7 @@ pub(crate) struct Recovery<'a> {
     pub(crate) routing: u32,
     pub(crate) groups_max: usize,
 
-    /// How new batches are packed.
+    /// How new batches are compressed.
     pub(crate) codec: Codec,
     /// Log time of a new log.
     pub(crate) now: i64,
@@ -42,14 +42,14 @@ pub(crate) struct Recovery<'a> {
     pub(crate) trims: Trims,
 }
 
-/// A log that goes on.
+/// The state from which appending resumes.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) segments: Vec<Arc<Segment>>,
     pub(crate) file: Arc<dyn DiskFile>,
     /// Where the next batch goes.
     pub(crate) byte: u64,
-    /// Whether the disk itself says that everything is durable.
+    /// Whether a header on disk records that everything is synced.
     pub(crate) proven: bool,
     pub(crate) next: Vec<u64>,
     pub(crate) log_number: u64,
@@ -57,12 +57,12 @@ pub(crate) struct Recovered {
     pub(crate) open_count: u64,
     pub(crate) groups: Groups,
     pub(crate) producers: Producers,
-    /// What retention removed, and what was missing and is given up.
+    /// The segments that retention removed, and the missing ones that were skipped.
     pub(crate) trims: Trims,
 }
 
 impl Recovery<'_> {
-    /// Recovers the stream, or begins it.
+    /// Recovers the log, or creates its first segment.
     pub(crate) fn run(
         &mut self,
         ids: &[u64],
@@ -93,16 +93,17 @@ impl Recovery<'_> {
         scanned.proven = prove(readable, &header, &scanned, start);
         if scanned.closed && used <= scanned.end {
             report.clean = true;
-            // Nothing is added to a segment of an older format.
-            // And its header must say how its batches are packed.
+            // Nothing is added to a segment of an older format. And its header must say how its
+            // batches are compressed.
             let wanted = self.codec.bit();
-            let goes_on = u16_at(&bytes, 8) == segment::VERSION && header.codecs & wanted == wanted;
-            // Its sync may have failed, or never come: a mark that reads well need not be on the disk.
+            let resumable =
+                u16_at(&bytes, 8) == segment::VERSION && header.codecs & wanted == wanted;
+            // The mark's sync may have failed or never run, so write and sync it again.
             let mark = scanned.end - BATCH_HEADER;
             write_all(&*file, &bytes[mark..scanned.end], mark as u64)
                 .and_then(|()| file.sync())
                 .map_err(|e| system(OPERATION, &path, e))?;
-            if !goes_on {
+            if !resumable {
                 let keep = scanned.end;
                 return self.rewrite(
                     segments, older, header, &*file, &bytes, &scanned, keep, trimmed, report,
@@ -114,17 +115,17 @@ impl Recovery<'_> {
         if (bytes.len() as u64) < self.files.folder.segment_bytes {
             tracing::warn!(
                 file = %path.display(),
-                "the newest segment has no closing mark and is shorter than `segment_bytes`; \
+                "the newest segment was not closed cleanly and is shorter than `segment_bytes`; \
                  unless that setting was raised, it was truncated and records may be lost"
             );
         }
         let mut keep = scanned.proven;
         if scanned.end < scanned.proven {
-            // A batch that is only partly sound moves, with what is left of it.
+            // A batch that is only partly valid moves, with what is left of it.
             keep = scanned
-                .pieces
+                .batches
                 .last()
-                .filter(|piece| !piece.is_whole())
+                .filter(|batch| !batch.is_whole())
                 .map_or(scanned.end, |p| p.at);
             self.quarantine_damage(&bytes, &header, &mut scanned, report)?;
         }
@@ -132,8 +133,8 @@ impl Recovery<'_> {
             report.cut_bytes = (used - scanned.end) as u64;
             report.cut_may_have_been_acknowledged = true;
         }
-        // A fresh segment is safer: it leaves the doubtful pages alone. But it needs room, for itself
-        // if there is no spare, and in the folder for its name.
+        // A new segment is safer, because it avoids the suspect pages. But it needs space for its
+        // name, and for the file if there is no spare.
         let spare = self.files.folder.ensure_spare();
         let mut full = spare.as_ref().is_err_and(is_full);
         if !full || !report.quarantined.is_empty() {
@@ -150,8 +151,8 @@ impl Recovery<'_> {
         self.resume(segments, older, header, file, &bytes, scanned, trimmed)
     }
 
-    /// Gives back the room of those segments that were removed, if a crash came before their files
-    /// went. Only once the list that names them is durable again: it may have been read from memory.
+    /// Deletes the files of removed segments that a crash left behind. Call it only after the list
+    /// was synced again: it may have been read from the page cache.
     pub(crate) fn release_removed(&self, ids: &[u64]) -> Result<(), Error> {
         for id in ids.iter().filter(|id| self.trims.contains(**id)) {
             let path = self.files.folder.segment(*id);
@@ -199,7 +200,7 @@ impl Recovery<'_> {
         })
     }
 
-    /// After an orderly close: the same segment takes more.
+    /// Resumes appending to the last segment.
     #[expect(clippy::too_many_arguments, reason = "one call, and a struct would only rename them")]
     fn resume(
         &self,
@@ -212,9 +213,9 @@ impl Recovery<'_> {
         trimmed: bool,
     ) -> Result<Recovered, Error> {
         let mut groups = Groups::new(self.groups_max, header.id, older, trimmed);
-        let (sparse_index, _) = index_contents(&self.files, bytes, header.salt(), &scanned.pieces);
-        let (next, log_number) = self.replay(bytes, &header, &scanned.pieces, &mut groups);
-        let producers = self.producers(bytes, header.salt(), &scanned.pieces);
+        let (sparse_index, _) = index_contents(&self.files, bytes, header.salt(), &scanned.batches);
+        let (next, log_number) = self.replay(bytes, &header, &scanned.batches, &mut groups);
+        let producers = self.producers(bytes, header.salt(), &scanned.batches);
         let (sparse_index, open) = (Some(sparse_index), Some(Arc::clone(&file)));
         let cached = Cached { sparse_index, file: open, indexed: false };
         let path = self.files.folder.segment(header.id);
@@ -235,7 +236,7 @@ impl Recovery<'_> {
         })
     }
 
-    /// After an unclean end: a fresh segment begins with what is not proven.
+    /// Starts a new segment with the unproven tail.
     #[expect(clippy::too_many_arguments, reason = "one call, and a struct would only rename them")]
     fn rewrite(
         &self,
@@ -249,8 +250,8 @@ impl Recovery<'_> {
         trimmed: bool,
         report: &mut RecoveryReport,
     ) -> Result<Recovered, Error> {
-        let split = scanned.pieces.partition_point(|piece| piece.frames_to <= keep);
-        let (kept, tail) = scanned.pieces.split_at(split);
+        let split = scanned.batches.partition_point(|batch| batch.frames_to <= keep);
+        let (kept, tail) = scanned.batches.split_at(split);
         let (sparse_index, last) = index_contents(&self.files, bytes, header.salt(), kept);
         let (id, end) = (header.id, keep as u64);
         let (cached, lookup) = write_index(&self.files, id, end, sparse_index, last)?;
@@ -267,13 +268,13 @@ impl Recovery<'_> {
             id: id + 1,
             open_count,
             log_number,
-            log_time: tail.first().map_or(scanned.time, |piece| piece.header.log_time),
+            log_time: tail.first().map_or(scanned.time, |batch| batch.header.log_time),
             previous_end: end,
             base,
         };
         let start = SegmentHeader::size(self.files.partitions);
         let synced = StreamPosition { segment: id, byte: end };
-        let producers = self.producers(bytes, header.salt(), &scanned.pieces);
+        let producers = self.producers(bytes, header.salt(), &scanned.batches);
         let mut batches = producers.snapshot().map_or_else(Vec::new, |table| {
             let blank = BatchHeader {
                 log_number,
@@ -287,23 +288,22 @@ impl Recovery<'_> {
         });
         let tail_at = start + batches.len();
         let salts = [header.salt(), fresh.salt()];
-        let (tail, pieces) = self.reseal(bytes, tail, tail_at, salts, open_count, synced);
+        let (tail, parsed) = self.reseal(bytes, tail, tail_at, salts, open_count, synced);
         batches.extend_from_slice(&tail);
-        report.rewritten_records = pieces.iter().map(|piece| u64::from(piece.records)).sum();
+        report.rewritten_records = parsed.iter().map(|batch| u64::from(batch.records)).sum();
 
         let mut whole = vec![0; start];
         whole.extend_from_slice(&batches);
         let mut groups = Groups::new(self.groups_max, id + 1, older, trimmed);
-        let (next, log_number) = self.replay(&whole, &fresh, &pieces, &mut groups);
-        let (sparse_index, _) = index_contents(&self.files, &whole, fresh.salt(), &pieces);
+        let (next, log_number) = self.replay(&whole, &fresh, &parsed, &mut groups);
+        let (sparse_index, _) = index_contents(&self.files, &whole, fresh.salt(), &parsed);
         let path = self.files.folder.segment(id + 1);
-        let (segment, fresh_file) = self
-            .files
-            .folder
-            .begin(fresh, &batches, self.files.partitions)
-            .map_err(|e| system("rewrite the unproven tail of the log", &path, e))?;
+        let (segment, fresh_file) =
+            self.files.folder.begin(fresh, &batches, self.files.partitions).map_err(|e| {
+                system("rewrite the end of the log after an unclean shutdown", &path, e)
+            })?;
         segment.cached().sparse_index = Some(sparse_index);
-        // What lies behind is never read again; without the room nothing is lost either.
+        // The rest is never read again, so a failure to truncate is harmless.
         let _ = file.set_size(end);
         let size = file.size().unwrap_or(end);
         let old = Segment::new(header, self.files.folder.segment(id), end, size, cached);
@@ -324,21 +324,21 @@ impl Recovery<'_> {
         })
     }
 
-    /// Counts what these batches hold: the next offsets, and the next log number.
+    /// Replays these batches into `groups`. Returns the next offsets and the next log number.
     fn replay(
         &self,
         bytes: &[u8],
         header: &SegmentHeader,
-        pieces: &[ScannedBatch],
+        parsed: &[ScannedBatch],
         groups: &mut Groups,
     ) -> (Vec<u64>, u64) {
         let hash = GroupHash::of(self.files.log);
         let mut next = header.base.clone();
         let mut log_number = header.log_number;
-        for piece in pieces {
-            log_number = log_number.max(piece.first_log_number + u64::from(piece.records));
+        for batch in parsed {
+            log_number = log_number.max(batch.first_log_number + u64::from(batch.records));
         }
-        for_each(bytes, header.salt(), pieces, |_, _, frame, bytes| {
+        for_each(bytes, header.salt(), parsed, |_, _, frame, bytes| {
             let place = frame.place;
             if let Some(next) = next.get_mut(place.partition as usize) {
                 *next = (*next).max(place.offset + 1);
@@ -351,19 +351,19 @@ impl Recovery<'_> {
         (next, log_number)
     }
 
-    /// Who has numbered records, as the segment's tables and stamps say.
-    fn producers(&self, bytes: &[u8], salt: Salt, pieces: &[ScannedBatch]) -> Producers {
+    /// Rebuilds the producer table from the segment's tables and stamps.
+    fn producers(&self, bytes: &[u8], salt: Salt, parsed: &[ScannedBatch]) -> Producers {
         let mut producers = Producers::new(self.files.folder.segment_bytes);
-        for piece in pieces {
-            if piece.header.flags & PRODUCERS != 0 {
-                let table = &bytes[piece.frames_from..piece.frames_to];
-                if let Some((highest, entries)) = table::decode(table, salt, piece.at as u64) {
+        for batch in parsed {
+            if batch.header.flags & PRODUCERS != 0 {
+                let table = &bytes[batch.frames_from..batch.frames_to];
+                if let Some((highest, entries)) = table::decode(table, salt, batch.at as u64) {
                     producers.recovered(highest, entries);
                 }
             }
-            let Some(stamp) = piece.header.stamp else { continue };
+            let Some(stamp) = batch.header.stamp else { continue };
             let mut number = stamp.base;
-            for_each(bytes, salt, std::slice::from_ref(piece), |_, _, frame, bytes| {
+            for_each(bytes, salt, std::slice::from_ref(batch), |_, _, frame, bytes| {
                 let place = StampedRecord {
                     partition: frame.place.partition,
                     offset: frame.place.offset,
@@ -377,7 +377,7 @@ impl Recovery<'_> {
         producers
     }
 
-    /// The same frames, for another segment: from under one salt to another.
+    /// Re-encodes batches for another segment, whose salt differs.
     fn reseal(
         &self,
         bytes: &[u8],
@@ -388,23 +388,23 @@ impl Recovery<'_> {
         synced: StreamPosition,
     ) -> (Vec<u8>, Vec<ScannedBatch>) {
         let mut out = Vec::new();
-        let mut pieces = Vec::new();
-        for piece in tail.iter().filter(|piece| piece.records > 0) {
+        let mut parsed = Vec::new();
+        for batch in tail.iter().filter(|batch| batch.records > 0) {
             let at = start + out.len();
             let header_at = out.len();
             out.resize(header_at + BATCH_HEADER, 0);
             let frames_at = out.len();
-            let mut frames = if piece.header.codec == 0 {
-                bytes[piece.frames_from..piece.frames_to].to_vec()
+            let mut frames = if batch.header.codec == 0 {
+                bytes[batch.frames_from..batch.frames_to].to_vec()
             } else {
-                piece.unpack(bytes, from).to_vec()
+                batch.unpack(bytes, from).to_vec()
             };
             let mut frame_at = 0;
             while let Some(frame) = Frame::peek(&frames[frame_at..], frames.len() - frame_at) {
                 frame::reseal(&mut frames[frame_at..frame_at + frame.length], salt);
                 frame_at += frame.length;
             }
-            let codec = Codec::of(piece.header.codec).unwrap_or_default();
+            let codec = Codec::of(batch.header.codec).unwrap_or_default();
             let packed = codec.pack(&frames, salt, at as u64, &mut out);
             if !packed {
                 out.extend_from_slice(&frames);
@@ -412,26 +412,26 @@ impl Recovery<'_> {
             let header = BatchHeader {
                 codec: if packed { codec.number() } else { 0 },
                 body: (out.len() - frames_at) as u32,
-                records: piece.records,
-                log_number: piece.first_log_number,
+                records: batch.records,
+                log_number: batch.first_log_number,
                 open_count,
                 synced,
                 routing: self.routing,
-                ..piece.header
+                ..batch.header
             };
             header.encode(&mut out[header_at..], salt, at as u64);
-            pieces.push(ScannedBatch {
+            parsed.push(ScannedBatch {
                 header,
                 at,
                 frames_from: start + frames_at,
                 frames_to: start + out.len(),
-                ..*piece
+                ..*batch
             });
         }
-        (out, pieces)
+        (out, parsed)
     }
 
-    /// Damage below the proven position: an error, or set aside and stepped over.
+    /// Handles damage in proven data: fails, or quarantines and skips it.
     fn quarantine_damage(
         &self,
         bytes: &[u8],
@@ -444,9 +444,9 @@ impl Recovery<'_> {
             let from = scanned.end;
             if !self.files.skip_corruption {
                 return Err(self.files.error(ErrorKind::Corrupt).at_path(path).with_hint(format!(
-                    "the bytes at {from} were proven durable and do not read back as they were \
-                     written; restore the file from a copy, or open with `skip_corruption(true)` \
-                     to set them aside and go on without them"
+                    "synced data is damaged at byte {from}; restore the file from a backup, or \
+                     open with `skip_corruption(true)` to quarantine the damaged records and \
+                     continue without them"
                 )));
             }
             let to = BatchHeader::search(bytes, header.salt(), from + 1)
@@ -464,7 +464,7 @@ impl Recovery<'_> {
             let expected = BatchHeader::check(rest, header.salt(), to as u64)
                 .map_or(u64::MAX, |found| found.log_number);
             let mut more = scan(bytes, header, to, expected);
-            scanned.pieces.append(&mut more.pieces);
+            scanned.batches.append(&mut more.batches);
             scanned.end = more.end.max(to);
             scanned.open_count = scanned.open_count.max(more.open_count);
             scanned.time = scanned.time.max(more.time);
@@ -486,7 +486,7 @@ impl Recovery<'_> {
             file.sync()?;
             disk.sync_dir(&folder)
         };
-        write().map_err(|e| system("set damaged bytes aside", &copy, e))?;
+        write().map_err(|e| system("quarantine damaged bytes", &copy, e))?;
         Ok(copy)
     }
 }

@@ -4,33 +4,35 @@ use std::path::PathBuf;
 
 use procession_core::Offset;
 
-/// What opening a log had to do, for people and for tests.
+/// What recovery found and repaired, returned by [`FileLog::recovery`](crate::FileLog::recovery).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveryReport {
-    /// The log was new.
+    /// The log was newly created.
     pub created: bool,
-    /// The log had been closed in order, so there was nothing to recover.
+    /// The log had been closed cleanly and needed no recovery.
     pub clean: bool,
-    /// Records whose last write was not proven durable: they were read back, rewritten and synced.
+    /// The number of records that were not known to be synced, and were therefore verified,
+    /// rewritten and synced.
     pub rewritten_records: u64,
-    /// Bytes behind the last whole record that were cut: a write that the crash tore. They may have
-    /// been acknowledged only if the disk lost what it had called synced.
+    /// The number of bytes discarded after the last complete record: a write torn by the crash.
+    /// They can have been acknowledged as synced only if the disk lost synced data.
     pub cut_bytes: u64,
-    /// Whether what was cut may have been acknowledged: there was no proof either way.
+    /// Whether the discarded bytes may have been acknowledged, because the files do not show either
+    /// way.
     pub cut_may_have_been_acknowledged: bool,
-    /// Damaged bytes below the proven position, set aside with `skip_corruption(true)`.
+    /// Damaged ranges of synced data that `skip_corruption(true)` quarantined.
     pub quarantined: Vec<Quarantined>,
-    /// Partitions in which progress names offsets that the log does not hold. Progress is only made
-    /// of what was synced, so records that were finished are gone: a segment was deleted or cut, or
-    /// progress was committed by hand.
+    /// Partitions whose committed progress is ahead of the log. Consumers read only synced records,
+    /// so either finished records were lost with a deleted or truncated segment, or the progress
+    /// was committed manually.
     pub progress_ahead: Vec<ProgressAhead>,
-    /// Numbers of segments that were missing without having been removed by retention, and were
-    /// given up with `skip_corruption(true)`. Their records are lost. From now on they count as
-    /// removed. If they were the newest, their numbers, and those of their offsets that no progress
-    /// names, are used again.
+    /// The ids of segments that were missing but not removed by retention, and that
+    /// `skip_corruption(true)` skipped. Their records are lost, and they now count as removed. If
+    /// they were the newest segments, their ids are reused, as are those of their offsets that no
+    /// progress covers.
     pub segments_missing: Vec<u64>,
-    /// Index files that were missing or damaged, and rebuilt.
+    /// The number of missing or damaged index files that were rebuilt.
     pub indexes_rebuilt: u64,
 }
 
@@ -59,28 +61,28 @@ impl RecoveryReport {
     }
 }
 
-/// Progress that names more than the log holds.
+/// A partition whose committed progress is ahead of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProgressAhead {
-    /// In which partition.
+    /// The partition.
     pub partition: u32,
-    /// Where the log ends.
+    /// The end offset found in the log.
     pub end: Offset,
-    /// Up to where progress goes; the next record gets this offset.
+    /// The end of the committed progress. The next record gets this offset.
     pub named: Offset,
 }
 
-/// Damaged bytes that were set aside.
+/// A damaged byte range that was copied to the `quarantine` folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Quarantined {
-    /// In which file they were.
+    /// The damaged file.
     pub file: PathBuf,
-    /// From which byte on.
+    /// The position of the first damaged byte.
     pub at: u64,
-    /// How many.
+    /// The length in bytes.
     pub bytes: u64,
-    /// Where the copy is.
+    /// The path of the copy.
     pub copy: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! What the bytes of a segment say, before anything is believed.
+//! Parses and verifies the batches of a segment in memory.
 
 use bytes::{Bytes, BytesMut};
 
@@ -9,7 +9,7 @@ use crate::format::frame::Frame;
 use crate::format::producers;
 use crate::format::segment::SegmentHeader;
 
-/// A run of sound frames of one batch.
+/// A run of valid frames of one batch.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ScannedBatch {
     pub(super) header: BatchHeader,
@@ -22,7 +22,7 @@ pub(super) struct ScannedBatch {
 }
 
 impl ScannedBatch {
-    /// Its packed frames, which were sound when they were scanned.
+    /// Its compressed frames, which were valid when they were scanned.
     pub(super) fn unpack(&self, bytes: &[u8], salt: Salt) -> Bytes {
         let body = &bytes[self.frames_from..self.frames_to];
         let at = self.at as u64;
@@ -38,8 +38,8 @@ impl ScannedBatch {
 /// The last segment, read.
 #[derive(Debug, Default)]
 pub(super) struct Scanned {
-    pub(super) pieces: Vec<ScannedBatch>,
-    /// Where sound bytes end.
+    pub(super) batches: Vec<ScannedBatch>,
+    /// Where valid bytes end.
     pub(super) end: usize,
     /// Everything before was durable when something later was written.
     pub(super) proven: usize,
@@ -48,8 +48,7 @@ pub(super) struct Scanned {
     pub(super) time: i64,
 }
 
-/// Reads batches from `at` on, as long as they make sense: the first one begins with log number
-/// `expected`.
+/// Reads valid batches from `at`. The first one must not start below log number `expected`.
 pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expected: u64) -> Scanned {
     let salt = segment.salt();
     let mut scanned = Scanned {
@@ -62,7 +61,7 @@ pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expecte
         && let Some(header) = BatchHeader::check(rest, salt, scanned.end as u64)
     {
         let body_at = scanned.end + BATCH_HEADER;
-        // Above: damage in between was set aside once.
+        // A higher number is valid: damage in between was quarantined earlier.
         let follows = header.log_number >= expected && header.open_count >= scanned.open_count;
         if !follows {
             break;
@@ -75,9 +74,9 @@ pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expecte
         if packed {
             // All of it or nothing.
             let here = scanned.end as u64;
-            let sound =
+            let valid =
                 body.len() == header.body as usize && is_sound(&header, body, segment, here);
-            (at, records) = if sound { (body.len(), header.records) } else { (0, 0) };
+            (at, records) = if valid { (body.len(), header.records) } else { (0, 0) };
         }
         while !packed
             && records < header.records
@@ -89,11 +88,11 @@ pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expecte
         }
         if header.flags & PRODUCERS != 0 {
             let here = scanned.end as u64;
-            let sound =
+            let valid =
                 body.len() == header.body as usize && producers::decode(body, salt, here).is_some();
-            at = if sound { body.len() } else { 0 };
+            at = if valid { body.len() } else { 0 };
         }
-        scanned.pieces.push(ScannedBatch {
+        scanned.batches.push(ScannedBatch {
             header,
             at: scanned.end,
             frames_from: body_at,
@@ -114,7 +113,7 @@ pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expecte
     scanned
 }
 
-/// Whether the packed frames of a batch are whole and sound.
+/// Whether the compressed frames of a batch are whole and valid.
 fn is_sound(header: &BatchHeader, body: &[u8], segment: &SegmentHeader, here: u64) -> bool {
     let salt = segment.salt();
     let Some(frames) = codec::unpack(header.codec, body, salt, here, BytesMut::zeroed) else {
@@ -131,7 +130,7 @@ fn is_sound(header: &BatchHeader, body: &[u8], segment: &SegmentHeader, here: u6
     at == frames.len() && records == header.records
 }
 
-/// How far the segment is proven durable, by any header in it, also behind damage.
+/// How far the segment is proven durable, by any header in it, also after damage.
 pub(super) fn prove(
     bytes: &[u8],
     segment: &SegmentHeader,
@@ -144,8 +143,8 @@ pub(super) fn prove(
             proven = proven.max(header.synced.byte as usize);
         }
     };
-    scanned.pieces.iter().for_each(|piece| learn(&piece.header));
-    // Also behind the mark of a close: the log may have been opened again and gone on there.
+    scanned.batches.iter().for_each(|batch| learn(&batch.header));
+    // Also after the mark of a close: the log may have been opened again and continued there.
     let mut at = scanned.end;
     while let Some((found, header)) = BatchHeader::search(bytes, segment.salt(), at) {
         learn(&header);
@@ -165,24 +164,24 @@ pub(super) fn used(bytes: &[u8]) -> usize {
     bytes[..end].iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
-/// Every frame of these pieces of a segment: where reading may begin to find it, the frame, and its
-/// bytes. Packed ones are unpacked batch by batch.
+/// Every frame of these batches of a segment: where reading may begin to find it, the frame, and its
+/// bytes. Compressed ones are decompressed batch by batch.
 pub(super) fn for_each(
     bytes: &[u8],
     salt: Salt,
-    pieces: &[ScannedBatch],
+    batches: &[ScannedBatch],
     mut visit: impl FnMut(&ScannedBatch, usize, &Frame, &[u8]),
 ) {
-    for piece in pieces.iter().filter(|piece| piece.records > 0) {
-        let packed = piece.header.codec != 0;
-        let unpacked = if packed { piece.unpack(bytes, salt) } else { Bytes::new() };
-        let frames = if packed { &unpacked } else { &bytes[piece.frames_from..piece.frames_to] };
+    for batch in batches.iter().filter(|batch| batch.records > 0) {
+        let packed = batch.header.codec != 0;
+        let unpacked = if packed { batch.unpack(bytes, salt) } else { Bytes::new() };
+        let frames = if packed { &unpacked } else { &bytes[batch.frames_from..batch.frames_to] };
         let mut at = 0;
         while at < frames.len()
             && let Some(frame) = Frame::peek(&frames[at..], frames.len() - at)
         {
-            let entry = piece.frames_from + if packed { 0 } else { at };
-            visit(piece, entry, &frame, &frames[at..at + frame.length]);
+            let entry = batch.frames_from + if packed { 0 } else { at };
+            visit(batch, entry, &frame, &frames[at..at + frame.length]);
             at += frame.length;
         }
     }

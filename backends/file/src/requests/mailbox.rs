@@ -13,7 +13,8 @@ use crate::worker::Parker;
 /// The sending half of a reply channel. Dropping it fails the request as closed.
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
-/// A FIFO queue that wakes its worker. After [`close`](Self::close), new messages are dropped and queued ones can still be received.
+/// A FIFO queue that wakes its worker. After [`close`](Self::close), new messages are dropped and
+/// queued ones can still be received.
 pub(crate) struct Mailbox<T> {
     inner: Mutex<Inner<T>>,
     parker: Arc<Parker>,

@@ -20,11 +20,11 @@ pub(crate) enum Job {
     Summarise(Update),
     /// Make a spare segment if there is none.
     Spare,
-    /// Remove what was decided upon, which is noted durably, and tell these.
+    /// Remove the segments of a durable decision, and reply to these callers.
     Free(RetentionResult, Vec<Reply<Trimmed>>),
 }
 
-/// What was decided, and which subscriptions expired.
+/// The decision, and the subscriptions that expired.
 pub(crate) type RetentionResult = Result<(Decision, Vec<Arc<str>>), Error>;
 
 #[derive(Debug)]

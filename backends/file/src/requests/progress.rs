@@ -16,11 +16,11 @@ pub(crate) enum ProgressRequest {
     Commit(Vec<(Key, Epoch, Bytes)>, Reply<Vec<Committed>>),
     List(Reply<Vec<Key>>),
     Forget(Key, Reply<()>),
-    /// Decide what may go of these segments, and note it; then call back.
+    /// Decide which of these segments to remove, store the decision, then call back.
     Trim(Arc<Vec<Arc<Segment>>>, OnDecision),
-    /// The state of every subscription, with these ends.
+    /// Describe every subscription, given these segments and end offsets.
     Subscriptions(Arc<Vec<Arc<Segment>>>, Vec<u64>, Reply<Vec<SubscriptionState>>),
-    /// Forget all progress of a subscription; by force even if it has a live member.
+    /// Delete all progress of a subscription; with `force`, even if it has a live member.
     Remove {
         name: Arc<str>,
         force: bool,
@@ -29,7 +29,7 @@ pub(crate) enum ProgressRequest {
     Image(Reply<(Vec<u8>, Trims)>),
 }
 
-/// Told what was decided, and which subscriptions expired, once that is durable.
+/// Called with the decision and the expired subscriptions, once they are durable.
 pub(crate) type OnDecision = Box<dyn FnOnce(Result<(Decision, Vec<Arc<str>>), Error>) + Send>;
 
 impl ProgressRequest {

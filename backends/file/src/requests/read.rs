@@ -65,17 +65,17 @@ impl ReadClient {
     }
 }
 
-/// Where a history ends.
+/// Why a [`History`](crate::History) has no older records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HistoryEnd {
-    /// At the group's first record: it is whole.
+    /// The group's first record was reached: the history is complete.
     First,
-    /// At a part of the log that was trimmed away: there may have been more.
+    /// Retention removed the preceding part of the log: older records may have existed.
     Trimmed,
 }
 
-/// Where a history goes on.
+/// The next record of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HistoryCursor {
     /// At the group's newest record.
@@ -95,7 +95,7 @@ impl HistoryCursor {
     }
 }
 
-/// What the reader is asked for.
+/// A request for one page of a history.
 #[derive(Debug)]
 pub(crate) struct PageRequest {
     pub(crate) partition: Partition,
@@ -104,5 +104,5 @@ pub(crate) struct PageRequest {
     pub(crate) page: Budget,
 }
 
-/// What it answers: records, newest first, and where to go on.
+/// Records, newest first, and the cursor for the next page.
 pub(crate) type Page = (Vec<Stored>, HistoryCursor);

@@ -1,15 +1,16 @@
-//! What may go: pure decisions over what is known of segments and subscriptions.
+//! The retention policy: pure functions over segments and subscription progress.
 //!
 //! ```text
 //!  oldest                                        active
 //!  +------+------+------+------+------+------+------+
 //!  | free | PIN  | free | free | kept | kept | kept |
 //!  +------+------+------+------+------+------+------+
-//!  '----- retention wants the room ---'  the newest bytes, or the young ones
+//!  '---- eligible for removal -'  within the size and age limits
 //! ```
 //!
-//! A segment is wanted if enough newer ones are there, or if it is old enough. It goes if no
-//! subscription has an unfinished record in it, whatever lies before it: a gap in the offsets stays.
+//! A segment is eligible if the newer ones reach the size limit, or if it is old enough. It is
+//! removed unless a subscription has an unfinished record in it. An older pinned segment does not
+//! prevent that, which leaves a gap in the offsets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +21,12 @@ use crate::retention::report::Pin;
 use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
 
-/// What was chosen when the log was opened.
+/// The retention options of the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RetentionRules {
     pub(crate) bytes: Option<u64>,
     pub(crate) age: Option<Duration>,
-    /// Whether unfinished records go too.
+    /// Whether unfinished records are removed too.
     pub(crate) unfinished: bool,
     pub(crate) expire: Option<Duration>,
 }
@@ -47,19 +48,19 @@ impl RetentionRules {
         Some(retained.saturating_add(2 * segment_bytes))
     }
 
-    /// After this long without a sign of life a subscription is forgotten. A live one is noted
-    /// every eighth of the time, so the last sign may be an eighth older than its end.
-    fn forget_after(&self) -> Option<i64> {
+    /// The idle time after which a subscription expires. A live one is refreshed every eighth of
+    /// the period, so its timestamp may be that much older than its last activity.
+    fn expire_after(&self) -> Option<i64> {
         self.expire.map(|expire| millis(expire).saturating_add(millis(expire) / 8))
     }
 
-    /// A live subscription is noted again after this long.
-    fn note_after(&self) -> Option<i64> {
+    /// The interval at which a live subscription's timestamp is refreshed.
+    fn refresh_after(&self) -> Option<i64> {
         self.expire.map(|expire| millis(expire) / 8)
     }
 }
 
-/// How far a subscription got, in every partition that it has claimed.
+/// The progress of a subscription in every partition that it has claimed.
 #[derive(Clone, Debug)]
 pub(crate) struct SubscriptionProgress {
     pub(crate) name: Arc<str>,
@@ -104,7 +105,7 @@ impl Finished {
 }
 
 impl SubscriptionProgress {
-    /// Its lowest unfinished record in a sealed segment; `next` is the segment behind it.
+    /// Its lowest unfinished record in a sealed segment; `next` is the segment after it.
     pub(crate) fn pin(&self, segment: &Segment, next: &Segment) -> Option<(Partition, Offset)> {
         self.partitions.iter().find_map(|(partition, finished)| {
             let at = *partition as usize;
@@ -114,50 +115,50 @@ impl SubscriptionProgress {
         })
     }
 
-    fn last_sign(&self, rules: &RetentionRules, now: i64) -> i64 {
+    fn last_active(&self, rules: &RetentionRules, now: i64) -> i64 {
         if self.live && rules.expire.is_some() { now } else { self.moved }
     }
 }
 
-/// Names that are forgotten now.
+/// The subscriptions that have expired.
 pub(crate) fn expired(
     subscriptions: &[SubscriptionProgress],
     rules: &RetentionRules,
     now: i64,
 ) -> Vec<Arc<str>> {
-    let Some(after) = rules.forget_after() else { return Vec::new() };
-    let over = |s: &&SubscriptionProgress| now.saturating_sub(s.last_sign(rules, now)) >= after;
+    let Some(after) = rules.expire_after() else { return Vec::new() };
+    let over = |s: &&SubscriptionProgress| now.saturating_sub(s.last_active(rules, now)) >= after;
     subscriptions.iter().filter(over).map(|s| Arc::clone(&s.name)).collect()
 }
 
-/// Names whose life must be noted again.
-pub(crate) fn to_note(
+/// The live subscriptions whose timestamp must be refreshed.
+pub(crate) fn to_refresh(
     subscriptions: &[SubscriptionProgress],
     rules: &RetentionRules,
     now: i64,
 ) -> Vec<Arc<str>> {
-    let Some(after) = rules.note_after() else { return Vec::new() };
+    let Some(after) = rules.refresh_after() else { return Vec::new() };
     let due = |s: &&SubscriptionProgress| s.live && now.saturating_sub(s.moved) >= after;
     subscriptions.iter().filter(due).map(|s| Arc::clone(&s.name)).collect()
 }
 
-/// What goes, and who keeps what from going.
+/// The segments to remove, and the subscriptions that pin others.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decision {
     /// Ids, ascending.
     pub(crate) segments: Vec<u64>,
-    /// With these added.
+    /// The list of removed segments, including these.
     pub(crate) trims: Trims,
     /// The lowest offsets that are left.
     pub(crate) earliest: Vec<u64>,
     pub(crate) pins: Vec<Pin>,
     /// Subscriptions that lose unfinished records, with one of them.
     pub(crate) overtaken: Vec<(Arc<str>, Partition, Offset)>,
-    /// When time alone may change the answer, wall time in ms.
+    /// When the decision may change with time alone, as wall time in ms.
     pub(crate) due: Option<i64>,
 }
 
-/// Decides over all segments, of which the last one is the active one; `now` is the log's time.
+/// Decides which segments to remove. The last segment is the active one; `now` is log time.
 pub(crate) fn decide(
     segments: &[Arc<Segment>],
     rules: &RetentionRules,
@@ -171,7 +172,7 @@ pub(crate) fn decide(
     for pair in segments.windows(2) {
         let (segment, next) = (&pair[0], &pair[1]);
         newer -= segment.size;
-        // Nothing in it is younger than what came next.
+        // Its records are no newer than the start of the next segment.
         let old_at = rules.age.map(|age| next.header.log_time.saturating_add(millis(age)));
         let wanted = rules.bytes.is_some_and(|bytes| newer >= bytes)
             || old_at.is_some_and(|old_at| old_at <= now);
@@ -200,7 +201,7 @@ pub(crate) fn decide(
         {
             decision.overtaken.push((Arc::clone(&subscription.name), partition, offset));
         }
-        let after = if subscription.live { rules.note_after() } else { rules.forget_after() };
+        let after = if subscription.live { rules.refresh_after() } else { rules.expire_after() };
         decision.wake_at(after.map(|after| subscription.moved.saturating_add(after.max(1))));
     }
     decision
@@ -214,7 +215,8 @@ impl Decision {
         };
     }
 
-    /// Notes who has unfinished records in a segment.
+    /// Records the subscriptions with unfinished records in a segment. Returns whether there are
+    /// any.
     fn pin(
         &mut self,
         subscriptions: &[SubscriptionProgress],
@@ -338,7 +340,7 @@ mod tests {
         let over = |subscription: &SubscriptionProgress, now| {
             (
                 expired(std::slice::from_ref(subscription), &rules, now).len(),
-                to_note(std::slice::from_ref(subscription), &rules, now).len(),
+                to_refresh(std::slice::from_ref(subscription), &rules, now).len(),
             )
         };
         assert_eq!(over(&subscription, 8999), (0, 0));

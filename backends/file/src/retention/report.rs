@@ -1,76 +1,76 @@
-//! What a log tells of its subscriptions, and of what retention did.
+//! Public reports on subscriptions and retention.
 
 use std::sync::Arc;
 
 use procession_core::{Offset, Partition, Timestamp};
 
-/// What one trim removed, and what it could not.
+/// The result of [`FileLog::trim`](crate::FileLog::trim).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Trimmed {
-    /// How many segments went.
+    /// The number of segments removed.
     pub segments: u64,
-    /// Bytes they took on the disk. One of them may have become the spare segment.
+    /// Their total size in bytes. One of the files may have been recycled as the spare segment.
     pub bytes: u64,
-    /// The lowest offset that can be read, by partition number. Above it there may be gaps.
+    /// The lowest readable offset of each partition. There may be gaps above it.
     pub earliest: Vec<Offset>,
-    /// Who keeps segments that retention would remove.
+    /// The subscriptions that pin segments which retention would otherwise remove.
     pub pinned_by: Vec<Pin>,
-    /// Subscriptions that were forgotten because nobody used them for
-    /// [`expire_subscriptions_after`](crate::OpenOptions::expire_subscriptions_after), also by
-    /// trims that ran by themselves since the last report; the latest 1,000.
+    /// The subscriptions that [expired](crate::OpenOptions::expire_subscriptions_after) since the
+    /// last report, including in background runs. At most the latest 1,000.
     pub expired: Vec<Arc<str>>,
 }
 
-/// A subscription that keeps segments which retention would remove.
+/// A subscription whose unfinished records prevent retention from removing segments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pin {
-    /// Its name.
+    /// The name of the subscription.
     pub subscription: Arc<str>,
-    /// Where its oldest unfinished record of those segments is.
+    /// The partition of its oldest unfinished record in those segments.
     pub partition: Partition,
     /// The offset of that record.
     pub offset: Offset,
-    /// Bytes of the segments it keeps, alone or with others.
+    /// The total size in bytes of the segments that it pins, alone or with other subscriptions.
     pub bytes: u64,
 }
 
-/// One subscription of a log, from its durable progress.
+/// The state of a subscription, based on its committed progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SubscriptionState {
-    /// Its name.
+    /// The name of the subscription.
     pub name: Arc<str>,
-    /// Its partitions, ascending. One that was never claimed is not here, and pins nothing.
+    /// Its partitions, in ascending order. A partition that was never claimed is omitted and pins
+    /// nothing.
     pub partitions: Vec<PartitionState>,
     /// Bytes on disk of the sealed segments in which it has unfinished records.
     pub pinned_bytes: u64,
     /// Whether it has unfinished records in the oldest segment, if that one is sealed.
     pub pins_oldest: bool,
-    /// Wall time of its last claim or commit. While `expire_subscriptions_after` is on, a live
-    /// member counts as one every eighth of that time.
+    /// The wall-clock time of its last claim or commit. With `expire_subscriptions_after`, a live
+    /// member also refreshes it every eighth of that period.
     pub last_moved: Timestamp,
     /// Whether it has a live member in this process, joined through
     /// [`FileLog::subscribe`](crate::FileLog::subscribe).
     pub live: bool,
 }
 
-/// How far a subscription got in one partition.
+/// The progress of a subscription in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionState {
-    /// Which partition.
+    /// The partition.
     pub partition: Partition,
     /// The lowest offset that may be unfinished.
     pub next: Offset,
-    /// Unfinished records below the end. Offsets are counted: a gap that retention left counts
-    /// until the subscription has passed it.
+    /// The number of unfinished offsets up to the end of the partition. A gap left by retention
+    /// counts until the subscription has passed it.
     pub unfinished: u64,
 }
 
 impl SubscriptionState {
-    /// Unfinished records below the ends of all its partitions.
+    /// The number of unfinished offsets, summed over all partitions.
     #[must_use]
     pub fn lag(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.unfinished).sum()

@@ -84,7 +84,7 @@ impl Checkpoint {
     fn report(&self, written: io::Result<()>) {
         if let Err(e) = written {
             let error = system("write the checkpoint", &self.path, e);
-            tracing::warn!("{error}; the next open may not notice a deleted or truncated file");
+            tracing::warn!("{error}; the next open may not detect a deleted or truncated file");
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Segment {
     end: AtomicU64,
     /// Set before its file is unlinked or used again.
     removed: AtomicBool,
-    /// Loaded at need, and unloaded again.
+    /// Loaded on demand, and evicted by `OpenFiles`.
     cached: Mutex<Cached>,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Segment {
 pub(crate) struct Cached {
     pub(crate) sparse_index: Option<SparseIndex>,
     pub(crate) file: Option<Arc<dyn DiskFile>>,
-    /// Whether the spots can be read again.
+    /// Whether the sparse index can be reloaded.
     pub(crate) indexed: bool,
 }
 
@@ -55,7 +55,7 @@ impl Segment {
         self.end.load(Ordering::Acquire)
     }
 
-    /// More of it can be read.
+    /// Makes the bytes up to `end` readable.
     pub(crate) fn publish(&self, end: u64) {
         self.end.store(end, Ordering::Release);
     }
@@ -64,8 +64,8 @@ impl Segment {
         self.cached.lock().ignore_poison()
     }
 
-    /// What can be had again is dropped.
-    pub(crate) fn cool(&self) {
+    /// Drops the file handle, and the sparse index if it can be reloaded.
+    pub(crate) fn evict(&self) {
         let mut cached = self.cached();
         cached.file = None;
         if cached.indexed {
@@ -73,7 +73,7 @@ impl Segment {
         }
     }
 
-    /// Whether retention has removed it: what its file holds now means nothing.
+    /// Whether retention has removed it. Its file may then hold unrelated data.
     pub(crate) fn is_removed(&self) -> bool {
         self.removed.load(Ordering::SeqCst)
     }

@@ -1,4 +1,4 @@
-//! The files of the segment stream: their names, the spare, and how a new one begins.
+//! The folder of a log: file names, the spare segment, and the creation of segments.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub(crate) struct Folder {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     pub(crate) segment_bytes: u64,
-    /// Held by whoever makes or takes the spare.
+    /// Held while the spare is created or taken.
     spare: Mutex<()>,
 }
 
@@ -53,8 +53,8 @@ impl Folder {
         (digits.len() == 20).then(|| digits.parse().ok())?
     }
 
-    /// Removes the indexes outside the range of sealed segments, which a crash or a lost segment may
-    /// have left. One that cannot be removed does no harm.
+    /// Removes the indexes outside the range of sealed segments, which a crash or a lost segment
+    /// may have left. One that cannot be removed does no harm.
     pub(crate) fn drop_stale_indexes(&self, names: &[String], sealed: std::ops::Range<u64>) {
         for name in names {
             if Self::parse_index(name).is_some_and(|id| !sealed.contains(&id)) {
@@ -82,9 +82,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Gives the room of a removed segment back: as the spare if there is none, else to the disk.
-    /// Nothing refers to the file any more, and that it was removed is durable: a crash at any
-    /// point leaves a file that the next open releases, or a spare that it finishes.
+    /// Recycles a removed segment as the spare if there is none, and deletes it otherwise. The
+    /// removal must be durable already; after a crash, the next open finishes the job.
     pub(crate) fn release(&self, path: &Path, size: u64) -> io::Result<()> {
         let _guard = self.spare.lock().ignore_poison();
         if size < self.segment_bytes || self.open_spare()?.is_some() {
@@ -126,14 +125,14 @@ impl Folder {
         let file = self.disk.open(&unfinished, true)?;
         let size = file.size()?;
         let made = if size >= self.segment_bytes {
-            // It was a segment. Zeros over all of it: stale frames would not decode under another
-            // salt, but recovery tells a torn write by what is not zero.
+            // A recycled segment must be zeroed. Stale frames would fail their checksums, but
+            // recovery detects torn writes by non-zero bytes.
             wipe(&*file, 0, size)
         } else {
             file.set_size(0).and_then(|()| zero_fill(&*file, self.segment_bytes))
         };
         if let Err(e) = made {
-            // Give the room back that it took in vain; the cause matters more than this.
+            // Free the space. The original error matters more than a failure here.
             let _ = self.disk.unlink(&unfinished);
             return Err(e);
         }
@@ -141,8 +140,7 @@ impl Folder {
         self.disk.sync_dir(&self.path)
     }
 
-    /// Turns the spare into a segment with these first batches. The segment exists when this
-    /// returns, durably and whole, or it does not exist.
+    /// Turns the spare into a segment that starts with `batches`. Atomic, and durable on return.
     pub(crate) fn begin(
         &self,
         header: SegmentHeader,
@@ -154,7 +152,7 @@ impl Folder {
         let file = self.disk.open(&self.at(SPARE), false)?;
         let encoded = header.encode();
         write_all(&*file, &encoded, 0)?;
-        // The header must be durable before anything behind it: it marks the spare as dirty.
+        // The header must be durable before anything after it: it marks the spare as dirty.
         file.sync()?;
         if !batches.is_empty() {
             write_all(&*file, batches, encoded.len() as u64)?;
@@ -162,13 +160,13 @@ impl Folder {
         }
         let path = self.segment(header.id);
         if let Err(e) = self.disk.rename(&self.at(SPARE), &path) {
-            // Where the folder finds no room for the name, the spare is still the spare. After any
-            // other error the segment may exist.
+            // If there is no space for the name, the file is still the spare. After any other error
+            // the segment may exist.
             let used = (encoded.len() + batches.len()) as u64;
             let undone = is_full(&e) && wipe_dirty(&*file, used).is_ok();
             return Err(if undone { e } else { io::Error::other(e) });
         }
-        // From here on the segment may exist: not even a full disk is harmless any more.
+        // The segment may now exist, so even a full disk must poison the log.
         self.disk.sync_dir(&self.path).map_err(io::Error::other)?;
         let (end, size) = ((encoded.len() + batches.len()) as u64, file.size()?);
         let (sparse_index, open) = (Some(SparseIndex::new(partitions)), Some(Arc::clone(&file)));
@@ -176,7 +174,7 @@ impl Folder {
         Ok((Arc::new(Segment::new(header, path, end, size, cached)), file))
     }
 
-    /// Writes a small file whole, or not at all.
+    /// Writes a small file atomically.
     pub(crate) fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let unfinished = path.with_extension("new");
         let file = self.disk.open(&unfinished, true)?;
@@ -204,7 +202,8 @@ pub(crate) fn create_folder(
     disk.create_dir(path).and_then(|()| disk.sync_dir(&parent)).map_err(fail)
 }
 
-/// Whether a file system, an operating system or a tool puts this entry into otherwise empty folders.
+/// Whether a file system, an operating system or a tool puts this entry into otherwise empty
+/// folders.
 pub(crate) fn is_system_entry(name: &str) -> bool {
     const NAMES: [&str; 13] = [
         "lost+found",
@@ -224,11 +223,10 @@ pub(crate) fn is_system_entry(name: &str) -> bool {
     name.starts_with('.') || NAMES.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Bytes at the front of a spare that say whether it is clean: a header begins there.
+/// The prefix of a spare that shows whether it is clean: a segment header would start there.
 const HEAD: u64 = 4096;
 
-/// Wipes what a spare was filled with, from its end: as long as the header is there, the rest is
-/// known to be dirty.
+/// Zeroes a used spare. The header goes last, because it marks the rest as dirty.
 fn wipe_dirty(file: &dyn DiskFile, to: u64) -> io::Result<()> {
     wipe(file, HEAD.min(to), to)?;
     wipe(file, 0, HEAD.min(to))
@@ -247,7 +245,7 @@ pub(crate) fn wipe(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
 }
 
 pub(crate) const SPARE: &str = "spare.seg";
-/// In a backup that is not finished.
+/// Marks an unfinished backup.
 pub(crate) const UNFINISHED_BACKUP: &str = "backup.unfinished";
 /// A spare that is being made, or a removed segment that becomes one.
 pub(crate) const UNFINISHED: &str = "spare.new";

@@ -1,4 +1,4 @@
-//! The last sequence and offset of each group: exact for ever, bounded in memory.
+//! The last sequence and offset of each group, exact and in bounded memory.
 //!
 //! Groups of the segment being written are in memory. When a segment is sealed its groups go into
 //! that segment's index file, and from then on they may be evicted (in turn, at
@@ -32,17 +32,17 @@ pub(crate) struct Groups {
     touched: Vec<u32>,
     /// Index files hold the groups of all segments up to this one.
     indexed: u64,
-    /// Those further up that are there already, or not needed any more.
+    /// Later segments that are already indexed or removed.
     ahead: BTreeSet<u64>,
-    /// The index files, oldest first: of segments that are there, and of removed ones behind an
-    /// older one that is there, because a group may have records in both.
+    /// The indexes, oldest first. Those of removed segments stay while an older segment exists,
+    /// because a group may have records in both.
     older: Vec<(u64, Arc<dyn Lookup>)>,
     summary: Summary,
     /// Probes of indexes that the summary does not cover, since its last update.
     probes: u64,
     /// No update is worth its cost below this many probes.
     probes_min: u64,
-    /// Whether the log lost groups: an unknown one may have had a past.
+    /// Whether retention removed groups, so that an unknown group may have had records.
     trimmed: bool,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Groups {
 struct Slot {
     hash: u64,
     key: Box<[u8]>,
-    /// `NOTHING` if the group's only records were taken back.
+    /// `NOTHING` if the group's only records were undone.
     sequence: u64,
     offset: u64,
     segment: u64,
@@ -122,7 +122,7 @@ impl Groups {
         Ok(RecordPosition { partition, offset, sequence, previous, restarted })
     }
 
-    /// Takes back the group's last record, which had this place.
+    /// Undoes the group's last record, which had this position.
     pub(crate) fn undo(&mut self, hash: u64, key: &[u8], place: RecordPosition) {
         if let Some(at) = self.at(hash, place.partition, key) {
             let slot = &mut self.slots[at];
@@ -148,7 +148,7 @@ impl Groups {
         }
     }
 
-    /// The next record goes to segment `to`. Gives what the index of the segment before must hold.
+    /// Starts segment `to`. Returns the groups for the index of the previous segment.
     pub(crate) fn roll(&mut self, to: u64) -> Rolled {
         let from = std::mem::replace(&mut self.current, to);
         let touched = std::mem::take(&mut self.touched);
@@ -167,7 +167,7 @@ impl Groups {
         Rolled { from, touched, groups }
     }
 
-    /// The roll did not happen.
+    /// Undoes a roll.
     pub(crate) fn unroll(&mut self, rolled: Rolled) {
         self.touched.extend(rolled.touched);
         self.touched.sort_unstable();
@@ -208,9 +208,8 @@ impl Groups {
         }
     }
 
-    /// These segments were removed, and `oldest` is now the oldest one. Groups whose last record
-    /// was below it are forgotten as soon as they leave the table; gives the segments whose index
-    /// files nobody needs any more.
+    /// Records that `segments` were removed and `oldest` is now the first. Groups whose last record
+    /// precedes it are forgotten once evicted. Returns the segments whose indexes are obsolete.
     pub(crate) fn removed(&mut self, segments: &[u64], oldest: u64) -> Vec<u64> {
         let below = segments.iter().copied().filter(|id| *id < oldest);
         self.trimmed |= segments.iter().any(|id| *id < oldest);
@@ -221,8 +220,8 @@ impl Groups {
         lost.into_iter().collect()
     }
 
-    /// Groups of these segments may leave the table. Without a hole: while one index is missing,
-    /// the groups behind it stay in memory.
+    /// Allows the groups of these segments to be evicted, once all earlier segments are indexed
+    /// too.
     fn settle(&mut self, segments: impl IntoIterator<Item = u64>) {
         self.ahead.extend(segments);
         while self.ahead.first().is_some_and(|first| *first <= self.indexed + 1) {

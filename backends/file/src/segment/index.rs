@@ -3,9 +3,9 @@
 //! ```text
 //!  0          8      10     12       16         32           40       44       48       52      56
 //!  +----------+------+------+--------+----------+------------+--------+--------+--------+-------+
-//!  | PRCNINDX | vers.| 0    | end    | log UUID | segment id | filter | spots  | groups | crc   |
+//!  | PRCNINDX | vers.| 0    | end    | log UUID | segment id | filter | sparse | groups | crc   |
 //!  +----------+------+------+--------+----------+------------+--------+--------+--------+-------+
-//!  filter: bits by group hash | crc · spots: partition, batch, frame (u32), offset (u64) | crc
+//!  filter: bits by group hash | crc · sparse: partition, batch, frame (u32), offset (u64) | crc
 //!  groups: 44 bytes each, by hash:
 //!  +--------+----------+--------+-----------+--------+---------+---------+-----+
 //!  | hash   | sequence | offset | partition | key at | key len | key crc | crc |
@@ -25,10 +25,10 @@ const MAGIC: [u8; 8] = *b"PRCNINDX";
 const HEAD: usize = 56;
 const SLOT: usize = 44;
 const ENTRY: usize = 20;
-/// A partition gets a spot every so many bytes of the stream.
+/// The minimum distance in bytes between two index entries of a partition.
 const SPACING: u32 = if cfg!(test) { 512 } else { 64 * 1024 };
 
-/// Where reading may begin: sparse, by partition.
+/// Maps some offsets of each partition to their positions in the segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SparseIndex(Vec<Vec<IndexEntry>>);
 
@@ -55,7 +55,7 @@ impl SparseIndex {
             .sum()
     }
 
-    /// Remembers a frame if the partition's last spot is far enough behind.
+    /// Adds an entry if it is far enough from the partition's last one.
     pub(crate) fn add(&mut self, partition: u32, entry: IndexEntry) {
         let sparse_index = &mut self.0[partition as usize];
         if sparse_index.last().is_none_or(|last| entry.frame >= last.frame.saturating_add(SPACING))
@@ -64,7 +64,7 @@ impl SparseIndex {
         }
     }
 
-    /// Appends what `newer`, a later state of the same spots, has in addition.
+    /// Appends the additional entries of `newer`, a later state of the same index.
     pub(crate) fn catch_up(&mut self, newer: &Self) {
         self.0.resize_with(newer.0.len(), Vec::new);
         for (sparse_index, newer) in self.0.iter_mut().zip(&newer.0) {
@@ -72,7 +72,7 @@ impl SparseIndex {
         }
     }
 
-    /// The last spot at or before an offset.
+    /// The last entry at or before an offset.
     pub(crate) fn before(&self, partition: u32, offset: u64) -> Option<IndexEntry> {
         let sparse_index = self.0.get(partition as usize)?;
         let at = sparse_index.partition_point(|entry| entry.offset <= offset);
@@ -81,13 +81,13 @@ impl SparseIndex {
     }
 }
 
-/// A small filter: "certainly not in this segment", or "perhaps".
+/// A Bloom filter over the groups of one segment.
 #[derive(Clone, Debug)]
 struct Filter(Vec<u8>);
 
 impl Filter {
     fn of(groups: &[GroupLast]) -> Self {
-        // Ten bits a group and four probes: about one false answer in a hundred.
+        // Ten bits per group and four probes give about 1% false positives.
         let mut filter = Self(vec![0; (groups.len() * 10).div_ceil(8).max(1)]);
         for group in groups {
             for bit in Self::bits(group.hash, filter.0.len()) {
@@ -177,7 +177,7 @@ pub(crate) fn write(
         file.sync()
     });
     if let Err(e) = written {
-        // Give the room back that it took in vain; the cause matters more than this.
+        // Free the space. The original error matters more than a failure here.
         let _ = disk.unlink(&unfinished);
         return Err(e);
     }
@@ -329,7 +329,7 @@ impl GroupsFile {
         Ok(slot)
     }
 
-    /// A damaged index must not be believed: without it the next open makes another.
+    /// Deletes the damaged index, so that the next open rebuilds it.
     fn damaged(&self) -> io::Error {
         // If it cannot be removed it is found damaged again.
         let _ = self.disk.unlink(&self.path);

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use siphasher::sip::SipHasher13;
 
-/// Where groups of sealed segments are found.
+/// The groups of one sealed segment.
 pub(crate) trait Lookup: Send + Sync + fmt::Debug {
     /// The last sequence and offset of a group in one segment.
     fn find(&self, hash: u64, partition: u32, key: &[u8]) -> io::Result<Option<(u64, u64)>>;

@@ -1,4 +1,4 @@
-//! The segment files that are open for reading: no more than a stated number, coldest out first.
+//! An LRU cache of open segment files and their sparse indexes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -9,13 +9,14 @@ use crate::segment::file::Segment;
 use crate::segment::index::SparseIndex;
 use crate::sync::IgnorePoison;
 
-/// Bytes of reloadable spots that stay in memory, beside those of the two segments used last.
+/// Bytes of reloadable sparse indexes kept in memory, besides those of the two most recently used
+/// segments.
 const INDEX_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
     max: usize,
-    /// Coldest first.
+    /// Least recently used first.
     open: Mutex<VecDeque<Arc<Segment>>>,
 }
 
@@ -24,13 +25,13 @@ impl OpenFiles {
         Self { max, open: Mutex::default() }
     }
 
-    /// The file of a segment, opened at need.
+    /// The file of a segment, opened on demand.
     pub(crate) fn file(
         &self,
         segment: &Arc<Segment>,
         disk: &dyn Disk,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        self.note(segment);
+        self.touch(segment);
         let mut cached = segment.cached();
         if let Some(file) = &cached.file {
             return Ok(Arc::clone(file));
@@ -40,11 +41,11 @@ impl OpenFiles {
         Ok(file)
     }
 
-    /// It is in use now, so another may have to go.
-    pub(crate) fn note(&self, segment: &Arc<Segment>) {
+    /// Marks a segment as most recently used, which may evict another.
+    pub(crate) fn touch(&self, segment: &Arc<Segment>) {
         let cold = {
             let mut open = self.open();
-            // Mostly the last one, and never many.
+            // Usually the last entry, and the list is short.
             if let Some(at) = open.iter().rposition(|open| Arc::ptr_eq(open, segment)) {
                 open.remove(at);
             }
@@ -52,11 +53,11 @@ impl OpenFiles {
             if open.len() > self.max { open.pop_front() } else { None }
         };
         if let Some(cold) = cold {
-            cold.cool();
+            cold.evict();
         }
     }
 
-    /// Unloads the coldest spots. With many partitions they take megabytes per segment.
+    /// Unloads the least recently used sparse indexes. With many partitions, each takes megabytes.
     pub(crate) fn limit_indexes(&self) {
         let mut bytes = 0;
         for segment in self.open().iter().rev().skip(2) {
@@ -68,10 +69,10 @@ impl OpenFiles {
         }
     }
 
-    /// It is gone.
+    /// Drops a removed segment from the cache.
     pub(crate) fn forget(&self, segment: &Arc<Segment>) {
         self.open().retain(|open| !Arc::ptr_eq(open, segment));
-        segment.cool();
+        segment.evict();
     }
 
     fn open(&self) -> MutexGuard<'_, VecDeque<Arc<Segment>>> {

@@ -13,7 +13,8 @@ use super::open_files::OpenFiles;
 use super::watermarks::Watermarks;
 use crate::sync::IgnorePoison;
 
-/// The segments that all partitions share. The writer or the follower extends the stream, retention shortens it, and the reader scans it. The visible fields are fixed at open.
+/// The segments that all partitions share. The writer or the follower extends the stream, retention
+/// shortens it, and the reader scans it. The visible fields are fixed at open.
 ///
 /// Lock order: `watermarks`, then `segments`.
 #[derive(Debug)]
@@ -77,7 +78,8 @@ impl SegmentStream {
 
     /// Removes segments from the stream and returns them; their files stay. `ids` is sorted.
     pub(crate) fn remove(&self, ids: &[u64]) -> Vec<Arc<Segment>> {
-        // Under the watermark lock: a read that saw the shorter list with the old earliest offsets would silently skip the removed records.
+        // Under the watermark lock: a read that saw the shorter list with the old earliest offsets
+        // would silently skip the removed records.
         let mut watermarks = self.watermarks();
         let mut segments = self.segments.write().ignore_poison();
         let (removed, kept): (Vec<_>, Vec<_>) =

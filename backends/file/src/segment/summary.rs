@@ -1,9 +1,9 @@
 //! One Bloom filter over the groups of all index files, so that a new key costs one probe however
 //! many segments there are.
 //!
-//! It is a cache in memory. The keeper builds or extends it once lookups have spent about as much
-//! on single indexes as that takes, so the cost per append is constant when amortised, and a log
-//! whose keys stay in memory never builds one.
+//! It exists only in memory. The maintenance worker builds or extends it once lookups have spent
+//! about as much on single indexes as that takes. The amortised cost per append is therefore
+//! constant, and a log whose keys stay in memory never builds one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

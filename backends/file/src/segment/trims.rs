@@ -1,7 +1,7 @@
-//! Which segments were removed on purpose: what tells a trimmed log from a damaged one.
+//! The list of segments that retention removed, which distinguishes retention from data loss.
 //!
-//! Kept in the progress store, written and synced before the first file goes. A segment that is
-//! missing and not named here was lost.
+//! It is synced to the progress store before any file is deleted. A missing segment that is not
+//! listed was lost.
 //!
 //! ```text
 //!  24 bytes a run:
@@ -21,14 +21,14 @@ pub(crate) struct Trims(Vec<Run>);
 struct Run {
     first: u64,
     last: u64,
-    /// Bytes that count in the segment before `first`: its own successor, whose header said so, is
-    /// gone. 0 if nothing was before.
+    /// The valid length of the segment before `first`, copied from the removed header that stored
+    /// it; 0 if there is none.
     previous_end: u64,
 }
 
 const RUN: usize = 24;
-/// So many runs, 24 KiB in the progress file. Beyond it no segment is removed that would begin
-/// another one; it goes when one beside it does.
+/// At most 24 KiB in the progress file. At the limit, a segment that would start a new run stays
+/// until a neighbour is removed.
 const RUNS_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 
 impl Trims {
@@ -38,8 +38,8 @@ impl Trims {
         self.0.get(at).is_some_and(|run| run.first <= id)
     }
 
-    /// Removes segment `id`, which is there; `previous_end` is what its header says of the one
-    /// before. False, and nothing has changed, if there is no room for another run.
+    /// Adds segment `id`; `previous_end` comes from its header. Returns `false`, with no change, if
+    /// that needs a new run and the list is full.
     #[must_use]
     pub(crate) fn add(&mut self, id: u64, previous_end: u64) -> bool {
         let at = self.0.partition_point(|run| run.last < id);
@@ -63,7 +63,7 @@ impl Trims {
         true
     }
 
-    /// How many bytes count in segment `id`, if its successor is gone.
+    /// The valid length of segment `id`, if its successor was removed.
     pub(crate) fn end_of(&self, id: u64) -> Option<u64> {
         let at = self.0.partition_point(|run| run.first <= id);
         let run = self.0.get(at).filter(|run| run.first == id + 1)?;

@@ -384,6 +384,8 @@ fn a_reader_takes_no_lock_and_refuses_appends_and_hands_them_back() {
     }
     stored(&log, 0, "case", "y");
     catch_up(&log, &reader);
+    // A running writer could recreate its checkpoint while the folder is being deleted.
+    block_on(log.close()).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
     let mut seen = Version::NEVER;
     let error = loop {

@@ -1,17 +1,17 @@
-//! Whether batches are compressed.
+//! The compression setting.
 
 use crate::format::codec::Codec;
 
-/// How the file log packs the batches that it writes. What was written before is read whatever is
-/// chosen now, as long as the build has the feature for it.
+/// The compression of new batches. Existing batches are readable under any setting, provided the
+/// build has the feature for their codec.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Compression {
-    /// As they are.
+    /// No compression.
     #[default]
     None,
-    /// LZ4, with the feature `lz4`: little work, and JSON becomes about a third. A batch that does
-    /// not shrink is stored as it is. A log that has such batches opens only in builds with the
+    /// LZ4; requires the `lz4` feature. It is fast, and shrinks JSON to about a third. A batch that
+    /// does not shrink is stored uncompressed. A log with LZ4 batches opens only in builds with the
     /// feature.
     #[cfg(feature = "lz4")]
     Lz4,

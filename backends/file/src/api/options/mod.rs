@@ -1,7 +1,7 @@
-//! Opening a log: what can be chosen.
+//! The options for opening a log.
 
 mod compression;
-mod enter;
+mod open;
 mod read_only;
 mod retain;
 mod space;
@@ -28,7 +28,8 @@ pub use compression::Compression;
 
 pub use read_only::ReadOnlyOptions;
 
-/// How to open a [`FileLog`]. Await it, or call [`open_blocking`](Self::open_blocking).
+/// Options for opening a [`FileLog`], created by [`FileLog::open`]. Await them, or call
+/// [`open_blocking`](Self::open_blocking).
 #[derive(Clone)]
 #[must_use = "nothing is opened until the options are awaited"]
 pub struct OpenOptions {
@@ -47,18 +48,19 @@ pub struct OpenOptions {
     rules: RetentionRules,
     compression: Compression,
     progress_bytes: usize,
-    /// What a new log draws in place of chance.
+    /// Seeds the UUID and router of a new log.
     entropy: Option<u64>,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
 }
 
-/// Partitions of a new log, unless told otherwise.
+/// The default partition count of a new log.
 const PARTITIONS: u32 = 8;
 
 impl FileLog {
-    /// Opens the log in this folder, or creates it there; the folder above must exist. Await the
-    /// options, or call [`open_blocking`](OpenOptions::open_blocking).
+    /// Opens the log in the folder `path`, or creates it. The parent folder must exist. Await the
+    /// returned options, or call [`open_blocking`](OpenOptions::open_blocking), which lists the
+    /// errors.
     pub fn open(path: impl AsRef<Path>) -> OpenOptions {
         OpenOptions::new(path.as_ref())
     }
@@ -88,121 +90,126 @@ impl OpenOptions {
         }
     }
 
-    /// How many partitions a new log gets, 8 unless told otherwise; an existing log must have as
-    /// many. Left out, an existing log keeps what it has.
+    /// Sets the partition count of a new log. Default: 8. If set, an existing log must have the
+    /// same count.
     pub const fn partitions(mut self, partitions: u32) -> Self {
         self.partitions = Some(partitions);
         self
     }
 
-    /// Which group goes to which partition. A new log gets a [`SipRouter`](procession_core::SipRouter) of a random seed unless
-    /// told otherwise; an existing log must have been created with this one. Left out, an existing
-    /// log with a `SipRouter` keeps it.
+    /// Sets the router that maps keys to partitions. Default for a new log: a
+    /// [`SipRouter`](procession_core::SipRouter) with a random seed. An existing log must be opened
+    /// with the router that it was created with; a `SipRouter` is restored automatically.
     pub fn router(mut self, router: Arc<dyn Router>) -> Self {
         self.router = Some(router);
         self
     }
 
-    /// What receipts wait for, [`Synced`](Durability::Synced) unless told otherwise.
+    /// Sets the durability that receipts wait for. Default: [`Synced`](Durability::Synced).
     ///
     /// # Durability
-    /// *Buffered* receipts come at once and survive nothing; *flushed* ones survive the process;
-    /// both are synced within [`sync_lag`](Self::sync_lag), and readable only then. While the disk is
-    /// full, *buffered* waits for the write, and is refused like the others.
+    /// *Buffered* receipts are immediate and survive no crash; *flushed* receipts survive a process
+    /// crash. In both cases the record is synced within [`sync_lag`](Self::sync_lag), and is
+    /// readable only then. While the disk is full, *buffered* appends wait for the write and are
+    /// refused like any other.
     pub const fn durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
         self
     }
 
-    /// The longest time that a record below *synced* stays unsynced, 50 ms unless told otherwise.
+    /// Sets the longest time that a *buffered* or *flushed* record stays unsynced. Default: 50 ms.
     pub const fn sync_lag(mut self, lag: Duration) -> Self {
         self.sync_lag = lag;
         self
     }
 
-    /// The largest record, in bytes of key, payload and headers; 1 MiB unless told otherwise.
-    /// Larger ones are refused. A dead letter may be up to 16 KiB larger, for the headers that a
+    /// Sets the maximum record size in bytes, counting key, payload and headers. Default: 1 MiB.
+    /// Larger records are refused. A dead letter may be up to 16 KiB larger, for the headers that a
     /// consumer adds.
     pub const fn record_bytes_max(mut self, bytes: usize) -> Self {
         self.record_bytes_max = bytes;
         self
     }
 
-    /// The size of a segment file, preallocated; 64 MiB unless told otherwise.
-    /// With retention, the volume must hold at least two: the active segment and the next one.
+    /// Sets the size in bytes of each preallocated segment file. Default: 64 MiB; must be below 4
+    /// GiB. With retention, the volume must hold at least two: the active segment and the next one.
     pub const fn segment_bytes(mut self, bytes: u64) -> Self {
         self.segment_bytes = bytes;
         self
     }
 
-    /// The largest single write, 8 MiB unless told otherwise. Up to three of these are in memory;
-    /// beyond that, batches wait in the futures of their callers.
+    /// Sets the maximum size in bytes of one write. Default: 8 MiB. Up to three writes are
+    /// buffered; further batches wait in their callers' futures.
     pub const fn round_bytes_max(mut self, bytes: usize) -> Self {
         self.round_bytes_max = bytes;
         self
     }
 
-    /// How many groups are remembered in memory, 1,000,000 unless told otherwise; others are looked
-    /// up on disk when they come again.
+    /// Sets how many groups have their last sequence cached in memory. Default: 1,000,000. Other
+    /// groups are looked up in the index files on their next append.
     pub const fn groups_max(mut self, groups: usize) -> Self {
         self.groups_max = groups;
         self
     }
 
-    /// The name in errors and metrics; the path unless told otherwise.
+    /// Sets the log's name in errors and metrics. Default: its path.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// Whether damaged bytes are set aside (in the folder `quarantine`, and reported by
-    /// [`FileLog::recovery`]) instead of failing the open. Their records are lost. In older segments
-    /// they stay where they are, and reads step over them. Segments that are missing, and were not
-    /// removed by retention, are given up and reported.
+    /// Sets whether to skip damaged data instead of failing. Default: `false`. The skipped records
+    /// are lost.
+    ///
+    /// Damaged bytes in the last segment are copied to the `quarantine` folder and reported by
+    /// [`FileLog::recovery`], as are segments that are missing but were not removed by retention.
+    /// Damaged bytes in older segments stay in place, and reads skip them.
     pub const fn skip_corruption(mut self, skip: bool) -> Self {
         self.skip_corruption = skip;
         self
     }
 
-    /// Whether batches are compressed; not unless told so. May be changed whenever the log is opened.
+    /// Sets the compression of new batches. Default: none. It can be changed at every open.
     ///
-    /// A batch is what one write holds of all who append without a stamp, or the records of one
-    /// stamped batch, up to about 256 KiB: the more that come in together, the better they pack.
-    /// The I/O thread does it, so it costs no caller any time; budgets count what records are
-    /// without it.
+    /// A batch holds up to about 256 KiB from one write: either unstamped records or consecutive
+    /// records of one idempotent producer. Larger batches compress better. Compression runs on the
+    /// writer thread, and budgets count uncompressed sizes.
     pub const fn compression(mut self, compression: Compression) -> Self {
         self.compression = compression;
         self
     }
 
-    /// Another disk than that of the operating system: for simulations.
+    /// Replaces the file system, for tests and simulations. Default: [`RealDisk`].
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
         self.disk = disk;
         self
     }
 
-    /// Other clocks than those of the machine: for simulations.
+    /// Replaces the clock, for tests and simulations. Default: [`RealClock`].
     pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// Opens the log on this thread, which blocks for the recovery.
+    /// Opens the log, blocking the current thread during recovery.
     ///
     /// # Errors
-    /// - [`Config`](procession_core::ErrorKind::Config): an option makes no sense
-    /// - [`NotFound`](procession_core::ErrorKind::NotFound): the folder above is missing
-    /// - [`Mismatch`](procession_core::ErrorKind::Mismatch): the path is a file, a folder of something else, or a log
-    ///   with other partitions or another router; or files of another log lie in it
-    /// - [`Locked`](procession_core::ErrorKind::Locked): somebody has it open; says who
+    /// - [`Config`](procession_core::ErrorKind::Config): an option is invalid
+    /// - [`NotFound`](procession_core::ErrorKind::NotFound): the parent folder does not exist
+    /// - [`Mismatch`](procession_core::ErrorKind::Mismatch): the path is not a log, the log has
+    ///   another partition count or router, or the folder contains files of another log
+    /// - [`Locked`](procession_core::ErrorKind::Locked): the log is already open for writing; the
+    ///   error names the process
     /// - [`Denied`](procession_core::ErrorKind::Denied): no permission, or a read-only file system
-    /// - [`Version`](procession_core::ErrorKind::Version): a newer version wrote it
-    /// - [`Unsupported`](procession_core::ErrorKind::Unsupported): it has compressed batches, and this build lacks the
-    ///   feature for them
-    /// - [`Corrupt`](procession_core::ErrorKind::Corrupt): bytes that were proven durable do not read back, or a
-    ///   file is missing or truncated
-    /// - [`Full`](procession_core::ErrorKind::Full): there is no room for the first files, for the segments that the
-    ///   retention of a new log needs, or, without a spare segment, to set damaged bytes aside
+    /// - [`Version`](procession_core::ErrorKind::Version): a newer version of this crate wrote the
+    ///   log
+    /// - [`Unsupported`](procession_core::ErrorKind::Unsupported): the log has compressed batches,
+    ///   and this build lacks the feature to read them
+    /// - [`Corrupt`](procession_core::ErrorKind::Corrupt): synced data is damaged, or a file is
+    ///   missing or truncated
+    /// - [`Full`](procession_core::ErrorKind::Full): there is no space for the initial files, for
+    ///   the segments that a new log's retention needs, or, without a spare segment, to quarantine
+    ///   damaged bytes
     pub fn open_blocking(self) -> Result<FileLog, Error> {
         self.open_parts()?.start()
     }
@@ -212,7 +219,7 @@ impl IntoFuture for OpenOptions {
     type Output = Result<FileLog, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Opens the log on a thread of its own.
+    /// Opens the log on a background thread.
     fn into_future(self) -> Self::IntoFuture {
         let path = self.path.clone();
         Box::pin(spawn_blocking("open the log", path, move || self.open_blocking()))

@@ -1,4 +1,4 @@
-//! Opening a log for reading only.
+//! Opening a log read-only.
 
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -17,35 +17,35 @@ use crate::requests::read::ReadClient;
 use crate::segment::folder::{Folder, META};
 use crate::worker::spawn_blocking;
 
-/// How to open a log for reading only; made by [`OpenOptions::read_only`]. Await it, or call
+/// Options for opening a [`FileReader`], created by [`OpenOptions::read_only`]. Await them, or call
 /// [`open_blocking`](Self::open_blocking).
 #[must_use = "nothing is opened until the options are awaited"]
 pub struct ReadOnlyOptions(OpenOptions);
 
 impl OpenOptions {
-    /// Opens for reading only: without the lock, beside a writer or without one, also where nothing
-    /// can be written. Of the options only `partitions`, `router`, `name`, `skip_corruption`,
-    /// `open_files_max` and `disk` matter.
+    /// Opens the log read-only. This takes no lock and writes nothing, so it works with or without
+    /// a running writer. Only `partitions`, `router`, `name`, `skip_corruption`, `open_files_max`
+    /// and `disk` apply.
     pub const fn read_only(self) -> ReadOnlyOptions {
         ReadOnlyOptions(self)
     }
 }
 
 impl ReadOnlyOptions {
-    /// Opens the log on this thread, which blocks while the last segment is read.
+    /// Opens the log, blocking the current thread while the last segment is read.
     ///
     /// # Errors
     /// - [`NotFound`](ErrorKind::NotFound): there is no log, or it has no segments yet
-    /// - [`Mismatch`](ErrorKind::Mismatch): the path is not a log, or a log with other partitions or
-    ///   another router
+    /// - [`Mismatch`](ErrorKind::Mismatch): the path is not a log, or the log has another partition
+    ///   count or router
     /// - [`Denied`](ErrorKind::Denied): no permission to read
-    /// - [`Version`](ErrorKind::Version), [`Unsupported`](ErrorKind::Unsupported): this build cannot
-    ///   read it
-    /// - [`Corrupt`](ErrorKind::Corrupt): bytes that were proven durable do not read back
+    /// - [`Version`](ErrorKind::Version), [`Unsupported`](ErrorKind::Unsupported): this build
+    ///   cannot read it
+    /// - [`Corrupt`](ErrorKind::Corrupt): synced data is damaged, or a segment is missing
     pub fn open_blocking(self) -> Result<FileReader, Error> {
         let disk = Arc::clone(&self.0.disk);
         let (reads, follower) = self.open_parts()?;
-        // After the first look the next one comes at once: nothing is missed in between.
+        // The follower polls once more before it first waits, so no change is missed.
         let watch: Arc<dyn Watch> = match disk.watch(&reads.stream().folder.path) {
             Ok(watch) => watch,
             Err(_) => Arc::new(TimedWatch::default()),
@@ -53,7 +53,7 @@ impl ReadOnlyOptions {
         FileReader::start(reads, watch, follower)
     }
 
-    /// Everything but the threads.
+    /// Opens the log without starting its threads.
     pub(crate) fn open_parts(self) -> Result<(ReadClient, Follower), Error> {
         let Self(mut options) = self;
         options.disk = Arc::new(ReadOnlyDisk(options.disk));
@@ -62,14 +62,14 @@ impl ReadOnlyOptions {
         let names = match disk.kind(&options.path).map_err(fail)? {
             Kind::Folder => disk.list(&options.path).map_err(fail)?,
             Kind::Missing => {
-                return Err(options
-                    .error(ErrorKind::NotFound)
-                    .with_hint("there is nothing at this path; correct it, or create the log"));
+                return Err(options.error(ErrorKind::NotFound).with_hint(
+                    "there is nothing at this path; correct the path, or create the log",
+                ));
             }
             Kind::File => {
                 return Err(options
                     .error(ErrorKind::Mismatch)
-                    .with_hint("it is a file; a log is a folder: choose another path"));
+                    .with_hint("it is a file, but a log is a folder; choose another path"));
             }
         };
         options.refuse_unfinished(&names)?;
@@ -91,7 +91,7 @@ impl IntoFuture for ReadOnlyOptions {
     type Output = Result<FileReader, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Opens the log on a thread of its own.
+    /// Opens the log on a background thread.
     fn into_future(self) -> Self::IntoFuture {
         let path = self.0.path.clone();
         Box::pin(spawn_blocking("open the log", path, move || self.open_blocking()))

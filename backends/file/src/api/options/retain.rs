@@ -1,19 +1,19 @@
-//! What a log keeps, and how many files it holds open.
+//! Options for retention and open files.
 
 use std::time::Duration;
 
 use super::OpenOptions;
 
 impl OpenOptions {
-    /// The newest segments that have this many bytes on disk together are kept, and the active one;
-    /// older ones are removed. Off unless told: everything is kept. With
-    /// [`retain_for`](Self::retain_for) too, a segment goes when either asks for it.
+    /// Keeps the newest segments that total at least `bytes` on disk, including the active one, and
+    /// removes older ones. Default: no limit. If [`retain_for`](Self::retain_for) is also set, a
+    /// segment is removed when either limit applies.
     ///
-    /// Only whole segments go, by themselves, in the background, and never one with a record that a
-    /// subscription of this log's own progress store has not finished
-    /// (but see [`trim_unfinished`](Self::trim_unfinished)). Where such a record keeps an old
-    /// segment, newer ones that every subscription has finished go all the same and leave a gap in
-    /// the offsets, up to 1,024 of them. Progress that is kept in another store is not seen.
+    /// Retention runs in the background and removes whole segments. It keeps any segment with a
+    /// record that a subscription in this log's progress store has not finished, unless
+    /// [`trim_unfinished`](Self::trim_unfinished) is set. Newer, finished segments are still
+    /// removed, which leaves up to 1,024 gaps in the offsets. Progress kept in another store is not
+    /// considered.
     ///
     /// ```
     /// # use procession_core::*;
@@ -27,52 +27,54 @@ impl OpenOptions {
     /// for i in 0..400 {
     ///     log.producer().send(Record::new(format!("case-{}", i % 7), vec![7; 2000])).await?;
     /// }
-    /// let trimmed = log.trim().await?; // what is not gone by itself yet
+    /// let trimmed = log.trim().await?; // do not wait for background retention
     /// assert!(trimmed.earliest.iter().any(|earliest| *earliest > Offset::ZERO));
-    /// assert!(trimmed.pinned_by.is_empty(), "no subscription keeps anything");
+    /// assert!(trimmed.pinned_by.is_empty(), "no subscription pins a segment");
     /// # Ok::<_, Box<dyn std::error::Error>>(()) }).unwrap();
     /// ```
     ///
     /// # Durability
-    /// That a segment is removed is durable before its file goes.
+    /// The removal of a segment is synced before its file is deleted.
     pub const fn retain_bytes(mut self, bytes: u64) -> Self {
         self.rules.bytes = Some(bytes);
         self
     }
 
-    /// Segments whose records are all older than this, by the log's own time, are removed. Off
-    /// unless told: everything is kept. As [`retain_bytes`](Self::retain_bytes) in all else; the
-    /// active segment stays however old it is.
+    /// Removes segments whose records are all older than `age`, by log time. Default: no limit. The
+    /// active segment is never removed. Otherwise this behaves like
+    /// [`retain_bytes`](Self::retain_bytes).
     ///
-    /// A wall clock that jumps ahead makes everything old at once.
+    /// If the wall clock jumps forward, segments expire early.
     pub const fn retain_for(mut self, age: Duration) -> Self {
         self.rules.age = Some(age);
         self
     }
 
-    /// Whether retention also removes records that a subscription has not finished; false unless
-    /// told otherwise. Such a subscription then fails with
-    /// [`Trimmed`](procession_core::ErrorKind::Trimmed) when it reads on.
+    /// Sets whether retention also removes records that a subscription has not finished. Default:
+    /// `false`. Such a subscription fails with [`Trimmed`](procession_core::ErrorKind::Trimmed)
+    /// when it reaches them.
     pub const fn trim_unfinished(mut self, also: bool) -> Self {
         self.rules.unfinished = also;
         self
     }
 
-    /// A subscription that had no live member in this process and made no claim or commit for this
-    /// long, by the wall clock, is forgotten: it keeps no segment any more, and begins anew if it
-    /// comes back. Its epoch stays as a floor. Off unless told: subscriptions stay for ever.
+    /// Deletes the progress of a subscription that has had no live member in this process and no
+    /// claim or commit for `time`, by the wall clock. Default: never. An expired subscription pins
+    /// no segments, and starts over if it is used again. Its epochs are kept, so earlier members
+    /// stay fenced.
     ///
-    /// It may take an eighth longer. Names are reported by [`FileLog::trim`](crate::FileLog::trim).
-    /// Live members are those of [`FileLog::subscribe`](crate::FileLog::subscribe); of others only
-    /// claims and commits are seen.
+    /// Expiry may take up to an eighth longer than `time`. [`FileLog::trim`](crate::FileLog::trim)
+    /// reports the expired names. Only members started with
+    /// [`FileLog::subscribe`](crate::FileLog::subscribe) count as live; for others, only claims and
+    /// commits count.
     pub const fn expire_subscriptions_after(mut self, time: Duration) -> Self {
         self.rules.expire = Some(time);
         self
     }
 
-    /// How many segment files are open for reading at the most, 64 unless told otherwise, at least
-    /// 4. Beyond it the one that was not read for the longest is closed. A log has some six other
-    /// files open: the lock, two of progress, the active segment, and one or two for a moment.
+    /// Sets how many segment files stay open for reading. Default: 64; minimum: 4. Beyond that, the
+    /// least recently read file is closed. A log uses about six more descriptors: the lock, two
+    /// progress files, the active segment, and one or two temporary ones.
     pub const fn open_files_max(mut self, files: usize) -> Self {
         self.open_files_max = files;
         self

@@ -8,25 +8,25 @@ use crate::api::steps::Steps;
 use super::OpenOptions;
 
 impl OpenOptions {
-    /// What a new log draws in place of chance: its UUID and the seed of its router. With it, and a
-    /// [`disk`](Self::disk) and a [`clock`](Self::clock) that repeat themselves, two logs that are
-    /// used alike are alike, byte for byte. For simulations: two logs with one UUID must never meet.
+    /// Derives a new log's UUID and router seed from `entropy` instead of from randomness. With a
+    /// deterministic [`disk`](Self::disk) and [`clock`](Self::clock), identical operations then
+    /// produce identical files. For simulations only: logs that share a UUID must never be used
+    /// together.
     pub const fn entropy(mut self, entropy: u64) -> Self {
         self.entropy = Some(entropy);
         self
     }
 
-    /// How many bytes each of the two files of the progress store has at least, preallocated; 1 MiB
-    /// unless told otherwise. A file that is full is compacted into the other one.
+    /// Sets the minimum size in bytes of each of the two preallocated progress files. Default: 1
+    /// MiB. When one is full, it is compacted into the other.
     pub const fn progress_bytes(mut self, bytes: usize) -> Self {
         self.progress_bytes = bytes;
         self
     }
 
-    /// Opens the log on this thread and starts none: whoever holds the [`Steps`] does the work of the
-    /// log's threads, step by step. For simulations; nothing of the log is done by itself, and
-    /// nothing depends on a thread, on the machine's clocks (with a [`clock`](Self::clock)) or on
-    /// chance (with [`entropy`](Self::entropy)).
+    /// Opens the log without starting threads, for simulations. The caller runs the workers through
+    /// the returned [`Steps`]. With [`clock`](Self::clock) and [`entropy`](Self::entropy), the log
+    /// is fully deterministic.
     ///
     /// ```
     /// # use procession_core::*;
@@ -38,7 +38,7 @@ impl OpenOptions {
     /// let disk = MemoryDisk::new();
     /// let (log, mut steps) = FileLog::open("/log").disk(Arc::new(disk)).entropy(7).open_stepped()?;
     /// let mut sending = log.append(Batch::one(Partition::new(0), Record::new("a", "1")));
-    /// assert!((&mut sending).now_or_never().is_none(), "nobody has written it");
+    /// assert!((&mut sending).now_or_never().is_none(), "the writer has not run yet");
     /// while let Some(worker) = steps.ready().first().copied() {
     ///     steps.step(worker);
     /// }
@@ -47,7 +47,7 @@ impl OpenOptions {
     /// ```
     ///
     /// # Errors
-    /// As [`open_blocking`](Self::open_blocking).
+    /// The same as [`open_blocking`](Self::open_blocking).
     pub fn open_stepped(self) -> Result<(FileLog, Steps), Error> {
         Ok(Steps::of(self.open_parts()?))
     }

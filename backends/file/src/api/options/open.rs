@@ -1,4 +1,4 @@
-//! Opening step by step: the folder, the lock, the metadata, the recovery, the progress.
+//! The steps of opening a log: folder, lock, metadata, recovery and progress store.
 
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroU32;
@@ -35,10 +35,10 @@ use crate::segment::folder::{
 use crate::segment::stream::SegmentStream;
 
 impl OpenOptions {
-    /// Everything but the threads.
+    /// Opens the log without starting its threads.
     pub(crate) fn open_parts(self) -> Result<Parts, Error> {
         self.check(self.partitions.unwrap_or(PARTITIONS))?;
-        let lock = self.enter()?;
+        let lock = self.lock_folder()?;
         let mut report = RecoveryReport::default();
         let folder = Folder::new(Arc::clone(&self.disk), self.path.clone(), self.segment_bytes);
         let names =
@@ -70,10 +70,12 @@ impl OpenOptions {
         self.check_space(&folder, &names)?;
         let recovered = recovery.run(&ids, &mut report)?;
         let Some(active) = recovered.segments.last().map(Arc::clone) else {
-            return Err(self.error(ErrorKind::Corrupt).with_hint("the log has no segments"));
+            return Err(self
+                .error(ErrorKind::Corrupt)
+                .with_hint("the log has no segments; restore them from a backup"));
         };
         folder.drop_stale_indexes(&names, recovered.segments[0].id()..active.id());
-        // After the first segment: a progress store without segments is how loss is noticed.
+        // Created after the first segment: a progress store without segments indicates data loss.
         let progress = Arc::new(Mailbox::default());
         let (begun, skip) = (recovered.log_number > 0, self.skip_corruption);
         let (maintenance, membership) = (Arc::new(MaintenanceQueue::new()), LocalMembership::new());
@@ -102,11 +104,10 @@ impl OpenOptions {
             checkpoint.write_synced(Extent { file: active.id(), bytes: recovered.byte });
         }
         recovery.release_removed(&ids)?;
-        // An offset that any progress names was delivered, and is never given again.
+        // An offset that any progress covers was delivered, so it is never reused.
         let mut next = recovered.next;
-        for (partition, floor) in
-            progress_writer.floors(meta.log, partitions)?.into_iter().enumerate()
-        {
+        let floors = progress_writer.floors(meta.log, partitions)?;
+        for (partition, floor) in floors.into_iter().enumerate() {
             let end = next[partition];
             if floor > end {
                 report.progress_ahead.push(ProgressAhead {
@@ -192,19 +193,17 @@ impl OpenOptions {
     pub(super) fn check(&self, partitions: u32) -> Result<(), Error> {
         let config = |hint: String| Err(self.error(ErrorKind::Config).with_hint(hint));
         if self.partitions == Some(0) {
-            return config(
-                "a log needs at least one partition, `partitions(0)` was asked for".into(),
-            );
+            return config("`partitions(0)` is invalid; a log needs at least one partition".into());
         }
         if self.durability > Durability::Synced {
             return config(format!(
-                "a file log cannot reach the level \"{}\"; \"synced\" is its highest",
+                "a file log does not support durability \"{}\"; use \"synced\" or lower",
                 self.durability
             ));
         }
         if self.open_files_max < 4 {
             return config(format!(
-                "`open_files_max({})` is too few to read with; take at least 4",
+                "`open_files_max({})` is too low; use at least 4",
                 self.open_files_max
             ));
         }
@@ -215,16 +214,17 @@ impl OpenOptions {
         let partitions = partitions as usize;
         if SegmentHeader::size(partitions) as u64 > self.segment_bytes / 2 {
             return config(format!(
-                "{count} partitions are too many for segments of {} bytes; raise `segment_bytes` or \
-                 take fewer partitions",
+                "{count} partitions are too many for segments of {} bytes; raise `segment_bytes` \
+                 or use fewer partitions",
                 self.segment_bytes
             ));
         }
         let largest = self.record_bytes_max.saturating_add(FRAME_HEADER + BATCH_HEADER);
         if largest > self.round_bytes(partitions) {
             return config(format!(
-                "the largest record, {} bytes, does not fit into a round of {} bytes; a round is at \
-                 most `round_bytes_max`, {}, and half of `segment_bytes`, {}",
+                "`record_bytes_max` ({} bytes) does not fit into one write of {} bytes; a write \
+                 is limited by `round_bytes_max` ({}) and by half of `segment_bytes` ({}); raise \
+                 these or lower `record_bytes_max`",
                 self.record_bytes_max,
                 self.round_bytes(partitions),
                 self.round_bytes_max,
@@ -234,7 +234,7 @@ impl OpenOptions {
         Ok(())
     }
 
-    /// Two rounds and a mark fit into a segment.
+    /// The effective write limit: two writes and a mark must fit into a segment.
     fn round_bytes(&self, partitions: usize) -> usize {
         let header = SegmentHeader::size(partitions) as u64;
         let half = self.segment_bytes.saturating_sub(header) / 2;
@@ -246,15 +246,15 @@ impl OpenOptions {
         Error::new(kind, "open the log").at_path(&self.path)
     }
 
-    /// Makes sure that the folder is there, and that nobody else is in it.
-    fn enter(&self) -> Result<Arc<dyn DiskFile>, Error> {
+    /// Creates the folder if necessary, and locks it.
+    fn lock_folder(&self) -> Result<Arc<dyn DiskFile>, Error> {
         let fail = |e| system("open the log", &self.path, e);
         match self.disk.kind(&self.path).map_err(fail)? {
             Kind::Folder => {}
             Kind::File => {
                 return Err(self
                     .error(ErrorKind::Mismatch)
-                    .with_hint("it is a file; a log is a folder: choose another path"));
+                    .with_hint("it is a file, but a log is a folder; choose another path"));
             }
             Kind::Missing => create_folder(&*self.disk, &self.path, "open the log")?,
         }
@@ -266,11 +266,11 @@ impl OpenOptions {
             let holder = String::from_utf8_lossy(&holder);
             let holder = holder.trim();
             return Err(self.error(ErrorKind::Locked).with_hint(format!(
-                "another open log has it ({}); close that one, or end its process",
-                if holder.is_empty() { "it does not say who" } else { holder }
+                "the log is locked by {}; close it there, or open it read-only",
+                if holder.is_empty() { "an unknown process" } else { holder }
             )));
         }
-        // Only for the error of the next one who comes: not worth a sync.
+        // Only used in the `Locked` error of another open, so it is not synced.
         let me = self.entropy.map_or_else(whoami, |_| "a simulation".to_owned());
         match lock.set_size(0).and_then(|()| write_all(&*lock, me.as_bytes(), 0)) {
             Err(e) if !is_full(&e) => Err(fail(e)),
@@ -278,7 +278,7 @@ impl OpenOptions {
         }
     }
 
-    /// Before anything is written into a folder: is it a log, or empty?
+    /// Refuses a folder that is neither a log nor empty, before anything is written to it.
     fn refuse_foreign_folder(&self) -> Result<(), Error> {
         let names = self.disk.list(&self.path);
         let names = names.map_err(|e| system("open the log", &self.path, e))?;
@@ -294,7 +294,8 @@ impl OpenOptions {
         {
             None => Ok(()),
             Some(name) => Err(self.error(ErrorKind::Mismatch).with_hint(format!(
-                "the folder is not a log, it holds \"{name}\"; choose an empty folder or a new path"
+                "the folder is not a log: it contains \"{name}\"; choose an empty folder or a new \
+                 path"
             ))),
         }
     }
@@ -305,7 +306,8 @@ impl OpenOptions {
             |name: &String| Folder::parse(name).is_some() || NAMES.contains(&name.as_str());
         if names.iter().any(of_log) {
             return Err(self.error(ErrorKind::Corrupt).at_path(self.path.join(META)).with_hint(
-                "the file \"meta\" is missing; restore it from a copy (it never changes)",
+                "the file \"meta\" is missing; restore it from any backup of this log (it never \
+                 changes)",
             ));
         }
         Ok(())
@@ -315,14 +317,14 @@ impl OpenOptions {
     pub(super) fn refuse_unfinished(&self, names: &[String]) -> Result<(), Error> {
         if names.iter().any(|name| name == UNFINISHED_BACKUP) {
             return Err(self.error(ErrorKind::Mismatch).with_hint(format!(
-                "it is a backup that was interrupted (there is a file \"{UNFINISHED_BACKUP}\"); delete it \
-                 and make another"
+                "the folder is an interrupted backup (it contains \"{UNFINISHED_BACKUP}\"); \
+                 delete it and run the backup again"
             )));
         }
         Ok(())
     }
 
-    /// Reads the metadata and compares it with what was asked for, or writes it.
+    /// Reads the metadata and checks it against the options, or creates it.
     pub(super) fn meta(
         &self,
         folder: &Folder,
@@ -336,7 +338,7 @@ impl OpenOptions {
             let partitions = self.partitions.unwrap_or(PARTITIONS);
             let meta = Meta { log, partitions, routing: 1, router: router.id() };
             if meta.router.name.len() > 255 {
-                let hint = "the name of the router is longer than 255 bytes";
+                let hint = "the router's name is longer than 255 bytes; use a shorter one";
                 return Err(self.error(ErrorKind::Config).with_hint(hint));
             }
             let written = folder.replace(&path, &meta.encode());
@@ -346,22 +348,26 @@ impl OpenOptions {
         let read = || read_whole(&*self.disk.open(&path, false)?);
         let bytes = read().map_err(|e| system("open the log", &path, e))?;
         let meta = Meta::decode(&bytes).map_err(|bad| match bad {
-            BadMeta::Foreign => self.error(ErrorKind::Mismatch).at_path(&path).with_hint(
-                "the file does not begin like the metadata of a log; is this another program's folder?",
-            ),
+            BadMeta::Foreign => self
+                .error(ErrorKind::Mismatch)
+                .at_path(&path)
+                .with_hint("the file is not the metadata of a log; check the path"),
             BadMeta::Newer(version) => {
                 self.error(ErrorKind::Version).at_path(&path).with_hint(format!(
-                    "format version {version}, this build reads {}; upgrade the program",
+                    "the file has format version {version}, but this build reads only up to {}; \
+                     upgrade the program",
                     crate::format::VERSION
                 ))
             }
             BadMeta::Damaged => self.error(ErrorKind::Corrupt).at_path(&path).with_hint(
-                "the metadata is damaged; restore the file from a copy (it never changes)",
+                "the metadata is damaged; restore the file from any backup of this log (it never \
+                 changes)",
             ),
         })?;
         if let Some(asked) = self.partitions.filter(|asked| *asked != meta.partitions) {
             return Err(self.error(ErrorKind::Mismatch).with_hint(format!(
-                "the log has {} partitions, {asked} were asked for; the number cannot be changed",
+                "the log has {} partitions, but {asked} were requested; the count cannot be \
+                 changed, so omit `partitions` or create a new log",
                 meta.partitions
             )));
         }
@@ -371,8 +377,8 @@ impl OpenOptions {
         };
         if router.id() != meta.router {
             return Err(self.error(ErrorKind::Mismatch).with_hint(format!(
-                "the log was created with the router {}, {} was asked for; groups would change \
-                 their partition",
+                "the log was created with router {}, but {} was requested, which would move \
+                 groups to other partitions; use the original router",
                 meta.router,
                 router.id()
             )));
@@ -394,7 +400,7 @@ const fn draw(entropy: u64, nth: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// Who holds the lock, for the error of the next one.
+/// Describes this process for the lock file.
 fn whoami() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     format!(
