@@ -189,7 +189,7 @@ pub(crate) fn write(
 pub(crate) struct GroupsList(Vec<GroupLast>);
 
 impl GroupsList {
-    /// `groups` as [`write`] leaves them: by hash.
+    /// `groups` must be sorted by hash, as [`write()`] leaves them.
     pub(crate) const fn new(groups: Vec<GroupLast>) -> Self {
         Self(groups)
     }
