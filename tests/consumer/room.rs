@@ -92,7 +92,8 @@ fn progress_fits_into_its_store_and_a_person_is_warned_at_half() {
             // The last but one of those that were read: nothing more is, while any waits for room.
             let explain = handle.explain("g510").unwrap();
             assert_eq!(explain.state, GroupState::Aside);
-            assert!(explain.to_string().starts_with("waiting for room"), "{explain}");
+            let expected = "waiting because the partition's progress is at its size limit";
+            assert!(explain.to_string().starts_with(expected), "{explain}");
         };
         assert_eq!(futures::join!(run, watch).0.unwrap().records_done, 2_000);
     });

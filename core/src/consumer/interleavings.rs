@@ -11,9 +11,11 @@ use shuttle::future::block_on;
 use shuttle::thread;
 
 use super::Delivery;
-use super::engine::{Accepted, Engine, EngineInlet};
+use super::config::Options;
+use super::driver::{EngineInlet, commit};
+use super::engine::Engine;
+use super::state::Accepted;
 use super::worker::Worker;
-use crate::consumer::config::Options;
 use crate::executor::{Chains, ChainsOptions, Turn};
 use crate::failure::BoxError;
 use crate::interleavings::{Quiet, Still, explore};
@@ -35,10 +37,10 @@ const PARTITION: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0)
 const CLAIM: Claim = Claim { partition: PARTITION, epoch: Epoch::FIRST };
 
 /// A seat that hears from its coordinator all the time and reads nothing.
-struct Deaf;
+struct IdleSeat;
 
 #[async_trait]
-impl Seat for Deaf {
+impl Seat for IdleSeat {
     fn start(&self, _: Claim, _: Offset) {}
     fn credit(&self, _: Claim, _: Budget) {}
     fn live(&self) -> bool {
@@ -54,13 +56,13 @@ impl Seat for Deaf {
 
 /// A store that takes its time over a commit, and refuses to be asked for two at once.
 #[derive(Default)]
-struct Slow {
+struct SlowStore {
     busy: AtomicBool,
     next: AtomicU64,
 }
 
 #[async_trait]
-impl OffsetStore for Slow {
+impl OffsetStore for SlowStore {
     async fn claim(
         &self,
         _: &Key,
@@ -91,7 +93,7 @@ impl OffsetStore for Slow {
 }
 
 /// An engine that has claimed one partition, and has nothing of it yet.
-fn engine(workers: usize, concurrency: usize, store: Arc<Slow>) -> Arc<Engine> {
+fn engine(workers: usize, concurrency: usize, store: Arc<SlowStore>) -> Arc<Engine> {
     let options = Options { concurrency, seed: Some(1), ..Options::default() };
     let chains = Chains::new(ChainsOptions::new().seed((1, 2)));
     let subscription: Arc<str> = "s".into();
@@ -105,16 +107,17 @@ fn engine(workers: usize, concurrency: usize, store: Arc<Slow>) -> Arc<Engine> {
     );
     let engine = Arc::new(engine);
     engine.set_workers(workers);
-    engine.seated(Arc::new(Deaf));
+    engine.update(|state, effects| state.joined(Arc::new(IdleSeat), effects));
     EngineInlet(Arc::clone(&engine)).event(Event::Assigned(vec![PARTITION]));
     let (log, partition) = (LogUuid::from_u128(1), PARTITION.partition);
     let key = Arc::new(Key { subscription, log, partition });
     let (progress, asked) = (Progress::at(Offset::ZERO), Asked::default());
     let accepted = Accepted { claim: CLAIM, key, progress, end: None, asked };
-    for (_, flight) in engine.start_claims(|_| ready(Ok(accepted.clone())).boxed().shared()) {
-        assert!(flight.now_or_never().is_some());
+    let start = |_| ready(Ok(accepted.clone())).boxed().shared();
+    for (_, claim) in engine.locked(|state| state.assignment().start_claims(start)) {
+        assert!(claim.now_or_never().is_some());
     }
-    engine.claimed(&[PARTITION]);
+    engine.finish_claims(&[PARTITION]);
     engine
 }
 
@@ -319,7 +322,7 @@ fn drained_beside_a_verdict(wait: fn(Drain) -> Vec<Drained>) {
         panic!("{drained:?}")
     };
     assert!(progress.next.get() >= 1, "what was acknowledged is finished: {drained:?}");
-    assert_eq!(engine.open_turns(), 0);
+    assert_eq!(engine.locked(|state| state.open_turns()), 0);
     assert!(engine.deliver(&mut Vec::new()).is_none(), "something begins behind the drain");
     EngineInlet(Arc::clone(&engine)).event(Event::Lost(vec![PARTITION]));
     acknowledges.join().unwrap();
@@ -349,8 +352,8 @@ fn a_verdict_beside_a_loss_counts_or_is_told_that_it_came_too_late() {
             Err(error) => assert_eq!(error.kind(), ErrorKind::Fenced),
         }
         lost.join().unwrap();
-        assert_eq!(engine.open_turns(), 0);
-        assert!(engine.owned().is_empty());
+        assert_eq!(engine.locked(|state| state.open_turns()), 0);
+        assert!(engine.partitions().is_empty());
     });
 }
 
@@ -360,7 +363,7 @@ fn a_verdict_beside_a_loss_counts_or_is_told_that_it_came_too_late() {
 #[test]
 fn commits_of_two_threads_neither_overlap_nor_leave_anything_out() {
     explore(5_000, || {
-        let store = Arc::new(Slow::default());
+        let store = Arc::new(SlowStore::default());
         let engine = engine(1, 2, Arc::clone(&store));
         arrive(&engine, 0, &["a", "b"]);
         let first = block_on(next_delivery(&engine));
@@ -369,11 +372,11 @@ fn commits_of_two_threads_neither_overlap_nor_leave_anything_out() {
             let engine = Arc::clone(&engine);
             thread::spawn(move || {
                 first.ack().unwrap();
-                block_on(engine.commit()).unwrap();
+                block_on(commit(&engine)).unwrap();
             })
         };
         second.ack().unwrap();
-        block_on(engine.commit()).unwrap();
+        block_on(commit(&engine)).unwrap();
         other.join().unwrap();
         assert_eq!(store.next.load(Ordering::SeqCst), 2);
     });

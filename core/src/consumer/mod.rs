@@ -1,23 +1,27 @@
 //! Runs a handler over a subscription.
+//!
+//! Each module imports only those above it:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `report`, `config` | Reported values; settings |
+//! | `attempt` | Turns a handler's result into a verdict |
+//! | `observe` | Builds the observer's events |
+//! | `state` | All decisions, without I/O or a clock |
+//! | `engine` | Locks the state and runs its effects |
+//! | `driver`, `worker` | I/O loops and timers; polls handlers |
+//! | `api` | Public handles |
 
-mod alone;
 mod api;
-mod careful;
+mod attempt;
 mod config;
-mod control;
+mod driver;
 mod engine;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
-mod judge;
-mod letter_claim;
-mod letters;
-mod pace;
-mod places;
-mod reload;
+mod observe;
 mod report;
-mod retry_clock;
-mod starts;
-mod watch;
+mod state;
 mod worker;
 
 pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, Handle};

@@ -26,6 +26,8 @@ pub use letter::{LETTER_HEADER, Letter};
 pub use selector::Whose;
 
 pub(crate) use control::ControlRecord;
+#[cfg(test)]
+pub(crate) use control::Target as CommandTarget;
 pub(crate) use index::{Group, Offer, PartitionIndex, RedriveScan, finished_records};
 pub(crate) use letter::Cause;
 pub(crate) use load::{LoadRequest, LoadedIndex, Loader, resolve};

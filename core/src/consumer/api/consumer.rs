@@ -9,7 +9,7 @@ use std::thread;
 
 use super::handle::Handle;
 use super::stream::Deliveries;
-use crate::consumer::control::Control;
+use crate::consumer::driver::Driver;
 use crate::consumer::engine::{CloseOnDrop, Engine};
 use crate::consumer::report::Summary;
 use crate::consumer::worker::Worker;
@@ -53,10 +53,10 @@ impl Consumer {
         Self { guard: CloseOnDrop(engine), membership, subscription }
     }
 
-    fn into_parts(self) -> (CloseOnDrop, Control) {
+    fn into_parts(self) -> (CloseOnDrop, Driver) {
         let Self { guard, membership, subscription } = self;
-        let control = Control { engine: Arc::clone(&guard.0), membership, subscription };
-        (guard, control)
+        let driver = Driver { engine: Arc::clone(&guard.0), membership, subscription };
+        (guard, driver)
     }
 
     /// Returns a handle to inspect or shut down the consumer from any thread.
@@ -99,21 +99,21 @@ impl Consumer {
         E: Into<BoxError> + Send + 'static,
     {
         let engine = Arc::clone(&self.guard.0);
-        if engine.options.runtime.is_none() {
+        if engine.options().runtime.is_none() {
             return self.run_local(handler).await;
         }
-        let (_guard, control) = self.into_parts();
-        let places = engine.options.concurrency;
-        let workers = engine.options.workers.unwrap_or_else(cores).min(places);
+        let (_guard, driver) = self.into_parts();
+        let concurrency = engine.options().concurrency;
+        let workers = engine.options().workers.unwrap_or_else(cores).min(concurrency);
         engine.set_workers(workers);
         let handler = Arc::new(handler);
         for index in 0..workers {
             let handler = Arc::clone(&handler);
-            let share = places / workers + usize::from(index < places % workers);
+            let share = concurrency / workers + usize::from(index < concurrency % workers);
             let worker = Worker::new(Arc::clone(&engine), index, move |turn| handler(turn), share);
             engine.runtime.spawn(Box::pin(worker));
         }
-        control.run().await
+        driver.run().await
     }
 
     /// Like [`run`](Self::run), but the handler may borrow and need not be `Send`. Everything runs
@@ -145,17 +145,17 @@ impl Consumer {
         F: Future<Output = Result<(), E>>,
         E: Into<BoxError>,
     {
-        let (guard, control) = self.into_parts();
+        let (guard, driver) = self.into_parts();
         let engine = Arc::clone(&guard.0);
-        let places = engine.options.concurrency;
+        let concurrency = engine.options().concurrency;
         engine.set_workers(1);
-        let mut control = Box::pin(control.run());
-        let mut worker = Box::new(Worker::new(engine, 0, handler, places).inline());
+        let mut driver = Box::pin(driver.run());
+        let mut worker = Box::new(Worker::new(engine, 0, handler, concurrency).inline());
         poll_fn(|cx| {
-            if let Poll::Ready(result) = control.as_mut().poll(cx) {
+            if let Poll::Ready(result) = driver.as_mut().poll(cx) {
                 return Poll::Ready(result);
             }
-            // Ready only once the engine is closed, which the control loop reports.
+            // Ready only once the engine is closed, which the driver reports.
             let _ = worker.poll_run(cx);
             Poll::Pending
         })
@@ -187,11 +187,11 @@ impl Consumer {
         H: Fn(Turn) -> Result<(), E> + Send + Sync + 'static,
         E: Into<BoxError> + Send + 'static,
     {
-        let (guard, control) = self.into_parts();
+        let (guard, driver) = self.into_parts();
         let engine = &guard.0;
         if threads == 0 {
-            let hint = "0 threads would run nothing; there must be at least 1";
-            return engine.close(Err(engine.error(ErrorKind::Config).with_hint(hint)));
+            let hint = "cannot run on 0 threads; pass at least 1 to `run_blocking`";
+            return engine.close(Err(engine.config.error(ErrorKind::Config).with_hint(hint)));
         }
         engine.set_workers(threads);
         let handler = Arc::new(handler);
@@ -203,19 +203,20 @@ impl Consumer {
                 .name(format!("procession-turns-{index}"))
                 .spawn(move || block_on(worker));
             if let Err(cause) = spawned {
-                let hint = format!("thread {} of {threads} could not be started", index + 1);
-                let error = engine.error(ErrorKind::Unavailable).with_hint(hint).caused_by(cause);
-                tracing::error!(subscription = &*engine.subscription, "{error:?}");
+                let hint = format!("cannot start thread {} of {threads}", index + 1);
+                let error =
+                    engine.config.error(ErrorKind::Unavailable).with_hint(hint).caused_by(cause);
+                tracing::error!(subscription = &*engine.config.subscription, "{error:?}");
                 return Err(error);
             }
         }
-        control.run().await
+        driver.run().await
     }
 
     /// Returns the turns as a stream, for the caller's own loop. See [`Deliveries`].
     pub fn stream(self) -> Deliveries {
-        let (guard, control) = self.into_parts();
-        Deliveries::new(guard, control)
+        let (guard, driver) = self.into_parts();
+        Deliveries::new(guard, driver)
     }
 }
 

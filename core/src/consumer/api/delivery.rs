@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::Error;
-use crate::consumer::engine::{Ended, Engine};
-use crate::consumer::judge::Running;
+use crate::consumer::attempt::{Ended, Running, with_end};
+use crate::consumer::engine::Engine;
+use crate::consumer::observe::observe;
 use crate::executor::Turn;
 use crate::failure::{BoxError, Class, Failure};
 
@@ -44,8 +45,8 @@ impl Delivery {
     /// The engine counts it already.
     pub(crate) fn new(turn: Turn, engine: Arc<Engine>) -> Self {
         let running = Running::of(&turn);
-        engine.tell_began(&running);
-        let since = engine.given_out(&running);
+        observe(&engine.config, running.claim, |events| events.began(&running));
+        let since = engine.watch(None, &running);
         Self { running, turn, engine, judged: false, since }
     }
 
@@ -98,21 +99,20 @@ impl Delivery {
     /// # Errors
     /// If the [partition was lost or the stream dropped](Self#errors).
     pub fn finish<E: Into<BoxError>>(self, result: Result<(), E>) -> Result<(), Error> {
-        let ended = self.running.judge(&self.engine, Ok(result), &mut fastrand::Rng::new());
+        let ended = self.engine.judge(&self.running, Ok(result), &mut fastrand::Rng::new());
         self.end(ended)
     }
 
     fn fail(self, why: Failure) -> Result<(), Error> {
-        let mut random = fastrand::Rng::new();
-        let ended = self.running.failed(&self.engine, why, false, &mut random);
+        let ended =
+            self.engine.judge_failure(&self.running, with_end(why), &mut fastrand::Rng::new());
         self.end(ended)
     }
 
     fn end(mut self, ended: Ended) -> Result<(), Error> {
         self.judged = true;
-        let claim = self.running.claim;
-        self.engine.not_abandoned(claim.partition, self.running.offset);
-        self.engine.complete(&self.running, ended)
+        let now = self.engine.runtime.now();
+        self.engine.update(|state, effects| state.end_delivery(&self.running, ended, now, effects))
     }
 }
 
@@ -127,12 +127,13 @@ impl Deref for Delivery {
 impl Drop for Delivery {
     fn drop(&mut self) {
         if let Some(since) = self.since {
-            self.engine.given_back(since, self.running.id);
+            self.engine.unwatch_delivery(&self.running, since);
         }
         if !self.judged {
-            self.engine.abandon(&self.running);
+            let now = self.engine.runtime.now();
+            self.engine.update(|state, effects| state.abandon(&self.running, now, effects));
         }
-        self.engine.holder_ends();
+        self.engine.remove_holder();
     }
 }
 

@@ -5,8 +5,9 @@ use std::future::Future;
 use std::sync::{Arc, Weak};
 
 use crate::consumer::config::with_overhead;
-use crate::consumer::engine::{Ending, Engine, Stop};
+use crate::consumer::engine::{Completion, Engine};
 use crate::consumer::report::Summary;
+use crate::consumer::state::StopReason;
 use crate::executor::{Explain, Load};
 use crate::types::{GroupKey, LogId, Partition, PartitionId};
 
@@ -28,7 +29,7 @@ use crate::types::{GroupKey, LogId, Partition, PartitionId};
 #[derive(Clone)]
 pub struct Handle {
     engine: Weak<Engine>,
-    ending: Arc<Ending>,
+    completion: Arc<Completion>,
     subscription: Arc<str>,
 }
 
@@ -36,8 +37,8 @@ impl Handle {
     pub(crate) fn new(engine: &Arc<Engine>) -> Self {
         Self {
             engine: Arc::downgrade(engine),
-            ending: Arc::clone(&engine.ending),
-            subscription: Arc::clone(&engine.subscription),
+            completion: Arc::clone(&engine.completion),
+            subscription: Arc::clone(&engine.config.subscription),
         }
     }
 
@@ -49,7 +50,7 @@ impl Handle {
     /// keep polling that future.
     pub fn request_shutdown(&self) {
         if let Some(engine) = self.engine.upgrade() {
-            engine.stop(Stop::Shutdown);
+            engine.update(|state, effects| state.stop(StopReason::Shutdown, effects));
         }
     }
 
@@ -65,8 +66,8 @@ impl Handle {
     /// Cancel safe: the shutdown continues if the future is dropped.
     pub fn shutdown(&self) -> impl Future<Output = usize> + Send + use<> {
         self.request_shutdown();
-        let ending = Arc::clone(&self.ending);
-        async move { ending.wait().await.turns_open }
+        let completion = Arc::clone(&self.completion);
+        async move { completion.wait().await.turns_open }
     }
 
     /// Describes a group: its first unfinished record, that record's state, the time in that state
@@ -94,15 +95,16 @@ impl Handle {
             let partition = Partition::new(info.router.route(group.as_ref(), info.partitions));
             PartitionId::new(LogId::new(log as u32), partition)
         });
-        let routed = routed.collect();
-        engine.explain(group, routed)
+        let routed: Vec<_> = routed.collect();
+        engine.locked(|state| state.explain(&group, &routed))
     }
 
     /// Retries a group that is [blocked](crate::Policy::Block) by a failed record, or by a record
     /// that is too large for its dead-letter log. If the record fails again, the group is blocked
     /// again. Returns whether the group was blocked.
     pub fn release(&self, group: impl Into<GroupKey>) -> bool {
-        self.engine.upgrade().is_some_and(|engine| engine.release(&group.into()))
+        let (group, Some(engine)) = (group.into(), self.engine.upgrade()) else { return false };
+        engine.update(|state, effects| state.unblock(&group, effects))
     }
 
     /// The current counters. [`turns_open`](Summary::turns_open) is the number of turns running
@@ -110,8 +112,8 @@ impl Handle {
     #[must_use]
     pub fn counts(&self) -> Summary {
         match self.engine.upgrade() {
-            Some(engine) => engine.counts(),
-            None => Summary { turns_open: 0, ..self.ending.summary().unwrap_or_default() },
+            Some(engine) => engine.locked(|state| state.summary()),
+            None => Summary { turns_open: 0, ..self.completion.summary().unwrap_or_default() },
         }
     }
 
@@ -129,7 +131,7 @@ impl Handle {
     /// The partitions that this member owns now, ascending.
     #[must_use]
     pub fn partitions(&self) -> Vec<PartitionId> {
-        self.engine.upgrade().map(|engine| engine.owned()).unwrap_or_default()
+        self.engine.upgrade().map(|engine| engine.partitions()).unwrap_or_default()
     }
 }
 

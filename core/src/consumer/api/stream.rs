@@ -6,16 +6,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::future::{Either, select};
+use futures::future::select;
 use futures::stream::{FusedStream, Stream};
 
 use super::delivery::Delivery;
 use super::handle::Handle;
-use crate::consumer::control::Control;
-use crate::consumer::engine::CloseOnDrop;
-use crate::consumer::engine::Engine;
-use crate::consumer::places::{Panic, Places};
+use crate::consumer::attempt::Panic;
+use crate::consumer::driver::Driver;
+use crate::consumer::engine::{CloseOnDrop, Engine};
 use crate::consumer::report::Summary;
+use crate::consumer::worker::FutureSlab;
 use crate::executor::Turn;
 use crate::failure::panic_message;
 use crate::runtime::BoxFuture;
@@ -88,7 +88,7 @@ use crate::{Error, ErrorKind};
 #[must_use = "streams do nothing unless polled"]
 pub struct Deliveries {
     guard: CloseOnDrop,
-    work: Work,
+    work: DriverTask,
     /// Empty but for a moment: kept for its allocation.
     next: Vec<Turn>,
     over: bool,
@@ -98,19 +98,19 @@ pub struct Deliveries {
 const POLLS_MAX: usize = 16;
 
 /// Who polls the control loop.
-enum Work {
+enum DriverTask {
     /// Nobody yet.
-    Idle(Option<Control>),
+    Idle(Option<Driver>),
     /// This stream, whenever the loop was woken and not at every poll.
-    Here(Places<BoxFuture<'static, Result<Summary, Error>>, ()>),
+    Inline(FutureSlab<BoxFuture<'static, Result<Summary, Error>>, ()>),
     /// A task of the runtime.
     Task,
 }
 
 impl Deliveries {
-    pub(crate) fn new(guard: CloseOnDrop, control: Control) -> Self {
+    pub(crate) fn new(guard: CloseOnDrop, driver: Driver) -> Self {
         guard.0.set_workers(1);
-        Self { guard, work: Work::Idle(Some(control)), next: Vec::new(), over: false }
+        Self { guard, work: DriverTask::Idle(Some(driver)), next: Vec::new(), over: false }
     }
 
     /// Returns a handle to inspect or shut down the consumer from any thread.
@@ -120,62 +120,63 @@ impl Deliveries {
     }
 
     fn begin(&mut self) {
-        let Work::Idle(control) = &mut self.work else { return };
-        let Some(control) = control.take() else { return };
+        let DriverTask::Idle(driver) = &mut self.work else { return };
+        let Some(driver) = driver.take() else { return };
         let engine = Arc::clone(&self.guard.0);
-        let task: BoxFuture<'static, Result<Summary, Error>> = Box::pin(control.run());
-        if engine.options.runtime.is_none() {
-            let mut places = Places::new(1);
-            let ended = places.start(task, ());
-            self.work = Work::Here(places);
+        let task: BoxFuture<'static, Result<Summary, Error>> = Box::pin(driver.run());
+        if engine.options().runtime.is_none() {
+            let mut slab = FutureSlab::new(1);
+            let ended = slab.start(task, ());
+            self.work = DriverTask::Inline(slab);
             if let Some(((), Err(panic))) = ended {
-                self.come_out(panic);
+                self.propagate(panic);
             }
             return;
         }
-        self.work = Work::Task;
+        self.work = DriverTask::Task;
         let runtime = Arc::clone(&engine.runtime);
-        // Made here: a runtime that is gone drops the task without a single poll.
-        let ends = EndsWithTask(engine);
+        // Created outside the task, because a runtime that has shut down drops it without a poll.
+        let ends = CloseWithTask(engine);
         runtime.spawn(Box::pin(async move {
-            let closed = Box::pin(ends.0.until_closed());
-            // A stream that was dropped has closed the engine: the loop has nothing more to do.
-            if let Either::Right((_, loop_)) = select(task, closed).await {
-                drop(loop_);
-            }
+            let closed = Box::pin(ends.0.completion.wait());
+            // Dropping the stream closes the engine, which ends the driver.
+            select(task, closed).await;
         }));
     }
 
     /// Drives the control loop; ready when the run is over.
-    fn poll_work(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
+    fn poll_driver(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
         self.begin();
         match &mut self.work {
-            Work::Idle(_) => {}
-            Work::Here(places) => {
-                places.register(cx.waker());
-                // What it wakes itself for in between waits for the next poll.
+            DriverTask::Idle(_) => {}
+            DriverTask::Inline(slab) => {
+                slab.register(cx.waker());
+                // Further self-wakes wait for the next poll.
                 for _ in 0..POLLS_MAX {
-                    match places.poll_woken() {
+                    match slab.poll_woken() {
                         None => break,
-                        Some(Some(((), Err(panic)))) => self.come_out(panic),
+                        Some(Some(((), Err(panic)))) => self.propagate(panic),
                         Some(_) => {}
                     }
                 }
             }
-            // Its end rings the bell of this stream, which keeps one waker.
-            Work::Task => {}
+            // Closing the engine wakes this stream.
+            DriverTask::Task => {}
         }
-        self.guard.0.outcome().map_or(Poll::Pending, Poll::Ready)
+        self.guard
+            .0
+            .locked(|state| state.lifecycle().outcome().cloned())
+            .map_or(Poll::Pending, Poll::Ready)
     }
 
     /// The control loop has panicked: the stream is over, and the panic comes out of its poll as it
     /// would out of a run.
-    fn come_out(&mut self, panic: Panic) -> ! {
+    fn propagate(&mut self, panic: Panic) -> ! {
         self.over = true;
         let engine = &self.guard.0;
         let hint = format!("the consumer panicked: {}", panic_message(&*panic));
         // The error is logged; the caller gets the panic.
-        let _ = engine.close(Err(engine.error(ErrorKind::Unknown).with_hint(hint)));
+        let _ = engine.close(Err(engine.config.error(ErrorKind::Unknown).with_hint(hint)));
         resume_unwind(panic)
     }
 }
@@ -189,7 +190,7 @@ impl Stream for Deliveries {
             return Poll::Ready(None);
         }
         this.guard.0.set_waker(0, cx.waker());
-        if let Poll::Ready(outcome) = this.poll_work(cx) {
+        if let Poll::Ready(outcome) = this.poll_driver(cx) {
             this.over = true;
             return Poll::Ready(outcome.err().map(Err));
         }
@@ -209,20 +210,20 @@ impl FusedStream for Deliveries {
 
 impl fmt::Debug for Deliveries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let subscription = &self.guard.0.subscription;
+        let subscription = &self.guard.0.config.subscription;
         f.debug_struct("Deliveries").field("subscription", subscription).finish_non_exhaustive()
     }
 }
 
 /// Closes the engine when the task of the control loop is gone, ended or not.
-struct EndsWithTask(Arc<Engine>);
+struct CloseWithTask(Arc<Engine>);
 
-impl Drop for EndsWithTask {
+impl Drop for CloseWithTask {
     fn drop(&mut self) {
-        let error = self.0.error(ErrorKind::Unavailable).with_hint(
-            "the consumer's task was dropped before the run was over: is its runtime shut down?",
+        let error = self.0.config.error(ErrorKind::Unavailable).with_hint(
+            "the consumer's task was dropped; shut down the consumer before its runtime",
         );
-        // Of no effect when the run has come to its end.
+        // No effect if the consumer has already ended.
         let _ = self.0.close(Err(error));
     }
 }

@@ -4,6 +4,7 @@ mod hooks;
 mod memory;
 mod options;
 mod policy;
+mod resolved;
 mod retry;
 
 pub(super) use memory::{limit_records, with_overhead};
@@ -11,4 +12,5 @@ pub(super) use options::Options;
 pub use options::Start;
 pub(super) use policy::Action;
 pub use policy::Policy;
+pub(super) use resolved::Config;
 pub use retry::Retry;

@@ -1,90 +1,70 @@
-//! The user's hooks: told of what came and went, one after another, in the order it happened.
+//! Logs assignments and warnings, and calls the user's hooks for them.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::Engine;
 use crate::ErrorKind;
-use crate::consumer::Warning;
+use crate::consumer::report::Warning;
+use crate::consumer::state::HookCall;
 use crate::failure::panic_message;
-use crate::sync::{Mutex, MutexGuard, PoisonError};
-use crate::types::{Claim, PartitionId};
+use crate::sync::{Mutex, lock};
 
-/// What a hook is to be told.
-#[derive(Debug)]
-pub(super) enum Call {
-    Assigned(Vec<Claim>),
-    Revoked(Vec<Claim>),
-}
-
-/// Calls that were not made yet. Filled under the state lock, so their order is the true one;
-/// bounded by the changes that one lock makes, since whoever fills it empties it.
+/// Hook calls that are not made yet. Each thread that adds one then empties the queue, which bounds it.
 #[derive(Default)]
 pub(super) struct HookQueue {
-    calls: Mutex<VecDeque<Call>>,
-    /// Held while hooks run: two threads must not tell the second thing first, and whoever comes
-    /// second must not go on before the first has told everything.
-    turn: Mutex<()>,
+    calls: Mutex<VecDeque<HookCall>>,
+    /// Held while hooks run. It keeps their order, and makes a second thread wait until its call was made.
+    running: Mutex<()>,
 }
 
 impl HookQueue {
-    pub(super) fn push(&self, call: Call) {
-        self.lock().push_back(call);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Call>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn push(&self, call: HookCall) {
+        lock(&self.calls).push_back(call);
     }
 }
 
 impl Engine {
-    /// Tells the hooks what there is to tell.
-    pub(super) fn call_hooks(&self) {
-        let _turn = self.hooks.turn.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Logs a warning and passes it to `on_warning`.
+    pub(crate) fn warn(&self, warning: &Warning) {
+        let log = warning.partition().and_then(|partition| self.config.log_name(partition));
+        tracing::warn!(subscription = &*self.config.subscription, log, "{warning}");
+        if let Some(hook) = &self.options().hooks.warning {
+            self.call_hook("warning", || hook(warning));
+        }
+    }
+
+    pub(super) fn run_hooks(&self) {
+        let _running = lock(&self.hooks.running);
         loop {
-            let Some(call) = self.hooks.lock().pop_front() else { return };
-            let hooks = &self.options.hooks;
-            let (hook, claims, what) = match &call {
-                Call::Assigned(claims) => (&hooks.assigned, claims, "assigned"),
-                Call::Revoked(claims) => (&hooks.revoked, claims, "revoked"),
+            let Some(call) = lock(&self.hooks.calls).pop_front() else { return };
+            let hooks = &self.options().hooks;
+            let (hook, claims, event) = match &call {
+                HookCall::Assigned(claims) => (&hooks.assigned, claims, "assigned"),
+                HookCall::Revoked(claims) => (&hooks.revoked, claims, "revoked"),
             };
             for claim in claims {
                 tracing::info!(
-                    subscription = &*self.subscription,
-                    log = self.log_name(claim.partition),
+                    subscription = &*self.config.subscription,
+                    log = self.config.log_name(claim.partition),
                     partition = %claim.partition,
                     epoch = %claim.epoch,
-                    "partition {what}"
+                    "partition {event}"
                 );
             }
             if let Some(hook) = hook {
-                self.guarded(&format!("on_{what}"), || hook(claims));
+                self.call_hook(event, || hook(claims));
             }
         }
     }
 
-    /// Runs a hook. Whoever brought the news, perhaps another member, goes on; a panic ends the run
-    /// whose hook it is.
-    fn guarded(&self, name: &str, hook: impl FnOnce()) {
+    /// A panic stops the consumer that owns the hook, not the caller, which may be another member.
+    fn call_hook(&self, event: &str, hook: impl FnOnce()) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(hook)) {
-            let hint = format!("the hook `{name}` panicked; what it did may be half done");
             let cause = panic_message(&*panic);
-            self.fail(self.error(ErrorKind::Unknown).with_hint(format!("{hint}: {cause}")));
-        }
-    }
-
-    /// What the log of a partition is called, where there are several.
-    pub(super) fn log_name(&self, partition: PartitionId) -> Option<&str> {
-        let names = (self.log_names.len() > 1).then_some(&self.log_names)?;
-        names.get(partition.log.get() as usize).map(String::as_str)
-    }
-
-    /// Tells of something that a person should look at, and that stops nothing.
-    pub(crate) fn warn(&self, warning: &Warning) {
-        let log = warning.partition().and_then(|partition| self.log_name(partition));
-        tracing::warn!(subscription = &*self.subscription, log, "{warning}");
-        if let Some(hook) = &self.options.hooks.warning {
-            self.guarded("on_warning", || hook(warning));
+            let hint =
+                format!("the hook `on_{event}` panicked and may not have completed: {cause}");
+            self.fail(self.config.error(ErrorKind::Unknown).with_hint(hint));
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Turns that run for too long are dropped at their await point.
+//! Drops turns at their await point when they exceed the turn timeout.
 //!
-//! All have the same time, so the next to be dropped is the one that began first: a queue. The worker
-//! looks at it between two polls, and asleep it waits for its one timer.
+//! All turns have the same timeout, so they expire in the order in which they began. The worker checks the
+//! oldest between polls, and sets one timer for it while idle.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -9,19 +9,19 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::Worker;
-use crate::consumer::engine::{Ended, Engine};
-use crate::consumer::judge::Running;
-use crate::consumer::places::Places;
+use super::slab::FutureSlab;
+use crate::consumer::attempt::Running;
+use crate::consumer::engine::Engine;
 use crate::executor::{Turn, TurnId};
 use crate::failure::{BoxError, Failure};
 use crate::observe::TurnEnd;
 use crate::runtime::{Timer, later};
 
-/// The turns of one worker, by age. There are none of these unless a timeout is set.
+/// The running turns of one worker. Exists only if a timeout is set.
 pub(super) struct Timeouts {
     limit: Duration,
     timer: Box<dyn Timer>,
-    /// The oldest first. A turn that has ended stays until it is first, or until there are too many.
+    /// Oldest first. An ended turn stays until it reaches the front, or until there are too many.
     begun: VecDeque<Begun>,
 }
 
@@ -29,32 +29,32 @@ pub(super) struct Timeouts {
 #[derive(Clone, Copy)]
 pub(super) struct Begun {
     at: Instant,
-    place: u32,
+    slot: u32,
     id: TurnId,
 }
 
-/// Ended turns that may stay in the queue, beside as many as there are running ones.
+/// How many ended turns may stay in the queue, in addition to one per running turn.
 const ENDED_MAX: usize = 64;
 
 impl Timeouts {
     pub(super) fn new(engine: &Engine) -> Option<Self> {
-        let limit = engine.options.turn_timeout?;
+        let limit = engine.options().turn_timeout?;
         Some(Self { limit, timer: engine.runtime.timer(), begun: VecDeque::new() })
     }
 
-    fn push<F>(&mut self, begun: Begun, places: &Places<F, Running>) {
-        // Half of them at least have ended by then, so each is looked at about once.
-        if self.begun.len() >= 2 * places.taken() + ENDED_MAX {
-            self.begun.retain(|begun| begun.runs(places));
+    fn push<F>(&mut self, begun: Begun, slab: &FutureSlab<F, Running>) {
+        // At least half have ended by now, so the cost is constant per turn.
+        if self.begun.len() >= 2 * slab.taken() + ENDED_MAX {
+            self.begun.retain(|begun| begun.runs(slab));
         }
         self.begun.push_back(begun);
     }
 
-    /// When the time of the oldest turn is over, and where it runs.
-    fn first<F>(&mut self, places: &Places<F, Running>) -> Option<(Instant, u32)> {
+    /// The deadline and slot of the oldest running turn.
+    fn first<F>(&mut self, slab: &FutureSlab<F, Running>) -> Option<(Instant, u32)> {
         while let Some(begun) = self.begun.front() {
-            if begun.runs(places) {
-                return Some((later(begun.at, self.limit), begun.place));
+            if begun.runs(slab) {
+                return Some((later(begun.at, self.limit), begun.slot));
             }
             self.begun.pop_front();
         }
@@ -63,8 +63,8 @@ impl Timeouts {
 }
 
 impl Begun {
-    fn runs<F>(&self, places: &Places<F, Running>) -> bool {
-        places.label(self.place).is_some_and(|running| running.id == self.id)
+    fn runs<F>(&self, slab: &FutureSlab<F, Running>) -> bool {
+        slab.label(self.slot).is_some_and(|running| running.id == self.id)
     }
 }
 
@@ -74,57 +74,54 @@ where
     F: Future<Output = Result<(), E>>,
     E: Into<BoxError>,
 {
-    /// The handler is about to be called, and what it makes to be polled in the next free place.
-    pub(super) fn time_begins(&self, running: &Running) -> Option<Begun> {
+    /// Call this before the handler, whose future takes the next free slot.
+    pub(super) fn before_first_poll(&self, running: &Running) -> Option<Begun> {
         self.timeouts.as_ref()?;
-        self.engine.poll_begins(self.index, running);
-        let (at, place) = (self.engine.runtime.now(), self.places.next_place());
-        Some(Begun { at, place, id: running.id })
+        let at = self.engine.watch(Some(self.index), running)?;
+        Some(Begun { at, slot: self.slab.next_slot(), id: running.id })
     }
 
-    /// That was done; `pending`: the turn goes on.
-    pub(super) fn time_runs(&mut self, begun: Option<Begun>, pending: bool) {
+    /// Call this after the first poll. `pending`: the turn is still running.
+    pub(super) fn after_first_poll(&mut self, begun: Option<Begun>, pending: bool) {
         let Some((timeouts, begun)) = self.timeouts.as_mut().zip(begun) else { return };
-        self.engine.poll_ends(self.index);
+        self.engine.unwatch_poll(self.index);
         if pending {
-            timeouts.push(begun, &self.places);
+            timeouts.push(begun, &self.slab);
         }
     }
 
-    /// Polls what runs in a place.
-    pub(super) fn poll_place(&mut self, place: u32) {
+    /// Polls the turn in a slot.
+    pub(super) fn poll_slot(&mut self, slot: u32) {
         let watched = self.timeouts.is_some();
-        if watched && let Some(running) = self.places.label(place) {
-            self.engine.poll_begins(self.index, running);
+        if watched && let Some(running) = self.slab.label(slot) {
+            self.engine.watch(Some(self.index), running);
         }
-        let polled = self.places.poll_place(place);
+        let polled = self.slab.poll_slot(slot);
         if watched {
-            self.engine.poll_ends(self.index);
+            self.engine.unwatch_poll(self.index);
         }
         if let Some((running, output)) = polled {
             self.judge(&running, output);
         }
     }
 
-    /// Drops the turns whose time is over. Each is polled once more before: what it waited for may
-    /// have come while another turn kept the thread.
-    pub(super) fn time_out(&mut self) {
+    /// Drops the expired turns. Each is polled once more, because it may have become ready while another
+    /// turn blocked the thread.
+    pub(super) fn drop_expired(&mut self) {
         let Some(Timeouts { limit, .. }) = self.timeouts else { return };
-        while let Some((at, place)) = self.first_timeout()
+        while let Some((at, slot)) = self.first_timeout()
             && at <= self.engine.runtime.now()
         {
-            self.poll_place(place);
-            let Some(running) = self.places.empty(place) else { continue };
+            self.poll_slot(slot);
+            let Some(running) = self.slab.remove(slot) else { continue };
             let why = format!("the turn ran for longer than {limit:?} and was dropped");
-            let failure = Failure::transient(why);
-            let ended = running.failed(&self.engine, failure, false, &mut self.random);
-            let ended = Ended { end: TurnEnd::TimedOut, ..ended };
-            self.engine.tell_ended(&running, &ended);
-            self.ended.push(ended);
+            let failure = (Failure::transient(why), TurnEnd::TimedOut);
+            let ended = self.engine.judge_failure(&running, failure, &mut self.random);
+            self.end(&running, ended);
         }
     }
 
-    /// Ready when the time of a turn is over; pending for ever if none runs.
+    /// Ready when a turn has expired; pending if none is running.
     pub(super) fn poll_timeout(&mut self, cx: &Context<'_>) -> Poll<()> {
         let Some((at, _)) = self.first_timeout() else { return Poll::Pending };
         let Some(timeouts) = &mut self.timeouts else { return Poll::Pending };
@@ -132,6 +129,6 @@ where
     }
 
     fn first_timeout(&mut self) -> Option<(Instant, u32)> {
-        self.timeouts.as_mut()?.first(&self.places)
+        self.timeouts.as_mut()?.first(&self.slab)
     }
 }

@@ -1,0 +1,231 @@
+//! Turns the result of a handler into a verdict: done, retry, or apply the failure policy.
+//!
+//! This calls user code (error conversion, `classify` and `Display`), so it runs outside the engine lock.
+
+use std::any::Any;
+use std::error::Error as StdError;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+use super::config::{Action, Config};
+use super::report::Warning;
+use crate::dead_letter::Cause;
+use crate::executor::{Rest, Turn, TurnId, Verdict};
+use crate::failure::{BoxError, Class, Failure};
+use crate::observe::TurnEnd;
+use crate::runtime::later;
+use crate::types::{Claim, GroupKey, Offset};
+use crate::{Error, ErrorKind};
+
+/// A record that fails for this long is reported, however many attempts it has left.
+pub(crate) const WARN_AFTER: Duration = Duration::from_secs(60);
+
+/// The payload of a caught panic.
+pub(crate) type Panic = Box<dyn Any + Send>;
+
+/// What the consumer keeps of a turn while the handler owns it.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) id: TurnId,
+    pub(crate) claim: Claim,
+    pub(crate) offset: Offset,
+    pub(crate) attempt: u32,
+    pub(crate) group: Option<GroupKey>,
+    /// The offsets after the first. Kept apart so that a turn of one record allocates nothing.
+    pub(crate) rest: Vec<Offset>,
+}
+
+/// The outcome of a turn.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) id: TurnId,
+    pub(crate) verdict: Verdict,
+    pub(crate) end: TurnEnd,
+    /// The first record that is not terminal, if it will not be retried.
+    pub(crate) exhausted: Option<Box<Exhausted>>,
+}
+
+/// A record that failed permanently or used up its retries.
+#[derive(Debug)]
+pub(crate) struct Exhausted {
+    pub(crate) claim: Claim,
+    pub(crate) offset: Offset,
+    pub(crate) group: Option<GroupKey>,
+    pub(crate) action: Action,
+    pub(crate) cause: Cause,
+    /// The consumer's error under [`Action::Stop`].
+    pub(crate) error: Error,
+}
+
+/// An attempt that ended with a transient failure.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt {
+    pub(crate) record: (Claim, Offset),
+    /// From 1.
+    pub(crate) number: u32,
+    pub(crate) back_off: Duration,
+    /// The handler's `retry_after`, which replaces the backoff and is never shortened.
+    pub(crate) requested: Option<Duration>,
+}
+
+pub(crate) struct NextRetry {
+    pub(crate) delay: Duration,
+    /// Whether the wait has become long enough to report.
+    pub(crate) warn: bool,
+}
+
+impl Running {
+    pub(crate) fn of(turn: &Turn) -> Self {
+        Self {
+            id: turn.id(),
+            claim: turn.claim(),
+            offset: turn.offset(),
+            attempt: turn.attempt(),
+            group: turn.group().cloned(),
+            rest: turn.records().iter().skip(1).map(|stored| stored.offset).collect(),
+        }
+    }
+
+    /// Every record succeeded.
+    pub(crate) const fn done(&self) -> Ended {
+        let verdict = Verdict::done(self.rest.len() as u32 + 1);
+        Ended { id: self.id, verdict, end: TurnEnd::Done, exhausted: None }
+    }
+
+    /// The first record that `failure` does not report as done has failed. `timed_retry` schedules its
+    /// retry if the retry policy has a time limit.
+    pub(crate) fn failed(
+        &self,
+        config: &Config,
+        (failure, end): (Failure, TurnEnd),
+        now: Instant,
+        random: &mut fastrand::Rng,
+        timed_retry: impl FnOnce(Attempt, Duration) -> Option<NextRetry>,
+    ) -> (Ended, Option<Warning>) {
+        let retry = &config.options.retry;
+        // The record that failed is never terminal, whatever count the handler gave.
+        let terminal = failure.records_done().min(self.rest.len() as u32);
+        // Only the first record of a turn can have had earlier attempts.
+        let number = if terminal == 0 { self.attempt } else { 1 };
+        let (partition, offset) = (self.claim.partition, self.offset_of(terminal));
+        let is_transient = failure.class() == Class::Transient;
+        let back_off = is_transient.then(|| retry.delay(number, random)).flatten();
+        let next = back_off.and_then(|back_off| {
+            let (record, requested) = ((self.claim, offset), failure.delay());
+            if let Some(limit) = retry.time_limit() {
+                return timed_retry(Attempt { record, number, back_off, requested }, limit);
+            }
+            let warn = retry.waited(number) >= WARN_AFTER && retry.waited(number - 1) < WARN_AFTER;
+            Some(NextRetry { delay: requested.unwrap_or(back_off), warn })
+        });
+        let Some(NextRetry { delay, warn }) = next else {
+            // The state applies the policy, because only it knows whether the claim is still owned.
+            let verdict = Verdict { terminal, rest: Rest::Hold };
+            let exhausted = Some(Box::new(self.exhausted(config, offset, number, failure)));
+            return (Ended { id: self.id, verdict, end, exhausted }, None);
+        };
+        tracing::debug!(
+            subscription = &*config.subscription,
+            %partition,
+            %offset,
+            attempt = number,
+            error = error_chain(&failure),
+            "turn failed and will be retried"
+        );
+        let warning = (warn || number == retry.alarm_at()).then(|| Warning::KeepsFailing {
+            partition,
+            offset,
+            group: self.group.clone(),
+            attempts: number,
+            attempts_max: retry.attempts_max(),
+            error: error_chain(&failure),
+        });
+        let rest = Rest::Again { at: later(now, delay), counted: true };
+        (Ended { id: self.id, verdict: Verdict { terminal, rest }, end, exhausted: None }, warning)
+    }
+
+    /// The offset of the record at this index in the turn.
+    pub(crate) fn offset_of(&self, index: u32) -> Offset {
+        let later = (index as usize).checked_sub(1).and_then(|index| self.rest.get(index));
+        later.copied().unwrap_or(self.offset)
+    }
+
+    fn exhausted(
+        &self,
+        config: &Config,
+        offset: Offset,
+        attempts: u32,
+        failure: Failure,
+    ) -> Exhausted {
+        let times = if attempts == 1 { "attempt" } else { "attempts" };
+        let class = failure.class();
+        let cause = Cause { class, attempts, error: error_chain(&failure) };
+        let mut error = config
+            .error(ErrorKind::Exhausted)
+            .in_partition(self.claim.partition)
+            .at_offset(offset)
+            // The failure comes last, because its source follows when the chain is printed.
+            .with_hint(format!(
+                "nothing was skipped, and the next run retries this record; {failure} after {attempts} {times}"
+            ))
+            .caused_by(failure.into_inner());
+        if let Some(group) = &self.group {
+            error = error.in_group(group.clone());
+        }
+        let (claim, group, action) = (self.claim, self.group.clone(), config.action(class));
+        Exhausted { claim, offset, group, action, cause, error }
+    }
+}
+
+impl Ended {
+    /// A turn that ended without a result. It runs again at `at`, and does not count as an attempt.
+    pub(crate) const fn cancelled(id: TurnId, at: Instant) -> Self {
+        Self { id, verdict: Verdict::again(at, false), end: TurnEnd::Cancelled, exhausted: None }
+    }
+}
+
+/// The failure in a handler's output, if any.
+#[inline]
+pub(crate) fn failure_of<E: Into<BoxError>>(
+    config: &Config,
+    output: Result<Result<(), E>, Panic>,
+) -> Option<(Failure, TurnEnd)> {
+    let classified = match output {
+        Ok(Ok(())) => return None,
+        Ok(Err(error)) => catch_unwind(AssertUnwindSafe(|| {
+            Failure::of(error.into(), config.options.classify.as_deref())
+        })),
+        Err(panic) => Err(panic),
+    };
+    Some(classified.map_or_else(|panic| (Failure::panic(&*panic), TurnEnd::Panicked), with_end))
+}
+
+/// Pairs a failure that the handler returned with the way its turn ended.
+pub(crate) const fn with_end(failure: Failure) -> (Failure, TurnEnd) {
+    let end = match failure.class() {
+        Class::Transient => TurnEnd::Transient,
+        Class::Permanent | Class::Corrupt => TurnEnd::Permanent,
+    };
+    (failure, end)
+}
+
+/// Whether this turn redrives a dead letter.
+pub(crate) const fn is_redrive(id: TurnId) -> bool {
+    id.index & Turn::REDRIVEN != 0
+}
+
+/// Formats an error with its sources.
+pub(crate) fn error_chain(error: &dyn StdError) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        let message = error.to_string();
+        // A `Failure` found behind a transparent wrapper would state its class twice.
+        if message != text {
+            text.push_str(": ");
+            text.push_str(&message);
+        }
+        cause = error.source();
+    }
+    text
+}

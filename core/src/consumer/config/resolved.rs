@@ -1,0 +1,72 @@
+//! The immutable facts that all parts of a running consumer share.
+
+use std::sync::Arc;
+
+use super::options::Options;
+use super::policy::Action;
+use crate::failure::Class;
+use crate::log::Log;
+use crate::types::{LogUuid, PartitionId};
+use crate::{Error, ErrorKind};
+
+/// The options of a consumer, with the identities of its logs.
+pub(crate) struct Config {
+    pub(crate) subscription: Arc<str>,
+    pub(crate) options: Options,
+    /// The logs of all policies. [`Action::Divert`] holds an index into this list.
+    pub(crate) dead_letter_logs: Vec<Arc<dyn Log>>,
+    log_names: Arc<[String]>,
+    log_uuids: Vec<LogUuid>,
+}
+
+impl Config {
+    /// `logs` has the name and identity of each source log, in the order of their ids.
+    pub(crate) fn new(
+        subscription: Arc<str>,
+        logs: impl IntoIterator<Item = (String, LogUuid)>,
+        options: Options,
+    ) -> Self {
+        let (names, log_uuids): (Vec<_>, _) = logs.into_iter().unzip();
+        let dead_letter_logs = options.policies.logs();
+        Self { subscription, options, dead_letter_logs, log_names: names.into(), log_uuids }
+    }
+
+    /// What happens to a record whose failure of this class is not retried.
+    pub(crate) fn action(&self, class: Class) -> Action {
+        self.options.policies.act(class, &self.dead_letter_logs)
+    }
+
+    /// The dead-letter log of `park_when_full`.
+    pub(crate) fn overflow_log(&self) -> Option<usize> {
+        match self.options.policies.full(&self.dead_letter_logs)? {
+            Action::Divert(_, log) => Some(log),
+            _ => None,
+        }
+    }
+
+    pub(crate) const fn log_count(&self) -> usize {
+        self.log_uuids.len()
+    }
+
+    pub(crate) fn log_uuid(&self, partition: PartitionId) -> LogUuid {
+        // Partitions of other logs are never claimed.
+        self.log_uuids[partition.log.get() as usize]
+    }
+
+    /// The name of a partition's log, if the subscription has several logs.
+    pub(crate) fn log_name(&self, partition: PartitionId) -> Option<&str> {
+        let names = (self.log_names.len() > 1).then_some(&self.log_names)?;
+        names.get(partition.log.get() as usize).map(String::as_str)
+    }
+
+    /// An error of this subscription.
+    pub(crate) fn error(&self, kind: ErrorKind) -> Error {
+        Error::new(kind, format!("run subscription \"{}\"", self.subscription))
+            .among(&self.log_names)
+    }
+
+    /// Adds the source partition to an error from a store or a log.
+    pub(crate) fn in_partition(&self, error: Error, partition: PartitionId) -> Error {
+        error.in_partition(partition).among(&self.log_names)
+    }
+}

@@ -1,0 +1,130 @@
+//! Claims assigned partitions: raises the epoch in the store, the fences and the dead-letter logs.
+
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::select;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+
+use super::dead_letter::{Indexes, check_held_logs, load_indexes};
+use super::wait::{retry, run_jobs, sleep};
+use crate::consumer::engine::Engine;
+use crate::consumer::observe::{asking, observe};
+use crate::consumer::report::Warning;
+use crate::consumer::state::{Accepted, ClaimFuture};
+use crate::log::Position;
+use crate::store::Key;
+use crate::types::{Claim, Epoch, Marks, Offset, PartitionId};
+use crate::{Error, ErrorKind};
+
+/// Claims that complete within this time of the first start together, and share the budget from the
+/// beginning. A slower claim does not delay the others further.
+const BATCH_WITHIN: Duration = Duration::from_secs(1);
+
+pub(super) async fn claim_loop(engine: &Arc<Engine>) {
+    run_jobs(engine, |jobs, _| {
+        let start = |partition| claim(Arc::clone(engine), partition).boxed().shared();
+        let started = engine.locked(|state| state.assignment().start_claims(start));
+        if !started.is_empty() {
+            jobs.push(finish_in_batches(engine, started));
+        }
+    })
+    .await;
+}
+
+async fn finish_in_batches(engine: &Engine, started: Vec<(PartitionId, ClaimFuture)>) {
+    let (partitions, mut claims): (Vec<_>, FuturesUnordered<_>) = started.into_iter().unzip();
+    while claims.next().await.is_some() {
+        let others = claims.by_ref().for_each(|_| ready(()));
+        select(pin!(others), pin!(sleep(engine, BATCH_WITHIN))).await;
+        engine.finish_claims(&partitions);
+    }
+}
+
+/// Claims a partition with an epoch above every one that the store, a fence or a dead-letter log has seen.
+async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, Error> {
+    let (config, log) = (&engine.config, engine.log(partition));
+    let subscription = Arc::clone(&config.subscription);
+    let key = Arc::new(Key { subscription, log: log.info().uuid, partition: partition.partition });
+    let error = |kind| config.error(kind).in_partition(partition);
+    let waits = |error| Warning::ClaimWaits { partition, error };
+    let wanted = || engine.locked(|state| state.assignment().wants(partition));
+    let offset_at =
+        |position| retry(&engine, wanted, waits, move || log.end(partition.partition, position));
+    let (mut floor, mut earliest, mut start) = (Epoch::FIRST, None, None);
+    loop {
+        if !wanted() {
+            // Raising the epoch now would fence the new owner.
+            return Err(error(ErrorKind::Fenced));
+        }
+        let asked = asking(config);
+        let claimed = retry(&engine, wanted, waits, || engine.store.claim(&key, floor, start));
+        let Some((epoch, mut progress)) = claimed.await? else {
+            if start.is_some() {
+                let hint = "`OffsetStore::claim` returned no progress although it was given a start offset";
+                return Err(error(ErrorKind::Unsupported).with_hint(hint));
+            }
+            earliest = offset_at(Position::Earliest).await?;
+            let chosen = engine.locked(|state| state.assignment().start_of(partition));
+            start = Some(chosen.or(earliest).ok_or_else(|| error(ErrorKind::NotFound))?);
+            continue;
+        };
+        let claim = Claim { partition, epoch };
+        if start.take().is_some() {
+            observe(config, claim, |events| events.moved(progress.next));
+            report_start(&engine, partition, earliest, progress.next);
+        }
+        check_held_logs(config, &progress).map_err(|error| error.in_partition(partition))?;
+        // `until_end` would read nothing here, and so miss that the log is too short. Other members may have
+        // committed beyond the end that this one saw at its start, so the log is asked again.
+        let stops_at = engine.locked(|state| state.assignment().end_of(partition));
+        if stops_at.is_some_and(|end| end < progress.next)
+            && let Some(end) = offset_at(Position::End).await?
+            && end < progress.next
+        {
+            return Err(error(ErrorKind::NotYetWritten).at_offset(progress.next).with_hint(format!(
+                "the log ends at {end}, below the committed offset; if it was recreated, reset the \
+                 subscription with `OffsetStore::forget`"
+            )));
+        }
+        let mut highest = epoch;
+        for fence in &config.options.fences {
+            highest =
+                highest.max(retry(&engine, wanted, waits, || fence.raise(&key, epoch)).await?);
+        }
+        let mut conflict = (highest > epoch).then_some(highest);
+        if conflict.is_none() && !engine.loaders.is_empty() {
+            match load_indexes(&engine, claim, &key, &progress).await? {
+                Indexes::Loaded(indexes) => {
+                    let diverted = indexes.iter().flat_map(|index| &index.uncovered);
+                    progress = progress.and(diverted.map(|letter| letter.stored.offset));
+                    engine.locked(|state| state.dead_letters().set_loaded(claim, indexes));
+                }
+                Indexes::Conflict(epoch) => conflict = Some(epoch),
+            }
+        }
+        let Some(used) = conflict else {
+            let crashed = config.options.guards()
+                && Marks::from_bytes(&progress.marks).is_ok_and(|marks| marks.open);
+            let end = if crashed { offset_at(Position::End).await? } else { None };
+            return Ok(Accepted { claim, key, progress, end, asked });
+        };
+        let hint = "a fence has recorded the highest possible epoch; use a new subscription name";
+        floor = used.next().ok_or_else(|| config.error(ErrorKind::Exhausted).with_hint(hint))?;
+    }
+}
+
+/// A partition without a committed offset starts at `start`.
+fn report_start(engine: &Engine, partition: PartitionId, earliest: Option<Offset>, start: Offset) {
+    match earliest.filter(|earliest| *earliest < start) {
+        Some(from) => engine.warn(&Warning::BacklogSkipped { partition, from, to: start }),
+        None => tracing::info!(
+            subscription = &*engine.config.subscription,
+            log = engine.config.log_name(partition),
+            "partition {partition}: no committed offset; starting at offset {start}, the earliest"
+        ),
+    }
+}

@@ -1,0 +1,153 @@
+//! Stores snapshots of progress: at an interval, on demand, and once more at the end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use super::wait::{changed_before, sleep};
+use crate::consumer::attempt::error_chain;
+use crate::consumer::engine::Engine;
+use crate::consumer::observe::{asking, observe};
+use crate::consumer::report::Warning;
+use crate::consumer::state::{CommitDue, Snapshot};
+use crate::observe::CommitEnd;
+use crate::runtime::later;
+use crate::signal::Seen;
+use crate::store::{Commit, Committed};
+use crate::types::{Claim, Epoch};
+use crate::{Error, ErrorKind};
+
+/// The minimum wait before a failed commit is repeated.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// Commits until the consumer is drained.
+pub(super) async fn commit_loop(engine: &Arc<Engine>) {
+    let (mut seen, mut timer) = (Seen::default(), engine.runtime.timer());
+    let now = engine.runtime.now();
+    let (mut interval_ends, mut back_off_ends) = (now, now);
+    loop {
+        let not_before = match engine.locked(|it| (it.lifecycle().is_drained(), it.commit_due())) {
+            (true, _) => return last_commit(engine).await,
+            (_, CommitDue::No) => {
+                engine.changed.changed(&mut seen).await;
+                continue;
+            }
+            (_, CommitDue::AfterInterval) => interval_ends.max(back_off_ends),
+            (_, CommitDue::Now) => back_off_ends,
+        };
+        let started = engine.runtime.now();
+        if started < not_before {
+            changed_before(engine, &mut seen, &mut *timer, not_before).await;
+            continue;
+        }
+        back_off_ends = match commit(engine).await {
+            Err(error) if error.is_transient() => later(started, RETRY_AFTER),
+            _ => started,
+        };
+        // Measured from the start of the commit, so that a slow store does not lengthen the interval.
+        interval_ends = later(started, engine.options().commit_every);
+    }
+}
+
+/// Retries for up to `drain_within`, so that a short outage of the store repeats no records.
+async fn last_commit(engine: &Arc<Engine>) {
+    let deadline = later(engine.runtime.now(), engine.options().drain_within);
+    while let Err(error) = commit(engine).await {
+        if !error.is_transient() || later(engine.runtime.now(), RETRY_AFTER) > deadline {
+            return engine.fail(error);
+        }
+        sleep(engine, RETRY_AFTER).await;
+    }
+}
+
+/// Commits everything that is finished now, after the commit in flight.
+pub(crate) async fn commit(engine: &Arc<Engine>) -> Result<(), Error> {
+    let start = |snapshots, urgent| run(Arc::clone(engine), snapshots, urgent).boxed().shared();
+    while let Some((commit, is_new)) =
+        engine.update(|state, effects| state.begin_commit(start, effects))
+    {
+        let result = commit.await;
+        if is_new {
+            return result;
+        }
+    }
+    Ok(())
+}
+
+async fn run(engine: Arc<Engine>, snapshots: Vec<Snapshot>, urgent: bool) -> Result<(), Error> {
+    let result = store(&engine, &snapshots).await;
+    // Only the first failure of a series is reported, and the recovery.
+    let report = engine.locked(|state| state.commits().record_result(result.is_err()));
+    match &result {
+        Ok(()) if report => {
+            tracing::info!(subscription = &*engine.config.subscription, "commits succeed again");
+        }
+        Ok(()) => {}
+        Err(error) if error.is_transient() => {
+            if report {
+                engine.warn(&Warning::CommitFailed { error: error_chain(error) });
+            }
+            engine.update(|state, effects| state.retry_commit(urgent, effects));
+        }
+        Err(error) => engine.fail(error.clone()),
+    }
+    result
+}
+
+/// Only the snapshots that the store acknowledges count as committed.
+async fn store(engine: &Engine, snapshots: &[Snapshot]) -> Result<(), Error> {
+    let config = &engine.config;
+    let batch: Vec<_> = snapshots
+        .iter()
+        .map(|Snapshot { claim, key, progress }| Commit { key, epoch: claim.epoch, progress })
+        .collect();
+    let asked = asking(config);
+    let results = engine.store.commit(&batch).await;
+    for (index, snapshot) in snapshots.iter().enumerate() {
+        let end = match results.as_ref().ok().and_then(|results| results.get(index)) {
+            Some(Committed::Done) => CommitEnd::Done,
+            Some(Committed::Fenced(_)) => CommitEnd::Refused,
+            Some(Committed::Unknown(_)) | None => CommitEnd::Unknown,
+        };
+        observe(config, snapshot.claim, |events| events.committed(&snapshot.progress, end, asked));
+    }
+    let results = results?;
+    if results.len() != batch.len() {
+        let hint = format!(
+            "the store returned {} results for {} commits; `OffsetStore::commit` must return one for each",
+            results.len(),
+            batch.len()
+        );
+        return Err(config.error(ErrorKind::Unsupported).with_hint(hint));
+    }
+    let mut failure = None;
+    for (snapshot, result) in snapshots.iter().zip(results) {
+        match result {
+            Committed::Done => {
+                let limit = config.options.progress_bytes_max;
+                let bytes = limit.map_or(0, |_| snapshot.progress.to_bytes().len());
+                engine.update(|state, effects| state.committed(snapshot, bytes, effects));
+            }
+            Committed::Unknown(error) => {
+                failure = Some(config.in_partition(error, snapshot.claim.partition));
+            }
+            Committed::Fenced(epoch) => failure = fenced(engine, snapshot.claim, epoch).or(failure),
+        }
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+/// Releases a claim that the store refused. That is no error if the claim was lost or replaced meanwhile.
+fn fenced(engine: &Engine, claim: Claim, newer: Epoch) -> Option<Error> {
+    if !engine.locked(|state| state.assignment().owns(claim)) {
+        return None;
+    }
+    engine.release(&[claim.partition]);
+    let hint = format!(
+        "another member claimed the partition with epoch {newer}, and this member has epoch {}; consumers of \
+         one subscription must share a membership",
+        claim.epoch
+    );
+    Some(engine.config.error(ErrorKind::Fenced).in_partition(claim.partition).with_hint(hint))
+}

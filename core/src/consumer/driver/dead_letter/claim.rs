@@ -1,0 +1,159 @@
+//! The dead-letter side of a claim: fences earlier owners, loads held groups, and handles resets and losses.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+
+use super::report::report_loss;
+use crate::consumer::config::Config;
+use crate::consumer::driver::wait::retry;
+use crate::consumer::engine::Engine;
+use crate::consumer::report::Warning;
+use crate::dead_letter::{
+    ControlRecord, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution, append_one,
+    finished_records, resolve,
+};
+use crate::log::{Batch, CleanupPolicy};
+use crate::store::Key;
+use crate::types::{Claim, Epoch, LogName, Marks, Progress};
+use crate::{Error, ErrorKind};
+
+/// What a claim found in the dead-letter logs.
+pub(crate) enum Indexes {
+    Loaded(Vec<LoadedIndex>),
+    /// Another owner has used this epoch, which is that of the claim or higher: claim above it.
+    Conflict(Epoch),
+}
+
+/// Refuses a compacted dead-letter log and warns about one with limited retention.
+pub(crate) fn check_cleanup(engine: &Engine) -> Result<(), Error> {
+    for log in &engine.config.dead_letter_logs {
+        let CleanupPolicy { retain_for, retain_bytes, compacts } = log.cleanup_policy();
+        let log = log.info().name.clone();
+        if compacts {
+            return Err(engine.config.error(ErrorKind::Config).with_hint(format!(
+                "dead-letter log \"{log}\" uses compaction, which keeps only the last record of each key; \
+                 use a topic with cleanup.policy=delete"
+            )));
+        }
+        if retain_for.is_some() || retain_bytes.is_some() {
+            engine.warn(&Warning::DeadLetterRetention { log, retain_for, retain_bytes });
+        }
+    }
+    Ok(())
+}
+
+/// Fails if groups are held in a dead-letter log that this consumer does not have.
+pub(crate) fn check_held_logs(config: &Config, progress: &Progress) -> Result<(), Error> {
+    if config.options.abandons_letters {
+        return Ok(());
+    }
+    let is_used =
+        |name: &LogName| config.dead_letter_logs.iter().any(|log| *name == log.info().uuid.into());
+    match Marks::from_bytes(&progress.marks)?.letters.into_iter().find(|name| !is_used(name)) {
+        None => Ok(()),
+        Some(name) => Err(config.error(ErrorKind::Config).with_hint(format!(
+            "groups are held in dead-letter log {name}, which no configured policy uses; continuing would \
+             reorder their records; configure that log, or call `abandon_letters()` if it is gone"
+        ))),
+    }
+}
+
+/// Reads the indexes of a claim before its first turn. Transient errors are retried while the claim is wanted.
+pub(crate) async fn load_indexes(
+    engine: &Engine,
+    claim: Claim,
+    key: &Arc<Key>,
+    progress: &Progress,
+) -> Result<Indexes, Error> {
+    let mut indexes = Vec::new();
+    for loader in &engine.loaders {
+        let loaded = load_index(engine, loader, claim, key, progress).await;
+        let loaded = loaded.map_err(|error| engine.config.in_partition(error, claim.partition))?;
+        if let Some(epoch) = loaded.conflict {
+            return Ok(Indexes::Conflict(epoch));
+        }
+        indexes.push(loaded);
+    }
+    Ok(Indexes::Loaded(indexes))
+}
+
+async fn load_index(
+    engine: &Engine,
+    loader: &Loader,
+    Claim { partition, epoch }: Claim,
+    key: &Arc<Key>,
+    progress: &Progress,
+) -> Result<LoadedIndex, Error> {
+    let (log, source) = (loader.log(), engine.log(partition));
+    let info = log.info();
+    let wanted = || engine.locked(|state| state.assignment().wants(partition));
+    let refused = |error| Warning::LettersRefused { log: info.name.clone(), error };
+    let waits = |error| Warning::ClaimWaits { partition, error };
+
+    let reconciler = Reconciler::new(progress, info.uuid.into())?;
+    // `locate` also refreshes a partition count that is out of date.
+    let target = match reconciler.partition().filter(|target| target.get() < info.partitions.get())
+    {
+        Some(target) => target,
+        None => retry(engine, wanted, refused, || loader.locate(key).boxed()).await?,
+    };
+    let write = |control: &ControlRecord| {
+        let record = control.write(key);
+        retry(engine, wanted, refused, move || append_one(log, target, record.clone()).boxed())
+    };
+    // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
+    let claimed = write(&ControlRecord::Claimed { epoch }).await?;
+    let mut request = LoadRequest {
+        key: Arc::clone(key),
+        epoch,
+        partition: target,
+        claimed,
+        reconciler,
+        control_records: Vec::new(),
+    };
+    loop {
+        let loaded = retry(engine, wanted, refused, || loader.load(&request).boxed()).await?;
+        if loaded.conflict.is_some() {
+            return Ok(loaded);
+        }
+        let compare = || resolve(source, key.partition, &loaded.uncovered).boxed();
+        let Resolution { absorbed, retired, displaced } =
+            retry(engine, wanted, waits, compare).await?;
+        if retired.is_empty() && displaced.is_empty() {
+            report_loss(engine, log, partition, loaded.loss)?;
+            if loaded.long_scan {
+                // Only shortens the next claim's scan, so its outcome does not matter.
+                drop(log.append(Batch::one(target, loaded.index.snapshot(claimed).write(key))));
+            }
+            return Ok(LoadedIndex { uncovered: absorbed, ..loaded });
+        }
+        report_displaced(engine, &info.name, displaced.len())?;
+        let letters = retired.iter().chain(&displaced).map(|letter| letter.at);
+        for control in finished_records(&letters.collect::<Vec<_>>(), epoch) {
+            write(&control).await?;
+            request.control_records.push(control);
+        }
+        if let Some(first) = retired.iter().map(|letter| letter.stored.offset).min() {
+            let (log, next, records) = (info.name.clone(), progress.next, retired.len() as u64);
+            engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
+        }
+    }
+}
+
+/// New records at the offsets of unfinished dead letters would be taken for duplicates of them.
+fn report_displaced(engine: &Engine, log: &str, count: usize) -> Result<(), Error> {
+    if count == 0 {
+        return Ok(());
+    }
+    let cause = format!(
+        "the source log was restored or truncated, and reuses the offsets of {count} dead letters in log \"{log}\""
+    );
+    if !engine.options().abandons_letters {
+        return Err(engine.config.error(ErrorKind::Mismatch).with_hint(format!(
+            "{cause}; save them with `Letters::show_all`, then run once with `abandon_letters()` to discard them"
+        )));
+    }
+    tracing::warn!(subscription = &*engine.config.subscription, "{cause}; discarding them");
+    Ok(())
+}

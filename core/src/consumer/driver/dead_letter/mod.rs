@@ -1,0 +1,27 @@
+//! The I/O on dead-letter logs.
+
+mod claim;
+mod divert;
+mod listen;
+mod redrive;
+mod report;
+
+pub(super) use claim::{Indexes, check_cleanup, check_held_logs, load_indexes};
+pub(super) use redrive::flush_control_records;
+
+use futures::future::join_all;
+
+use crate::consumer::engine::Engine;
+
+/// Runs all loops. Returns at once if there is no dead-letter log, and otherwise never.
+pub(super) async fn run(engine: &Engine) {
+    if engine.loaders.is_empty() {
+        return;
+    }
+    futures::join!(
+        divert::divert_loop(engine),
+        redrive::redrive_loop(engine),
+        redrive::control_record_loop(engine),
+        join_all((0..engine.loaders.len()).map(|log| listen::listen_loop(engine, log))),
+    );
+}

@@ -1,0 +1,150 @@
+//! Reads the dead letters of redriven groups, and stores their results as control records.
+
+use futures::future::join_all;
+
+use super::report::{back_off, log_retry, report_loss};
+use crate::consumer::driver::wait::{RETRY_AFTER, run_jobs, sleep};
+use crate::consumer::engine::Engine;
+use crate::consumer::state::{ControlWrite, RedriveJob};
+use crate::dead_letter::end_of;
+use crate::log::{Batch, Outcome, Position, Want};
+use crate::signal::Seen;
+use crate::types::{Budget, Offset};
+use crate::{Error, ErrorKind};
+
+/// The most scans that run at a time.
+const SCANS_MAX: usize = 8;
+/// The size of one read.
+const READ_MAX: Budget = Budget::new(1024, 1 << 20);
+
+pub(super) async fn redrive_loop(engine: &Engine) {
+    run_jobs(engine, |jobs, _| {
+        while jobs.len() < SCANS_MAX
+            && let Some(job) = engine.locked(|state| state.begin_redrive())
+        {
+            jobs.push(scan(engine, job));
+        }
+    })
+    .await;
+}
+
+async fn scan(engine: &Engine, mut job: RedriveJob) {
+    let log = &*engine.config.dead_letter_logs[job.log];
+    let (mut seen, partition, mut from) = (Seen::default(), job.partition, job.scan.from);
+    while from < job.scan.to {
+        let Some(ready) = engine.locked(|state| state.is_redrive_ready(&mut job)) else { return };
+        if !ready {
+            engine.changed.changed(&mut seen).await;
+            continue;
+        }
+        let error = match log.read(&[Want { partition, from, max: READ_MAX }], READ_MAX).await {
+            Ok(chunks) => {
+                let Some(mut chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
+                    break;
+                };
+                from = chunk.next;
+                chunk.records.retain(|stored| stored.offset < job.scan.to);
+                let now = engine.runtime.now();
+                if !engine
+                    .update(|state, effects| state.schedule_redrive(&job, chunk, now, effects))
+                {
+                    return;
+                }
+                continue;
+            }
+            Err(error) if error.kind() == ErrorKind::Trimmed => {
+                match skip_trimmed(engine, &job).await {
+                    Ok(earliest) => {
+                        from = earliest;
+                        continue;
+                    }
+                    Err(error) => error,
+                }
+            }
+            Err(error) => error,
+        };
+        if !error.is_transient() {
+            return engine.fail(error);
+        }
+        back_off(engine, job.log, &error).await;
+    }
+    engine.update(|state, effects| {
+        state.dead_letters().end_scan(&job);
+        effects.wake_driver = true;
+    });
+}
+
+/// Where a job continues after retention has deleted the dead letters it was about to read.
+async fn skip_trimmed(engine: &Engine, job: &RedriveJob) -> Result<Offset, Error> {
+    let log = &*engine.config.dead_letter_logs[job.log];
+    let earliest = end_of(log, job.partition, Position::Earliest).await?;
+    let loss = engine.locked(|state| state.dead_letters().lost_by(job, earliest));
+    report_loss(engine, log, job.claim.partition, loss)?;
+    Ok(earliest)
+}
+
+/// Stores the results of redrives, with one write at a time per index.
+pub(super) async fn control_record_loop(engine: &Engine) {
+    run_jobs(engine, |jobs, _| {
+        for write in engine.locked(|state| state.dead_letters().take_control_writes(false)) {
+            jobs.push(async move {
+                let (log, claim) = (write.log, write.claim);
+                if !store(engine, write).await {
+                    sleep(engine, RETRY_AFTER).await;
+                }
+                engine.update(|state, effects| {
+                    state.dead_letters().resume_flush(log, claim);
+                    effects.wake_driver = true;
+                });
+            });
+        }
+    })
+    .await;
+}
+
+/// Stores all remaining results. An owner does this last, before it releases partitions.
+pub(crate) async fn flush_control_records(engine: &Engine) {
+    let writes = engine.locked(|state| state.dead_letters().take_control_writes(true));
+    join_all(writes.into_iter().map(|write| store(engine, write))).await;
+}
+
+/// Returns whether all records were stored.
+async fn store(engine: &Engine, write: ControlWrite) -> bool {
+    let (log, records) = (write.log, write.records.iter());
+    let batch = Batch::many(records.map(|record| (write.partition, record.write(&write.key))));
+    // Without records the results were stored earlier, and only the groups remain to be resumed.
+    let append =
+        (!write.records.is_empty()).then(|| engine.config.dead_letter_logs[log].append(batch));
+    let mut in_flight = InFlight { engine, write: Some(write), stored: append.is_none() };
+    let Some(append) = append else { return true };
+    let error = append.await.into_iter().find_map(|outcome| match outcome {
+        Outcome::Stored(_) => None,
+        // An earlier attempt stored it, and its offset is not needed.
+        Outcome::Unknown(error) if error.kind() == ErrorKind::Repeated => None,
+        Outcome::Refused(_, error) | Outcome::Unknown(error) => Some(error),
+    });
+    in_flight.stored = error.is_none();
+    drop(in_flight);
+    match error {
+        None => return true,
+        Some(error) if error.is_transient() => log_retry(engine, log, &error),
+        Some(error) => engine.fail(error),
+    }
+    false
+}
+
+/// Reports the result of a write when dropped. If the future is dropped first, the write is repeated.
+struct InFlight<'a> {
+    engine: &'a Engine,
+    write: Option<ControlWrite>,
+    stored: bool,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        if let Some(write) = self.write.take() {
+            self.engine
+                .update(|state, effects| state.finish_control_write(write, self.stored, effects));
+        }
+    }
+}

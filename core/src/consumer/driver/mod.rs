@@ -1,0 +1,137 @@
+//! The I/O and timers of a consumer, from joining the subscription to leaving it.
+//!
+//! Each concern is a small loop. All of them run in one future, and wait on `Engine::changed`.
+
+mod claim;
+mod commit;
+mod dead_letter;
+mod inlet;
+mod reload;
+mod shutdown;
+mod starts;
+mod wait;
+
+#[cfg(all(test, procession_shuttle))]
+pub(super) use commit::commit;
+pub(super) use inlet::EngineInlet;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{select, try_join_all};
+
+use self::wait::{changed_before, sleep_until, unless_stopping};
+use super::engine::Engine;
+use super::report::Summary;
+use crate::Error;
+use crate::log::Position;
+use crate::membership::{Membership, Seat, Subscription};
+use crate::runtime::later;
+use crate::signal::Seen;
+
+/// The minimum timeout for leaving the group, even when `drain_within` is zero. A Kafka group may need this
+/// long to answer a join and then a leave.
+const LEAVE_WITHIN: Duration = Duration::from_secs(12);
+
+pub(crate) struct Driver {
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) membership: Arc<dyn Membership>,
+    pub(crate) subscription: Subscription,
+}
+
+impl Driver {
+    /// Joins the subscription, runs until the consumer stops, and leaves.
+    pub(crate) async fn run(self) -> Result<Summary, Error> {
+        let engine = &self.engine;
+        let seat = match self.join().await {
+            Ok(Some(seat)) => seat,
+            not_joined => return engine.close(not_joined.map(drop)),
+        };
+        engine.update(|state, effects| state.joined(Arc::clone(&seat), effects));
+        find_ends(engine).await;
+        {
+            let foreground = pin!(async {
+                futures::join!(commit::commit_loop(engine), shutdown::drain_on_stop(engine));
+            });
+            let background = pin!(async {
+                futures::join!(
+                    claim::claim_loop(engine),
+                    reload::reload_loop(engine),
+                    wake_up_loop(engine),
+                    dead_letter::run(engine),
+                    watchdog_loop(engine),
+                    isolation_loop(engine),
+                    shutdown::stop_at_end(engine, &*seat),
+                    async { engine.fail(seat.drive().await) },
+                    std::future::pending::<()>(),
+                );
+            });
+            select(foreground, background).await;
+        }
+        engine.release(&engine.partitions());
+        let within = engine.options().drain_within.max(LEAVE_WITHIN);
+        engine.close(seat.leave(later(engine.runtime.now(), within)).await)
+    }
+
+    /// Returns `None` if the consumer is stopped first.
+    async fn join(&self) -> Result<Option<Arc<dyn Seat>>, Error> {
+        let engine = &self.engine;
+        dead_letter::check_cleanup(engine)?;
+        let Some(starts) = unless_stopping(engine, starts::resolve(engine)).await? else {
+            return Ok(None);
+        };
+        engine.locked(|state| state.assignment().set_starts(starts));
+        let join =
+            self.membership.join(&self.subscription, Arc::new(EngineInlet(Arc::clone(engine))));
+        Ok(unless_stopping(engine, join).await?.map(Arc::from))
+    }
+}
+
+/// Finds where `until_end` stops.
+async fn find_ends(engine: &Engine) {
+    if !engine.options().until_end {
+        return;
+    }
+    let ends = try_join_all(engine.logs.iter().map(|log| log.ends(Position::End)));
+    match unless_stopping(engine, ends).await {
+        Ok(Some(ends)) => engine.locked(|state| state.assignment().set_ends(ends)),
+        Ok(None) => {}
+        Err(error) => engine.fail(error),
+    }
+}
+
+/// Wakes the workers when a backoff ends or the admission gate opens.
+async fn wake_up_loop(engine: &Engine) {
+    let (mut seen, mut timer) = (Seen::default(), engine.runtime.timer());
+    loop {
+        match engine.locked(|state| state.admission().wake_at()) {
+            None => engine.changed.changed(&mut seen).await,
+            Some(at) if changed_before(engine, &mut seen, &mut *timer, at).await => {}
+            Some(_) => engine.wake_up(),
+        }
+    }
+}
+
+/// Reports turns that exceed their timeout and cannot be cancelled.
+async fn watchdog_loop(engine: &Engine) {
+    if engine.options().turn_timeout.is_none() {
+        return;
+    }
+    let (mut seen, mut timer) = (Seen::default(), engine.runtime.timer());
+    loop {
+        match engine.report_stuck_turns() {
+            Some(at) => sleep_until(&mut *timer, at).await,
+            None => engine.changed.changed(&mut seen).await,
+        }
+    }
+}
+
+/// Wakes the workers when another consumer of this process releases the isolation lease.
+async fn isolation_loop(engine: &Engine) {
+    let mut seen = Seen::default();
+    loop {
+        engine.isolation_released.changed(&mut seen).await;
+        engine.wake_up();
+    }
+}

@@ -1,0 +1,117 @@
+//! Stops and closes the engine, and publishes the result.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+
+use super::Engine;
+use crate::Error;
+use crate::consumer::attempt::error_chain;
+use crate::consumer::report::Summary;
+use crate::consumer::state::Effects;
+use crate::signal::{Seen, Signal};
+use crate::sync::{Mutex, lock};
+
+/// The final counters, for handles that outlive the engine.
+#[derive(Debug, Default)]
+pub(crate) struct Completion {
+    summary: Mutex<Option<Summary>>,
+    signal: Signal,
+}
+
+/// Closes the engine when the consumer is dropped, so that workers drop their turns.
+pub(crate) struct CloseOnDrop(pub(crate) Arc<Engine>);
+
+impl Engine {
+    /// Stops the consumer with an error, unless there is an earlier one.
+    pub(crate) fn fail(&self, error: Error) {
+        self.update(|state, effects| state.fail(error, effects));
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
+    /// Ends the consumer: workers drop their turns, and nothing more is committed. Returns the outcome,
+    /// which is `result` unless the consumer failed or was closed before.
+    pub(crate) fn close(&self, result: Result<(), Error>) -> Result<Summary, Error> {
+        self.closed.store(true, Ordering::SeqCst);
+        self.stopping.store(true, Ordering::SeqCst);
+        // Not through `update`, which would grant the membership more credit.
+        let (now, mut effects) = (self.runtime.now(), Effects::default());
+        let (first, (outcome, references), summary) = self.locked(|state| {
+            let first = state.lifecycle().outcome().is_none();
+            (first, state.close(result, now, &mut effects), state.summary())
+        });
+        if first {
+            self.log_outcome(&outcome);
+        }
+        drop(references);
+        self.run_effects(effects);
+        self.wake_all_workers();
+        self.changed.notify();
+        *lock(&self.completion.summary) = Some(summary);
+        self.completion.signal.notify();
+        outcome
+    }
+
+    /// Logs how the consumer ended, because the result of a spawned task is often never read.
+    fn log_outcome(&self, outcome: &Result<Summary, Error>) {
+        let subscription = &*self.config.subscription;
+        match outcome {
+            Err(error) => {
+                tracing::error!(subscription, kind = ?error.kind(), "consumer stopped: {}", error_chain(error));
+            }
+            Ok(Summary { records_done, groups_blocked: 0, turns_open: 0, .. }) => {
+                tracing::info!(subscription, records_done, "consumer stopped");
+            }
+            Ok(Summary { records_done, groups_blocked, turns_open, .. }) => tracing::warn!(
+                subscription,
+                records_done,
+                groups_blocked,
+                turns_open,
+                "consumer stopped with unfinished records; the next run redelivers them"
+            ),
+        }
+    }
+}
+
+impl Completion {
+    pub(crate) fn summary(&self) -> Option<Summary> {
+        lock(&self.summary).clone()
+    }
+
+    /// Resolves when the engine is closed.
+    pub(crate) async fn wait(&self) -> Summary {
+        let mut seen = Seen::default();
+        loop {
+            if let Some(summary) = self.summary() {
+                return summary;
+            }
+            self.signal.changed(&mut seen).await;
+        }
+    }
+}
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        if self.0.is_closed() {
+            return;
+        }
+        let (subscription, started) = (&*self.0.config.subscription, !self.0.workers().is_empty());
+        if started && thread::panicking() {
+            tracing::error!(subscription, "consumer stopped by a panic in its task");
+        } else if started {
+            tracing::warn!(
+                subscription,
+                "consumer dropped without a shutdown; uncommitted records will be redelivered"
+            );
+        }
+        // There is no caller to return the outcome to; `close` logs it.
+        let _ = self.0.close(Ok(()));
+    }
+}

@@ -1,0 +1,113 @@
+//! The calls of workers and deliveries.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use super::Engine;
+use crate::consumer::attempt::{Ended, Panic, Running, failure_of};
+use crate::executor::{Scope, Turn};
+use crate::failure::{BoxError, Failure};
+use crate::observe::TurnEnd;
+
+impl Engine {
+    /// A worker hands in its ended turns, and takes up to `room` new ones.
+    pub(crate) fn exchange(
+        &self,
+        worker: usize,
+        ended: &mut Vec<Ended>,
+        started: &mut Vec<Turn>,
+        room: usize,
+    ) {
+        let (now, workers) = (self.runtime.now(), self.workers());
+        self.update(|state, effects| {
+            for ended in ended.drain(..) {
+                state.end_turn(ended, now, effects);
+            }
+            let idle = state.take_turns(room, now, started, effects);
+            workers[worker].idle.store(idle, Ordering::SeqCst);
+            // This worker is full, and another may have room for the remaining turns.
+            effects.wake_workers |= !idle && workers.len() > 1 && room > 0;
+        });
+    }
+
+    /// The next turn for a stream. If there is none, the stream is woken when that changes.
+    pub(crate) fn deliver(&self, buffer: &mut Vec<Turn>) -> Option<Turn> {
+        let now = self.runtime.now();
+        self.update(|state, effects| {
+            let turn = state.deliver(buffer, now, effects);
+            self.workers()[0].idle.store(turn.is_none(), Ordering::SeqCst);
+            turn
+        })
+    }
+
+    /// The outcome of a turn whose handler returned or panicked.
+    #[inline]
+    pub(crate) fn judge<E: Into<BoxError>>(
+        &self,
+        running: &Running,
+        output: Result<Result<(), E>, Panic>,
+        random: &mut fastrand::Rng,
+    ) -> Ended {
+        match failure_of(&self.config, output) {
+            None => running.done(),
+            Some(failure) => self.judge_failure(running, failure, random),
+        }
+    }
+
+    /// The outcome of a turn that failed.
+    pub(crate) fn judge_failure(
+        &self,
+        running: &Running,
+        failure: (Failure, TurnEnd),
+        random: &mut fastrand::Rng,
+    ) -> Ended {
+        let now = self.runtime.now();
+        let timed = |attempt, limit| self.locked(|state| state.timed_retry(attempt, limit, now));
+        let (ended, warning) = running.failed(&self.config, failure, now, random, timed);
+        if ended.exhausted.is_none() {
+            let scope = Scope { partition: running.claim.partition, key: running.group.clone() };
+            self.locked(|state| {
+                state.add_waiting(scope, running.offset_of(ended.verdict.terminal))
+            });
+        }
+        warning.iter().for_each(|warning| self.warn(warning));
+        ended
+    }
+
+    /// A worker or a delivery was dropped, and holds no more turns.
+    pub(crate) fn remove_holder(&self) {
+        drop(self.update(|state, effects| state.remove_holder(effects)));
+    }
+
+    /// Watches a turn that cannot be cancelled: `worker` is polling it, or else the user holds it. Returns the
+    /// start time for [`unwatch_delivery`](Self::unwatch_delivery), or `None` without a turn timeout.
+    pub(crate) fn watch(&self, worker: Option<usize>, running: &Running) -> Option<Instant> {
+        self.options().turn_timeout?;
+        let now = self.runtime.now();
+        if self.watchdog.watch(worker, self.workers().len(), running, now) {
+            self.changed.notify();
+        }
+        Some(now)
+    }
+
+    /// A worker's poll has returned. Without a runtime, the driver could not report it in the meantime.
+    pub(crate) fn unwatch_poll(&self, worker: usize) {
+        let Some(limit) = self.options().turn_timeout else { return };
+        if let Some(warning) = self.watchdog.unwatch_poll(worker, self.runtime.now(), limit) {
+            self.warn(&warning);
+        }
+    }
+
+    pub(crate) fn unwatch_delivery(&self, running: &Running, since: Instant) {
+        self.watchdog.unwatch_delivery(running.id, since);
+    }
+
+    /// Reports stuck turns, and returns when to check again. After `None`, the next watched turn notifies
+    /// the driver.
+    pub(crate) fn report_stuck_turns(&self) -> Option<Instant> {
+        let (warnings, next) =
+            self.watchdog.check(self.runtime.now(), self.options().turn_timeout?);
+        warnings.iter().for_each(|warning| self.warn(warning));
+        next
+    }
+}

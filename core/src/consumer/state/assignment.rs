@@ -1,0 +1,308 @@
+//! Tracks which partitions this member owns or is claiming, and where it starts and ends in each.
+//!
+//! ```text
+//!  assign ─> pending ─(store, fences)─> owned ─> draining ─> release
+//!               └─ cancelled: revoked before the claim completed
+//! ```
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::store::Key;
+use crate::types::{Claim, LogId, Offset, Partition, PartitionId};
+
+/// With this many partitions or fewer, a scan is cheaper than a lookup.
+const SCAN_MAX: usize = 16;
+
+/// `F` is the handle of a claim in flight.
+pub(crate) struct Assignment<F> {
+    owned: HashMap<PartitionId, Owned>,
+    pending: HashMap<PartitionId, Pending<F>>,
+    /// Where a new subscription starts, by log and partition.
+    starts: Vec<Vec<Offset>>,
+    /// Where `until_end` stops, by log and partition.
+    ends: Option<Vec<Vec<Offset>>>,
+    /// A partition that had not reached its end at the last check. It is checked first.
+    unfinished: Option<PartitionId>,
+}
+
+struct Owned {
+    claim: Claim,
+    key: Arc<Key>,
+    draining: bool,
+    /// Workers must drop its turns at their await points.
+    cancelled: bool,
+    /// Every record below this offset was given to the executor.
+    admitted: Offset,
+    end: Option<Offset>,
+    /// Every record below `end` is terminal or blocked.
+    end_reached: bool,
+}
+
+struct Pending<F> {
+    in_flight: Option<F>,
+    intent: Intent,
+}
+
+/// What to do with a claim when it completes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Intent {
+    Keep,
+    /// The partition was revoked.
+    Discard,
+    /// It was revoked and assigned again, so another member may have claimed it in between.
+    Restart,
+}
+
+impl<F: Clone> Assignment<F> {
+    pub(super) fn new() -> Self {
+        let (owned, pending) = (HashMap::new(), HashMap::new());
+        Self { owned, pending, starts: Vec::new(), ends: None, unfinished: None }
+    }
+
+    pub(super) fn assign(&mut self, partition: PartitionId) {
+        let new = Pending { in_flight: None, intent: Intent::Keep };
+        let pending = self.pending.entry(partition).or_insert(new);
+        if pending.intent == Intent::Discard {
+            pending.intent = Intent::Restart;
+        }
+    }
+
+    /// Starts a claim for each assigned partition that has none, and returns them in partition order.
+    pub(crate) fn start_claims(
+        &mut self,
+        start: impl Fn(PartitionId) -> F,
+    ) -> Vec<(PartitionId, F)> {
+        let idle = self.pending.iter_mut().filter(|(_, pending)| pending.in_flight.is_none());
+        let mut started: Vec<_> =
+            idle.map(|(id, pending)| (*id, pending.in_flight.insert(start(*id)).clone())).collect();
+        started.sort_unstable_by_key(|(partition, _)| *partition);
+        started
+    }
+
+    /// Whether the claim in flight should continue. A revoked claim would fence the next owner.
+    pub(crate) fn wants(&self, partition: PartitionId) -> bool {
+        self.pending.get(&partition).is_some_and(|pending| pending.intent == Intent::Keep)
+    }
+
+    pub(crate) fn claim_in_flight(&self, partition: PartitionId) -> Option<&F> {
+        self.pending.get(&partition)?.in_flight.as_ref()
+    }
+
+    pub(super) fn is_pending(&self, partition: PartitionId) -> bool {
+        self.pending.contains_key(&partition)
+    }
+
+    /// The claim in flight has completed.
+    pub(super) fn finish_claim(&mut self, partition: PartitionId) -> Intent {
+        let intent = self.pending.remove(&partition).map_or(Intent::Discard, |it| it.intent);
+        if intent == Intent::Restart {
+            self.assign(partition);
+        }
+        intent
+    }
+
+    /// Cancels a pending claim. Returns true if it is in flight, and so may still raise the epoch.
+    pub(super) fn cancel_claim(&mut self, partition: PartitionId) -> bool {
+        let Some(pending) = self.pending.get_mut(&partition) else { return false };
+        pending.intent = Intent::Discard;
+        let in_flight = pending.in_flight.is_some();
+        if !in_flight {
+            self.pending.remove(&partition);
+        }
+        in_flight
+    }
+
+    /// Forgets all pending claims, and returns those in flight.
+    pub(super) fn take_pending(&mut self) -> Vec<F> {
+        self.pending.drain().filter_map(|(_, pending)| pending.in_flight).collect()
+    }
+
+    /// Takes ownership of a partition whose first unfinished offset is `next`.
+    pub(super) fn own(&mut self, claim: Claim, key: Arc<Key>, next: Offset) {
+        let end = self.end_of(claim.partition);
+        // Without new records there is no commit that would set this.
+        let end_reached = end.is_some_and(|end| next >= end);
+        let (draining, cancelled) = (false, false);
+        let owned = Owned { claim, key, draining, cancelled, admitted: next, end, end_reached };
+        self.owned.insert(claim.partition, owned);
+    }
+
+    /// Gives up a partition. Returns its claim, and whether it was draining.
+    pub(super) fn release(&mut self, partition: PartitionId) -> Option<(Claim, bool)> {
+        self.owned.remove(&partition).map(|owned| (owned.claim, owned.draining))
+    }
+
+    pub(crate) fn owns(&self, claim: Claim) -> bool {
+        self.claim(claim.partition) == Some(claim)
+    }
+
+    pub(super) fn claim(&self, partition: PartitionId) -> Option<Claim> {
+        self.owned.get(&partition).map(|owned| owned.claim)
+    }
+
+    pub(super) fn key(&self, partition: PartitionId) -> Option<&Arc<Key>> {
+        self.owned.get(&partition).map(|owned| &owned.key)
+    }
+
+    /// The owned partitions, ascending.
+    pub(crate) fn partitions(&self) -> Vec<PartitionId> {
+        let mut all: Vec<_> = self.owned.keys().copied().collect();
+        all.sort_unstable();
+        all
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.owned.len()
+    }
+
+    /// Records below `next` have arrived. Returns false if the claim is stale or draining.
+    pub(super) fn admit(&mut self, claim: Claim, next: Offset) -> bool {
+        let Some(owned) = self.get_mut(claim).filter(|owned| !owned.draining) else { return false };
+        owned.admitted = owned.admitted.max(next);
+        true
+    }
+
+    pub(super) fn admitted(&self, partition: PartitionId) -> Option<Offset> {
+        self.owned.get(&partition).map(|owned| owned.admitted)
+    }
+
+    pub(super) fn start_drain(&mut self, partition: PartitionId) -> Option<Claim> {
+        let owned = self.owned.get_mut(&partition)?;
+        owned.draining = true;
+        Some(owned.claim)
+    }
+
+    pub(super) fn is_draining(&self, partition: PartitionId) -> bool {
+        self.owned.get(&partition).is_some_and(|owned| owned.draining)
+    }
+
+    /// Marks the running turns of a partition for cancellation.
+    pub(crate) fn cancel_turns(&mut self, partition: PartitionId) -> Option<Claim> {
+        let owned = self.owned.get_mut(&partition)?;
+        owned.cancelled = true;
+        Some(owned.claim)
+    }
+
+    /// Whether workers must drop the turns of this claim.
+    pub(crate) fn is_cancelled(&self, claim: Claim) -> bool {
+        self.owned.get(&claim.partition).is_none_or(|it| it.claim != claim || it.cancelled)
+    }
+
+    pub(crate) fn set_starts(&mut self, starts: Vec<Vec<Offset>>) {
+        self.starts = starts;
+    }
+
+    /// Where a partition without progress starts; `None` means at its earliest record.
+    pub(crate) fn start_of(&self, partition: PartitionId) -> Option<Offset> {
+        offset_of(&self.starts, partition)
+    }
+
+    pub(crate) fn set_ends(&mut self, ends: Vec<Vec<Offset>>) {
+        self.ends = Some(ends);
+    }
+
+    /// Where `until_end` stops. A partition that was added after the start was empty then.
+    pub(crate) fn end_of(&self, partition: PartitionId) -> Option<Offset> {
+        self.ends.as_ref().map(|ends| offset_of(ends, partition).unwrap_or(Offset::ZERO))
+    }
+
+    /// Progress up to `next` is durable. Returns false if the claim is stale.
+    pub(super) fn committed(&mut self, claim: Claim, next: Offset) -> bool {
+        let Some(owned) = self.get_mut(claim) else { return false };
+        owned.end_reached |= owned.end.is_some_and(|end| next >= end);
+        true
+    }
+
+    /// A blocked group was released, so `until_end` has records to wait for again.
+    pub(super) fn reopen(&mut self, partition: PartitionId) {
+        if let Some(owned) = self.owned.get_mut(&partition) {
+            owned.end_reached = false;
+        }
+    }
+
+    /// Whether every owned partition has reached its end. `is_idle`: all admitted records are terminal or
+    /// blocked.
+    pub(super) fn is_at_end(&mut self, is_idle: impl FnOnce() -> bool) -> bool {
+        if self.owned.is_empty() || !self.pending.is_empty() {
+            return false;
+        }
+        if is_idle() {
+            // The flag stays set, so that records beyond the end do not delay the shutdown.
+            for owned in self.owned.values_mut() {
+                owned.end_reached |= owned.end.is_some_and(|end| owned.admitted >= end);
+            }
+        }
+        let known = self.unfinished.filter(|_| self.owned.len() > SCAN_MAX);
+        let mut all =
+            known.and_then(|id| self.owned.get(&id)).into_iter().chain(self.owned.values());
+        // A draining partition is finished by its next owner.
+        let unfinished = all.find(|owned| !owned.end_reached || owned.draining);
+        self.unfinished = unfinished.map(|owned| owned.claim.partition);
+        self.unfinished.is_none()
+    }
+
+    /// The ends of the non-empty partitions that other members own.
+    pub(super) fn ends_of_others(&self) -> Option<Vec<(PartitionId, Offset)>> {
+        let all = (0..).zip(self.ends.as_ref()?).flat_map(|(log, ends)| {
+            let id = move |number| PartitionId::new(LogId::new(log), Partition::new(number));
+            (0..).map(id).zip(ends.iter().copied())
+        });
+        Some(all.filter(|(id, end)| *end > Offset::ZERO && !self.owned.contains_key(id)).collect())
+    }
+
+    fn get_mut(&mut self, claim: Claim) -> Option<&mut Owned> {
+        self.owned.get_mut(&claim.partition).filter(|owned| owned.claim == claim)
+    }
+}
+
+fn offset_of(offsets: &[Vec<Offset>], partition: PartitionId) -> Option<Offset> {
+    offsets.get(partition.log.get() as usize)?.get(partition.partition.get() as usize).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consumer::state::fixtures::{CLAIM, PARTITION, key, next_claim};
+
+    #[test]
+    fn a_partition_assigned_again_during_a_cancelled_claim_is_claimed_again() {
+        let mut assignment = Assignment::new();
+        assignment.assign(PARTITION);
+        assert!(!assignment.cancel_claim(PARTITION) && !assignment.is_pending(PARTITION));
+        assignment.assign(PARTITION);
+        assert_eq!(assignment.start_claims(|_| 1), [(PARTITION, 1)]);
+        assert!(assignment.cancel_claim(PARTITION));
+        assignment.assign(PARTITION);
+        assert!(!assignment.wants(PARTITION) && assignment.start_claims(|_| 2).is_empty());
+        assert_eq!(assignment.finish_claim(PARTITION), Intent::Restart);
+        assert_eq!(assignment.start_claims(|_| 2), [(PARTITION, 2)]);
+        assert_eq!(assignment.finish_claim(PARTITION), Intent::Keep);
+    }
+
+    #[test]
+    fn stale_and_draining_claims_admit_nothing() {
+        let mut assignment = Assignment::<()>::new();
+        assignment.own(next_claim(), key(), Offset::ZERO);
+        assert!(!assignment.admit(CLAIM, Offset::new(5)) && assignment.is_cancelled(CLAIM));
+        assert!(assignment.admit(next_claim(), Offset::new(3)));
+        assignment.start_drain(PARTITION);
+        assert!(!assignment.admit(next_claim(), Offset::new(9)));
+        assert_eq!(assignment.admitted(PARTITION), Some(Offset::new(3)));
+    }
+
+    #[test]
+    fn the_end_is_reached_by_a_commit_or_when_only_blocked_records_remain() {
+        let (mut assignment, end) = (Assignment::<()>::new(), Offset::new(4));
+        assignment.set_ends(vec![vec![end, Offset::ZERO, end]]);
+        assignment.own(CLAIM, key(), Offset::ZERO);
+        assert!(!assignment.is_at_end(|| true));
+        assignment.admit(CLAIM, end);
+        assert!(!assignment.is_at_end(|| false) && assignment.is_at_end(|| true));
+        assignment.reopen(PARTITION);
+        assert!(!assignment.is_at_end(|| false));
+        assert!(assignment.committed(CLAIM, end) && assignment.is_at_end(|| false));
+        let third = PartitionId::new(PARTITION.log, Partition::new(2));
+        assert_eq!(assignment.ends_of_others(), Some(vec![(third, end)]));
+    }
+}

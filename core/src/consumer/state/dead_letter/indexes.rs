@@ -1,0 +1,146 @@
+//! Keeps the indexes of owned partitions in step with their claims and with the dead-letter logs.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use super::{DeadLetterState, OwnedIndex, index_id, log_of, scopes};
+use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
+use crate::executor::{GroupExecutor, Scope};
+use crate::log::Chunk;
+use crate::types::{Checkpoint, Claim, LogId, Offset, PartitionId, Progress};
+
+/// The minimum time between two log events about retries on one dead-letter log.
+const LOG_RETRY_EVERY: Duration = Duration::from_secs(60);
+
+impl DeadLetterState {
+    /// Keeps the indexes of a claim until it completes.
+    pub(crate) fn set_loaded(&mut self, claim: Claim, indexes: Vec<LoadedIndex>) {
+        self.loaded.retain(|older, _| older.partition != claim.partition);
+        self.loaded.insert(claim, indexes);
+    }
+
+    /// Activates the indexes of a claim, and returns the groups that have dead letters. `absorbed` gets
+    /// the waiting dead letters that the committed progress did not cover.
+    pub(crate) fn own(
+        &mut self,
+        claim: Claim,
+        now: Instant,
+        mut absorbed: impl FnMut(&Uncovered),
+    ) -> Vec<Scope> {
+        let mut groups = Vec::new();
+        let loaded = self.loaded.remove(&claim).unwrap_or_default();
+        for (log, LoadedIndex { index, partition, uncovered, .. }) in loaded.into_iter().enumerate()
+        {
+            groups.extend(index.groups().map(|(group, _)| group.clone()));
+            uncovered.iter().filter(|letter| letter.waits).for_each(&mut absorbed);
+            let id = index_id(log, claim.partition);
+            self.redrive.assign(Claim { partition: id, ..claim }, &Progress::default(), now);
+            let owned = OwnedIndex {
+                claim,
+                partition,
+                applied: index.claimed_at(),
+                index,
+                followed: false,
+                superseded: None,
+                scanning: false,
+                redriving: HashMap::new(),
+                next_number: Offset::ZERO,
+                unwritten: Vec::new(),
+                flushing: false,
+            };
+            self.indexes.insert(id, owned);
+        }
+        scopes(claim.partition, groups).collect()
+    }
+
+    /// Forgets a partition, and returns the groups whose holds must be cleared.
+    pub(crate) fn release(&mut self, partition: PartitionId) -> Vec<Scope> {
+        let parking = self.parking.extract_if(|scope, _| scope.partition == partition);
+        let mut groups: Vec<_> = parking.map(|(scope, _)| scope.key).collect();
+        let failed = self.failed.extract_if(|(of, _), _| *of == partition);
+        groups.extend(failed.map(|(_, failed)| failed.group));
+        let in_doubt = self.in_doubt.extract_if(|scope, _| scope.partition == partition);
+        groups.extend(in_doubt.map(|(scope, _)| scope.key));
+        for id in (0..self.logs.len()).map(|log| index_id(log, partition)) {
+            let Some(owned) = self.indexes.remove(&id) else { continue };
+            for (group, _) in owned.index.groups() {
+                self.redrive.hold(&Scope { partition: id, key: group.clone() }, None);
+                groups.push(group.clone());
+            }
+        }
+        scopes(partition, groups).collect()
+    }
+
+    /// What the next commit of the partition records about each dead-letter log.
+    pub(crate) fn checkpoints(&mut self, source: PartitionId) -> Vec<Checkpoint> {
+        let checkpoints = self.logs.iter().enumerate().filter_map(|(number, &log)| {
+            let owned = self.indexes.get_mut(&index_id(number, source))?;
+            let (epoch, partition) = (owned.claim.epoch, owned.partition);
+            Some(Checkpoint { log, epoch, partition, oldest: owned.index.oldest() })
+        });
+        checkpoints.collect()
+    }
+
+    /// Where to continue reading in each partition of a dead-letter log that has an index of this member.
+    /// `read` is what the caller was reading before.
+    pub(crate) fn listen_from(&mut self, log: usize, read: &Spans) -> Spans {
+        let mut spans = Spans::new();
+        for (_, owned) in self.indexes.iter_mut().filter(|(id, _)| log_of(**id) == log) {
+            let mut from = read.get(&owned.partition).map_or(owned.applied, |span| span.start);
+            if !std::mem::replace(&mut owned.followed, true) {
+                from = from.min(owned.applied);
+            }
+            let span = spans.entry(owned.partition).or_insert(from..Offset::ZERO);
+            span.start = span.start.min(from);
+        }
+        spans
+    }
+
+    /// Applies the commands and newer claims in a chunk of a dead-letter log. `sources` is the number of
+    /// source logs. Returns the groups whose hold may have changed.
+    pub(crate) fn apply(&mut self, log: usize, chunk: &Chunk, sources: usize) -> Vec<Scope> {
+        let mut changed = Vec::new();
+        for stored in &chunk.records {
+            let Some((key, record)) = ControlRecord::read(stored) else { continue };
+            let at = stored.offset;
+            for source in (0..sources as u32).map(LogId::new) {
+                let source = PartitionId::new(source, key.partition);
+                let Some(owned) = self.indexes.get_mut(&index_id(log, source)) else { continue };
+                if *owned.index.key != key || at <= owned.applied {
+                    continue;
+                }
+                owned.applied = at;
+                match &record {
+                    ControlRecord::Claimed { epoch } if *epoch > owned.claim.epoch => {
+                        owned.superseded.get_or_insert(at);
+                    }
+                    command if command.is_command() => {
+                        owned.index.apply(at, command.clone());
+                        // An unfinished write may be stored before the command, which then covers it.
+                        if self.writing.is_empty()
+                            && self.in_doubt.is_empty()
+                            && self.failed.values().all(|failed| failed.in_doubt_from.is_none())
+                        {
+                            owned.index.clear_deferred();
+                        } else {
+                            owned.index.defer(at, command);
+                        }
+                    }
+                    _ => {}
+                }
+                changed.extend(scopes(source, owned.index.settle()));
+            }
+        }
+        self.read_to.insert((log, chunk.partition), chunk.next);
+        changed
+    }
+
+    /// Whether a retry on this log should be logged now.
+    pub(crate) fn should_log_retry(&mut self, log: usize, now: Instant) -> bool {
+        let due = self.retry_logged.get(&log).is_none_or(|at| now - *at >= LOG_RETRY_EVERY);
+        if due {
+            self.retry_logged.insert(log, now);
+        }
+        due
+    }
+}

@@ -1,0 +1,234 @@
+//! Tracks records on their way into a dead-letter log, and out of it again.
+//!
+//! ```text
+//!  divert.rs   a failed record, or one of a held group ─> write ─> read back ─> index; terminal
+//!  indexes.rs  a claim loads an index; commands and newer claims in the log update it
+//!  redrive.rs  command ─> scan ─> redrive executor ─> handler ─> control record; the group resumes
+//! ```
+
+mod divert;
+mod indexes;
+mod redrive;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use divert::{DivertWrite, WriteEnd, WriteResult, Written};
+pub(crate) use redrive::{ControlWrite, RedriveJob};
+
+use std::collections::{HashMap, HashSet};
+use std::time::Instant;
+
+use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
+use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
+use crate::types::{
+    AbsentKey, Budget, Claim, Epoch, LetterKind, LogId, LogName, Offset, Partition, PartitionId,
+    Sequence,
+};
+
+/// A subscription has fewer source logs than this.
+const LOGS_MAX: u32 = 1 << 16;
+
+/// Empty, and skipped on the hot path, if no policy has a dead-letter log.
+pub(crate) struct DeadLetterState {
+    /// The dead-letter logs. A `log: usize` in this module is an index into this list.
+    logs: Vec<LogName>,
+    /// By [`index_id`].
+    indexes: HashMap<PartitionId, OwnedIndex>,
+    /// The indexes of claims that have not completed, one for each log.
+    loaded: HashMap<Claim, Vec<LoadedIndex>>,
+    /// How far each partition of each dead-letter log has been read.
+    read_to: HashMap<(usize, Partition), Offset>,
+
+    /// Failed records whose dead letter has not been stored yet.
+    failed: HashMap<(PartitionId, Offset), FailedRecord>,
+    /// Groups that `park_when_full` chose, and their log, until their first record is stored.
+    parking: HashMap<Scope, usize>,
+    /// Writes that the driver has not taken yet.
+    queued: Vec<DivertWrite>,
+    /// Turns that are queued or being written.
+    writing: HashMap<TurnId, PartitionId>,
+    in_doubt: HashMap<Scope, InDoubtWrite>,
+    /// Logs whose failure to write has been reported.
+    failing: HashSet<usize>,
+    /// When a retried read or control record was last logged, by log.
+    retry_logged: HashMap<usize, Instant>,
+
+    /// Schedules redriven records. Its partitions are index ids, and its offsets are redrive numbers.
+    redrive: Chains,
+    redrive_turns: HashMap<TurnId, RedriveTurn>,
+    /// A redrive job waits for turns to end.
+    awaits_turns: bool,
+    /// A redrive job waits for its read-ahead to shrink.
+    awaits_room: bool,
+}
+
+/// The dead letters of one owned source partition in one log.
+struct OwnedIndex {
+    claim: Claim,
+    index: PartitionIndex,
+    /// Its partition in the dead-letter log.
+    partition: Partition,
+    /// The last control record that was applied.
+    applied: Offset,
+    /// The listener has been directed to its start.
+    followed: bool,
+    /// The offset of a newer claim. What this member writes after it is void.
+    superseded: Option<Offset>,
+    scanning: bool,
+    /// The dead letters in the redrive executor, by redrive number.
+    redriving: HashMap<Offset, Origin>,
+    next_number: Offset,
+    /// Control records to write.
+    unwritten: Vec<ControlRecord>,
+    /// Earlier control records are being written, and must be stored first.
+    flushing: bool,
+}
+
+/// Where a redriven record was in its source log, and where its dead letter is.
+#[derive(Clone, Copy)]
+struct Origin {
+    offset: Offset,
+    sequence: Option<Sequence>,
+    letter: Offset,
+}
+
+struct RedriveTurn {
+    index_id: PartitionId,
+    epoch: Epoch,
+    group: Group,
+    letter: Offset,
+    number: Offset,
+}
+
+struct FailedRecord {
+    group: Group,
+    target: Target,
+    /// An earlier write may have stored it at or after this offset.
+    in_doubt_from: Option<Offset>,
+}
+
+/// Where and why a turn is diverted.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) log: usize,
+    pub(crate) kind: LetterKind,
+    /// Why the first record failed; `None` if it only follows its group.
+    pub(crate) cause: Option<Cause>,
+}
+
+/// A write with an unknown outcome. Its group is diverted to the same log until the outcome is known.
+struct InDoubtWrite {
+    target: Target,
+    /// The dead letters are at or after this offset, if they exist.
+    from: Offset,
+    /// The last source record that is in doubt.
+    last: Offset,
+}
+
+impl DeadLetterState {
+    pub(crate) fn new(logs: Vec<LogName>, seed: Option<u64>) -> Self {
+        let mut options = ChainsOptions::new()
+            .budget(Budget::MAX)
+            .absent_key(AbsentKey::Serial)
+            .rereadable(false);
+        if let Some(seed) = seed {
+            options = options.seed((!seed, seed.rotate_left(17)));
+        }
+        Self {
+            logs,
+            indexes: HashMap::new(),
+            loaded: HashMap::new(),
+            read_to: HashMap::new(),
+            failed: HashMap::new(),
+            parking: HashMap::new(),
+            queued: Vec::new(),
+            writing: HashMap::new(),
+            in_doubt: HashMap::new(),
+            failing: HashSet::new(),
+            retry_logged: HashMap::new(),
+            redrive: Chains::new(options),
+            redrive_turns: HashMap::new(),
+            awaits_turns: false,
+            awaits_room: false,
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn is_enabled(&self) -> bool {
+        !self.logs.is_empty()
+    }
+
+    /// How the executor must hold a group. `head` returns the group's first record there.
+    pub(crate) fn hold(
+        &self,
+        scope: &Scope,
+        head: impl FnOnce() -> Option<Offset>,
+    ) -> Option<Hold> {
+        if let Some(write) = self.in_doubt.get(scope) {
+            return hold_of(write.target.kind);
+        }
+        if self.is_redriving(scope) {
+            return Some(Hold::Blocked);
+        }
+        let failed = head().and_then(|head| self.failed.get(&(scope.partition, head)));
+        failed
+            .and_then(|failed| hold_of(failed.target.kind))
+            .or_else(|| self.parking.contains_key(scope).then_some(Hold::Parked))
+            .or_else(|| hold_of(self.holding_log(scope)?.kind))
+    }
+
+    /// Whether a redrive is requested or running in any partition.
+    pub(crate) fn has_redrives(&self) -> bool {
+        self.indexes.values().any(|owned| owned.index.is_busy())
+    }
+
+    fn is_redriving(&self, scope: &Scope) -> bool {
+        self.indexes_of(scope.partition).any(|(_, owned)| owned.index.is_redriving(&scope.key))
+    }
+
+    /// The log in which the group is parked or cascading.
+    fn holding_log(&self, scope: &Scope) -> Option<Target> {
+        self.indexes_of(scope.partition).find_map(|(log, owned)| {
+            Some(Target { log, kind: owned.index.holds(&scope.key)?, cause: None })
+        })
+    }
+
+    fn indexes_of(&self, source: PartitionId) -> impl Iterator<Item = (usize, &OwnedIndex)> {
+        (0..self.logs.len())
+            .filter_map(move |log| Some((log, self.indexes.get(&index_id(log, source))?)))
+    }
+}
+
+/// The index of this claim in a log, unless the claim has ended.
+fn index_mut(
+    indexes: &mut HashMap<PartitionId, OwnedIndex>,
+    log: usize,
+    claim: Claim,
+) -> Option<&mut OwnedIndex> {
+    indexes.get_mut(&index_id(log, claim.partition)).filter(|owned| owned.claim == claim)
+}
+
+/// Encodes a dead-letter log and a source partition as one partition of the redrive executor.
+const fn index_id(log: usize, source: PartitionId) -> PartitionId {
+    PartitionId::new(LogId::new(source.log.get() + log as u32 * LOGS_MAX), source.partition)
+}
+
+const fn log_of(index_id: PartitionId) -> usize {
+    (index_id.log.get() / LOGS_MAX) as usize
+}
+
+const fn source_of(index_id: PartitionId) -> PartitionId {
+    PartitionId::new(LogId::new(index_id.log.get() % LOGS_MAX), index_id.partition)
+}
+
+fn scopes(partition: PartitionId, groups: Vec<Group>) -> impl Iterator<Item = Scope> {
+    groups.into_iter().map(move |key| Scope { partition, key })
+}
+
+const fn hold_of(kind: LetterKind) -> Option<Hold> {
+    match kind {
+        LetterKind::Dead => None,
+        LetterKind::Cascaded => Some(Hold::Cascading),
+        LetterKind::Parked => Some(Hold::Parked),
+    }
+}

@@ -1,0 +1,305 @@
+//! Redrives dead letters: schedules them before the newer records of their groups, and records the results.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::{DeadLetterState, Origin, RedriveTurn, index_id, index_mut, log_of, scopes, source_of};
+use crate::consumer::attempt::Ended;
+use crate::dead_letter::{ControlRecord, Group, Letter, Loss, Offer, RedriveScan};
+use crate::executor::{
+    GroupExecutor, GroupState, Hold, Next, Revoke, Scope, Turn, TurnId, Verdict,
+};
+use crate::log::Chunk;
+use crate::observe::TurnEnd;
+use crate::store::Key;
+use crate::types::{Budget, Claim, LetterKind, Offset, OneOrMany, Partition, PartitionId, Stored};
+
+/// The read-ahead for redrives, outside the consumer's budget. Each job may exceed it by one read.
+const READ_AHEAD_MAX: Budget = Budget::new(4096, 4 << 20);
+
+/// A scan over the dead letters of one index.
+#[derive(Debug)]
+pub(crate) struct RedriveJob {
+    pub(crate) claim: Claim,
+    pub(crate) log: usize,
+    /// The partition in the dead-letter log.
+    pub(crate) partition: Partition,
+    pub(crate) scan: RedriveScan,
+    key: Arc<Key>,
+    /// Its groups that had an open turn at the last check.
+    busy: Vec<Scope>,
+    /// None has one any more, so the end of the scan is fixed.
+    sealed: bool,
+}
+
+/// Control records to write, and the groups that resume once they are stored.
+#[derive(Debug)]
+pub(crate) struct ControlWrite {
+    pub(crate) claim: Claim,
+    pub(crate) log: usize,
+    pub(crate) key: Arc<Key>,
+    /// The partition in the dead-letter log.
+    pub(crate) partition: Partition,
+    pub(crate) records: Vec<ControlRecord>,
+    resumed: Vec<Group>,
+}
+
+/// What the end of a redrive turn changed.
+#[derive(Default)]
+pub(crate) struct RedriveEnd {
+    pub(crate) done: bool,
+    /// The record failed again, and stays in its log as this kind.
+    pub(crate) stays: Option<LetterKind>,
+    /// The last redrive turn of this draining claim has ended.
+    pub(crate) drained: Option<Claim>,
+}
+
+impl DeadLetterState {
+    /// Starts the next requested redrive. Returns it with its groups, which must be held from now on.
+    ///
+    /// A source partition has one scan at a time. A group may have dead letters in two logs, and the second
+    /// scan must see what the first has scheduled.
+    pub(crate) fn begin_redrive(&mut self) -> Option<(RedriveJob, Vec<Scope>)> {
+        let scanning = self.indexes.values().filter(|owned| owned.scanning);
+        let scanning: Vec<_> = scanning.map(|owned| owned.claim.partition).collect();
+        self.indexes.iter_mut().find_map(|(id, owned)| {
+            if scanning.contains(&owned.claim.partition) {
+                return None;
+            }
+            let (scan, groups) = owned.index.begin_scan()?;
+            owned.scanning = true;
+            let (claim, log, partition) = (owned.claim, log_of(*id), owned.partition);
+            let groups: Vec<_> = scopes(claim.partition, groups).collect();
+            let (key, busy) = (Arc::clone(&owned.index.key), groups.clone());
+            Some((RedriveJob { claim, log, partition, scan, key, busy, sealed: false }, groups))
+        })
+    }
+
+    /// Whether the job may read: none of its groups has an open turn, and there is room. `None` if the claim
+    /// has ended.
+    pub(crate) fn is_ready(
+        &mut self,
+        job: &mut RedriveJob,
+        executor: &dyn GroupExecutor,
+    ) -> Option<bool> {
+        let owned = index_mut(&mut self.indexes, job.log, job.claim)?;
+        job.busy.retain(|scope| {
+            // Records that an earlier scan of any log has scheduled go first.
+            let is_scheduled = |log| {
+                let partition = index_id(log, scope.partition);
+                self.redrive.explain(&Scope { partition, key: scope.key.clone() }).is_some()
+            };
+            let is_open = |state| matches!(state, GroupState::Running | GroupState::Shut);
+            self.in_doubt.contains_key(scope)
+                || (0..self.logs.len()).any(is_scheduled)
+                || executor.explain(scope).is_some_and(|explain| is_open(explain.state))
+        });
+        if !job.busy.is_empty() {
+            self.awaits_turns = true;
+            return Some(false);
+        }
+        if !std::mem::replace(&mut job.sealed, true) {
+            job.scan.to = owned.index.scan_end();
+            owned.unwritten.extend(owned.index.extensions(job.claim.epoch));
+        }
+        let has_room = self.has_room(1);
+        self.awaits_room |= !has_room;
+        Some(has_room)
+    }
+
+    /// Whether a waiting job should check again. A job that must still wait registers again.
+    #[inline]
+    pub(crate) fn take_job_wake_up(&mut self) -> bool {
+        // Waiting for half of the read-ahead avoids a wake-up per record.
+        let room = self.awaits_room && self.has_room(2);
+        self.awaits_room &= !room;
+        std::mem::take(&mut self.awaits_turns) || room
+    }
+
+    fn has_room(&self, divisor: u64) -> bool {
+        let held = self.redrive.load().held;
+        held.records < READ_AHEAD_MAX.records / divisor
+            && held.bytes < READ_AHEAD_MAX.bytes / divisor
+    }
+
+    /// Schedules the dead letters in a chunk that the job has read. Returns false if the claim has ended.
+    pub(crate) fn schedule(
+        &mut self,
+        job: &RedriveJob,
+        chunk: Chunk,
+        now: Instant,
+        mut discarded: impl FnMut(&Stored),
+    ) -> bool {
+        let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) else { return false };
+        let mut records = Vec::new();
+        for stored in chunk.records {
+            let Some(letter) = Letter::read_of(&stored, &job.key) else { continue };
+            match owned.index.offer(stored.offset, &letter) {
+                Offer::Pass => {}
+                Offer::Dropped => discarded(&letter.stored),
+                Offer::Run { payload } => {
+                    // A record can be redriven several times, but an executor accepts each offset once.
+                    let (number, Stored { offset, sequence, .. }) =
+                        (owned.next_number, &letter.stored);
+                    let origin =
+                        Origin { offset: *offset, sequence: *sequence, letter: stored.offset };
+                    owned.redriving.insert(number, origin);
+                    owned.next_number = number.after();
+                    let mut stored = Stored { offset: number, ..letter.stored };
+                    if let Some(payload) = payload {
+                        stored.record = stored.record.with_payload(payload);
+                    }
+                    records.push(stored);
+                }
+            }
+        }
+        let id = index_id(job.log, job.claim.partition);
+        let chunk = Chunk { partition: id.partition, records, next: owned.next_number };
+        self.redrive.admit(Claim { partition: id, ..job.claim }, chunk, now);
+        true
+    }
+
+    /// What the job's redrives lose now that their log starts at `earliest`.
+    pub(crate) fn lost_by(&mut self, job: &RedriveJob, earliest: Offset) -> Option<Loss> {
+        let owned = index_mut(&mut self.indexes, job.log, job.claim)?;
+        Loss::of(owned.index.oldest_unread(), |at| at < earliest)
+    }
+
+    /// The job has read all its dead letters.
+    pub(crate) fn end_scan(&mut self, job: &RedriveJob) {
+        if let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) {
+            owned.index.end_scan(job.scan);
+            owned.scanning = false;
+        }
+    }
+
+    /// The next redrive turn, with the record's original position.
+    pub(crate) fn next(&mut self, now: Instant) -> Next {
+        loop {
+            let turn = match self.redrive.next(now) {
+                Next::Run(turn) => turn,
+                Next::Divert(turn) => {
+                    // An earlier record of the group failed again, so this one stays in the log.
+                    if let Some(owned) = self.indexes.get_mut(&turn.partition()) {
+                        owned.redriving.remove(&turn.offset());
+                    }
+                    self.redrive.complete(turn.id(), Verdict::done(1), now);
+                    self.clear_hold_if_empty(turn.partition(), turn.group().cloned());
+                    continue;
+                }
+                Next::Idle { until } => return Next::Idle { until },
+                // The redrive executor keeps every body, and has no progress limit.
+                Next::Load { .. } | Next::Commit(_) => return Next::Idle { until: None },
+            };
+            let (index_id, number, epoch) = (turn.partition(), turn.offset(), turn.epoch());
+            let origin = self.indexes.get(&index_id).and_then(|it| it.redriving.get(&number));
+            let Some(&Origin { offset, sequence, letter }) = origin else {
+                // The partition was released.
+                self.redrive.complete(turn.id(), Verdict::done(1), now);
+                continue;
+            };
+            let stored = Stored { offset, sequence, ..turn.record().clone() };
+            let id = TurnId { index: turn.id().index | Turn::REDRIVEN, ..turn.id() };
+            let group = turn.group().cloned();
+            self.redrive_turns.insert(id, RedriveTurn { index_id, epoch, group, letter, number });
+            let claim = Claim { partition: source_of(index_id), epoch };
+            let attempt = turn.attempt().try_into().unwrap_or(NonZeroU32::MIN);
+            return Next::Run(Turn::new(id, claim, attempt, OneOrMany::One(stored)));
+        }
+    }
+
+    /// Ends a redrive turn. `None` if the turn is unknown.
+    pub(crate) fn end_turn(&mut self, ended: &Ended, now: Instant) -> Option<RedriveEnd> {
+        let RedriveTurn { index_id, epoch, group, letter, number } =
+            self.redrive_turns.remove(&ended.id)?;
+        let id = TurnId { index: ended.id.index & !Turn::REDRIVEN, ..ended.id };
+        let (mut end, mut verdict) = (RedriveEnd::default(), ended.verdict);
+        let Some(owned) = self.indexes.get_mut(&index_id).filter(|it| it.claim.epoch == epoch)
+        else {
+            // The index of a newer claim still has the dead letter, so it runs again.
+            self.redrive.complete(id, verdict, now);
+            return Some(end);
+        };
+        if let Some(exhausted) = &ended.exhausted {
+            owned.redriving.remove(&number);
+            let attempts = exhausted.cause.attempts;
+            let (kind, record) = owned.index.fail(letter, &group, attempts, owned.applied);
+            owned.unwritten.push(record);
+            // Makes `next` drop the group's other scheduled records.
+            let scope = Scope { partition: index_id, key: group.clone() };
+            self.redrive.hold(&scope, Some(Hold::Parked));
+            (end.stays, verdict) = (Some(kind), Verdict::done(1));
+        } else if ended.end == TurnEnd::Done
+            && let Some(origin) = owned.redriving.remove(&number)
+        {
+            owned.index.done(letter, &group, origin.offset);
+            end.done = true;
+        }
+        let drained = self.redrive.complete(id, verdict, now).drained;
+        end.drained = drained.map(|it| Claim { partition: source_of(it.partition), ..it });
+        if end.stays.is_some() {
+            self.clear_hold_if_empty(index_id, group);
+        }
+        Some(end)
+    }
+
+    fn clear_hold_if_empty(&mut self, index_id: PartitionId, key: Group) {
+        let scope = Scope { partition: index_id, key };
+        if self.redrive.explain(&scope).is_none() {
+            self.redrive.hold(&scope, None);
+        }
+    }
+
+    /// Starts no more redrive turns of the claim, and returns how many are open.
+    pub(crate) fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
+        let ids = (0..self.logs.len()).map(|log| index_id(log, claim.partition));
+        let owned = ids.filter(|id| self.indexes.contains_key(id));
+        owned.map(|partition| self.redrive.revoke(Claim { partition, ..claim }, how)).sum()
+    }
+
+    pub(crate) fn open_turns(&self) -> usize {
+        self.redrive.load().open
+    }
+
+    /// Takes the control records to write. An index yields no more until
+    /// [`resume_flush`](Self::resume_flush), unless this is the `last` write before a release.
+    pub(crate) fn take_control_writes(&mut self, last: bool) -> Vec<ControlWrite> {
+        let indexes = self.indexes.iter_mut().filter(|(_, owned)| last || !owned.flushing);
+        let writes = indexes.filter_map(|(id, owned)| {
+            let mut records = std::mem::take(&mut owned.unwritten);
+            let unwritten = owned.index.take_unwritten();
+            if records.is_empty() && unwritten.is_none() {
+                return None;
+            }
+            let (finished, resumed) = unwritten.unwrap_or_default();
+            records.extend(finished);
+            owned.flushing |= !last;
+            let (claim, log, partition) = (owned.claim, log_of(*id), owned.partition);
+            let key = Arc::clone(&owned.index.key);
+            Some(ControlWrite { claim, log, key, partition, records, resumed })
+        });
+        writes.collect()
+    }
+
+    pub(crate) fn resume_flush(&mut self, log: usize, claim: Claim) {
+        if let Some(owned) = index_mut(&mut self.indexes, log, claim) {
+            owned.flushing = false;
+        }
+    }
+
+    /// Queues the records of a write again, because they may not be stored.
+    pub(crate) fn retry_control_write(&mut self, write: ControlWrite) {
+        if let Some(owned) = index_mut(&mut self.indexes, write.log, write.claim) {
+            let mut records = owned.index.put_back(write.records, write.resumed);
+            records.append(&mut owned.unwritten);
+            owned.unwritten = records;
+        }
+    }
+
+    /// The write is durable. Returns the groups that resume, or `None` if the claim has ended.
+    pub(crate) fn finish_control_write(&mut self, write: ControlWrite) -> Option<Vec<Scope>> {
+        index_mut(&mut self.indexes, write.log, write.claim)?.index.finish_redrive(&write.resumed);
+        Some(scopes(write.claim.partition, write.resumed).collect())
+    }
+}

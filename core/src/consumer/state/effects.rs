@@ -1,0 +1,41 @@
+//! Work that a state change defers until the engine has released its lock.
+
+use std::sync::Arc;
+
+use crate::consumer::report::Warning;
+use crate::membership::{DrainState, Drained, Seat};
+use crate::signal::Signal;
+use crate::types::{Budget, Claim, Offset};
+
+/// The effects of one state change. The engine runs them in the order of the fields.
+#[derive(Default)]
+pub(crate) struct Effects {
+    pub(crate) hook: Option<HookCall>,
+    /// The receiver of `starts` and `credits`.
+    pub(crate) seat: Option<Arc<dyn Seat>>,
+    pub(crate) starts: Vec<(Claim, Offset)>,
+    pub(crate) credits: Vec<(Claim, Budget)>,
+    /// The byte budget allows more records.
+    pub(crate) wake_reader: bool,
+    pub(crate) warnings: Vec<Warning>,
+    pub(crate) drained: Vec<(Arc<DrainState>, Drained)>,
+    /// Other consumers of this process that waited for a crash suspect to finish.
+    pub(crate) wake_consumers: Vec<Arc<Signal>>,
+    /// A turn may be able to start.
+    pub(crate) wake_workers: bool,
+    /// One of the driver's loops may have work.
+    pub(crate) wake_driver: bool,
+}
+
+/// A call of `on_assigned` or `on_revoked`.
+#[derive(Debug)]
+pub(crate) enum HookCall {
+    Assigned(Vec<Claim>),
+    Revoked(Vec<Claim>),
+}
+
+impl Effects {
+    pub(crate) const fn wake_all(&mut self) {
+        (self.wake_workers, self.wake_driver) = (true, true);
+    }
+}

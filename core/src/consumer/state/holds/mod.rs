@@ -1,0 +1,299 @@
+//! Tracks groups that wait behind a failed record, and decides when they take too much of a partition's
+//! budget or progress.
+
+mod waiting;
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+use std::time::{Duration, Instant};
+
+use self::waiting::WaitingGroups;
+use crate::consumer::report::Warning;
+use crate::executor::{Explain, GroupExecutor, GroupState, Scope, Turn};
+use crate::log::Chunk;
+use crate::runtime::later;
+use crate::types::{GroupKey, Offset, PartitionId};
+
+/// Changes within this time share one check.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct Holds {
+    /// Groups that `Policy::Block` holds until an operator releases them.
+    blocked: HashSet<Scope>,
+    /// Groups whose next record is too large for its dead-letter log.
+    oversized: HashSet<Scope>,
+    /// Blocked records that are a group by themselves, so that no scope identifies them.
+    blocked_records: HashSet<(PartitionId, Offset)>,
+    /// The blocked and retrying groups of the owned partitions that have any.
+    waiting: HashMap<PartitionId, WaitingGroups>,
+    /// Waiting groups may have grown since the last check.
+    changed: bool,
+    next_check: Option<Instant>,
+}
+
+/// Whether to check the partitions that have waiting groups.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Check {
+    No,
+    At(Instant),
+    Now(Vec<PartitionId>),
+}
+
+/// How much of a partition's resources is available, and whether its progress is full.
+pub(super) struct Usage {
+    pub(super) capacity: u64,
+    pub(super) progress_full: bool,
+    /// A store with a size limit reports growth earlier, as [`Warning::ProgressGrows`].
+    pub(super) report_full: bool,
+}
+
+/// What parking must free in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pressure {
+    Records(u64),
+    Progress,
+}
+
+impl Holds {
+    pub(super) fn block(&mut self, scope: Scope) {
+        self.blocked.insert(scope);
+        self.note_change();
+    }
+
+    pub(super) fn block_oversized(&mut self, scope: Scope) {
+        self.oversized.insert(scope);
+    }
+
+    pub(super) fn block_record(&mut self, partition: PartitionId, offset: Offset) {
+        self.blocked_records.insert((partition, offset));
+    }
+
+    pub(super) fn is_blocked(&self, scope: &Scope) -> bool {
+        self.blocked.contains(scope)
+    }
+
+    /// Returns true if the group was blocked by an oversized record.
+    pub(super) fn clear_oversized(&mut self, scope: &Scope) -> bool {
+        self.oversized.remove(scope)
+    }
+
+    /// Unblocks a key in all partitions, and returns its groups that were blocked or oversized.
+    pub(super) fn unblock(&mut self, group: &GroupKey) -> Vec<Scope> {
+        let matches = |scope: &Scope| scope.key.as_ref() == Some(group);
+        let oversized = self.oversized.iter().filter(|scope| matches(scope)).cloned();
+        self.blocked.extract_if(matches).chain(oversized).collect()
+    }
+
+    /// The number of groups that need an operator.
+    pub(super) fn blocked_count(&self) -> usize {
+        self.blocked.len() + self.oversized.difference(&self.blocked).count()
+    }
+
+    /// Whether every record in the executor is blocked.
+    pub(super) fn is_idle(&self, executor: &dyn GroupExecutor) -> bool {
+        let load = executor.load();
+        if load.held.records == 0 || load.open > 0 {
+            return load.held.records == 0;
+        }
+        // This runs after every change, so the common answer must not take a scan.
+        if load.groups > self.blocked.len() + self.blocked_records.len() + self.oversized.len() {
+            return false;
+        }
+        let records = |scope| executor.explain(scope).map_or(0, |explain| explain.records);
+        let blocked: usize = self.blocked.union(&self.oversized).map(records).sum();
+        (blocked + self.blocked_records.len()) as u64 == load.held.records
+    }
+
+    /// Forgets a partition, and returns its blocked groups.
+    pub(super) fn release(&mut self, partition: PartitionId) -> Vec<Scope> {
+        self.waiting.remove(&partition);
+        self.oversized.retain(|scope| scope.partition != partition);
+        self.blocked_records.retain(|(of, _)| *of != partition);
+        self.blocked.extract_if(|scope| scope.partition == partition).collect()
+    }
+
+    /// A group of an owned partition waits for its failed record at `offset`.
+    pub(super) fn add_waiting(&mut self, scope: Scope, offset: Offset) {
+        self.waiting.entry(scope.partition).or_default().insert(scope.key, offset);
+        self.changed = true;
+    }
+
+    pub(super) fn is_waiting(&self, scope: &Scope) -> bool {
+        self.waiting.get(&scope.partition).is_some_and(|groups| groups.contains(&scope.key))
+    }
+
+    pub(super) fn admitted(&mut self, partition: PartitionId, chunk: &Chunk) {
+        if let Some(groups) = self.waiting.get_mut(&partition) {
+            groups.admitted(chunk);
+        }
+        self.note_change();
+    }
+
+    /// A turn leaves the executor, which may end the wait of its group.
+    #[inline]
+    pub(super) fn turn_taken(&mut self, turn: &Turn) {
+        if !self.waiting.is_empty()
+            && let Some(groups) = self.waiting.get_mut(&turn.partition())
+        {
+            groups.touch(&turn.group().cloned());
+        }
+        if !self.blocked_records.is_empty() {
+            self.blocked_records.remove(&(turn.partition(), turn.offset()));
+        }
+    }
+
+    /// Records were admitted or finished, so a check is needed if any group waits.
+    #[inline]
+    pub(super) fn note_change(&mut self) {
+        self.changed |= !self.waiting.is_empty();
+    }
+
+    #[inline]
+    pub(super) fn poll_check(&mut self, now: Instant) -> Check {
+        if !self.changed {
+            return Check::No;
+        }
+        if let Some(next) = self.next_check.filter(|next| now < *next) {
+            return Check::At(next);
+        }
+        (self.changed, self.next_check) = (false, Some(later(now, CHECK_EVERY)));
+        self.waiting.retain(|_, groups| groups.is_active());
+        let mut partitions: Vec<_> = self.waiting.keys().copied().collect();
+        partitions.sort_unstable();
+        Check::Now(partitions)
+    }
+
+    /// Recounts the waiting groups of a partition. `explain` returns `None` for a group that no longer waits.
+    pub(super) fn recount(
+        &mut self,
+        partition: PartitionId,
+        mut explain: impl FnMut(&Scope) -> Option<Explain>,
+    ) {
+        if let Some(groups) = self.waiting.get_mut(&partition) {
+            groups.refresh(|key| explain(&Scope { partition, key: key.clone() }));
+        }
+    }
+
+    /// Warns if waiting groups fill the partition, and returns what parking them would have to free.
+    pub(super) fn pressure(
+        &mut self,
+        partition: PartitionId,
+        Usage { capacity, progress_full, report_full }: Usage,
+        warnings: &mut Vec<Warning>,
+    ) -> Option<Pressure> {
+        let waiting = self.waiting.get_mut(&partition)?;
+        let (groups, records) = (waiting.len(), waiting.records());
+        if waiting.note_held_back(records >= capacity.div_ceil(2)) {
+            warnings.push(Warning::HeldBack { partition, groups, records });
+        }
+        if waiting.note_full(progress_full && report_full) {
+            warnings.push(Warning::ProgressFull { partition, groups });
+        }
+        if records >= capacity - capacity / 8 {
+            // Going down to three quarters spreads the cost of choosing over many records.
+            return Some(Pressure::Records(records - capacity / 4 * 3));
+        }
+        progress_full.then_some(Pressure::Progress)
+    }
+
+    /// The groups to park, with their heads: the largest to free records, the oldest to free progress.
+    pub(super) fn choose_to_park(
+        &self,
+        partition: PartitionId,
+        pressure: Pressure,
+        executor: &dyn GroupExecutor,
+    ) -> Vec<(Scope, Offset)> {
+        let keys = self.waiting.get(&partition).into_iter().flat_map(WaitingGroups::keys);
+        let candidates = keys.filter_map(|key| {
+            let scope = Scope { partition, key: key.clone() };
+            let explain = executor.explain(&scope)?;
+            let retries = matches!(
+                explain.state,
+                GroupState::BackingOff { .. } | GroupState::Paced { .. } | GroupState::Running
+            );
+            let waits = retries || self.blocked.contains(&scope);
+            waits.then_some((scope, explain.head, explain.records as u64))
+        });
+        let mut groups: Vec<_> = candidates.collect();
+        if let Pressure::Records(mut excess) = pressure {
+            groups.sort_unstable_by_key(|&(_, head, records)| (Reverse(records), head));
+            groups.retain(|(.., records)| {
+                let needed = excess > 0;
+                excess = excess.saturating_sub(*records);
+                needed
+            });
+        } else {
+            // A group frees its part of the progress only if all older groups leave too. Parking half of
+            // them brings the size back to where the warning begins.
+            groups.sort_unstable_by_key(|(_, head, _)| *head);
+            groups.truncate(groups.len().div_ceil(2));
+        }
+        groups.into_iter().map(|(scope, head, _)| (scope, head)).collect()
+    }
+
+    /// The group is being parked, so it no longer waits in memory.
+    pub(super) fn parked(&mut self, scope: &Scope) {
+        if let Some(groups) = self.waiting.get_mut(&scope.partition) {
+            groups.remove(&scope.key);
+        }
+        self.blocked.remove(scope);
+        self.changed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consumer::state::fixtures::{CLAIM, PARTITION, chunk, scope};
+    use crate::executor::{Chains, ChainsOptions, Hold};
+    use crate::types::Progress;
+
+    /// Group `a` is blocked with one record, and `b` with three.
+    fn two_blocked_groups(now: Instant) -> (Holds, Chains) {
+        let (mut holds, mut chains) = (Holds::default(), Chains::new(ChainsOptions::new()));
+        chains.assign(CLAIM, &Progress::default(), now);
+        for (group, offset) in [("a", 0), ("b", 1)] {
+            chains.hold(&scope(group), Some(Hold::Blocked));
+            holds.block(scope(group));
+            holds.add_waiting(scope(group), Offset::new(offset));
+        }
+        chains.admit(CLAIM, chunk(0, ["a", "b", "b", "b"]), now);
+        (holds, chains)
+    }
+
+    #[test]
+    fn pressure_is_reported_once_and_selects_the_largest_or_oldest_groups() {
+        let (mut holds, chains) = two_blocked_groups(Instant::now());
+        holds.recount(PARTITION, |scope| chains.explain(scope));
+        let mut warnings = Vec::new();
+        let pressure = [100, 8, 4].map(|capacity| {
+            let usage = Usage { capacity, progress_full: false, report_full: true };
+            holds.pressure(PARTITION, usage, &mut warnings)
+        });
+        assert_eq!(pressure, [None, None, Some(Pressure::Records(1))]);
+        assert_eq!(warnings, [Warning::HeldBack { partition: PARTITION, groups: 2, records: 4 }]);
+        let choose = |pressure| holds.choose_to_park(PARTITION, pressure, &chains);
+        assert_eq!(choose(Pressure::Records(1)), [(scope("b"), Offset::new(1))]);
+        assert_eq!(choose(Pressure::Progress), [(scope("a"), Offset::ZERO)]);
+    }
+
+    #[test]
+    fn checks_are_spaced_and_run_only_after_a_change() {
+        let now = Instant::now();
+        let (mut holds, _) = two_blocked_groups(now);
+        assert_eq!(holds.poll_check(now), Check::Now(vec![PARTITION]));
+        assert_eq!(holds.poll_check(now), Check::No);
+        holds.note_change();
+        assert_eq!(holds.poll_check(now), Check::At(now + CHECK_EVERY));
+    }
+
+    #[test]
+    fn a_consumer_is_idle_while_all_its_records_are_blocked() {
+        let (mut holds, chains) = two_blocked_groups(Instant::now());
+        holds.block_oversized(scope("a"));
+        assert_eq!((holds.blocked_count(), holds.is_idle(&chains)), (2, true));
+        assert_eq!(holds.unblock(&"b".into()), [scope("b")]);
+        assert_eq!((holds.blocked_count(), holds.is_idle(&chains)), (1, false));
+    }
+}

@@ -1,0 +1,123 @@
+//! Counts the records that wait behind failed records, without rescanning their groups.
+
+use std::collections::HashMap;
+
+use crate::executor::{Explain, GroupState};
+use crate::log::Chunk;
+use crate::types::{GroupKey, Offset};
+
+type Key = Option<GroupKey>;
+
+/// Up to this many groups are recounted after every chunk, whatever its keys. That saves a hash per
+/// record, and covers an order per partition, where all keys wait behind the one that failed.
+const FEW: usize = 4;
+
+/// The blocked and retrying groups of one partition.
+///
+/// A group's count changes only when it gets a record or runs a turn. Those events mark it stale, and
+/// [`refresh`](Self::refresh) looks up only the stale groups.
+#[derive(Default)]
+pub(super) struct WaitingGroups {
+    groups: HashMap<Key, Group>,
+    stale: Vec<Key>,
+    records: u64,
+    held_back: bool,
+    /// How many groups there were when the progress was reported as full.
+    full_with: Option<usize>,
+}
+
+struct Group {
+    /// The group waits until this record is terminal.
+    failed: Offset,
+    records: u32,
+    stale: bool,
+}
+
+impl WaitingGroups {
+    /// The record at `failed` has failed, and stays in its group.
+    pub(super) fn insert(&mut self, key: Key, failed: Offset) {
+        let group = Group { failed, records: 0, stale: false };
+        // The key outlives the record until the next refresh, so it must not share its buffer.
+        self.groups.entry(key.as_ref().map(GroupKey::detached)).or_insert(group).failed = failed;
+        self.touch(&key);
+    }
+
+    pub(super) fn remove(&mut self, key: &Key) {
+        self.records -= self.groups.remove(key).map_or(0, |group| u64::from(group.records));
+    }
+
+    /// Marks the group stale, if it is waiting.
+    pub(super) fn touch(&mut self, key: &Key) {
+        if let Some(group) = self.groups.get_mut(key)
+            && !std::mem::replace(&mut group.stale, true)
+        {
+            self.stale.push(key.as_ref().map(GroupKey::detached));
+        }
+    }
+
+    pub(super) fn admitted(&mut self, chunk: &Chunk) {
+        if self.groups.len() > FEW {
+            return chunk.records.iter().for_each(|stored| self.touch(&stored.key().cloned()));
+        }
+        let keys: Vec<_> = self.keys().cloned().collect();
+        keys.iter().for_each(|key| self.touch(key));
+    }
+
+    /// Recounts the stale groups, and forgets those for which `explain` has no answer.
+    pub(super) fn refresh(&mut self, mut explain: impl FnMut(&Key) -> Option<Explain>) {
+        for key in std::mem::take(&mut self.stale) {
+            let Some(group) = self.groups.get_mut(&key) else { continue };
+            self.records -= u64::from(group.records);
+            let Some(now) = explain(&key).filter(|now| now.head <= group.failed) else {
+                self.groups.remove(&key);
+                continue;
+            };
+            group.records = now.records.try_into().unwrap_or(u32::MAX);
+            self.records += u64::from(group.records);
+            // The end of a turn does not touch its group.
+            group.stale = now.state == GroupState::Running;
+            if group.stale {
+                self.stale.push(key);
+            }
+        }
+    }
+
+    /// Records whether the groups hold too much. Returns true when they begin to.
+    pub(super) const fn note_held_back(&mut self, held_back: bool) -> bool {
+        !std::mem::replace(&mut self.held_back, held_back) && held_back
+    }
+
+    /// Records whether the progress is full. Returns true the first time, and again only after half of
+    /// the groups have continued.
+    pub(super) fn note_full(&mut self, full: bool) -> bool {
+        let groups = self.len();
+        self.full_with.take_if(|before| groups <= *before / 2);
+        let new = full && groups > 0 && self.full_with.is_none();
+        if new {
+            self.full_with = Some(groups);
+        }
+        new
+    }
+
+    /// Whether there are groups to count, or a warning to reset.
+    pub(super) fn is_active(&self) -> bool {
+        !self.groups.is_empty() || self.held_back || self.full_with.is_some()
+    }
+
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        self.groups.contains_key(key)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.groups.keys()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// The records of all groups, as of the last refresh.
+    pub(super) const fn records(&self) -> u64 {
+        self.records
+    }
+}

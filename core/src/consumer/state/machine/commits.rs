@@ -1,0 +1,113 @@
+//! Takes snapshots of progress, one commit at a time, and applies the results.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::Shared;
+
+use super::State;
+use crate::Error;
+use crate::consumer::state::commit::CommitDue;
+use crate::consumer::state::effects::Effects;
+use crate::executor::Revoke;
+use crate::runtime::BoxFuture;
+use crate::store::Key;
+use crate::types::{Claim, PartitionId, Progress};
+
+/// A commit in flight. It is shared, so that a handoff completes even if this consumer is not polled.
+pub(crate) type CommitFuture = Shared<BoxFuture<'static, Result<(), Error>>>;
+
+/// The progress of one claim at one moment.
+pub(crate) struct Snapshot {
+    pub(crate) claim: Claim,
+    pub(crate) key: Arc<Key>,
+    pub(crate) progress: Progress,
+}
+
+impl State {
+    /// Nothing is due after the close, because nothing would be committed and the driver would spin.
+    pub(crate) const fn commit_due(&self) -> CommitDue {
+        if self.lifecycle.is_closed() { CommitDue::No } else { self.commits.due() }
+    }
+
+    /// Returns the commit in flight and `false`, or else a new one and `true`. Commits never overlap, so an
+    /// older snapshot cannot overwrite a newer one. `start` gets the snapshots and whether turns wait for them.
+    pub(crate) fn begin_commit(
+        &mut self,
+        start: impl FnOnce(Vec<Snapshot>, bool) -> CommitFuture,
+        effects: &mut Effects,
+    ) -> Option<(CommitFuture, bool)> {
+        // A commit refers to the engine, so one stored after the close would leak it.
+        if self.lifecycle.is_closed() {
+            return None;
+        }
+        if let Some(commit) = self.commit_in_flight.as_ref().filter(|it| it.peek().is_none()) {
+            return Some((commit.clone(), false));
+        }
+        let urgent = self.commits.begin();
+        let partitions = self.assignment.partitions().into_iter();
+        let snapshots: Vec<_> = partitions.filter_map(|it| self.snapshot(it)).collect();
+        effects.wake_workers |= self.crash_guard.as_mut().is_some_and(|it| it.take_disabled());
+        if snapshots.is_empty() {
+            return None;
+        }
+        Some((self.commit_in_flight.insert(start(snapshots, urgent)).clone(), true))
+    }
+
+    /// The progress of a partition for a membership that commits it itself.
+    pub(crate) fn final_snapshot(
+        &mut self,
+        partition: PartitionId,
+        now: Instant,
+    ) -> Option<Snapshot> {
+        // These turns have not run, so the next owner must not suspect them.
+        self.cancel_guarded_turns(partition, now);
+        self.snapshot(partition)
+    }
+
+    /// An executor that ignores the store's size limit may return too much. That partition then waits for a
+    /// smaller snapshot, and repeats more after a crash.
+    fn snapshot(&mut self, partition: PartitionId) -> Option<Snapshot> {
+        let claim = self.assignment.claim(partition)?;
+        let bytes_max = self.config.options.progress_bytes_max;
+        let fits = |it: &Progress| bytes_max.is_none_or(|max| it.to_bytes().len() <= max);
+        let new = self.executor.progress(claim);
+        let progress = match &mut self.crash_guard {
+            None => new.filter(fits)?,
+            Some(guard) => {
+                guard.set_checkpoints(claim, self.dead_letters.checkpoints(partition));
+                let drained = self.assignment.is_draining(partition)
+                    && self.executor.revoke(claim, Revoke::Drain) == 0;
+                guard.snapshot(claim, new, drained, fits)?
+            }
+        };
+        Some(Snapshot { claim, key: Arc::clone(self.assignment.key(partition)?), progress })
+    }
+
+    /// The store has acknowledged a snapshot of this many `bytes`.
+    pub(crate) fn committed(&mut self, snapshot: &Snapshot, bytes: usize, effects: &mut Effects) {
+        let Snapshot { claim, progress, .. } = snapshot;
+        let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
+        self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));
+        self.summary.commits += 1;
+        effects.wake_workers = true;
+        if self.assignment.committed(*claim, progress.next)
+            && let Some(bytes_max) = self.config.options.progress_bytes_max
+        {
+            effects.warnings.extend(self.commits.check_size(
+                *claim,
+                progress.next,
+                bytes,
+                bytes_max,
+            ));
+        }
+    }
+
+    /// A commit had a transient failure. Turns continue, because they would at worst run again.
+    pub(crate) const fn retry_commit(&mut self, urgent: bool, effects: &mut Effects) {
+        self.commits.retry(urgent);
+        self.summary.commits_failed += 1;
+        // Another member may have polled this commit while the driver found nothing to do.
+        effects.wake_driver = true;
+    }
+}

@@ -1,0 +1,105 @@
+//! Passes claims and turns through the crash guard.
+
+use std::time::Instant;
+
+use super::State;
+use crate::Error;
+use crate::consumer::attempt::{Running, is_redrive, with_end};
+use crate::consumer::observe::observe;
+use crate::consumer::state::crash_guard::{ISOLATION_MAX, Offered, Step};
+use crate::consumer::state::effects::Effects;
+use crate::executor::{Turn, Verdict};
+use crate::failure::Failure;
+use crate::runtime::later;
+use crate::types::{Claim, Offset, PartitionId, Progress};
+
+impl State {
+    /// Returns the progress from which the executor starts.
+    pub(super) fn guard_claim(
+        &mut self,
+        claim: Claim,
+        progress: Progress,
+        end: Option<Offset>,
+        effects: &mut Effects,
+    ) -> Result<Progress, Error> {
+        let Some(guard) = &mut self.crash_guard else { return Ok(progress) };
+        let options = &self.config.options;
+        let limited = options.progress_bytes_max.is_some();
+        let progress = guard.claimed(claim, &progress, end, options.budget.records, limited)?;
+        // The store must record that turns are running before the first one starts.
+        self.commit_now(effects);
+        Ok(progress)
+    }
+
+    /// What the guard wants before the executor is asked for another turn.
+    #[inline]
+    pub(super) fn crash_guard_step(&mut self, now: Instant, effects: &mut Effects) -> Step<Turn> {
+        let Some(guard) = self.crash_guard.as_mut().filter(|guard| !guard.is_idle()) else {
+            return Step::Take;
+        };
+        let acquire = || self.isolation.acquire(now, later(now, 2 * ISOLATION_MAX));
+        let step = guard.step(now, self.executor.load().open, acquire);
+        match step {
+            Step::Wait(Some(at)) => self.wake_workers_at(at, effects),
+            Step::Commit => self.commit_now(effects),
+            _ => {}
+        }
+        step
+    }
+
+    /// Returns the turn if it may start now. A redriven record has completed an attempt before.
+    #[inline]
+    pub(super) fn guard_turn(
+        &mut self,
+        turn: Turn,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Option<Turn> {
+        if self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle()) || is_redrive(turn.id()) {
+            return Some(turn);
+        }
+        self.offer(turn, now, effects)
+    }
+
+    #[cold]
+    fn offer(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
+        let Some(guard) = &mut self.crash_guard else { return Some(turn) };
+        // One record per turn, so that a crash identifies the record.
+        let turn = turn.into_head();
+        match guard.offer((turn.id(), turn.claim(), turn.offset()), turn, now) {
+            Offered::Start(turn) => return Some(turn),
+            Offered::Kept => self.commit_now(effects),
+            Offered::Exhausted(turn, crashes) => {
+                let running = Running { attempt: crashes, ..Running::of(&turn) };
+                let why = format!("the process ended {crashes} times while this record ran");
+                let (failure, random) =
+                    (with_end(Failure::permanent(why)), &mut fastrand::Rng::new());
+                let (ended, _) = running.failed(&self.config, failure, now, random, |_, _| None);
+                observe(&self.config, running.claim, |events| {
+                    events.began(&running);
+                    events.ended(&running, &ended);
+                });
+                self.end_turn(ended, now, effects);
+            }
+        }
+        None
+    }
+
+    /// Returns the turns that wait for their marks to the executor. They have not run.
+    pub(super) fn cancel_guarded_turns(&mut self, partition: PartitionId, now: Instant) {
+        let Some(guard) = &mut self.crash_guard else { return };
+        for id in guard.cancel_waiting(partition) {
+            self.executor.complete(id, Verdict::again(now, false), now);
+        }
+    }
+
+    /// Releases the process-wide lease once no suspect needs it.
+    #[inline]
+    pub(super) fn release_isolation(&mut self, effects: &mut Effects) {
+        if self.isolation.is_held()
+            && !self.crash_guard.as_ref().is_some_and(|it| it.is_isolating())
+        {
+            effects.wake_consumers = self.isolation.release();
+        }
+    }
+}

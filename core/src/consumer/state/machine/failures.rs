@@ -1,0 +1,181 @@
+//! Applies the failure policy, and follows diverted records until their dead letters are stored.
+
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::attempt::Exhausted;
+use crate::consumer::config::Action;
+use crate::consumer::observe::observe;
+use crate::consumer::report::Warning;
+use crate::consumer::state::dead_letter::{DivertWrite, WriteEnd, WriteResult, Written};
+use crate::consumer::state::effects::Effects;
+use crate::executor::{Hold, Rest, Scope, Turn, Verdict};
+use crate::types::{AbsentKey, GroupKey, LetterKind, Offset, PartitionId};
+
+impl State {
+    /// Applies the policy to a record that will not be retried, and returns the verdict for its turn.
+    pub(super) fn apply_policy(
+        &mut self,
+        Exhausted { claim, offset, group, action, cause, error }: Exhausted,
+        verdict: Verdict,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Verdict {
+        let (partition, owned) = (claim.partition, self.assignment.owns(claim));
+        let scope = Scope { partition, key: group.clone() };
+        if action == Action::Block {
+            self.add_waiting(scope.clone(), offset);
+        }
+        if !owned {
+            // The new owner runs the record again.
+            return verdict;
+        }
+        if action != Action::Stop {
+            let (becomes, error) = (action.word(), cause.error.clone());
+            effects.warnings.push(Warning::Failed { partition, offset, group, becomes, error });
+        }
+        match action {
+            Action::Stop => self.fail(error, effects),
+            Action::Block => {
+                self.block_if_ungrouped(&scope, offset);
+                self.holds.block(scope);
+                self.count_blocked();
+            }
+            Action::Skip => {
+                let group = scope.key.as_ref();
+                observe(&self.config, claim, |it| it.skipped(offset, group, "failed for good"));
+                self.summary.records_skipped += 1;
+                let rest = Rest::Again { at: now, counted: false };
+                return Verdict { terminal: verdict.terminal + 1, rest };
+            }
+            Action::Divert(kind, log) => {
+                // A record that is a group by itself has no successors to hold.
+                let alone =
+                    scope.key.is_none() && self.config.options.absent_key == AbsentKey::Spread;
+                let kind = if alone { LetterKind::Dead } else { kind };
+                if let Some(hold) =
+                    self.dead_letters.record_failed(&scope, offset, (kind, log), cause)
+                {
+                    self.executor.hold(&scope, Some(hold));
+                }
+                return Verdict { rest: Rest::Divert, ..verdict };
+            }
+        }
+        verdict
+    }
+
+    /// Call this while the record's turn is open. If no scope explains it then, it is a group by itself.
+    fn block_if_ungrouped(&mut self, scope: &Scope, offset: Offset) {
+        if self.executor.explain(scope).is_none() {
+            self.holds.block_record(scope.partition, offset);
+        }
+    }
+
+    /// Retries the blocked groups of a key. Returns whether there were any.
+    pub(crate) fn unblock(&mut self, group: &GroupKey, effects: &mut Effects) -> bool {
+        let scopes = self.holds.unblock(group);
+        self.update_holds(&scopes);
+        scopes.iter().for_each(|scope| self.assignment.reopen(scope.partition));
+        self.count_blocked();
+        effects.wake_workers |= !scopes.is_empty();
+        !scopes.is_empty()
+    }
+
+    /// Sets the executor's hold on each group from what the components know about it.
+    pub(super) fn update_holds(&mut self, scopes: &[Scope]) {
+        for scope in scopes {
+            if self.holds.clear_oversized(scope) {
+                self.count_blocked();
+            }
+            let head = || self.executor.explain(scope).map(|explain| explain.head);
+            let blocked = self.holds.is_blocked(scope).then_some(Hold::Blocked);
+            let hold = blocked.or_else(|| self.dead_letters.hold(scope, head));
+            self.executor.hold(scope, hold);
+        }
+    }
+
+    /// Not called when a partition is released, so that the final summary still counts its groups.
+    pub(super) fn count_blocked(&mut self) {
+        self.summary.groups_blocked = self.holds.blocked_count();
+    }
+
+    /// The executor has yielded a turn whose records go to a dead-letter log.
+    pub(super) fn divert(&mut self, turn: Turn, now: Instant, effects: &mut Effects) {
+        let (id, key) = (turn.id(), self.assignment.key(turn.partition()));
+        match self.dead_letters.divert(turn, key, now) {
+            Some(verdict) => self.complete(id, verdict, now, effects),
+            None => effects.wake_driver = true,
+        }
+    }
+
+    /// Returns the turns that are being written to the executor, for the partitions that `of` selects.
+    pub(crate) fn cancel_writes(
+        &mut self,
+        of: impl Fn(PartitionId) -> bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        for id in self.dead_letters.cancel_writes(of) {
+            self.complete(id, Verdict::again(now, false), now, effects);
+        }
+    }
+
+    pub(crate) fn finish_write(
+        &mut self,
+        write: &DivertWrite,
+        result: WriteResult,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let verdict = match self.dead_letters.finish_write(write, result, now) {
+            WriteEnd::Cancelled => return,
+            WriteEnd::ClaimLost => Verdict::again(now, false),
+            WriteEnd::Written(written) => self.written(write, written, effects),
+        };
+        self.complete(write.turn.id(), verdict, now, effects);
+        effects.wake_workers = true;
+    }
+
+    fn written(
+        &mut self,
+        DivertWrite { turn, target, .. }: &DivertWrite,
+        Written { verdict, changed, redrive_due, report, fatal }: Written,
+        effects: &mut Effects,
+    ) -> Verdict {
+        let (stored, rest) = turn.records().split_at(verdict.terminal as usize);
+        observe(&self.config, turn.claim(), |events| {
+            let why = target.cause.as_ref().map_or("follows", |cause| &cause.error);
+            stored.iter().for_each(|it| events.removed(it.offset, it.key(), target.kind, why));
+        });
+        *match target.kind {
+            LetterKind::Parked => &mut self.summary.records_parked,
+            LetterKind::Dead | LetterKind::Cascaded => &mut self.summary.records_dead,
+        } += stored.len() as u64;
+        effects.wake_driver |= redrive_due;
+        if let Some(error) = fatal {
+            self.fail(error, effects);
+        }
+        if let Some(error) = report {
+            let mut error = self.config.in_partition(error, turn.partition());
+            if let Some(refused) = rest.first() {
+                error = error.at_offset(refused.offset);
+            }
+            if let Some(group) = turn.group() {
+                error = error.in_group(group.clone());
+            }
+            let log = self.config.dead_letter_logs[target.log].info().name.clone();
+            effects.warnings.push(Warning::LettersRefused { log, error: error.to_string() });
+        }
+        // Before the turn ends, because the group's next record may have to wait for a redrive.
+        self.update_holds(&changed);
+        if verdict.rest == Rest::Hold {
+            let scope = Scope { partition: turn.partition(), key: turn.group().cloned() };
+            if let Some(refused) = rest.first() {
+                self.block_if_ungrouped(&scope, refused.offset);
+            }
+            self.holds.block_oversized(scope);
+            self.count_blocked();
+        }
+        verdict
+    }
+}

@@ -1,0 +1,174 @@
+//! Coordinates the components with the executor. Each file handles one kind of event, and changes the
+//! components only through their methods.
+
+mod commits;
+mod crashes;
+mod failures;
+mod ownership;
+mod parking;
+mod redrives;
+mod shutdown;
+#[cfg(test)]
+mod tests;
+mod turns;
+
+pub(crate) use commits::Snapshot;
+pub(crate) use ownership::{Accepted, ClaimFuture};
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use self::commits::CommitFuture;
+use super::admission::Admission;
+use super::assignment::Assignment;
+use super::commit::CommitSchedule;
+use super::crash_guard::CrashGuard;
+use super::dead_letter::DeadLetterState;
+use super::effects::Effects;
+use super::holds::Holds;
+use super::isolation::Isolation;
+use super::lifecycle::Lifecycle;
+use super::reloads::Reloads;
+use super::retries::Retries;
+use crate::consumer::config::Config;
+use crate::consumer::report::Summary;
+use crate::executor::{Explain, GroupExecutor, Load, Order, Scope, Turn};
+use crate::membership::{DrainState, Seat};
+use crate::signal::Signal;
+use crate::types::{GroupKey, PartitionId};
+
+/// Everything behind the engine lock.
+///
+/// A method that takes [`Effects`] must be called through `Engine::update`, which runs them. The accessors
+/// expose only those methods of a component that need no coordination.
+pub(crate) struct State {
+    config: Arc<Config>,
+    executor: Box<dyn GroupExecutor>,
+    assignment: Assignment<ClaimFuture>,
+    admission: Admission,
+    commits: CommitSchedule,
+    holds: Holds,
+    retries: Retries,
+    reloads: Reloads,
+    dead_letters: DeadLetterState,
+    /// `None` if every policy stops the consumer, as a crash does anyway.
+    crash_guard: Option<CrashGuard<Turn>>,
+    isolation: Isolation,
+    lifecycle: Lifecycle,
+    summary: Summary,
+    /// Set from the join until the consumer is closed and no turn can still run. It refers to the engine.
+    seat: Option<Arc<dyn Seat>>,
+    drains: Vec<Arc<DrainState>>,
+    commit_in_flight: Option<CommitFuture>,
+    /// The membership waits for the executor to drop below its budget.
+    reader_waits: bool,
+}
+
+impl State {
+    /// `isolation` is notified when another consumer of this `process` releases the isolation lease.
+    pub(crate) fn new(
+        config: Arc<Config>,
+        executor: Box<dyn GroupExecutor>,
+        process: u64,
+        isolation: Arc<Signal>,
+    ) -> Self {
+        let (options, logs) = (&config.options, &config.dead_letter_logs);
+        let crashes_max = options.retry.crashes_max();
+        let guard = || CrashGuard::new(crashes_max, options.progress_bytes_max, logs.len());
+        let log_names = logs.iter().map(|log| log.info().uuid.into()).collect();
+        Self {
+            executor,
+            assignment: Assignment::new(),
+            admission: Admission::new(options.turns_per_second),
+            commits: CommitSchedule::default(),
+            holds: Holds::default(),
+            retries: Retries::default(),
+            reloads: Reloads::default(),
+            dead_letters: DeadLetterState::new(log_names, options.seed),
+            crash_guard: options.guards().then(guard),
+            isolation: Isolation::new(process, isolation),
+            lifecycle: Lifecycle::default(),
+            summary: Summary::default(),
+            seat: None,
+            drains: Vec::new(),
+            commit_in_flight: None,
+            reader_waits: false,
+            config,
+        }
+    }
+
+    /// Adds the effects that any change can have. The engine calls this before it unlocks.
+    #[inline]
+    pub(crate) fn after_change(&mut self, effects: &mut Effects) {
+        while let Some(credit) = self.executor.credit() {
+            effects.credits.push(credit);
+        }
+        if self.reader_waits && !self.executor.is_over_budget() {
+            (self.reader_waits, effects.wake_reader) = (false, true);
+        }
+        if !effects.credits.is_empty() || !effects.starts.is_empty() {
+            effects.seat.clone_from(&self.seat);
+        }
+        self.check_end(effects);
+        self.release_isolation(effects);
+    }
+
+    pub(crate) const fn assignment(&mut self) -> &mut Assignment<ClaimFuture> {
+        &mut self.assignment
+    }
+
+    pub(crate) const fn admission(&mut self) -> &mut Admission {
+        &mut self.admission
+    }
+
+    pub(crate) const fn commits(&mut self) -> &mut CommitSchedule {
+        &mut self.commits
+    }
+
+    pub(crate) const fn reloads(&mut self) -> &mut Reloads {
+        &mut self.reloads
+    }
+
+    pub(crate) const fn dead_letters(&mut self) -> &mut DeadLetterState {
+        &mut self.dead_letters
+    }
+
+    pub(crate) const fn lifecycle(&mut self) -> &mut Lifecycle {
+        &mut self.lifecycle
+    }
+
+    /// The counters so far.
+    pub(crate) fn summary(&self) -> Summary {
+        Summary { turns_open: self.open_turns(), ..self.summary.clone() }
+    }
+
+    /// Open turns, including redrives.
+    pub(crate) fn open_turns(&self) -> usize {
+        self.executor.load().open + self.dead_letters.open_turns()
+    }
+
+    /// The executor's load, and the seat that may hold more.
+    pub(crate) fn load(&self) -> (Load, Option<Arc<dyn Seat>>) {
+        (self.executor.load(), self.seat.clone())
+    }
+
+    /// Searches every owned partition, because other producers may partition by other rules. `routed` are
+    /// the partitions that the logs' routers choose.
+    pub(crate) fn explain(&self, group: &GroupKey, routed: &[PartitionId]) -> Option<Explain> {
+        let scope = |partition: &PartitionId| Scope::new(*partition, group.clone());
+        let owned = self.assignment.partitions();
+        let failed = owned.iter().filter(|partition| self.holds.is_waiting(&scope(partition)));
+        // Under an order per partition, every partition would answer for every key.
+        let others = if self.config.options.order == Order::PerGroup { &owned[..] } else { &[] };
+        failed.chain(routed).chain(others).find_map(|it| self.executor.explain(&scope(it)))
+    }
+
+    fn wake_workers_at(&mut self, at: Instant, effects: &mut Effects) {
+        effects.wake_driver |= self.admission.schedule_wake_up(at);
+    }
+
+    const fn commit_now(&mut self, effects: &mut Effects) {
+        self.commits.request_now();
+        effects.wake_driver = true;
+    }
+}

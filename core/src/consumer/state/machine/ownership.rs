@@ -1,0 +1,249 @@
+//! Takes over partitions, admits their records, drains them and releases them.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::Shared;
+
+use super::State;
+use crate::Error;
+use crate::consumer::observe::observe;
+use crate::consumer::state::assignment::Intent;
+use crate::consumer::state::effects::{Effects, HookCall};
+use crate::executor::Revoke;
+use crate::log::Chunk;
+use crate::membership::{DrainState, Drained, Seat};
+use crate::observe::Asked;
+use crate::runtime::BoxFuture;
+use crate::store::Key;
+use crate::types::{Claim, Offset, PartitionId, Progress};
+
+/// A claim in flight. It is shared, so that the member that takes the partition away can poll it too.
+pub(crate) type ClaimFuture = Shared<BoxFuture<'static, Result<Accepted, Error>>>;
+
+/// A claim that the store and all fences have accepted.
+#[derive(Clone, Debug)]
+pub(crate) struct Accepted {
+    pub(crate) claim: Claim,
+    pub(crate) key: Arc<Key>,
+    pub(crate) progress: Progress,
+    /// The end of the log, if the last owner crashed.
+    pub(crate) end: Option<Offset>,
+    /// When the request to the store began.
+    pub(crate) asked: Asked,
+}
+
+impl State {
+    pub(crate) fn joined(&mut self, seat: Arc<dyn Seat>, effects: &mut Effects) {
+        self.seat = Some(seat);
+        effects.wake_workers = true;
+    }
+
+    pub(crate) fn assign(&mut self, partitions: &[PartitionId], effects: &mut Effects) {
+        partitions.iter().for_each(|partition| self.assignment.assign(*partition));
+        effects.wake_driver = true;
+    }
+
+    /// Takes over those of these partitions whose claim has completed. A failed claim stops the consumer.
+    pub(crate) fn finish_claims(
+        &mut self,
+        partitions: &[PartitionId],
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let (mut claims, mut failure) = (Vec::new(), None);
+        for &partition in partitions {
+            let in_flight = self.assignment.claim_in_flight(partition);
+            let Some(result) = in_flight.and_then(Shared::peek).cloned() else { continue };
+            if self.assignment.finish_claim(partition) != Intent::Keep {
+                // The raised epoch is harmless: the next owner waits for this report before it claims.
+                self.report_drained(unowned(partition, 0), effects);
+                continue;
+            }
+            match result {
+                Ok(_) if self.lifecycle.stop_reason().is_some() => {}
+                Ok(accepted) => match self.own(accepted, now, effects) {
+                    Ok(claim) => claims.push(claim),
+                    Err(error) => failure = Some(self.config.in_partition(error, partition)),
+                },
+                Err(error) => failure = Some(error),
+            }
+        }
+        if !claims.is_empty() {
+            effects.hook = Some(HookCall::Assigned(claims));
+        }
+        if let Some(error) = failure {
+            self.fail(error, effects);
+        }
+    }
+
+    fn own(
+        &mut self,
+        Accepted { claim, key, progress, end, asked }: Accepted,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Result<Claim, Error> {
+        let progress = self.guard_claim(claim, progress, end, effects)?;
+        observe(&self.config, claim, |events| events.owned(asked));
+        self.executor.assign(claim, &progress, now);
+        self.lifecycle.set_at_end(false);
+        let held = self.dead_letters.own(claim, now, |letter| {
+            observe(&self.config, claim, |events| events.absorbed(&letter.stored, letter.kind));
+        });
+        self.update_holds(&held);
+        self.assignment.own(claim, key, progress.next);
+        effects.starts.push((claim, progress.next));
+        // A redrive may have been requested while the partition had no owner.
+        effects.wake_driver = true;
+        Ok(claim)
+    }
+
+    pub(crate) fn admit(
+        &mut self,
+        claim: Claim,
+        chunk: Chunk,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        if !self.assignment.admit(claim, chunk.next) {
+            return;
+        }
+        observe(&self.config, claim, |events| events.admitted(&chunk));
+        self.holds.admitted(claim.partition, &chunk);
+        self.executor.admit(claim, chunk, now);
+        // A chunk without records still moves the position.
+        effects.wake_driver |= self.commits.mark_dirty();
+        effects.wake_workers = true;
+    }
+
+    /// Whether the membership may push more records. If not, it is woken when that changes.
+    pub(crate) fn poll_room(&mut self) -> bool {
+        let is_full = self.executor.is_over_budget();
+        self.reader_waits |= is_full;
+        !is_full
+    }
+
+    /// Starts no more turns of these partitions, and reports each to the returned drain when it has none open.
+    pub(crate) fn start_drain(
+        &mut self,
+        partitions: &[PartitionId],
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Arc<DrainState> {
+        let drain = DrainState::new(partitions.to_vec());
+        self.drains.push(Arc::clone(&drain));
+        for &partition in partitions {
+            if self.assignment.cancel_claim(partition) {
+                // Reported when the store has answered.
+                continue;
+            }
+            self.cancel_guarded_turns(partition, now);
+            let drained = match self.assignment.start_drain(partition) {
+                Some(claim) if self.revoke(claim, Revoke::Drain) == 0 => self.drained(partition, 0),
+                None if self.orphaned_turns() == 0 => unowned(partition, 0),
+                _ => continue,
+            };
+            effects.drained.push((Arc::clone(&drain), drained));
+        }
+        drain
+    }
+
+    /// The drain of a partition has timed out: cancels its turns, and returns what is finished.
+    pub(crate) fn expire_drain(
+        &mut self,
+        partition: PartitionId,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Drained {
+        let Some(claim) = self.assignment.cancel_turns(partition) else {
+            // A claim that the store has not answered counts as an open turn.
+            let pending = usize::from(self.assignment.is_pending(partition));
+            return unowned(partition, pending.max(self.orphaned_turns()));
+        };
+        // The driver may not be polled any more.
+        self.cancel_writes(|of| of == partition, now, effects);
+        let open = self.revoke(claim, Revoke::Drain);
+        self.drained(partition, open)
+    }
+
+    /// Gives up these partitions. Returns those that were not completely drained.
+    pub(crate) fn release(
+        &mut self,
+        partitions: &[PartitionId],
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Vec<PartitionId> {
+        let (mut claims, mut forced) = (Vec::new(), Vec::new());
+        for &partition in partitions {
+            self.assignment.cancel_claim(partition);
+            self.cancel_guarded_turns(partition, now);
+            let Some((claim, draining)) = self.assignment.release(partition) else { continue };
+            let open = self.forget_claim(claim, now, effects);
+            if open == 0 || !self.lifecycle.is_drained() {
+                self.report_drained(
+                    Drained { claim: Some(claim), ..unowned(partition, open) },
+                    effects,
+                );
+            }
+            let drained = draining && open == 0;
+            observe(&self.config, claim, |events| events.dropped(drained));
+            forced.extend((!drained).then_some(partition));
+            claims.push(claim);
+        }
+        if !claims.is_empty() {
+            (effects.hook, effects.wake_workers) = (Some(HookCall::Revoked(claims)), true);
+        }
+        forced
+    }
+
+    /// Removes a released claim from every component, and returns the number of its open turns.
+    fn forget_claim(&mut self, claim: Claim, now: Instant, effects: &mut Effects) -> usize {
+        let partition = claim.partition;
+        self.cancel_writes(|of| of == partition, now, effects);
+        let open = self.revoke(claim, Revoke::Fence);
+        let held =
+            self.holds.release(partition).into_iter().chain(self.dead_letters.release(partition));
+        held.for_each(|scope| self.executor.hold(&scope, None));
+        self.retries.release(claim);
+        self.commits.release(claim);
+        if let Some(guard) = &mut self.crash_guard {
+            guard.release(partition);
+        }
+        open
+    }
+
+    /// Starts no more turns of the claim, and returns how many are open.
+    fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
+        self.dead_letters.revoke(claim, how) + self.executor.revoke(claim, how)
+    }
+
+    /// The last turn of a draining claim has ended in one executor; the other may still have some.
+    pub(super) fn report_if_drained(&mut self, claim: Claim, effects: &mut Effects) {
+        if !self.dead_letters.is_enabled() || self.revoke(claim, Revoke::Drain) == 0 {
+            let drained = self.drained(claim.partition, 0);
+            self.report_drained(drained, effects);
+        }
+    }
+
+    fn drained(&mut self, partition: PartitionId, open: usize) -> Drained {
+        let claim = self.assignment.claim(partition);
+        let progress = claim.and_then(|claim| self.executor.progress(claim));
+        Drained { partition, claim, progress, open }
+    }
+
+    fn report_drained(&mut self, drained: Drained, effects: &mut Effects) {
+        self.drains.retain(|drain| !drain.is_settled());
+        effects.drained.extend(self.drains.iter().map(|it| (Arc::clone(it), drained.clone())));
+        effects.wake_driver = true;
+    }
+
+    /// Turns that outlived the shutdown. Their partitions are no longer known, so the next owner of any
+    /// partition waits for the seat, which is dropped with the last of them.
+    fn orphaned_turns(&self) -> usize {
+        if self.lifecycle.is_drained() { self.open_turns() } else { 0 }
+    }
+}
+
+const fn unowned(partition: PartitionId, open: usize) -> Drained {
+    Drained { partition, claim: None, progress: None, open }
+}

@@ -1,0 +1,67 @@
+//! Warns about partitions that waiting groups fill, and parks such groups under `park_when_full`.
+
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::report::Warning;
+use crate::consumer::state::effects::Effects;
+use crate::consumer::state::holds::{Check, Pressure, Usage};
+use crate::executor::{GroupState, Hold};
+use crate::types::{Claim, PartitionId};
+
+impl State {
+    #[inline]
+    pub(super) fn check_waiting_groups(&mut self, now: Instant, effects: &mut Effects) {
+        match self.holds.poll_check(now) {
+            Check::No => {}
+            Check::At(at) => self.wake_workers_at(at, effects),
+            Check::Now(partitions) => {
+                partitions.into_iter().for_each(|it| self.relieve(it, effects))
+            }
+        }
+    }
+
+    #[cold]
+    fn relieve(&mut self, partition: PartitionId, effects: &mut Effects) {
+        let Some(claim) = self.assignment.claim(partition) else { return };
+        let capacity = self.capacity(claim);
+        self.holds.recount(partition, |scope| {
+            let explain = self.executor.explain(scope)?;
+            if explain.state == GroupState::Held(Hold::Parked) {
+                // It may have been parked during a turn that then failed.
+                self.executor.cancel_back_off(scope);
+                effects.wake_workers = true;
+                return None;
+            }
+            Some(explain)
+        });
+        let report_full = self.config.options.progress_bytes_max.is_none();
+        let usage = Usage { capacity, progress_full: self.executor.is_full(claim), report_full };
+        let pressure = self.holds.pressure(partition, usage, &mut effects.warnings);
+        let Some((pressure, log)) = pressure.zip(self.config.overflow_log()) else { return };
+        let groups = self.holds.choose_to_park(partition, pressure, &*self.executor);
+        if let (Pressure::Progress, Some(&(_, oldest))) = (pressure, groups.first())
+            && self.dead_letters.is_parking_below(&*self.executor, partition, oldest)
+        {
+            // The groups chosen earlier have not freed their progress yet.
+            return;
+        }
+        for (scope, offset) in groups {
+            self.holds.parked(&scope);
+            self.dead_letters.park(scope.clone(), log);
+            self.update_holds(std::slice::from_ref(&scope));
+            self.executor.cancel_back_off(&scope);
+            self.count_blocked();
+            effects.warnings.push(Warning::GroupParked { partition, offset, group: scope.key });
+            effects.wake_workers = true;
+        }
+    }
+
+    /// How many records of their present average size fit the claim's share of the budget.
+    fn capacity(&self, claim: Claim) -> u64 {
+        let held = self.executor.held(claim).unwrap_or_else(|| self.executor.load().held);
+        let bytes_each = (held.bytes / held.records.max(1)).max(1);
+        let budget = self.config.options.budget;
+        (budget.records.min(budget.bytes / bytes_each) / self.assignment.len() as u64).max(1)
+    }
+}

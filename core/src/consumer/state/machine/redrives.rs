@@ -1,0 +1,91 @@
+//! Applies commands from the dead-letter logs, and holds groups while they are redriven.
+
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::attempt::{Ended, Exhausted};
+use crate::consumer::observe::observe;
+use crate::consumer::report::Warning;
+use crate::consumer::state::dead_letter::{ControlWrite, RedriveJob};
+use crate::consumer::state::effects::Effects;
+use crate::executor::Scope;
+use crate::log::Chunk;
+
+impl State {
+    /// Applies the control records in a chunk of a dead-letter log.
+    pub(crate) fn apply_control_records(
+        &mut self,
+        log: usize,
+        chunk: &Chunk,
+        effects: &mut Effects,
+    ) {
+        let changed = self.dead_letters.apply(log, chunk, self.config.log_count());
+        self.update_holds(&changed);
+        if !changed.is_empty() {
+            self.commits.mark_dirty();
+        }
+        effects.wake_all();
+    }
+
+    /// Starts the next requested redrive. Its groups start no new records from here on.
+    pub(crate) fn begin_redrive(&mut self) -> Option<RedriveJob> {
+        let (job, groups) = self.dead_letters.begin_redrive()?;
+        self.update_holds(&groups);
+        Some(job)
+    }
+
+    /// Whether the job may read now; `None` if its claim has ended.
+    pub(crate) fn is_redrive_ready(&mut self, job: &mut RedriveJob) -> Option<bool> {
+        self.dead_letters.is_ready(job, &*self.executor)
+    }
+
+    /// Schedules dead letters that the job has read. Returns false if its claim has ended.
+    pub(crate) fn schedule_redrive(
+        &mut self,
+        job: &RedriveJob,
+        chunk: Chunk,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        effects.wake_all();
+        self.dead_letters.schedule(job, chunk, now, |it| {
+            observe(&self.config, job.claim, |events| {
+                events.skipped(it.offset, it.key(), "discarded")
+            });
+        })
+    }
+
+    pub(super) fn end_redrive_turn(&mut self, ended: Ended, now: Instant, effects: &mut Effects) {
+        let Some(end) = self.dead_letters.end_turn(&ended, now) else { return };
+        self.summary.records_redriven += u64::from(end.done);
+        if let Some((kind, exhausted)) = end.stays.zip(ended.exhausted) {
+            let Exhausted { claim, offset, group, cause, .. } = *exhausted;
+            observe(&self.config, claim, |it| it.removed(offset, group.as_ref(), kind, "again"));
+            let (partition, becomes, error) = (claim.partition, "waits on in its log", cause.error);
+            self.update_holds(&[Scope { partition, key: group.clone() }]);
+            effects.warnings.push(Warning::Failed { partition, offset, group, becomes, error });
+        }
+        effects.wake_all();
+        if let Some(claim) = end.drained {
+            self.report_if_drained(claim, effects);
+        }
+    }
+
+    /// Resumes the groups whose redrive is now durable, or queues the records again if they were not `stored`.
+    pub(crate) fn finish_control_write(
+        &mut self,
+        write: ControlWrite,
+        stored: bool,
+        effects: &mut Effects,
+    ) {
+        if !stored {
+            self.dead_letters.retry_control_write(write);
+            effects.wake_driver = true;
+        } else if let Some(resumed) = self.dead_letters.finish_control_write(write) {
+            self.update_holds(&resumed);
+            // The next commit no longer has to name the log.
+            self.commits.mark_dirty();
+            effects.wake_all();
+        }
+    }
+}

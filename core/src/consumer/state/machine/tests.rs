@@ -1,0 +1,100 @@
+use async_trait::async_trait;
+use futures::FutureExt;
+
+use super::*;
+use crate::consumer::attempt::{Ended, Running, with_end};
+use crate::consumer::config::{Options, Policy};
+use crate::consumer::state::fixtures::{CLAIM, PARTITION, chunk, key};
+use crate::executor::{Chains, ChainsOptions};
+use crate::failure::Failure;
+use crate::observe::Asked;
+use crate::types::{Budget, Claim, Offset, Progress};
+use crate::{Error, ErrorKind};
+
+struct LiveSeat;
+
+#[async_trait]
+impl Seat for LiveSeat {
+    fn start(&self, _: Claim, _: Offset) {}
+    fn credit(&self, _: Claim, _: Budget) {}
+    fn live(&self) -> bool {
+        true
+    }
+    async fn drive(&self) -> Error {
+        std::future::pending().await
+    }
+    async fn leave(&self, _: Instant) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// A state that owns one partition with the records `a`, `b`, `a`.
+fn state(policy: Policy, now: Instant) -> State {
+    let mut options = Options::default();
+    options.policies.all = policy;
+    let config = Arc::new(Config::new("test".into(), [("log".to_owned(), key().log)], options));
+    let executor = Box::new(Chains::new(ChainsOptions::new()));
+    let (mut state, effects) =
+        (State::new(config, executor, 0, Arc::default()), &mut Effects::default());
+    state.joined(Arc::new(LiveSeat), effects);
+    state.assign(&[PARTITION], effects);
+    let (progress, asked) = (Progress::default(), Asked::default());
+    let accepted = Accepted { claim: CLAIM, key: key(), progress, end: None, asked };
+    let claim = std::future::ready(Ok(accepted)).boxed().shared();
+    state.assignment().start_claims(|_| claim.clone());
+    assert!(claim.now_or_never().is_some());
+    state.finish_claims(&[PARTITION], now, effects);
+    if let Some(snapshot) = state.final_snapshot(PARTITION, now) {
+        state.committed(&snapshot, 0, effects);
+    }
+    state.admit(CLAIM, chunk(0, ["a", "b", "a"]), now, effects);
+    state
+}
+
+fn take(state: &mut State, now: Instant) -> Vec<Running> {
+    let mut turns = Vec::new();
+    state.take_turns(10, now, &mut turns, &mut Effects::default());
+    turns.iter().map(Running::of).collect()
+}
+
+fn reject(state: &State, running: &Running, now: Instant) -> Ended {
+    let (failure, random) =
+        (with_end(Failure::permanent("invalid")), &mut fastrand::Rng::with_seed(1));
+    running.failed(&state.config, failure, now, random, |_, _| None).0
+}
+
+#[test]
+fn a_drain_starts_nothing_and_reports_progress_after_the_last_turn() {
+    let (now, effects) = (Instant::now(), &mut Effects::default());
+    let mut state = state(Policy::Stop, now);
+    let running = take(&mut state, now);
+    state.start_drain(&[PARTITION], now, effects);
+    state.end_turn(running[0].done(), now, effects);
+    assert!(effects.drained.is_empty() && take(&mut state, now).is_empty());
+    state.end_turn(running[1].done(), now, effects);
+    assert_eq!(effects.drained[0].1.progress, Some(Progress::at(Offset::new(2))));
+    assert_eq!(state.release(&[PARTITION], now, effects), []);
+}
+
+#[test]
+fn a_blocked_group_waits_until_it_is_released() {
+    let (now, effects) = (Instant::now(), &mut Effects::default());
+    let mut state = state(Policy::Block, now);
+    let running = take(&mut state, now);
+    state.end_turn(reject(&state, &running[0], now), now, effects);
+    assert_eq!((state.summary().groups_blocked, effects.warnings.len()), (1, 1));
+    assert!(take(&mut state, now).is_empty());
+    assert!(state.unblock(&"a".into(), effects) && effects.wake_workers);
+    assert_eq!(take(&mut state, now)[0].offset, Offset::ZERO);
+}
+
+#[test]
+fn a_failure_after_the_partition_was_lost_does_not_stop_the_consumer() {
+    let (now, effects) = (Instant::now(), &mut Effects::default());
+    let mut state = state(Policy::Stop, now);
+    let running = take(&mut state, now);
+    assert_eq!(state.release(&[PARTITION], now, effects), [PARTITION]);
+    let result = state.end_delivery(&running[0], reject(&state, &running[0], now), now, effects);
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Fenced);
+    assert_eq!(state.lifecycle().stop_reason(), None);
+}

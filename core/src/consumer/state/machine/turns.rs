@@ -1,0 +1,279 @@
+//! Hands out turns and takes their verdicts.
+
+use std::time::{Duration, Instant};
+
+use super::State;
+use crate::consumer::attempt::{Attempt, Ended, NextRetry, Running, is_redrive};
+use crate::consumer::observe::observe;
+use crate::consumer::state::crash_guard::Step;
+use crate::consumer::state::effects::Effects;
+use crate::consumer::state::retries::Retries;
+use crate::executor::{Completed, Next, Scope, Turn, TurnId, Verdict};
+use crate::log::Chunk;
+use crate::observe::TurnEnd;
+use crate::runtime::later;
+use crate::types::{Budget, Claim, Offset};
+use crate::{Error, ErrorKind};
+
+/// The consumer stops when this many deliveries of one record in a row are dropped without a verdict.
+/// Otherwise a loop that drops them would never end.
+const ABANDONED_MAX: u32 = 16;
+/// The backoff after the first dropped delivery of a record. It doubles with each.
+const ABANDONED_BACK_OFF: Duration = Duration::from_millis(100);
+
+impl State {
+    /// Takes turns until `started` has `room` of them. Returns true if no more can start now.
+    pub(crate) fn take_turns(
+        &mut self,
+        room: usize,
+        now: Instant,
+        started: &mut Vec<Turn>,
+        effects: &mut Effects,
+    ) -> bool {
+        // The event that makes the member live again wakes the workers.
+        let mut idle = room > 0;
+        if self.lifecycle.is_running() && self.seat.as_ref().is_some_and(|seat| seat.live()) {
+            idle = self.fill(room, now, started, effects);
+            for turn in started {
+                turn.set_log(self.config.log_uuid(turn.partition()));
+            }
+            // The executor finds out that progress is full only when it tries to start a turn.
+            self.check_waiting_groups(now, effects);
+        }
+        effects.wake_driver |= self.dead_letters.take_job_wake_up();
+        idle
+    }
+
+    fn fill(
+        &mut self,
+        room: usize,
+        now: Instant,
+        started: &mut Vec<Turn>,
+        effects: &mut Effects,
+    ) -> bool {
+        while started.len() < room {
+            match self.crash_guard_step(now, effects) {
+                Step::Take => {}
+                Step::Start(turn) => {
+                    started.push(turn);
+                    continue;
+                }
+                Step::Commit | Step::Wait(_) => return true,
+            }
+            if let Some(at) = self.admission.closed_until(now, self.dead_letters.writes()) {
+                self.wake_workers_at(at, effects);
+                return true;
+            }
+            match self.next(now) {
+                Next::Run(turn) => {
+                    if turn.attempt() > 1 {
+                        self.retries.started(turn.id(), (turn.claim(), turn.offset()));
+                    }
+                    self.holds.turn_taken(&turn);
+                    self.admission.turn_started(now);
+                    started.extend(self.guard_turn(turn, now, effects));
+                }
+                Next::Load { claim, offset } => {
+                    self.reloads.request(claim, offset);
+                    effects.wake_driver = true;
+                }
+                Next::Commit(_) => self.commit_now(effects),
+                Next::Divert(turn) => {
+                    self.retries.forget((turn.claim(), turn.offset()));
+                    self.holds.turn_taken(&turn);
+                    self.divert(turn, now, effects);
+                }
+                Next::Idle { until } => {
+                    if let Some(at) = until {
+                        self.wake_workers_at(at, effects);
+                    }
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Redrives go before new records.
+    #[inline]
+    fn next(&mut self, now: Instant) -> Next {
+        if !self.dead_letters.is_enabled() {
+            return self.executor.next(now);
+        }
+        let redrive = self.dead_letters.next(now);
+        let Next::Idle { until } = redrive else { return redrive };
+        match self.executor.next(now) {
+            Next::Idle { until: other } => {
+                Next::Idle { until: until.into_iter().chain(other).min() }
+            }
+            next => next,
+        }
+    }
+
+    pub(crate) fn end_turn(&mut self, mut ended: Ended, now: Instant, effects: &mut Effects) {
+        let progressed = ended.verdict.terminal > 0;
+        self.retries.ended(ended.id, progressed || ended.exhausted.is_some());
+        let summary = &mut self.summary;
+        match ended.end {
+            TurnEnd::Done => summary.turns_done += 1,
+            TurnEnd::Cancelled | TurnEnd::Released => summary.turns_cancelled += 1,
+            TurnEnd::Transient | TurnEnd::Permanent | TurnEnd::Panicked | TurnEnd::TimedOut => {
+                summary.turns_failed += 1;
+                summary.turns_panicked += u64::from(ended.end == TurnEnd::Panicked);
+                summary.turns_timed_out += u64::from(ended.end == TurnEnd::TimedOut);
+            }
+        }
+        summary.records_done += u64::from(ended.verdict.terminal);
+        if is_redrive(ended.id) {
+            return self.end_redrive_turn(ended, now, effects);
+        }
+        if self.crash_guard.as_mut().is_some_and(|guard| guard.ended(ended.id, progressed)) {
+            self.commit_now(effects);
+        }
+        if let Some(exhausted) = ended.exhausted {
+            ended.verdict = self.apply_policy(*exhausted, ended.verdict, now, effects);
+        }
+        self.complete(ended.id, ended.verdict, now, effects);
+    }
+
+    #[inline]
+    pub(super) fn complete(
+        &mut self,
+        id: TurnId,
+        verdict: Verdict,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let completed = self.executor.complete(id, verdict, now);
+        self.after_complete(completed, effects);
+    }
+
+    fn after_complete(&mut self, completed: Completed, effects: &mut Effects) {
+        effects.wake_driver |= self.dead_letters.take_job_wake_up();
+        self.holds.note_change();
+        if completed.progressed {
+            effects.wake_driver |= self.commits.mark_dirty();
+        }
+        if let Some(claim) = completed.drained {
+            self.report_if_drained(claim, effects);
+        }
+    }
+
+    /// The next turn for a stream, unless `concurrency` deliveries are out. `buffer` is an empty vector.
+    pub(crate) fn deliver(
+        &mut self,
+        buffer: &mut Vec<Turn>,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Option<Turn> {
+        if self.lifecycle.holders() < self.config.options.concurrency {
+            self.take_turns(1, now, buffer, effects);
+        }
+        buffer.pop().inspect(|_| self.lifecycle.add_holder())
+    }
+
+    /// Ends a delivery. Fails if the verdict is too late to count.
+    pub(crate) fn end_delivery(
+        &mut self,
+        running: &Running,
+        mut ended: Ended,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Result<(), Error> {
+        let claim = running.claim;
+        self.retries.judged((claim, running.offset));
+        let mut late = (!self.assignment.owns(claim)).then_some(ErrorKind::Fenced);
+        if self.lifecycle.is_drained() || self.lifecycle.is_closed() {
+            // The last commit may have begun. The caller gets an error and may undo its effect, so the record
+            // must not count as done.
+            (ended.verdict, ended.end) = (Verdict::again(now, false), TurnEnd::Cancelled);
+            late = Some(ErrorKind::Closed);
+        }
+        observe(&self.config, claim, |events| events.ended(running, &ended));
+        self.end_turn(ended, now, effects);
+        effects.wake_workers = true;
+        let Some(kind) = late else { return Ok(()) };
+        let hint = "the delivery was completed too late; the record will be redelivered";
+        Err(self.config.error(kind).in_partition(claim.partition).with_hint(hint))
+    }
+
+    /// A delivery was dropped without a verdict.
+    pub(crate) fn abandon(&mut self, running: &Running, now: Instant, effects: &mut Effects) {
+        let Running { id, claim, offset, .. } = *running;
+        let owned = self.assignment.owns(claim);
+        let times = if owned { self.retries.abandoned((claim, offset)) } else { 1 };
+        if times >= ABANDONED_MAX {
+            let error = self.config.error(ErrorKind::Abandoned).in_partition(claim.partition);
+            let hint = format!(
+                "{times} deliveries in a row were dropped; end each with `ack`, `retry` or `reject`"
+            );
+            self.fail(error.at_offset(offset).with_hint(hint), effects);
+        }
+        let back_off = ABANDONED_BACK_OFF.saturating_mul(1 << (times - 1).min(8));
+        let ended = Ended { end: TurnEnd::Released, ..Ended::cancelled(id, later(now, back_off)) };
+        self.summary.deliveries_abandoned += 1;
+        observe(&self.config, claim, |events| events.ended(running, &ended));
+        self.end_turn(ended, now, effects);
+        effects.wake_workers = true;
+    }
+
+    /// Schedules a retry under a time limit; `None` if the limit is reached.
+    pub(crate) fn timed_retry(
+        &mut self,
+        attempt: Attempt,
+        limit: Duration,
+        now: Instant,
+    ) -> Option<NextRetry> {
+        if !self.assignment.owns(attempt.record.0) {
+            // An entry for a released claim would never be removed.
+            return Retries::default().failed(attempt, limit, now);
+        }
+        self.retries.failed(attempt, limit, now)
+    }
+
+    /// A group waits for its failed record at `offset`.
+    pub(crate) fn add_waiting(&mut self, scope: Scope, offset: Offset) {
+        if self.assignment.claim(scope.partition).is_some() {
+            self.holds.add_waiting(scope, offset);
+        }
+    }
+
+    /// Takes a reload request, and returns how much to read for it; `None` if an earlier read answered it.
+    pub(crate) fn begin_reload(&mut self, claim: Claim, offset: Offset) -> Option<Budget> {
+        self.reloads.take(claim, offset).then(|| self.executor.reload_max(claim))
+    }
+
+    /// Gives reloaded records to the executor.
+    pub(crate) fn reloaded(
+        &mut self,
+        claim: Claim,
+        mut chunk: Chunk,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let Some(admitted) = self.assignment.admitted(claim.partition) else { return };
+        // New records come only from the membership, which counts them against the credit.
+        chunk.records.retain(|stored| stored.offset < admitted);
+        chunk.next = chunk.next.min(admitted);
+        for stored in &chunk.records {
+            self.reloads.take(claim, stored.offset);
+        }
+        self.executor.admit(claim, chunk, now);
+        effects.wake_workers = true;
+    }
+
+    /// Skips a record that retention deleted before it could be reloaded.
+    pub(crate) fn skip_deleted(
+        &mut self,
+        claim: Claim,
+        offset: Offset,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        observe(&self.config, claim, |events| events.skipped(offset, None, "removed from the log"));
+        self.retries.forget((claim, offset));
+        let completed = self.executor.gone(claim, offset, now);
+        self.after_complete(completed, effects);
+        effects.wake_workers = true;
+    }
+}

@@ -1,0 +1,27 @@
+//! The decisions of a consumer, without I/O, a clock or locks of its own.
+//!
+//! Each component owns one part of the state behind private fields. [`State`] coordinates them with the
+//! executor, and records in [`Effects`] what the engine must do after it unlocks.
+
+mod admission;
+mod assignment;
+mod commit;
+mod crash_guard;
+mod dead_letter;
+mod effects;
+#[cfg(test)]
+mod fixtures;
+mod holds;
+mod isolation;
+mod key_sampler;
+mod lifecycle;
+mod machine;
+mod reloads;
+mod retries;
+
+pub(crate) use commit::CommitDue;
+pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, WriteResult};
+pub(crate) use effects::{Effects, HookCall};
+pub(crate) use key_sampler::KeySampler;
+pub(crate) use lifecycle::StopReason;
+pub(crate) use machine::{Accepted, ClaimFuture, Snapshot, State};

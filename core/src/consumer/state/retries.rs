@@ -1,0 +1,137 @@
+//! Tracks how long records have been failing, and how often their deliveries were dropped.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use crate::consumer::attempt::{Attempt, NextRetry, WARN_AFTER};
+use crate::executor::TurnId;
+use crate::types::{Claim, Offset};
+
+type RecordKey = (Claim, Offset);
+
+#[derive(Default)]
+pub(super) struct Retries {
+    /// The records that are being retried. Stays empty if only attempts are limited.
+    failing: HashMap<RecordKey, Failing>,
+    running: HashMap<TurnId, RecordKey>,
+    /// How many deliveries of a record in a row were dropped without a verdict.
+    abandoned: HashMap<RecordKey, u32>,
+}
+
+struct Failing {
+    since: Instant,
+    warn_after: Duration,
+}
+
+impl Retries {
+    /// Returns the next retry, or `None` if it cannot start within `limit` of the first failure.
+    pub(super) fn failed(
+        &mut self,
+        attempt: Attempt,
+        limit: Duration,
+        now: Instant,
+    ) -> Option<NextRetry> {
+        let earlier = self.failing.remove(&attempt.record).filter(|_| attempt.number > 1);
+        let mut failing = earlier
+            .unwrap_or_else(|| Failing { since: now, warn_after: WARN_AFTER.min(limit / 4 * 3) });
+        let elapsed = now.saturating_duration_since(failing.since);
+        let left = limit.saturating_sub(elapsed);
+        let delay = attempt.requested.unwrap_or_else(|| attempt.back_off.min(left));
+        let wait = elapsed.saturating_add(delay);
+        if left.is_zero() || wait > limit {
+            return None;
+        }
+        let warn = wait >= failing.warn_after;
+        if warn {
+            failing.warn_after = wait.saturating_mul(2);
+        }
+        self.failing.insert(attempt.record, failing);
+        Some(NextRetry { delay, warn })
+    }
+
+    /// A turn retries `record`.
+    pub(super) fn started(&mut self, turn: TurnId, record: RecordKey) {
+        if self.failing.contains_key(&record) {
+            self.running.insert(turn, record);
+        }
+    }
+
+    /// A turn ended. If `finished`, its first record succeeded or went to the policy.
+    pub(super) fn ended(&mut self, turn: TurnId, finished: bool) {
+        // Every turn passes here, and `remove` hashes even if the map is empty.
+        if !self.running.is_empty()
+            && let Some(record) = self.running.remove(&turn)
+            && finished
+        {
+            self.forget(record);
+        }
+    }
+
+    /// The record will not be retried.
+    pub(super) fn forget(&mut self, record: RecordKey) {
+        self.failing.remove(&record);
+    }
+
+    /// Counts a dropped delivery, and returns the count.
+    pub(super) fn abandoned(&mut self, record: RecordKey) -> u32 {
+        *self.abandoned.entry(record).and_modify(|count| *count += 1).or_insert(1)
+    }
+
+    /// A delivery of the record got a verdict.
+    pub(super) fn judged(&mut self, record: RecordKey) {
+        if !self.abandoned.is_empty() {
+            self.abandoned.remove(&record);
+        }
+    }
+
+    /// The claim has ended.
+    pub(super) fn release(&mut self, claim: Claim) {
+        self.failing.retain(|(of, _), _| *of != claim);
+        self.abandoned.retain(|(of, _), _| *of != claim);
+        self.running.retain(|_, (of, _)| *of != claim);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consumer::state::fixtures::CLAIM;
+
+    const LIMIT: Duration = Duration::from_secs(10);
+
+    fn attempt(number: u32) -> Attempt {
+        Attempt { record: (CLAIM, Offset::ZERO), number, back_off: LIMIT / 10, requested: None }
+    }
+
+    #[test]
+    fn a_first_attempt_restarts_the_clock() {
+        let (mut clock, start) = (Retries::default(), Instant::now());
+        assert!(clock.failed(attempt(1), LIMIT, start).is_some());
+        assert!(clock.failed(attempt(1), LIMIT, start + LIMIT).is_some());
+        assert!(clock.failed(attempt(2), LIMIT, start + 2 * LIMIT).is_none());
+        assert!(clock.failing.is_empty());
+    }
+
+    #[test]
+    fn a_verdict_resets_the_count_of_dropped_deliveries() {
+        let (mut retries, record) = (Retries::default(), attempt(1).record);
+        assert_eq!([retries.abandoned(record), retries.abandoned(record)], [1, 2]);
+        retries.judged(record);
+        assert_eq!(retries.abandoned(record), 1);
+    }
+
+    #[test]
+    fn entries_last_until_the_record_finishes_or_its_claim_ends() {
+        let mut clock = Retries::default();
+        let (turn, record) = (TurnId { index: 0, generation: 0 }, attempt(1).record);
+        for finished in [true, false] {
+            clock.failed(attempt(1), LIMIT, Instant::now());
+            clock.started(turn, record);
+            clock.ended(turn, finished);
+            assert_eq!((clock.failing.is_empty(), clock.running.len()), (finished, 0));
+        }
+        clock.started(turn, record);
+        clock.release(record.0);
+        assert!(clock.failing.is_empty() && clock.running.is_empty());
+    }
+}

@@ -1,0 +1,252 @@
+//! Takes turns from the engine, polls their handler futures, and returns the verdicts.
+
+mod slab;
+mod timeout;
+
+pub(super) use slab::FutureSlab;
+
+use std::fmt;
+use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use self::timeout::Timeouts;
+use super::attempt::{Ended, Panic, Running};
+use super::engine::Engine;
+use super::observe::observe;
+use crate::ErrorKind;
+use crate::executor::Turn;
+use crate::failure::BoxError;
+
+/// The most polls before the worker yields to other tasks.
+const POLLS_MAX: usize = 512;
+/// The most turns taken under one lock, so that several workers share them fairly.
+const TAKE_MAX: usize = 64;
+/// A poll that takes longer blocks the thread. The worker then takes one turn at a time, and yields in
+/// between so that commits and a shutdown can run.
+const BLOCKING: Duration = Duration::from_millis(1);
+
+/// A future that runs turns until the engine is closed. It owns its handler's futures: dropping it
+/// drops them at their await points, and their records run again later.
+pub(crate) struct Worker<H, F> {
+    engine: Arc<Engine>,
+    index: usize,
+    handler: H,
+    slab: FutureSlab<F, Running>,
+    ended: Vec<Ended>,
+    started: Vec<Turn>,
+    random: fastrand::Rng,
+    cancellations_seen: u64,
+    /// How many turns to take under one lock: doubles while handlers return at once.
+    take: usize,
+    /// The worker yielded after a blocking poll, without asking for turns.
+    overdue: bool,
+    timeouts: Option<Timeouts>,
+    inline: bool,
+}
+
+impl<H, F, E> Worker<H, F>
+where
+    H: Fn(Turn) -> F,
+    F: Future<Output = Result<(), E>>,
+    E: Into<BoxError>,
+{
+    pub(crate) fn new(engine: Arc<Engine>, index: usize, handler: H, concurrency: usize) -> Self {
+        let random = match engine.options().seed {
+            Some(seed) => fastrand::Rng::with_seed(seed.wrapping_add(index as u64)),
+            None => fastrand::Rng::new(),
+        };
+        engine.locked(|state| state.lifecycle().add_holder());
+        Self {
+            timeouts: Timeouts::new(&engine),
+            engine,
+            index,
+            handler,
+            slab: FutureSlab::new(concurrency),
+            ended: Vec::new(),
+            started: Vec::new(),
+            random,
+            cancellations_seen: 0,
+            take: 1,
+            overdue: false,
+            inline: false,
+        }
+    }
+
+    /// The worker lives in the consumer's own future, so being dropped with it is not a failure.
+    pub(crate) const fn inline(mut self) -> Self {
+        self.inline = true;
+        self
+    }
+
+    /// Runs turns. Ready when the engine is closed and all turns have been dropped.
+    pub(crate) fn poll_run(&mut self, cx: &Context<'_>) -> Poll<()> {
+        self.engine.set_waker(self.index, cx.waker());
+        self.slab.register(cx.waker());
+        let mut polls = 0;
+        let mut begun = self.engine.runtime.now();
+        loop {
+            self.drop_cancelled();
+            if self.engine.is_closed() {
+                return Poll::Ready(());
+            }
+            self.drop_expired();
+            // One woken turn at a time, so that a slot is refilled before the next turn is polled.
+            let mut moved = usize::from(self.poll_woken());
+            let overdue = std::mem::take(&mut self.overdue);
+            if moved == 0 || overdue || !self.ended.is_empty() {
+                self.exchange();
+                moved += self.start();
+            }
+            if moved == 0 {
+                if self.poll_timeout(cx).is_ready() {
+                    continue;
+                }
+                return Poll::Pending;
+            }
+            polls += moved;
+            let blocked = self.was_blocked(&mut begun);
+            if blocked || polls >= POLLS_MAX {
+                // Turns that always wake themselves must not keep others from starting. After a blocking
+                // poll, other tasks run first.
+                if blocked {
+                    self.overdue = true;
+                } else {
+                    self.exchange();
+                    self.start();
+                }
+                // Hand in the ended turns before yielding.
+                self.exchange_ended();
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Whether handlers have blocked the thread since `begun`, which is then reset.
+    fn was_blocked(&mut self, begun: &mut Instant) -> bool {
+        let now = self.engine.runtime.now();
+        let blocked = now.saturating_duration_since(*begun) > BLOCKING;
+        *begun = now;
+        self.take = if blocked { 1 } else { (self.take * 2).min(TAKE_MAX) };
+        blocked
+    }
+
+    /// Whether there was a woken turn to poll.
+    fn poll_woken(&mut self) -> bool {
+        let Some(slot) = self.slab.next_woken() else { return false };
+        self.poll_slot(slot);
+        true
+    }
+
+    fn exchange(&mut self) {
+        let room = self.slab.free().min(self.take);
+        if room > 0 || !self.ended.is_empty() {
+            self.engine.exchange(self.index, &mut self.ended, &mut self.started, room);
+        }
+    }
+
+    fn start(&mut self) -> usize {
+        let mut started = std::mem::take(&mut self.started);
+        let count = started.len();
+        for turn in started.drain(..) {
+            if self.engine.is_stopping() {
+                // The consumer began to stop after this turn was taken.
+                self.ended.push(Ended::cancelled(turn.id(), self.engine.runtime.now()));
+                continue;
+            }
+            let running = Running::of(&turn);
+            observe(&self.engine.config, running.claim, |events| events.began(&running));
+            let begun = self.before_first_poll(&running);
+            let made = catch_unwind(AssertUnwindSafe(|| (self.handler)(turn)));
+            let ended = match made {
+                Ok(future) => self.slab.start(future, running),
+                Err(panic) => Some((running, Err(panic))),
+            };
+            self.after_first_poll(begun, ended.is_none());
+            if let Some((running, output)) = ended {
+                self.judge(&running, output);
+            }
+        }
+        // Kept for its allocation.
+        self.started = started;
+        count
+    }
+
+    fn judge(&mut self, running: &Running, output: Result<Result<(), E>, Panic>) {
+        let ended = self.engine.judge(running, output, &mut self.random);
+        self.end(running, ended);
+    }
+
+    fn end(&mut self, running: &Running, ended: Ended) {
+        observe(&self.engine.config, running.claim, |events| events.ended(running, &ended));
+        self.ended.push(ended);
+    }
+
+    /// Drops the turns whose claim was cancelled.
+    fn drop_cancelled(&mut self) {
+        let cancellations = self.engine.cancellations();
+        if cancellations == self.cancellations_seen && !self.engine.is_closed() {
+            return;
+        }
+        self.cancellations_seen = cancellations;
+        let engine = Arc::clone(&self.engine);
+        self.evict(|running| engine.is_cancelled(running.claim));
+        self.exchange_ended();
+    }
+}
+
+impl<H, F> Worker<H, F> {
+    fn evict(&mut self, which: impl FnMut(&Running) -> bool) {
+        let Self { engine, slab, ended, .. } = self;
+        slab.evict(which, |running| {
+            let end = Ended::cancelled(running.id, engine.runtime.now());
+            observe(&engine.config, running.claim, |events| events.ended(&running, &end));
+            ended.push(end);
+        });
+    }
+
+    fn exchange_ended(&mut self) {
+        if !self.ended.is_empty() {
+            self.engine.exchange(self.index, &mut self.ended, &mut self.started, 0);
+        }
+    }
+}
+
+impl<H, F> Drop for Worker<H, F> {
+    fn drop(&mut self) {
+        // The engine releases its seat with the last worker, so no turn may outlive this.
+        self.evict(|_| true);
+        self.exchange_ended();
+        if !self.inline && !self.engine.is_closed() {
+            let hint = match std::thread::panicking() {
+                true => "a worker task panicked outside the handler",
+                false => "a worker task was dropped; shut down the consumer before its runtime",
+            };
+            self.engine.fail(self.engine.config.error(ErrorKind::Unavailable).with_hint(hint));
+        }
+        self.engine.remove_holder();
+    }
+}
+
+impl<H, F, E> Future for Worker<H, F>
+where
+    H: Fn(Turn) -> F + Unpin,
+    F: Future<Output = Result<(), E>>,
+    E: Into<BoxError>,
+{
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        self.get_mut().poll_run(cx)
+    }
+}
+
+impl<H, F> fmt::Debug for Worker<H, F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").field("index", &self.index).finish_non_exhaustive()
+    }
+}
