@@ -113,7 +113,7 @@ fn parts(disk: &MemoryDisk, clock: &Arc<TestClock>) -> Parts {
     options(disk).clock(Arc::clone(clock) as _).open_parts().unwrap()
 }
 
-/// A writer with its chores and its progress store, whose steps the test makes.
+/// The writer, maintenance worker and progress writer of a log, stepped by the test.
 struct Life {
     parts: Parts,
     maintenance: MaintenanceWorker,

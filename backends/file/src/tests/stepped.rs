@@ -90,7 +90,7 @@ fn a_log_without_threads_closes_when_its_workers_have_stopped() {
 }
 
 /// Goal: a trim ends, whatever the log does meanwhile. Method: close the log while the progress store
-/// decides; the keeper is gone when the decision comes.
+/// decides; the maintenance worker has stopped when the decision arrives.
 #[test]
 fn a_trim_that_a_close_overtakes_is_told_so() {
     let disk = MemoryDisk::new();
