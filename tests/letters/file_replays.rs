@@ -140,3 +140,29 @@ fn a_source_log_that_reuses_the_offsets_of_parked_records_is_refused() {
         assert_eq!(run(logs.builder().abandon_letters(), "").unwrap(), handled);
     }
 }
+
+#[test]
+fn a_park_log_restored_without_its_newest_records_is_refused_at_every_start() {
+    for redriven_before_backup in [false, true] {
+        let mut logs = Logs::new();
+        let copy = logs.folder.path().join("copy");
+        logs.send("key", "a");
+        logs.run("a");
+        if redriven_before_backup {
+            assert_eq!(logs.redrive(), "a");
+        }
+        block_on(logs.parked.backup(copy.clone())).unwrap();
+        logs.send("key", "b");
+        assert_eq!(logs.run("b"), "");
+        logs.send("key", "c");
+        logs.parked = block_on(FileLog::open(copy).into_future()).unwrap();
+        block_on(Letters::new(logs.parked.clone()).redrive_all()).unwrap();
+        // Each refused start appends a claim, so the log soon passes the lost offsets.
+        for _ in 0..6 {
+            assert_eq!(run(logs.builder(), "").unwrap_err().kind(), ErrorKind::Trimmed);
+        }
+        let handled = run(logs.builder().abandon_letters(), "").unwrap();
+        assert_eq!(handled, if redriven_before_backup { "c" } else { "ac" });
+        assert_eq!(logs.run(""), "");
+    }
+}

@@ -49,8 +49,8 @@ pub(crate) struct PartitionIndex {
     /// The last command for each target that was read while writes were in flight.
     deferred: HashMap<Target, (Offset, Command)>,
     groups: HashMap<Group, GroupEntry>,
-    /// Caches [`Self::oldest`]; `None` when it may have risen.
-    oldest: Option<Oldest>,
+    /// Caches [`Self::bounds`]; `None` after a group was removed or changed.
+    bounds: Option<Bounds>,
     /// The offset of each unfinished letter, by source offset. Any other letter of that record is a
     /// duplicate.
     by_source: BTreeMap<Offset, Offset>,
@@ -98,7 +98,7 @@ impl PartitionIndex {
             commands: Vec::new(),
             deferred: HashMap::new(),
             groups: HashMap::new(),
-            oldest: None,
+            bounds: None,
             by_source: BTreeMap::new(),
             unwritten: OffsetSet::default(),
             unwritten_repeats: OffsetSet::default(),
@@ -249,7 +249,7 @@ impl PartitionIndex {
         if failed && kind.holds() {
             (entry.kind, entry.last_failure) = (entry.kind.max(kind), at);
         }
-        self.oldest = self.oldest.map(|oldest| oldest.with(entry.first, entry.kind.holds()));
+        self.bounds = self.bounds.map(|bounds| bounds.with(entry));
     }
 
     /// Keeps a command that was read while writes were in flight: a letter below it may be
@@ -279,7 +279,7 @@ impl PartitionIndex {
         let resumed =
             extended.map(|(group, last)| (last.after(), Target::Group(group), Command::Redrive));
         for (at, target, command) in resumed.chain(std::mem::take(&mut self.commands)) {
-            self.oldest.take_if(|_| command == Command::Release);
+            self.bounds.take_if(|_| command == Command::Release);
             let Self { groups, failed, requested, .. } = self;
             let mut execute = |group: &Group, entry: &mut GroupEntry| {
                 if command == Command::Release {
@@ -333,19 +333,22 @@ impl PartitionIndex {
         self.groups.get(group).map(|entry| entry.kind).filter(|kind| kind.holds())
     }
 
-    /// Where the unfinished dead letters start.
-    pub(crate) fn oldest(&mut self) -> Oldest {
-        debug_assert!(self.oldest.is_none_or(|cached| cached == oldest_of(self.groups.values())));
-        *self.oldest.get_or_insert_with(|| oldest_of(self.groups.values()))
+    /// Where the unfinished letters start, and the [newest](crate::types::Checkpoint::newest) one.
+    pub(crate) fn bounds(&mut self) -> (Oldest, Option<Offset>) {
+        let scan = || self.groups.values().fold(Bounds::default(), Bounds::with);
+        debug_assert!(self.bounds.is_none_or(|cached| cached == scan()));
+        let Bounds { oldest, newest } = *self.bounds.get_or_insert_with(scan);
+        (oldest, newest.map(|(_, offset)| offset))
     }
 
     /// Where the dead letters start that a redrive has yet to read completely.
     pub(crate) fn oldest_unread(&self) -> Oldest {
-        oldest_of(self.groups.values().filter(|entry| entry.is_redrive_unread()))
+        let unread = self.groups.values().filter(|entry| entry.is_redrive_unread());
+        unread.fold(Bounds::default(), Bounds::with).oldest
     }
 
     fn remove(&mut self, group: &Group) {
-        self.oldest = None;
+        self.bounds = None;
         self.groups.remove(group);
     }
 
@@ -562,7 +565,7 @@ impl PartitionIndex {
             entry.first = at;
             entry.kind
         });
-        self.oldest = None;
+        self.bounds = None;
         let (group, epoch) = (group.clone(), self.epoch().unwrap_or(Epoch::FIRST));
         (kind, ControlRecord::Failed { letter: at, group, attempts, heard, epoch })
     }
@@ -613,7 +616,7 @@ impl PartitionIndex {
                     (entry.first, entry.phase) =
                         (upto.after(), next.map_or(Phase::Idle, Phase::Requested));
                     self.requested += usize::from(next.is_some());
-                    self.oldest = None;
+                    self.bounds = None;
                 }
                 _ => self.remove(group),
             }
@@ -621,8 +624,19 @@ impl PartitionIndex {
     }
 }
 
-fn oldest_of<'a>(groups: impl Iterator<Item = &'a GroupEntry>) -> Oldest {
-    groups.fold(Oldest::default(), |oldest, entry| oldest.with(entry.first, entry.kind.holds()))
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Bounds {
+    oldest: Oldest,
+    /// Whether its group is held, which takes precedence, and its offset.
+    newest: Option<(bool, Offset)>,
+}
+
+impl Bounds {
+    fn with(self, group: &GroupEntry) -> Self {
+        let is_held = group.kind.holds();
+        let newest = self.newest.max(Some((is_held, group.last)));
+        Self { oldest: self.oldest.with(group.first, is_held), newest }
+    }
 }
 
 /// The control records that mark the dead letters at these offsets as finished.

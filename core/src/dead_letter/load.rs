@@ -243,10 +243,12 @@ impl Indexes {
             if let Some(letter) = Letter::read(&stored)
                 && let Some(Loading { request, index, epoch_reused, .. }) =
                     self.get(&letter.origin, partition, at)
-                && index.see(at, &letter)
             {
-                *epoch_reused |= letter.epoch == request.epoch;
-                request.reconciler.see(at, letter, !index.is_finished(at));
+                request.reconciler.note_present(at);
+                if index.see(at, &letter) {
+                    *epoch_reused |= letter.epoch == request.epoch;
+                    request.reconciler.see(at, letter, !index.is_finished(at));
+                }
             }
         })
         .await

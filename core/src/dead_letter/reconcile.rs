@@ -116,7 +116,7 @@ impl Reconciler {
             checkpoint.as_mut().filter(|c| c.oldest.held.is_some() != expects_held)
         {
             // An older version carried the checkpoint along without updating it.
-            outdated.oldest = Oldest::default();
+            (outdated.oldest, outdated.newest) = (Oldest::default(), None);
         }
         // A writer that keeps no checkpoints still leaves these marks, which a reset removes.
         let predates_checkpoints =
@@ -138,6 +138,13 @@ impl Reconciler {
     /// The partition of the dead-letter log, if the progress records it.
     pub(crate) fn partition(&self) -> Option<Partition> {
         self.checkpoint.map(|checkpoint| checkpoint.partition)
+    }
+
+    /// The log has a dead letter of this source partition at `at`, valid or not.
+    pub(super) fn note_present(&mut self, at: Offset) {
+        if let Some(checkpoint) = &mut self.checkpoint {
+            checkpoint.newest.take_if(|newest| *newest == at);
+        }
     }
 
     /// Takes the valid dead letter at offset `at`.
@@ -170,7 +177,12 @@ impl Reconciler {
         if self.expects_held && read_from == earliest {
             return Some(Loss::HeldRecords);
         }
-        Loss::of(self.checkpoint?.oldest, |at| !(earliest..end).contains(&at))
+        let Checkpoint { oldest, newest, .. } = self.checkpoint?;
+        // The end of the log proves nothing after a restore, because other records reuse the lost offsets.
+        if newest.is_some_and(|unseen| unseen >= read_from) {
+            return Loss::of(oldest, |_| true);
+        }
+        Loss::of(oldest, |at| !(earliest..end).contains(&at))
     }
 
     /// The uncovered dead letters, in the order of their log.

@@ -1,8 +1,11 @@
 //! What committed progress records about a dead-letter log.
 //!
 //! ```text
-//! log: u32, big endian | epoch | partition | oldest + 1 | oldest_held + 1      varints; 0 stands for none
+//! checkpoint: log: u32, big endian | epoch | partition | oldest + 1 | oldest_held + 1
+//! newest:     log: u32, big endian | offset
 //! ```
+//!
+//! All fields after the first are varints, and 0 stands for no oldest offset.
 
 use std::fmt;
 
@@ -19,6 +22,8 @@ pub(crate) struct Checkpoint {
     /// The partition of the dead-letter log that stores the dead letters.
     pub(crate) partition: Partition,
     pub(crate) oldest: Oldest,
+    /// The last dead letter of a held group, or of any group if none is held. A restored or truncated log lacks it.
+    pub(crate) newest: Option<Offset>,
 }
 
 /// Where the unfinished dead letters of a source partition start in their log.
@@ -38,8 +43,8 @@ impl Oldest {
 }
 
 impl Checkpoint {
-    /// The longest encoding.
-    pub(crate) const BYTES_MAX: usize = 4 + 10 + 5 + 10 + 10;
+    /// The longest encoding, including `newest` and the head of its mark.
+    pub(crate) const BYTES_MAX: usize = (4 + 10 + 5 + 10 + 10) + (2 + 4 + 10);
 
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.log.0.to_be_bytes());
@@ -48,6 +53,24 @@ impl Checkpoint {
         for offset in [self.oldest.any, self.oldest.held] {
             put_varint(out, offset.map_or(0, |offset| offset.after().get()));
         }
+    }
+
+    pub(super) fn write_newest(&self, out: &mut Vec<u8>) {
+        if let Some(newest) = self.newest {
+            out.extend_from_slice(&self.log.0.to_be_bytes());
+            put_varint(out, newest.get());
+        }
+    }
+
+    pub(super) fn read_newest(mut bytes: &[u8], all: &mut [Self]) -> Option<()> {
+        while let Some((log, rest)) = bytes.split_first_chunk() {
+            bytes = rest;
+            let newest = Offset::new(take_varint(&mut bytes)?);
+            if let Some(checkpoint) = all.iter_mut().find(|it| it.log.0.to_be_bytes() == *log) {
+                checkpoint.newest = Some(newest);
+            }
+        }
+        bytes.is_empty().then_some(())
     }
 
     pub(super) fn read_all(mut bytes: &[u8]) -> Option<Vec<Self>> {
@@ -59,7 +82,7 @@ impl Checkpoint {
             let partition = Partition::new(take_varint(&mut bytes)?.try_into().ok()?);
             let mut offset = || Some(take_varint(&mut bytes)?.checked_sub(1).map(Offset::new));
             let oldest = Oldest { any: offset()?, held: offset()? };
-            all.push(Self { log, epoch, partition, oldest });
+            all.push(Self { log, epoch, partition, oldest, newest: None });
         }
         bytes.is_empty().then_some(all)
     }
@@ -98,6 +121,7 @@ mod tests {
             epoch: Epoch::new(300).unwrap(),
             partition: Partition::new(7),
             oldest: Oldest::default().with(Offset::ZERO, false),
+            newest: None,
         };
         let mut bytes = Vec::new();
         checkpoint.write(&mut bytes);
@@ -106,5 +130,10 @@ mod tests {
         for length in 1..bytes.len() {
             assert_eq!(Checkpoint::read_all(&bytes[..length]), None, "{length}");
         }
+        let with_newest = Checkpoint { newest: Some(Offset::new(8)), ..checkpoint };
+        let (mut bytes, mut read) = (Vec::new(), [checkpoint]);
+        with_newest.write_newest(&mut bytes);
+        assert_eq!(bytes, [1, 2, 3, 4, 8]);
+        assert_eq!((Checkpoint::read_newest(&bytes, &mut read), read), (Some(()), [with_newest]));
     }
 }

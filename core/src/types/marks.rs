@@ -6,6 +6,7 @@
 //!   2 suspects     n x (gap: varint, crashes: varint) unfinished records, ascending; gap from the previous
 //!   3 letters      n x u32, big endian                logs that hold groups of the partition, ascending
 //!   4 checkpoints  n x checkpoint                     one per dead-letter log; see `checkpoint.rs`
+//!   5 newest       n x newest                         one per checkpoint with unfinished dead letters
 //! 255 reserved                                        added and removed by the Kafka backend
 //! ```
 //!
@@ -23,6 +24,7 @@ const OPEN: u8 = 1;
 const SUSPECTS: u8 = 2;
 const LETTERS: u8 = 3;
 const CHECKPOINTS: u8 = 4;
+const NEWEST: u8 = 5;
 
 /// The decoded marks of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -73,6 +75,9 @@ impl Marks {
             let mut value = Vec::new();
             all.iter().for_each(|checkpoint| checkpoint.write(&mut value));
             entries.insert(CHECKPOINTS, value.into());
+            let mut value = Vec::new();
+            all.iter().for_each(|checkpoint| checkpoint.write_newest(&mut value));
+            entries.extend((!value.is_empty()).then(|| (NEWEST, value.into())));
         }
         let mut out = Vec::new();
         for (tag, value) in entries {
@@ -105,6 +110,10 @@ impl Marks {
                 SUSPECTS => marks.suspects = read_suspects(value)?,
                 LETTERS => marks.letters = read_letters(value)?,
                 CHECKPOINTS => marks.checkpoints = Some(Checkpoint::read_all(value)?),
+                NEWEST => {
+                    let all = marks.checkpoints.as_deref_mut().unwrap_or_default();
+                    Checkpoint::read_newest(value, all)?;
+                }
                 other => _ = marks.others.insert(other, bytes.slice_ref(value)),
             }
         }

@@ -76,7 +76,8 @@ impl DeadLetterState {
         let checkpoints = self.logs.iter().enumerate().filter_map(|(number, &log)| {
             let owned = self.indexes.get_mut(&index_id(number, source))?;
             let (epoch, partition) = (owned.claim.epoch, owned.partition);
-            Some(Checkpoint { log, epoch, partition, oldest: owned.index.oldest() })
+            let (oldest, newest) = owned.index.bounds();
+            Some(Checkpoint { log, epoch, partition, oldest, newest })
         });
         checkpoints.collect()
     }
