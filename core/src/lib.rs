@@ -58,7 +58,7 @@ pub use observe::{
 };
 pub use producer::{IdentityBuilder, Producer, ProducerBuilder, SendError, Sending};
 pub use router::{Router, RouterId, SipRouter, router};
-pub use runtime::{Bare, BoxFuture, Runtime, Timer};
+pub use runtime::{Bare, BoxFuture, Runtime, Timer, spawn_blocking};
 pub use store::{Commit, Committed, Fence, Key, OffsetStore};
 pub use types::{
     AbsentKey, Budget, Claim, Credit, Epoch, GroupKey, Headers, HeadersIter, LetterKind, LogId,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::Error;
 use crate::log::LogInfo;
 use crate::types::{Epoch, LogUuid, Offset, Partition, Progress};
+use crate::{Error, ErrorKind};
 
 /// The key under which progress is stored: a subscription, a log and a partition.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -212,5 +212,19 @@ pub trait Fence: Send + Sync {
 impl<F: Fence + ?Sized> Fence for Arc<F> {
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         (**self).raise(key, epoch).await
+    }
+}
+
+impl Epoch {
+    /// The epoch that [`OffsetStore::claim`] returns: above the `stored` one, and at least `floor`.
+    ///
+    /// # Errors
+    /// [`Exhausted`](ErrorKind::Exhausted) if `stored` is [`LAST`](Self::LAST).
+    pub fn for_claim(stored: Option<Self>, floor: Self) -> Result<Self, Error> {
+        let above = stored.map_or(Some(Self::FIRST), Self::next);
+        above.map(|above| above.max(floor)).ok_or_else(|| {
+            Error::new(ErrorKind::Exhausted, "claim a partition")
+                .with_hint("it has the highest possible epoch; use a new subscription name")
+        })
     }
 }

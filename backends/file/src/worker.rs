@@ -1,15 +1,10 @@
 //! Runs workers on threads, and parks them without losing a wake-up.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use futures::channel::oneshot;
-use procession_core::{Error, ErrorKind};
-
-use crate::errors::spawn_failed;
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::thread::{self as parking, Thread};
 
@@ -122,19 +117,4 @@ pub(crate) fn join_others(threads: Vec<JoinHandle<()>>) {
         // The panic hook has already reported a panic.
         let _ = thread.join();
     }
-}
-
-/// Runs blocking work on a new thread.
-pub(crate) async fn spawn_blocking<T: Send + 'static>(
-    operation: &'static str,
-    path: PathBuf,
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    let (done, outcome) = oneshot::channel();
-    let thread = thread::Builder::new().name("procession-work".to_owned());
-    thread.spawn(move || drop(done.send(work()))).map_err(|e| spawn_failed(operation, &path, e))?;
-    outcome.await.unwrap_or_else(|_| {
-        let error = Error::new(ErrorKind::Unavailable, operation).at_path(path);
-        Err(error.with_hint("the background thread panicked; see its message on standard error"))
-    })
 }

@@ -45,17 +45,9 @@ impl OffsetStore for MemoryStore {
         start: Option<Offset>,
     ) -> Result<Option<(Epoch, Progress)>, Error> {
         let mut entries = self.lock();
-        let (epoch, stored) = match entries.get(key) {
-            None => (floor, None),
-            Some(entry) => {
-                let next = entry.epoch.next().ok_or_else(|| {
-                    Error::new(ErrorKind::Exhausted, format!("claim {key}"))
-                        .with_hint("no epoch is left")
-                })?;
-                (floor.max(next), entry.progress.as_deref())
-            }
-        };
-        let progress = match (stored, start) {
+        let entry = entries.get(key);
+        let epoch = Epoch::for_claim(entry.map(|entry| entry.epoch), floor)?;
+        let progress = match (entry.and_then(|entry| entry.progress.as_deref()), start) {
             (Some(bytes), _) => Progress::from_bytes(bytes)?,
             (None, Some(start)) => Progress::at(start),
             (None, None) => return Ok(None),

@@ -166,7 +166,7 @@ impl Running {
             .at_offset(offset)
             // The failure comes last, because its source follows when the chain is printed.
             .with_hint(format!(
-                "nothing was skipped, and the next run retries this record; {failure} after {attempts} {times}"
+                "nothing was skipped; fix the cause and restart, or set `on_exhausted`; {failure} after {attempts} {times}"
             ))
             .caused_by(failure.into_inner());
         if let Some(group) = &self.group {

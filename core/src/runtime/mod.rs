@@ -7,9 +7,11 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant, SystemTime};
 
 mod bare;
+mod blocking;
 
 pub use bare::Bare;
 pub(crate) use bare::block_on;
+pub use blocking::spawn_blocking;
 
 /// A boxed future that can be sent to another thread.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -109,12 +109,7 @@ pub(crate) fn claim(
     start: Option<Offset>,
 ) -> Result<Option<(Epoch, Progress)>, Trouble> {
     let found = find(tx, key)?;
-    let epoch = match &found {
-        None => floor,
-        Some(entry) => floor.max(entry.epoch.next().ok_or_else(|| {
-            Error::new(ErrorKind::Exhausted, format!("claim {key}")).with_hint("no epoch is left")
-        })?),
-    };
+    let epoch = Epoch::for_claim(found.as_ref().map(|entry| entry.epoch), floor)?;
     let stored = found.and_then(|entry| entry.progress);
     let Some(progress) = stored.or_else(|| start.map(Progress::at)) else { return Ok(None) };
     let id = put_epoch(tx, key, epoch)?;

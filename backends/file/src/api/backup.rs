@@ -28,7 +28,6 @@ use crate::segment::file::Segment;
 use crate::segment::folder::{Folder, META, UNFINISHED_BACKUP, create_folder, is_system_entry};
 use crate::segment::stream::SegmentStream;
 use crate::segment::trims::Trims;
-use crate::worker::spawn_blocking;
 
 /// The result of [`FileLog::backup`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +92,7 @@ impl FileLog {
     /// ```
     pub async fn backup(&self, dest: impl AsRef<Path> + Send) -> Result<BackupReport, Error> {
         let (log, dest) = (self.clone(), dest.as_ref().to_path_buf());
-        spawn_blocking(OPERATION, dest.clone(), move || Backup::new(&log, dest).run()).await
+        procession_core::spawn_blocking(OPERATION, move || Backup::new(&log, dest).run()).await
     }
 }
 

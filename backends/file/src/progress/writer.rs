@@ -97,7 +97,7 @@ impl ProgressWriter {
                 ProgressRequest::Claim(key, floor, start, reply) => {
                     let earliest = staged.earliest.as_deref().unwrap_or(&self.context.earliest);
                     let start = start.map(|start| self.context.raise(&key, start, earliest));
-                    match claim(self.entry(&staged, &key), &key, floor, start, now) {
+                    match claim(self.entry(&staged, &key), floor, start, now) {
                         Err(error) => drop(reply.send(Err(error))),
                         Ok(None) => drop(reply.send(Ok(None))),
                         Ok(Some((entry, epoch, progress))) => {
@@ -242,7 +242,6 @@ impl ProgressWriter {
 /// The entry after a claim, or `None` for a new key without a start.
 fn claim(
     entry: Option<&ProgressEntry>,
-    key: &Key,
     floor: Epoch,
     start: Option<Offset>,
     now: i64,
@@ -254,12 +253,8 @@ fn claim(
             None => return Ok(None),
         },
     };
-    let above = entry.map_or(1, |entry| entry.epoch + 1);
-    let Some(epoch) = Epoch::new(above.max(floor.get())) else {
-        return Err(Error::new(ErrorKind::Exhausted, format!("claim {key}")).with_hint(
-            "the epoch counter of this partition is exhausted; use another subscription name",
-        ));
-    };
+    let stored = entry.and_then(|entry| Epoch::new(entry.epoch.min(Epoch::LAST.get())));
+    let epoch = Epoch::for_claim(stored, floor)?;
     let bytes = progress.to_bytes().into();
     let entry = ProgressEntry { epoch: epoch.get(), progress: Some(bytes), moved: now };
     Ok(Some((entry, epoch, progress)))
@@ -360,8 +355,8 @@ mod tests {
     fn each_claim_raises_the_epoch_and_fences_earlier_claims() {
         let (log, partition) = (LogUuid::from_u128(1), Partition::new(0));
         let key = Key { subscription: "s".into(), log, partition };
-        assert!(claim(None, &key, Epoch::FIRST, None, 0).unwrap().is_none());
-        let claim = |entry, start| claim(entry, &key, Epoch::FIRST, start, 0).unwrap().unwrap();
+        assert!(claim(None, Epoch::FIRST, None, 0).unwrap().is_none());
+        let claim = |entry, start| claim(entry, Epoch::FIRST, start, 0).unwrap().unwrap();
         let (entry, first, _) = claim(None, Some(Offset::new(5)));
         let (entry, second, progress) = claim(Some(&entry), None);
         assert_eq!((second.get(), progress.next.get()), (first.get() + 1, 5));

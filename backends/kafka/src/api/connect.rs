@@ -17,7 +17,7 @@ use crate::config::{KafkaOptions, check_pattern, check_topic};
 use crate::native::Consumer;
 use crate::read::Reader;
 use crate::support::errors::{error, from_code};
-use crate::support::{run_blocking, time_left};
+use crate::support::{spawn_blocking, time_left};
 
 /// How often connecting checks for an authentication failure.
 const AUTH_CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -72,7 +72,7 @@ impl KafkaOptions {
     /// Those of [`connect_blocking`](Self::connect_blocking), [`Config`](ErrorKind::Config) for an
     /// invalid pattern, and [`NotFound`](ErrorKind::NotFound) if no topic matches.
     pub async fn matching(self) -> Result<Vec<KafkaLog>, Error> {
-        run_blocking("connect to the matching topics", move || connect_to_all(self)).await
+        spawn_blocking("connect to the matching topics", move || connect_to_all(self)).await
     }
 }
 
@@ -83,7 +83,7 @@ impl IntoFuture for KafkaOptions {
     /// Runs [`connect_blocking`](KafkaOptions::connect_blocking) on a background thread. If the
     /// future is dropped, connecting continues, so the topic may still be created.
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(run_blocking("connect to the topic", move || self.connect_blocking()))
+        Box::pin(spawn_blocking("connect to the topic", move || self.connect_blocking()))
     }
 }
 

@@ -21,7 +21,7 @@ use crate::group::{
 };
 use crate::offsets::progress_bytes_max;
 use crate::support::errors::spawn_failed;
-use crate::support::{run_blocking, spawn};
+use crate::support::{spawn, spawn_blocking};
 
 /// A commit costs a round trip to the group's coordinator.
 const COMMIT_EVERY: Duration = Duration::from_millis(250);
@@ -131,7 +131,7 @@ impl Membership for Member {
         let mut reported = false;
         loop {
             let config = config.clone();
-            match run_blocking("join the consumer group", move || config.check_topics()).await {
+            match spawn_blocking("join the consumer group", move || config.check_topics()).await {
                 Err(error) if error.is_retryable() => {
                     if !std::mem::replace(&mut reported, true) {
                         inlet.event(Event::Waits(error.to_string()));
@@ -142,7 +142,7 @@ impl Membership for Member {
         }
         let (own, own_group) = (log.clone(), group.clone());
         let adopt = move || adopt_copies(own, &own_group, &infos);
-        if let Err(error) = run_blocking("join the consumer group", adopt).await {
+        if let Err(error) = spawn_blocking("join the consumer group", adopt).await {
             // Usually another member has adopted them and joined. If not, the claims log what they discard.
             tracing::info!(target: "procession::kafka", "cannot adopt mirrored commits: {error}");
         }

@@ -13,7 +13,7 @@ use crate::config::check_subscription;
 use crate::native::{CommittedOffset, Consumer, PartitionOffset, committed, topic_ids};
 use crate::offsets::{CommitMetadata, DecodedCommit, Ignored};
 use crate::support::errors::{error, kind_of};
-use crate::support::run_blocking;
+use crate::support::spawn_blocking;
 
 /// The timeout of one request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ pub(super) async fn keys_of(
 ) -> Result<Vec<Key>, Error> {
     let (log, subscription): (_, Arc<str>) = (log.clone(), subscription.into());
     let operation = "look up the progress";
-    run_blocking(operation, move || {
+    spawn_blocking(operation, move || {
         let client = OffsetClient::new(log, &subscription, operation)?;
         let mut keys = Vec::new();
         for topic in topics {
@@ -83,7 +83,7 @@ pub(super) async fn committed_at(
 ) -> Result<Vec<Offset>, Error> {
     let (log, subscription) = (log.clone(), subscription.to_owned());
     let operation = "look up the progress";
-    run_blocking(operation, move || {
+    spawn_blocking(operation, move || {
         let client = OffsetClient::new(log, &subscription, operation)?;
         let mut list = TopicPartitionList::new();
         for (topic, partition) in partitions {

@@ -16,7 +16,7 @@ use super::offset_client::{
 use crate::native::{Consumer, committed_by};
 use crate::offsets::{CommitMetadata, DecodedCommit, next_claim};
 use crate::support::errors::{error, from_code};
-use crate::support::{lock, run_blocking};
+use crate::support::{lock, spawn_blocking};
 
 /// Reads and changes the committed progress of a topic's subscriptions without joining them.
 /// Returned by [`KafkaLog::store`].
@@ -59,7 +59,7 @@ impl KafkaStore {
         request: impl FnOnce(&OffsetClient) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (log, group) = (self.0.clone(), subscription.to_owned());
-        run_blocking(operation, move || {
+        spawn_blocking(operation, move || {
             let _one = lock(&STORE_LOCK);
             request(&OffsetClient::new(log, &group, operation)?)
         })
@@ -146,7 +146,7 @@ impl OffsetStore for KafkaStore {
 
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let log = self.0.clone();
-        run_blocking("list subscriptions", move || {
+        spawn_blocking("list subscriptions", move || {
             let failed = |cause| error("list subscriptions", cause);
             let groups =
                 log.metadata_client().client().group_names(REQUEST_TIMEOUT).map_err(failed)?;

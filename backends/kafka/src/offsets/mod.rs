@@ -21,7 +21,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
-use procession_core::{Claim, Epoch, Error, ErrorKind, LogUuid, Offset, Progress};
+use procession_core::{Claim, Epoch, Error, LogUuid, Offset, Progress};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use siphasher::sip::SipHasher13;
 
@@ -329,15 +329,8 @@ pub(crate) fn next_claim(
     let CommitMetadata { epoch, progress, .. } = found;
     let Some(progress) = progress.or_else(|| start.map(Progress::at)) else { return Ok(None) };
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = u64::try_from(since.as_millis()).unwrap_or(0);
-    let above = epoch.map_or(1, |epoch| epoch.get() + 1);
-    match Epoch::new(above.max(now).max(floor.get())) {
-        Some(epoch) => Ok(Some((epoch, progress))),
-        None => Err(Error::new(ErrorKind::Exhausted, "claim a partition").with_hint(
-            "the previous claim has the highest possible epoch; use a new subscription \
-                 name",
-        )),
-    }
+    let now = u64::try_from(since.as_millis()).ok().and_then(Epoch::new).unwrap_or(floor);
+    Ok(Some((Epoch::for_claim(epoch, floor.max(now))?, progress)))
 }
 
 /// How many bytes of progress fit in this many characters of metadata.

@@ -11,8 +11,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use futures::channel::oneshot;
-use procession_core::{Bare, Error, ErrorKind, LogId, Partition, PartitionId, Runtime};
+use procession_core::{Bare, LogId, Partition, PartitionId, Runtime};
+
+pub(crate) use procession_core::spawn_blocking;
 
 /// Locks `mutex`, ignoring poisoning: no critical section in this crate leaves its data
 /// inconsistent when it panics.
@@ -26,21 +27,6 @@ pub(crate) fn spawn(
     work: impl FnOnce() + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     thread::Builder::new().name(format!("procession-kafka-{role}")).spawn(work)
-}
-
-/// Runs blocking work on a new thread. The work continues if the future is dropped.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    operation: &'static str,
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    let (done, outcome) = oneshot::channel();
-    spawn("work", move || drop(done.send(work())))
-        .map_err(|cause| errors::spawn_failed(operation, &cause))?;
-    let panicked = |_| {
-        Err(Error::new(ErrorKind::Unavailable, operation)
-            .with_hint("the worker thread panicked; see stderr"))
-    };
-    outcome.await.unwrap_or_else(panicked)
 }
 
 /// Waits until `deadline`, without needing an async runtime.

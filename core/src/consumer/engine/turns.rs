@@ -67,7 +67,7 @@ impl Engine {
         if ended.exhausted.is_none() {
             let scope = Scope { partition: running.claim.partition, key: running.group.clone() };
             self.locked(|state| {
-                state.add_waiting(scope, running.offset_of(ended.verdict.terminal))
+                state.add_waiting(scope, running.offset_of(ended.verdict.terminal));
             });
         }
         warning.iter().for_each(|warning| self.warn(warning));

@@ -22,7 +22,6 @@ use crate::api::log::FileLog;
 use crate::disk::{Clock, Disk, RealClock, RealDisk};
 use crate::progress::FILE_BYTES;
 use crate::retention::policy::RetentionRules;
-use crate::worker::spawn_blocking;
 
 pub use compression::Compression;
 
@@ -221,8 +220,7 @@ impl IntoFuture for OpenOptions {
 
     /// Opens the log on a background thread.
     fn into_future(self) -> Self::IntoFuture {
-        let path = self.path.clone();
-        Box::pin(spawn_blocking("open the log", path, move || self.open_blocking()))
+        Box::pin(procession_core::spawn_blocking("open the log", move || self.open_blocking()))
     }
 }
 

@@ -15,7 +15,6 @@ use crate::errors::system;
 use crate::read::follow::Follower;
 use crate::requests::read::ReadClient;
 use crate::segment::folder::{Folder, META};
-use crate::worker::spawn_blocking;
 
 /// Options for opening a [`FileReader`], created by [`OpenOptions::read_only`]. Await them, or call
 /// [`open_blocking`](Self::open_blocking).
@@ -93,8 +92,7 @@ impl IntoFuture for ReadOnlyOptions {
 
     /// Opens the log on a background thread.
     fn into_future(self) -> Self::IntoFuture {
-        let path = self.0.path.clone();
-        Box::pin(spawn_blocking("open the log", path, move || self.open_blocking()))
+        Box::pin(procession_core::spawn_blocking("open the log", move || self.open_blocking()))
     }
 }
 

@@ -141,7 +141,7 @@ impl PollLoop {
             join_config,
             out_of_range: config.out_of_range,
             drain_within: config.drain_within,
-            idle: Idle::join_config(Instant::now()),
+            idle: Idle::joining(Instant::now()),
             assignment: AssignmentState::new(protocol),
             buffers: FetchBuffers::default(),
             intake: RecordIntake::new(),

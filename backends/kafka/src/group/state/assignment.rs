@@ -100,7 +100,7 @@ impl AssignmentState {
     pub(crate) fn on_assign(
         &mut self,
         member: &MemberInfo,
-        on_assign: Vec<PartitionId>,
+        assigned: Vec<PartitionId>,
     ) -> Vec<Action> {
         self.is_joining = false;
         if self.is_stuck && self.handoff.is_some() {
@@ -131,7 +131,7 @@ impl AssignmentState {
             actions.push(self.lose_all());
             self.unconfirmed.clear();
         }
-        let owned = self.claimable(member, on_assign, &mut actions);
+        let owned = self.claimable(member, assigned, &mut actions);
         actions.push(Action::Accept);
         self.owned.extend(owned.iter().copied());
         if !owned.is_empty() {
@@ -148,7 +148,7 @@ impl AssignmentState {
     fn claimable(
         &mut self,
         member: &MemberInfo,
-        on_assign: Vec<PartitionId>,
+        assigned: Vec<PartitionId>,
         actions: &mut Vec<Action>,
     ) -> Vec<PartitionId> {
         if self.member_id != member.member_id {
@@ -156,7 +156,7 @@ impl AssignmentState {
             actions.extend([self.lose_all(), Action::Unassign]);
             self.member_id.clone_from(&member.member_id);
         }
-        self.unconfirmed.extend(on_assign);
+        self.unconfirmed.extend(assigned);
         match self.member_id {
             Some(_) => std::mem::take(&mut self.unconfirmed).into_iter().collect(),
             None => Vec::new(),
@@ -167,14 +167,14 @@ impl AssignmentState {
     pub(crate) fn on_revoke(
         &mut self,
         member: &MemberInfo,
-        on_revoke: Vec<PartitionId>,
+        revoked: Vec<PartitionId>,
     ) -> Vec<Action> {
         // The group now waits for this member.
         self.is_joining = false;
         if self.is_stuck && self.handoff.is_some() && !member.is_lost {
             // The running drain covers all partitions, and its end answers the revocation.
             let actions = self.check_generation(member);
-            self.revoked_while_stuck.extend(on_revoke);
+            self.revoked_while_stuck.extend(revoked);
             self.revoked_in = self.generation(member);
             return actions;
         }
@@ -185,17 +185,17 @@ impl AssignmentState {
         if let Some(abandoned) = self.handoff.take() {
             actions.push(self.lose(abandoned));
         }
-        self.unconfirmed.retain(|partition| !on_revoke.contains(partition));
-        if self.is_lost(member) || on_revoke.is_empty() {
-            actions.extend(self.release(on_revoke));
+        self.unconfirmed.retain(|partition| !revoked.contains(partition));
+        if self.is_lost(member) || revoked.is_empty() {
+            actions.extend(self.release(revoked));
             return actions;
         }
         self.revoked_in = self.generation(member);
         if self.is_leaving {
-            actions.extend(self.release(on_revoke));
+            actions.extend(self.release(revoked));
         } else {
-            self.handoff = Some(on_revoke.clone());
-            actions.push(Action::HandOver(on_revoke));
+            self.handoff = Some(revoked.clone());
+            actions.push(Action::HandOver(revoked));
         }
         actions
     }

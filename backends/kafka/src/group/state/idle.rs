@@ -20,7 +20,7 @@ enum Phase {
 }
 
 impl Idle {
-    pub(crate) const fn join_config(now: Instant) -> Self {
+    pub(crate) const fn joining(now: Instant) -> Self {
         Self(Phase::Joining(now))
     }
 
@@ -69,7 +69,7 @@ mod tests {
         let (session, begun) = (Duration::from_secs(40), Instant::now());
         let at = |seconds| begun + Duration::from_secs(seconds);
         let drain = Duration::from_secs(30);
-        let mut idle = Idle::join_config(begun);
+        let mut idle = Idle::joining(begun);
         assert!(idle.event(at(4), session, drain).is_none());
         assert!(
             matches!(idle.event(at(5), session, drain), Some(Event::Waits(why)) if why.contains("40s"))

@@ -45,7 +45,7 @@ async fn write_batch(engine: &Engine, writes: Vec<DivertWrite>) {
         for outcome in outcomes.by_ref().take(write.turn.records().len()) {
             match outcome {
                 Outcome::Stored(receipt) if result.error.is_none() => {
-                    result.offsets.push(receipt.offset)
+                    result.offsets.push(receipt.offset);
                 }
                 // It names its predecessor, which is missing, so readers ignore it.
                 Outcome::Stored(_) => {}

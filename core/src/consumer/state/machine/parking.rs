@@ -16,7 +16,7 @@ impl State {
             Check::No => {}
             Check::At(at) => self.wake_workers_at(at, effects),
             Check::Now(partitions) => {
-                partitions.into_iter().for_each(|it| self.relieve(it, effects))
+                partitions.into_iter().for_each(|it| self.relieve(it, effects));
             }
         }
     }

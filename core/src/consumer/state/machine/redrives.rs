@@ -50,7 +50,7 @@ impl State {
         effects.wake_all();
         self.dead_letters.schedule(job, chunk, now, |it| {
             observe(&self.config, job.claim, |events| {
-                events.skipped(it.offset, it.key(), "discarded")
+                events.skipped(it.offset, it.key(), "discarded");
             });
         })
     }

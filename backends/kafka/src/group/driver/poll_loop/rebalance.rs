@@ -56,9 +56,9 @@ impl PollLoop {
             match action {
                 Action::Lose(partitions) => self.drop_partitions(&partitions),
                 Action::Unassign => {
-                    let take_pending_unassign = self.take_pending_unassign();
-                    if take_pending_unassign.count() > 0 && self.client.is_incremental() {
-                        let result = self.client.incremental_unassign(&take_pending_unassign);
+                    let unassign = self.take_pending_unassign();
+                    if unassign.count() > 0 && self.client.is_incremental() {
+                        let result = self.client.incremental_unassign(&unassign);
                         self.check("unassign partitions", result);
                     }
                 }
@@ -90,9 +90,9 @@ impl PollLoop {
 
     /// Answers a revocation, after which librdkafka rejoins.
     fn release(&mut self) {
-        let take_pending_unassign = self.take_pending_unassign();
+        let unassign = self.take_pending_unassign();
         let result = if self.client.is_incremental() {
-            self.client.incremental_unassign(&take_pending_unassign)
+            self.client.incremental_unassign(&unassign)
         } else {
             self.client.unassign()
         };
@@ -129,11 +129,11 @@ impl PollLoop {
 
     /// Takes the lost partitions that are still assigned in librdkafka.
     fn take_pending_unassign(&mut self) -> TopicPartitionList {
-        let mut take_pending_unassign = TopicPartitionList::new();
+        let mut unassign = TopicPartitionList::new();
         for (partition, position) in std::mem::take(&mut self.pending_unassign) {
-            self.add(&mut take_pending_unassign, partition, position);
+            self.add(&mut unassign, partition, position);
         }
-        take_pending_unassign
+        unassign
     }
 
     fn drop_partitions(&mut self, partitions: &[PartitionId]) {
