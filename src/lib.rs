@@ -115,10 +115,10 @@ pub mod consumer {
     #[cfg(feature = "json")]
     pub use procession_core::Json;
     pub use procession_core::{
-        AbsentKey, BoxError, Budget, Class, Codec, Consumer, ConsumerBuilder, Deliveries, Delivery,
-        Drain, Explain, Failure, GroupState, Handle, Load, Order, OutOfRange, RecordId, Retry,
-        SCHEMA_HEADER, Start, Summary, Turn, Typed, TypedBatch, Warning, typed, typed_batch,
-        typed_blocking,
+        AbsentKey, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer, ConsumerBuilder,
+        Deliveries, Delivery, Drain, Explain, Failure, GroupState, Handle, Load, Order, OutOfRange,
+        RecordId, Retry, SCHEMA_HEADER, Start, Summary, Turn, Typed, TypedBatch, Warning, typed,
+        typed_batch, typed_blocking,
     };
 }
 

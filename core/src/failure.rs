@@ -73,12 +73,22 @@ pub struct Failure {
     done: u32,
     /// Whether the class was set explicitly. If not, `classify` may change it.
     classified: bool,
+    unavailable: bool,
 }
 
 impl Failure {
     /// A failure that is retried; see [`Class::Transient`].
     pub fn transient(error: impl Into<BoxError>) -> Self {
         Self::new(Class::Transient, error.into())
+    }
+
+    /// A transient failure of a dependency that every record needs. It opens the
+    /// [circuit breaker](crate::CircuitBreaker) at once, and does not count as an attempt. Without a
+    /// breaker it is the same as [`transient`](Self::transient).
+    ///
+    /// Do not use it for a problem of one record or group, which would then be retried without limit.
+    pub fn unavailable(error: impl Into<BoxError>) -> Self {
+        Self { unavailable: true, ..Self::transient(error) }
     }
 
     /// A failure that is not retried; see [`Class::Permanent`].
@@ -92,7 +102,7 @@ impl Failure {
     }
 
     fn new(class: Class, error: BoxError) -> Self {
-        Self { class, error, after: None, done: 0, classified: true }
+        Self { class, error, after: None, done: 0, classified: true, unavailable: false }
     }
 
     /// Marks the first `records` of a [batch](crate::ConsumerBuilder::batch) as done, and the next
@@ -131,6 +141,12 @@ impl Failure {
     #[must_use]
     pub const fn delay(&self) -> Option<Duration> {
         self.after
+    }
+
+    /// Whether it was created by [`unavailable`](Self::unavailable).
+    #[must_use]
+    pub const fn is_unavailable(&self) -> bool {
+        self.unavailable
     }
 
     /// Returns the wrapped error.
@@ -173,8 +189,8 @@ impl Failure {
         match error.downcast::<Self>() {
             Ok(failure) => *failure,
             Err(error) => match Metadata::find(&*error) {
-                Some(Metadata { class, after, done, classified }) => {
-                    Self { class, error, after, done, classified }
+                Some(Metadata { class, after, done, classified, unavailable }) => {
+                    Self { class, error, after, done, classified, unavailable }
                 }
                 None => Self { classified: false, ..Self::transient(error) },
             },
@@ -199,6 +215,7 @@ struct Metadata {
     after: Option<Duration>,
     done: u32,
     classified: bool,
+    unavailable: bool,
 }
 
 thread_local! {
@@ -250,8 +267,8 @@ impl fmt::Debug for Failure {
 
 impl StdError for Failure {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        let Self { class, after, done, classified, .. } = *self;
-        VISITED.set(Some(Metadata { class, after, done, classified }));
+        let Self { class, after, done, classified, unavailable, .. } = *self;
+        VISITED.set(Some(Metadata { class, after, done, classified, unavailable }));
         Some(&*self.error)
     }
 }

@@ -37,7 +37,8 @@ mod types;
 pub use codec::Json;
 pub use codec::{Codec, SCHEMA_HEADER, Typed, TypedBatch, typed, typed_batch, typed_blocking};
 pub use consumer::{
-    Consumer, ConsumerBuilder, Deliveries, Delivery, Handle, Policy, Retry, Start, Summary, Warning,
+    CircuitBreaker, Consumer, ConsumerBuilder, Deliveries, Delivery, Handle, Policy, Retry, Start,
+    Summary, Warning,
 };
 pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};

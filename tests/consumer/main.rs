@@ -9,6 +9,7 @@ mod common;
 mod logs;
 
 mod codec;
+mod control;
 mod cost;
 mod edges;
 mod endings;
@@ -17,6 +18,7 @@ mod fairness;
 mod handling;
 mod large_records;
 mod observed;
+mod outages;
 mod progress;
 mod queues;
 mod record_ids;

@@ -12,6 +12,7 @@ mod attacks;
 mod churn;
 mod claims;
 mod ends;
+mod gates;
 mod handoffs;
 mod real_threads;
 mod sessions;

@@ -103,8 +103,7 @@ impl Running {
         timed_retry: impl FnOnce(Attempt, Duration) -> Option<NextRetry>,
     ) -> (Ended, Option<Warning>) {
         let retry = &config.options.retry;
-        // The record that failed is never terminal, whatever count the handler gave.
-        let terminal = failure.records_done().min(self.rest.len() as u32);
+        let terminal = self.records_done(&failure);
         // Only the first record of a turn can have had earlier attempts.
         let number = if terminal == 0 { self.attempt } else { 1 };
         let (partition, offset) = (self.claim.partition, self.offset_of(terminal));
@@ -142,6 +141,19 @@ impl Running {
         });
         let rest = Rest::Again { at: later(now, delay), counted: true };
         (Ended { id: self.id, verdict: Verdict { terminal, rest }, end, exhausted: None }, warning)
+    }
+
+    /// A transient failure during an outage. The circuit breaker paces the retry, which is not an attempt.
+    pub(crate) fn excused(&self, failure: &Failure, end: TurnEnd, now: Instant) -> Ended {
+        let rest =
+            Rest::Again { at: later(now, failure.delay().unwrap_or_default()), counted: false };
+        let verdict = Verdict { terminal: self.records_done(failure), rest };
+        Ended { id: self.id, verdict, end, exhausted: None }
+    }
+
+    /// The record that failed is never terminal, whatever count the handler gave.
+    pub(crate) fn records_done(&self, failure: &Failure) -> u32 {
+        failure.records_done().min(self.rest.len() as u32)
     }
 
     /// The offset of the record at this index in the turn.

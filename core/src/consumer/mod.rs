@@ -25,5 +25,5 @@ mod state;
 mod worker;
 
 pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, Handle};
-pub use config::{Policy, Retry, Start};
+pub use config::{CircuitBreaker, Policy, Retry, Start};
 pub use report::{Summary, Warning};

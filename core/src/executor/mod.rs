@@ -427,6 +427,8 @@ impl fmt::Display for Explain {
                 let left = until.saturating_duration_since(now).as_millis();
                 write!(f, "waiting {left} ms for the group interval")?;
             }
+            GroupState::Paused => f.write_str("paused")?,
+            GroupState::CircuitOpen => f.write_str("waiting for the circuit breaker to close")?,
             GroupState::Loading => f.write_str("waiting for the record to be read again")?,
             GroupState::Committing => f.write_str("waiting for a commit")?,
             GroupState::Held(Hold::Blocked) => f.write_str("blocked")?,
@@ -476,4 +478,8 @@ pub enum GroupState {
     Committing,
     /// Blocked, parked or cascading.
     Held(Hold),
+    /// Waiting because the consumer, its partition or the group is [paused](crate::Handle::pause).
+    Paused,
+    /// Waiting because the [circuit breaker](crate::CircuitBreaker) is open.
+    CircuitOpen,
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::consumer::Consumer;
 use super::stream::Deliveries;
 use crate::consumer::config::limit_records;
-use crate::consumer::config::{Options, Policy, Retry, Start};
+use crate::consumer::config::{CircuitBreaker, Options, Policy, Retry, Start};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::{Summary, Warning};
 use crate::executor::{Chains, ChainsOptions, GroupExecutor, Order, Turn};
@@ -106,6 +106,12 @@ impl ConsumerBuilder {
     /// Each group runs one turn at a time, so the number of active groups is also a limit.
     pub const fn concurrency(mut self, turns: usize) -> Self {
         self.options.concurrency = turns;
+        self
+    }
+
+    /// Stops spending attempts during an outage; see [`CircuitBreaker`]. There is none by default.
+    pub const fn circuit_breaker(mut self, breaker: CircuitBreaker) -> Self {
+        self.options.circuit_breaker = Some(breaker);
         self
     }
 

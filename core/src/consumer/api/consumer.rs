@@ -109,8 +109,8 @@ impl Consumer {
         let handler = Arc::new(handler);
         for index in 0..workers {
             let handler = Arc::clone(&handler);
-            let share = concurrency / workers + usize::from(index < concurrency % workers);
-            let worker = Worker::new(Arc::clone(&engine), index, move |turn| handler(turn), share);
+            let worker =
+                Worker::new(Arc::clone(&engine), index, move |turn| handler(turn), usize::MAX);
             engine.runtime.spawn(Box::pin(worker));
         }
         driver.run().await
@@ -147,10 +147,9 @@ impl Consumer {
     {
         let (guard, driver) = self.into_parts();
         let engine = Arc::clone(&guard.0);
-        let concurrency = engine.options().concurrency;
         engine.set_workers(1);
         let mut driver = Box::pin(driver.run());
-        let mut worker = Box::new(Worker::new(engine, 0, handler, concurrency).inline());
+        let mut worker = Box::new(Worker::new(engine, 0, handler, usize::MAX).inline());
         poll_fn(|cx| {
             if let Poll::Ready(result) = driver.as_mut().poll(cx) {
                 return Poll::Ready(result);
@@ -194,6 +193,7 @@ impl Consumer {
             return engine.close(Err(engine.config.error(ErrorKind::Config).with_hint(hint)));
         }
         engine.set_workers(threads);
+        engine.set_concurrency(threads);
         let handler = Arc::new(handler);
         for index in 0..threads {
             let handler = Arc::clone(&handler);

@@ -42,6 +42,10 @@ impl Handle {
         }
     }
 
+    pub(super) fn engine(&self) -> Option<Arc<Engine>> {
+        self.engine.upgrade()
+    }
+
     /// Starts a graceful shutdown and returns at once, so it suits signal handlers and `select!`
     /// arms.
     ///
@@ -82,7 +86,7 @@ impl Handle {
     /// ```
     /// # fn f(handle: &procession_core::Handle) {
     /// if let Some(why) = handle.explain("case-10011") {
-    ///     // "backing off for 63 ms more, 1200 ms so far, attempt 2, at offset 14 of partition 0 …"
+    ///     // "backing off for another 63 ms, 1200 ms in this state, attempt 2, at offset 14 …"
     ///     println!("case-10011: {why}");
     /// }
     /// # }

@@ -2,6 +2,7 @@
 
 mod builder;
 mod consumer;
+mod control;
 mod delivery;
 mod handle;
 #[cfg(feature = "tower")]

@@ -94,12 +94,12 @@ pub struct Deliveries {
     over: bool,
 }
 
-/// Polls of the control loop in one poll of the stream, so that deliveries come in between.
+/// Polls of the driver in one poll of the stream, so that deliveries come in between.
 const POLLS_MAX: usize = 16;
 
-/// Who polls the control loop.
+/// Where the driver is polled.
 enum DriverTask {
-    /// Nobody yet.
+    /// Not started.
     Idle(Option<Driver>),
     /// This stream, whenever the loop was woken and not at every poll.
     Inline(FutureSlab<BoxFuture<'static, Result<Summary, Error>>, ()>),
@@ -144,7 +144,7 @@ impl Deliveries {
         }));
     }
 
-    /// Drives the control loop; ready when the run is over.
+    /// Drives the driver; ready when the run is over.
     fn poll_driver(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
         self.begin();
         match &mut self.work {
@@ -169,7 +169,7 @@ impl Deliveries {
             .map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// The control loop has panicked: the stream is over, and the panic comes out of its poll as it
+    /// The driver has panicked: the stream is over, and the panic comes out of its poll as it
     /// would out of a run.
     fn propagate(&mut self, panic: Panic) -> ! {
         self.over = true;
@@ -215,7 +215,7 @@ impl fmt::Debug for Deliveries {
     }
 }
 
-/// Closes the engine when the task of the control loop is gone, ended or not.
+/// Closes the engine when the task of the driver is gone, ended or not.
 struct CloseWithTask(Arc<Engine>);
 
 impl Drop for CloseWithTask {

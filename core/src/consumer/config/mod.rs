@@ -1,5 +1,6 @@
 //! The settings of a consumer.
 
+mod breaker;
 mod hooks;
 mod memory;
 mod options;
@@ -7,6 +8,7 @@ mod policy;
 mod resolved;
 mod retry;
 
+pub use breaker::CircuitBreaker;
 pub(super) use memory::{limit_records, with_overhead};
 pub(super) use options::Options;
 pub use options::Start;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::breaker::CircuitBreaker;
 use super::hooks::Hooks;
 use super::policy::{Policies, Policy};
 use super::retry::Retry;
@@ -47,6 +48,7 @@ pub(crate) struct Options {
     pub(crate) start: Start,
     pub(crate) concurrency: usize,
     pub(crate) retry: Retry,
+    pub(crate) circuit_breaker: Option<CircuitBreaker>,
     pub(crate) policies: Policies,
     pub(crate) budget: Budget,
     pub(crate) progress_bytes_max: Option<usize>,
@@ -80,6 +82,7 @@ impl Default for Options {
             start: Start::Earliest,
             concurrency: 256,
             retry: Retry::default(),
+            circuit_breaker: None,
             policies: Policies::default(),
             budget: Budget::new(100_000, 64 << 20),
             progress_bytes_max: None,
@@ -188,6 +191,14 @@ impl Options {
         }
         if self.progress_bytes_max.is_some_and(|bytes| bytes < Progress::bytes_max(0, 0)) {
             return refuse("`progress_bytes_max` must be at least 12");
+        }
+        if self.circuit_breaker.is_some_and(|it| !(2..=1000).contains(&it.min_groups)) {
+            return refuse(
+                "`min_groups` of the circuit breaker is out of range; set it to 2 to 1000",
+            );
+        }
+        if self.circuit_breaker.is_some_and(|it| it.probe_every.is_zero()) {
+            return refuse("`probe_every` of the circuit breaker is zero; set a positive interval");
         }
         if self.budget.is_spent() {
             return refuse("`budget` must allow at least 1 record and 1 byte");

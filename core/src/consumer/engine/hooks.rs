@@ -28,7 +28,17 @@ impl Engine {
     /// Logs a warning and passes it to `on_warning`.
     pub(crate) fn warn(&self, warning: &Warning) {
         let log = warning.partition().and_then(|partition| self.config.log_name(partition));
-        tracing::warn!(subscription = &*self.config.subscription, log, "{warning}");
+        let subscription = &*self.config.subscription;
+        let admit = |kind: usize| lock(&self.log_limiters)[kind].admit(self.runtime.now());
+        let admitted = match warning {
+            Warning::KeepsFailing { .. } => admit(0),
+            Warning::CircuitOpened { .. } => admit(1),
+            _ => Some(0),
+        };
+        match admitted.map(|count| (count > 0).then_some(count)) {
+            Some(suppressed) => tracing::warn!(subscription, log, suppressed, "{warning}"),
+            None => tracing::debug!(subscription, log, "{warning}"),
+        }
         if let Some(hook) = &self.options().hooks.warning {
             self.call_hook("warning", || hook(warning));
         }

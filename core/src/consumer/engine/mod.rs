@@ -4,6 +4,7 @@
 //! observer and `Seat::live`. Everything else is recorded in [`Effects`] and runs after the unlock.
 
 mod hooks;
+mod log_limiter;
 mod ownership;
 mod shutdown;
 mod turns;
@@ -17,6 +18,7 @@ use std::task::Waker;
 use futures::task::AtomicWaker;
 
 use self::hooks::HookQueue;
+use self::log_limiter::LogLimiter;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
 use super::state::{Effects, KeySampler, State};
@@ -51,9 +53,11 @@ pub(crate) struct Engine {
     /// Copies of the lifecycle, for workers to read without the lock.
     stopping: AtomicBool,
     closed: AtomicBool,
-    /// Incremented when workers must check which of their turns were cancelled.
+    /// Incremented when workers must check which of their turns were cancelled, and their share.
     cancellations: AtomicU64,
     hooks: HookQueue,
+    /// For `KeepsFailing` and `CircuitOpened`.
+    log_limiters: Mutex<[LogLimiter; 2]>,
     key_sampler: Mutex<KeySampler>,
     watchdog: Watchdog,
 }
@@ -95,6 +99,7 @@ impl Engine {
             closed: AtomicBool::new(false),
             cancellations: AtomicU64::new(0),
             hooks: HookQueue::default(),
+            log_limiters: Mutex::default(),
             key_sampler: Mutex::default(),
             watchdog: Watchdog::default(),
         }
@@ -136,6 +141,9 @@ impl Engine {
             self.reader.wake();
         }
         effects.warnings.iter().for_each(|warning| self.warn(warning));
+        if effects.circuit_closed {
+            tracing::info!(subscription = &*self.config.subscription, "circuit breaker closed");
+        }
         effects.drained.into_iter().for_each(|(drain, drained)| drain.report(drained));
         effects.wake_consumers.iter().for_each(|consumer| consumer.notify());
         if effects.wake_workers {

@@ -93,7 +93,7 @@ impl Engine {
         self.locked(|state| state.assignment().is_cancelled(claim)) || self.is_closed()
     }
 
-    fn notify_cancelled(&self) {
+    pub(super) fn notify_cancelled(&self) {
         self.cancellations.fetch_add(1, Ordering::SeqCst);
         self.wake_all_workers();
     }

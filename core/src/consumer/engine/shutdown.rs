@@ -62,6 +62,11 @@ impl Engine {
     /// Logs how the consumer ended, because the result of a spawned task is often never read.
     fn log_outcome(&self, outcome: &Result<Summary, Error>) {
         let subscription = &*self.config.subscription;
+        let suppressed: u64 =
+            lock(&self.log_limiters).iter_mut().map(|it| it.take_suppressed()).sum();
+        if suppressed > 0 {
+            tracing::warn!(subscription, suppressed, "repeated warnings were logged at DEBUG only");
+        }
         match outcome {
             Err(error) => {
                 tracing::error!(subscription, kind = ?error.kind(), "consumer stopped: {}", error_chain(error));

@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::Engine;
-use crate::consumer::attempt::{Ended, Panic, Running, failure_of};
+use crate::consumer::attempt::{Ended, Panic, Running, error_chain, failure_of};
+use crate::consumer::report::Warning;
+use crate::consumer::state::Blame;
 use crate::executor::{Scope, Turn};
 use crate::failure::{BoxError, Failure};
 use crate::observe::TurnEnd;
@@ -20,13 +22,14 @@ impl Engine {
     ) {
         let (now, workers) = (self.runtime.now(), self.workers());
         self.update(|state, effects| {
+            let may_have_work = room > 0 || !ended.is_empty();
             for ended in ended.drain(..) {
                 state.end_turn(ended, now, effects);
             }
             let idle = state.take_turns(room, now, started, effects);
             workers[worker].idle.store(idle, Ordering::SeqCst);
             // This worker is full, and another may have room for the remaining turns.
-            effects.wake_workers |= !idle && workers.len() > 1 && room > 0;
+            effects.wake_workers |= !idle && workers.len() > 1 && may_have_work;
         });
     }
 
@@ -62,6 +65,9 @@ impl Engine {
         random: &mut fastrand::Rng,
     ) -> Ended {
         let now = self.runtime.now();
+        if let Some(ended) = self.excuse(running, &failure, now) {
+            return ended;
+        }
         let timed = |attempt, limit| self.locked(|state| state.timed_retry(attempt, limit, now));
         let (ended, warning) = running.failed(&self.config, failure, now, random, timed);
         if ended.exhausted.is_none() {
@@ -72,6 +78,38 @@ impl Engine {
         }
         warning.iter().for_each(|warning| self.warn(warning));
         ended
+    }
+
+    /// The outcome of a failed turn if the circuit breaker attributes it to an outage.
+    fn excuse(
+        &self,
+        running: &Running,
+        (failure, end): &(Failure, TurnEnd),
+        now: Instant,
+    ) -> Option<Ended> {
+        let is_transient = matches!(end, TurnEnd::Transient | TurnEnd::TimedOut);
+        if !is_transient || self.options().circuit_breaker.is_none() {
+            return None;
+        }
+        let offset = running.offset_of(running.records_done(failure));
+        match self.locked(|state| state.blame(running, offset, failure.is_unavailable(), now)) {
+            Blame::Record => return None,
+            Blame::NewOutage => self.warn(&Warning::CircuitOpened { error: error_chain(failure) }),
+            Blame::Outage => {}
+        }
+        Some(running.excused(failure, *end, now))
+    }
+
+    pub(crate) fn set_concurrency(&self, turns: usize) {
+        self.locked(|state| state.admission().set_concurrency(turns));
+        self.notify_cancelled();
+    }
+
+    /// The part of the concurrency that a worker may use.
+    pub(crate) fn share(&self, worker: usize) -> usize {
+        let (turns, workers) =
+            (self.locked(|state| state.admission().concurrency()), self.workers().len());
+        turns / workers + usize::from(worker < turns % workers)
     }
 
     /// A worker or a delivery was dropped, and holds no more turns.

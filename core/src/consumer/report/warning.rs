@@ -8,6 +8,9 @@ use crate::types::{GroupKey, Offset, PartitionId};
 /// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
 /// match on the variant.
+///
+/// `KeepsFailing` and `CircuitOpened` are each logged at `WARN` at most five times a minute, and at `DEBUG`
+/// after that. The next `WARN` event has the number in its `suppressed` field. `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
@@ -18,6 +21,12 @@ pub enum Warning {
         records: u64,
         /// The estimated number of distinct keys among them.
         keys: u64,
+    },
+    /// The [circuit breaker](crate::CircuitBreaker) has opened. Its closing is logged at `INFO`.
+    #[non_exhaustive]
+    CircuitOpened {
+        /// The failure that opened it, with its sources.
+        error: String,
     },
     /// One group has so many of the records that it limits throughput, because a group runs one
     /// turn at a time.
@@ -239,6 +248,7 @@ impl Warning {
             | Self::StartWaits { .. }
             | Self::MemberWaits { .. }
             | Self::NothingAssigned
+            | Self::CircuitOpened { .. }
             | Self::LettersRefused { .. } => None,
         }
     }
@@ -352,6 +362,11 @@ impl fmt::Display for Warning {
                 "partition {partition}: progress uses {bytes} of {bytes_max} bytes, because \
                  many records have finished above unfinished offset {next}; the partition \
                  stalls at the limit; check that record or set `park_when_full`"
+            ),
+            Self::CircuitOpened { error } => write!(
+                f,
+                "circuit breaker opened: only probes run, and failures spend no attempts, until turns \
+                 succeed again; last error: {error}"
             ),
             Self::TurnStuck { partition, offset, group, for_how_long } => {
                 write!(f, "partition {partition}: the turn at offset {offset}")?;

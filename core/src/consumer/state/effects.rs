@@ -18,6 +18,7 @@ pub(crate) struct Effects {
     /// The byte budget allows more records.
     pub(crate) wake_reader: bool,
     pub(crate) warnings: Vec<Warning>,
+    pub(crate) circuit_closed: bool,
     pub(crate) drained: Vec<(Arc<DrainState>, Drained)>,
     /// Other consumers of this process that waited for a crash suspect to finish.
     pub(crate) wake_consumers: Vec<Arc<Signal>>,

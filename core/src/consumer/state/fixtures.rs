@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::executor::Scope;
+use crate::executor::{Scope, Turn, TurnId};
 use crate::log::Chunk;
 use crate::store::Key;
 use crate::types::{
-    Claim, Epoch, LogId, LogUuid, Offset, Partition, PartitionId, Record, RoutingEpoch, Stored,
-    Timestamp,
+    Claim, Epoch, LogId, LogUuid, Offset, OneOrMany, Partition, PartitionId, Record, RoutingEpoch,
+    Stored, Timestamp,
 };
 
 pub(super) const PARTITION: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
@@ -37,4 +37,11 @@ pub(super) fn chunk(from: u64, groups: impl IntoIterator<Item = impl ToString>) 
     let records: Vec<_> = (from..).zip(records).map(|(at, record)| stored(at, record)).collect();
     let next = Offset::new(from + records.len() as u64);
     Chunk { partition: PARTITION.partition, records, next }
+}
+
+/// The first attempt at one record.
+pub(super) fn turn(offset: u64, group: &str) -> Turn {
+    let (id, record) =
+        (TurnId { index: offset as u32, generation: 0 }, chunk(offset, [group]).records.remove(0));
+    Turn::new(id, CLAIM, std::num::NonZeroU32::MIN, OneOrMany::One(record))
 }

@@ -19,6 +19,7 @@ mod machine;
 mod reloads;
 mod retries;
 
+pub(crate) use admission::{Blame, PauseTarget};
 pub(crate) use commit::CommitDue;
 pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, WriteResult};
 pub(crate) use effects::{Effects, HookCall};

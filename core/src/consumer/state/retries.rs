@@ -72,6 +72,12 @@ impl Retries {
         self.failing.remove(&record);
     }
 
+    /// Starts the time limit of some records again.
+    pub(super) fn restart(&mut self, which: impl Fn(&RecordKey) -> bool, now: Instant) {
+        let records = self.failing.iter_mut().filter(|(record, _)| which(record));
+        records.for_each(|(_, failing)| failing.since = now);
+    }
+
     /// Counts a dropped delivery, and returns the count.
     pub(super) fn abandoned(&mut self, record: RecordKey) -> u32 {
         *self.abandoned.entry(record).and_modify(|count| *count += 1).or_insert(1)

@@ -40,6 +40,8 @@ pub(crate) struct Worker<H, F> {
     started: Vec<Turn>,
     random: fastrand::Rng,
     cancellations_seen: u64,
+    /// Its part of the concurrency.
+    share: usize,
     /// How many turns to take under one lock: doubles while handlers return at once.
     take: usize,
     /// The worker yielded after a blocking poll, without asking for turns.
@@ -54,7 +56,8 @@ where
     F: Future<Output = Result<(), E>>,
     E: Into<BoxError>,
 {
-    pub(crate) fn new(engine: Arc<Engine>, index: usize, handler: H, concurrency: usize) -> Self {
+    /// The worker runs its share of the concurrency, and at most `turns_max` turns.
+    pub(crate) fn new(engine: Arc<Engine>, index: usize, handler: H, turns_max: usize) -> Self {
         let random = match engine.options().seed {
             Some(seed) => fastrand::Rng::with_seed(seed.wrapping_add(index as u64)),
             None => fastrand::Rng::new(),
@@ -62,10 +65,11 @@ where
         engine.locked(|state| state.lifecycle().add_holder());
         Self {
             timeouts: Timeouts::new(&engine),
+            share: engine.share(index),
             engine,
             index,
             handler,
-            slab: FutureSlab::new(concurrency),
+            slab: FutureSlab::new(turns_max),
             ended: Vec::new(),
             started: Vec::new(),
             random,
@@ -143,7 +147,8 @@ where
     }
 
     fn exchange(&mut self) {
-        let room = self.slab.free().min(self.take);
+        let room =
+            self.share.saturating_sub(self.slab.taken()).min(self.slab.free()).min(self.take);
         if room > 0 || !self.ended.is_empty() {
             self.engine.exchange(self.index, &mut self.ended, &mut self.started, room);
         }
@@ -186,13 +191,14 @@ where
         self.ended.push(ended);
     }
 
-    /// Drops the turns whose claim was cancelled.
+    /// Drops the turns whose claim was cancelled, and follows a change of the concurrency.
     fn drop_cancelled(&mut self) {
         let cancellations = self.engine.cancellations();
         if cancellations == self.cancellations_seen && !self.engine.is_closed() {
             return;
         }
         self.cancellations_seen = cancellations;
+        self.share = self.engine.share(self.index);
         let engine = Arc::clone(&self.engine);
         self.evict(|running| engine.is_cancelled(running.claim));
         self.exchange_ended();

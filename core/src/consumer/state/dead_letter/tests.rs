@@ -1,11 +1,11 @@
 use super::*;
 use crate::consumer::attempt::Running;
-use crate::consumer::state::fixtures::{CLAIM, PARTITION, chunk, key, next_claim, scope, stored};
+use crate::consumer::state::fixtures::{CLAIM, PARTITION, key, next_claim, scope, stored, turn};
 use crate::dead_letter::{CommandTarget, Letter};
-use crate::executor::{Next, Rest, Turn, Verdict};
+use crate::executor::{Next, Rest, Verdict};
 use crate::failure::Class;
 use crate::log::Chunk;
-use crate::types::{OneOrMany, Record, Timestamp};
+use crate::types::{Record, Timestamp};
 use crate::{Error, ErrorKind};
 
 /// The first record of group `a` has failed under `Policy::Park`, and its write has started.
@@ -19,9 +19,7 @@ fn parking(now: Instant) -> (DeadLetterState, DivertWrite) {
     let cause = Cause { class: Class::Permanent, attempts: 1, error: "invalid".to_owned() };
     let hold = state.record_failed(&scope("a"), Offset::ZERO, (LetterKind::Parked, 0), cause);
     assert_eq!(hold, Some(Hold::Parked));
-    let (id, record) = (TurnId { index: 0, generation: 0 }, chunk(0, ["a"]).records.remove(0));
-    let turn = Turn::new(id, CLAIM, std::num::NonZeroU32::MIN, OneOrMany::One(record));
-    assert_eq!(state.divert(turn, Some(&key()), now), None);
+    assert_eq!(state.divert(turn(0, "a"), Some(&key()), now), None);
     let write = state.take_writes().remove(0);
     (state, write)
 }

@@ -119,6 +119,13 @@ impl Holds {
         self.changed = true;
     }
 
+    /// The group does not wait for a retry any more. Its next failure adds it again.
+    pub(super) fn remove_waiting(&mut self, scope: &Scope) {
+        if let Some(groups) = self.waiting.get_mut(&scope.partition) {
+            groups.remove(&scope.key);
+        }
+    }
+
     pub(super) fn is_waiting(&self, scope: &Scope) -> bool {
         self.waiting.get(&scope.partition).is_some_and(|groups| groups.contains(&scope.key))
     }
@@ -234,9 +241,7 @@ impl Holds {
 
     /// The group is being parked, so it no longer waits in memory.
     pub(super) fn parked(&mut self, scope: &Scope) {
-        if let Some(groups) = self.waiting.get_mut(&scope.partition) {
-            groups.remove(&scope.key);
-        }
+        self.remove_waiting(scope);
         self.blocked.remove(scope);
         self.changed = true;
     }

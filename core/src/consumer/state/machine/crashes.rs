@@ -38,7 +38,8 @@ impl State {
             return Step::Take;
         };
         let acquire = || self.isolation.acquire(now, later(now, 2 * ISOLATION_MAX));
-        let step = guard.step(now, self.executor.load().open, acquire);
+        let open = self.executor.load().open.saturating_sub(self.admission.deferred());
+        let step = guard.step(now, open, acquire);
         match step {
             Step::Wait(Some(at)) => self.wake_workers_at(at, effects),
             Step::Commit => self.commit_now(effects),

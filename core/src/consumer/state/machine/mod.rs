@@ -2,6 +2,7 @@
 //! components only through their methods.
 
 mod commits;
+mod control;
 mod crashes;
 mod failures;
 mod ownership;
@@ -79,7 +80,7 @@ impl State {
         Self {
             executor,
             assignment: Assignment::new(),
-            admission: Admission::new(options.turns_per_second),
+            admission: Admission::new(options),
             commits: CommitSchedule::default(),
             holds: Holds::default(),
             retries: Retries::default(),
@@ -142,14 +143,16 @@ impl State {
         Summary { turns_open: self.open_turns(), ..self.summary.clone() }
     }
 
-    /// Open turns, including redrives.
+    /// Open turns, including redrives and excluding deferred turns.
     pub(crate) fn open_turns(&self) -> usize {
-        self.executor.load().open + self.dead_letters.open_turns()
+        self.executor.load().open + self.dead_letters.open_turns() - self.admission.deferred()
     }
 
     /// The executor's load, and the seat that may hold more.
     pub(crate) fn load(&self) -> (Load, Option<Arc<dyn Seat>>) {
-        (self.executor.load(), self.seat.clone())
+        let mut load = self.executor.load();
+        load.open = load.open.saturating_sub(self.admission.deferred());
+        (load, self.seat.clone())
     }
 
     /// Searches every owned partition, because other producers may partition by other rules. `routed` are
@@ -160,7 +163,9 @@ impl State {
         let failed = owned.iter().filter(|partition| self.holds.is_waiting(&scope(partition)));
         // Under an order per partition, every partition would answer for every key.
         let others = if self.config.options.order == Order::PerGroup { &owned[..] } else { &[] };
-        failed.chain(routed).chain(others).find_map(|it| self.executor.explain(&scope(it)))
+        let mut scopes = failed.chain(routed).chain(others).map(scope);
+        scopes
+            .find_map(|scope| Some(self.admission.explain(&scope, self.executor.explain(&scope)?)))
     }
 
     fn wake_workers_at(&mut self, at: Instant, effects: &mut Effects) {

@@ -130,6 +130,7 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Arc<DrainState> {
+        self.return_deferred(now, effects);
         let drain = DrainState::new(partitions.to_vec());
         self.drains.push(Arc::clone(&drain));
         for &partition in partitions {
@@ -173,6 +174,7 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Vec<PartitionId> {
+        self.return_deferred(now, effects);
         let (mut claims, mut forced) = (Vec::new(), Vec::new());
         for &partition in partitions {
             self.assignment.cancel_claim(partition);
@@ -205,6 +207,7 @@ impl State {
             self.holds.release(partition).into_iter().chain(self.dead_letters.release(partition));
         held.for_each(|scope| self.executor.hold(&scope, None));
         self.retries.release(claim);
+        self.admission.release(claim);
         self.commits.release(claim);
         if let Some(guard) = &mut self.crash_guard {
             guard.release(partition);

@@ -12,6 +12,10 @@ use crate::types::{Claim, PartitionId};
 impl State {
     #[inline]
     pub(super) fn check_waiting_groups(&mut self, now: Instant, effects: &mut Effects) {
+        if self.admission.is_circuit_open() {
+            // During an outage every group waits, and parking some would free nothing.
+            return;
+        }
         match self.holds.poll_check(now) {
             Check::No => {}
             Check::At(at) => self.wake_workers_at(at, effects),
@@ -39,7 +43,8 @@ impl State {
         let usage = Usage { capacity, progress_full: self.executor.is_full(claim), report_full };
         let pressure = self.holds.pressure(partition, usage, &mut effects.warnings);
         let Some((pressure, log)) = pressure.zip(self.config.overflow_log()) else { return };
-        let groups = self.holds.choose_to_park(partition, pressure, &*self.executor);
+        let mut groups = self.holds.choose_to_park(partition, pressure, &*self.executor);
+        groups.retain(|(scope, _)| !self.admission.is_scope_paused(scope));
         if let (Pressure::Progress, Some(&(_, oldest))) = (pressure, groups.first())
             && self.dead_letters.is_parking_below(&*self.executor, partition, oldest)
         {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::State;
 use crate::consumer::attempt::{Attempt, Ended, NextRetry, Running, is_redrive};
 use crate::consumer::observe::observe;
+use crate::consumer::state::admission::Probe;
 use crate::consumer::state::crash_guard::Step;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::retries::Retries;
@@ -30,9 +31,12 @@ impl State {
         started: &mut Vec<Turn>,
         effects: &mut Effects,
     ) -> bool {
-        // The event that makes the member live again wakes the workers.
+        // The event that makes the member live again, or resumes it, wakes the workers.
         let mut idle = room > 0;
-        if self.lifecycle.is_running() && self.seat.as_ref().is_some_and(|seat| seat.live()) {
+        if self.lifecycle.is_running()
+            && !self.admission.is_paused()
+            && self.seat.as_ref().is_some_and(|seat| seat.live())
+        {
             idle = self.fill(room, now, started, effects);
             for turn in started {
                 turn.set_log(self.config.log_uuid(turn.partition()));
@@ -66,12 +70,9 @@ impl State {
             }
             match self.next(now) {
                 Next::Run(turn) => {
-                    if turn.attempt() > 1 {
-                        self.retries.started(turn.id(), (turn.claim(), turn.offset()));
+                    if let Some(turn) = self.screen(turn) {
+                        started.extend(self.start(turn, now, effects));
                     }
-                    self.holds.turn_taken(&turn);
-                    self.admission.turn_started(now);
-                    started.extend(self.guard_turn(turn, now, effects));
                 }
                 Next::Load { claim, offset } => {
                     self.reloads.request(claim, offset);
@@ -83,15 +84,29 @@ impl State {
                     self.holds.turn_taken(&turn);
                     self.divert(turn, now, effects);
                 }
-                Next::Idle { until } => {
-                    if let Some(at) = until {
-                        self.wake_workers_at(at, effects);
+                Next::Idle { until } => match self.admission.probe(now) {
+                    Probe::Start(turn) => started.extend(self.start(turn, now, effects)),
+                    Probe::Wait(probe_at) => {
+                        if let Some(at) = until.into_iter().chain(probe_at).min() {
+                            self.wake_workers_at(at, effects);
+                        }
+                        return true;
                     }
-                    return true;
-                }
+                },
             }
         }
         false
+    }
+
+    /// Returns the turn unless the crash guard keeps it.
+    #[inline]
+    fn start(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
+        if turn.attempt() > 1 {
+            self.retries.started(turn.id(), (turn.claim(), turn.offset()));
+        }
+        self.holds.turn_taken(&turn);
+        self.admission.turn_started(&turn, now);
+        self.guard_turn(turn, now, effects)
     }
 
     /// Redrives go before new records.
@@ -124,6 +139,7 @@ impl State {
             }
         }
         summary.records_done += u64::from(ended.verdict.terminal);
+        self.update_breaker(&ended, now, effects);
         if is_redrive(ended.id) {
             return self.end_redrive_turn(ended, now, effects);
         }
@@ -166,7 +182,7 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Option<Turn> {
-        if self.lifecycle.holders() < self.config.options.concurrency {
+        if self.lifecycle.holders() < self.admission.concurrency() {
             self.take_turns(1, now, buffer, effects);
         }
         buffer.pop().inspect(|_| self.lifecycle.add_holder())

@@ -1,0 +1,58 @@
+//! The settings of the circuit breaker.
+
+use std::time::Duration;
+
+/// Stops a consumer from spending attempts while a dependency of its handler is down.
+///
+/// | State | Turns | Transient failures | Ends when |
+/// |---|---|---|---|
+/// | Closed | Run normally | Count as attempts | Groups with a newly failing record outnumber successful turns by [`min_groups`](Self::min_groups), or a handler returns [`Failure::unavailable`](crate::Failure::unavailable) |
+/// | Open | One probe per [`probe_every`](Self::probe_every), and two more for each success | Do not count | As many turns as the concurrency have succeeded, none is waiting, or successes span 5 seconds |
+///
+/// Probes prefer records that have not failed, so bad records delay a healthy group by a few probe
+/// intervals and no longer. Only the first failure of a record can open the breaker. A few bad records
+/// therefore reach the [`Policy`](crate::Policy) as usual; many wait until other records succeed.
+/// Permanent failures and panics neither open the breaker nor are affected by it. Timeouts count as
+/// transient failures.
+///
+/// The failures before the breaker opens are attempts. Allow at least two, or return
+/// `Failure::unavailable`. That is also needed if fewer than `min_groups` groups are active.
+///
+/// While the breaker is open, the consumer still reads up to its budget, commits, hands over partitions
+/// and shuts down. Each member has its own breaker.
+///
+/// ```
+/// use procession_core::{CircuitBreaker, ConsumerBuilder};
+///
+/// fn configure(builder: ConsumerBuilder) -> ConsumerBuilder {
+///     builder.circuit_breaker(CircuitBreaker::default().min_groups(20))
+/// }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use]
+pub struct CircuitBreaker {
+    pub(crate) min_groups: usize,
+    pub(crate) probe_every: Duration,
+}
+
+impl Default for CircuitBreaker {
+    fn default() -> Self {
+        Self { min_groups: 10, probe_every: Duration::from_millis(200) }
+    }
+}
+
+impl CircuitBreaker {
+    /// Sets how many failing groups open the breaker. The default is 10; `build` accepts 2 to 1,000.
+    pub const fn min_groups(mut self, groups: usize) -> Self {
+        self.min_groups = groups;
+        self
+    }
+
+    /// Sets the interval between probes while the breaker is open. The default is 200 ms; `build`
+    /// rejects zero.
+    pub const fn probe_every(mut self, interval: Duration) -> Self {
+        self.probe_every = interval;
+        self
+    }
+}

@@ -1,0 +1,232 @@
+//! The state of the circuit breaker. [`CircuitBreaker`] describes its behaviour.
+
+use std::collections::{HashSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use crate::consumer::attempt::Running;
+use crate::consumer::config::CircuitBreaker;
+use crate::executor::{Scope, Turn, TurnId};
+use crate::runtime::later;
+use crate::types::{Claim, GroupKey, Offset};
+
+/// Two successes this far apart close the breaker, so that it also closes under light traffic.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+pub(super) struct Breaker {
+    config: CircuitBreaker,
+    /// Distinct groups whose record failed for the first time. Each success removes the oldest.
+    evidence: VecDeque<Scope>,
+    /// Records that failed without spending an attempt, until their next turn starts.
+    excused: HashSet<(Claim, Offset)>,
+    /// The running turns of such records.
+    retrying: HashSet<TurnId>,
+    open: Option<Open>,
+    /// Turns that wait for a probe, oldest first.
+    untried: VecDeque<Turn>,
+    failed: VecDeque<Turn>,
+}
+
+struct Open {
+    next_probe: Instant,
+    /// Whether the next timed probe takes the oldest untried turn instead of the newest.
+    oldest_next: bool,
+    /// Turns that may start without waiting for the next probe.
+    permits: usize,
+    successes: usize,
+    first_success: Option<Instant>,
+}
+
+/// What a transient failure means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Blame {
+    /// It counts as an attempt.
+    Record,
+    /// It does not count, and has opened the breaker.
+    NewOutage,
+    /// It does not count.
+    Outage,
+}
+
+pub(crate) enum Probe {
+    Start(Turn),
+    /// Until when; `None` if no turn waits.
+    Wait(Option<Instant>),
+}
+
+impl Breaker {
+    pub(super) fn new(config: CircuitBreaker) -> Self {
+        let (evidence, untried, failed) = Default::default();
+        Self {
+            config,
+            evidence,
+            excused: HashSet::new(),
+            retrying: HashSet::new(),
+            open: None,
+            untried,
+            failed,
+        }
+    }
+
+    pub(super) const fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// The record at `offset` had a transient failure.
+    pub(super) fn failed(
+        &mut self,
+        running: &Running,
+        offset: Offset,
+        unavailable: bool,
+        now: Instant,
+    ) -> Blame {
+        let record = (running.claim, offset);
+        if self.is_open() {
+            self.excused.insert(record);
+            return Blame::Outage;
+        }
+        let has_failed = running.attempt > 1 || self.retrying.contains(&running.id);
+        let is_first = !has_failed || offset != running.offset;
+        let key = running.group.as_ref().map(GroupKey::detached);
+        let scope = Scope { partition: running.claim.partition, key };
+        // Records without a key are counted one by one.
+        if is_first && (scope.key.is_none() || !self.evidence.contains(&scope)) {
+            self.evidence.push_back(scope);
+        }
+        if !unavailable && self.evidence.len() < self.config.min_groups {
+            return Blame::Record;
+        }
+        self.evidence.clear();
+        self.excused.insert(record);
+        let next_probe = later(now, self.config.probe_every);
+        let (permits, successes) = (0, 0);
+        self.open =
+            Some(Open { next_probe, oldest_next: false, permits, successes, first_success: None });
+        Blame::NewOutage
+    }
+
+    /// A turn has succeeded. Returns true if that closed the breaker.
+    #[inline]
+    pub(super) fn succeeded(&mut self, concurrency: usize, now: Instant) -> bool {
+        let Some(open) = &mut self.open else {
+            self.evidence.pop_front();
+            return false;
+        };
+        // As in TCP slow start, the number of running turns doubles while they succeed.
+        open.permits += 2;
+        open.successes += 1;
+        let recovered = open.successes >= concurrency
+            || now.saturating_duration_since(*open.first_success.get_or_insert(now)) >= RECOVERY
+            || (self.untried.is_empty() && self.failed.is_empty());
+        self.open.take_if(|_| recovered).is_some()
+    }
+
+    /// Keeps a turn until it is chosen as a probe.
+    pub(super) fn defer(&mut self, turn: Turn) {
+        if turn.attempt() > 1 || self.excused.contains(&(turn.claim(), turn.offset())) {
+            self.failed.push_back(turn);
+        } else {
+            self.untried.push_back(turn);
+        }
+    }
+
+    /// The newest untried turn is the most likely to be healthy: it has just arrived, or follows a success.
+    /// Every second timed probe takes the oldest instead, so that none starves.
+    pub(super) fn probe(&mut self, now: Instant) -> Probe {
+        let is_empty = self.untried.is_empty() && self.failed.is_empty();
+        let Some(open) = self.open.as_mut().filter(|_| !is_empty) else { return Probe::Wait(None) };
+        let mut oldest = false;
+        if open.permits > 0 {
+            open.permits -= 1;
+        } else if now < open.next_probe {
+            return Probe::Wait(Some(open.next_probe));
+        } else {
+            open.next_probe = later(now, self.config.probe_every);
+            oldest = open.oldest_next;
+            open.oldest_next = !oldest;
+        }
+        let untried = if oldest { self.untried.pop_front() } else { self.untried.pop_back() };
+        untried.or_else(|| self.failed.pop_front()).map_or(Probe::Wait(None), Probe::Start)
+    }
+
+    pub(super) fn deferred(&self) -> impl Iterator<Item = &Turn> {
+        self.untried.iter().chain(&self.failed)
+    }
+
+    pub(super) fn deferred_len(&self) -> usize {
+        self.untried.len() + self.failed.len()
+    }
+
+    /// Also frees the queues, which can be as long as the budget.
+    pub(super) fn take_deferred(&mut self) -> impl Iterator<Item = Turn> + use<> {
+        std::mem::take(&mut self.untried).into_iter().chain(std::mem::take(&mut self.failed))
+    }
+
+    #[inline]
+    pub(super) fn started(&mut self, turn: &Turn) {
+        if !self.excused.is_empty() && self.excused.remove(&(turn.claim(), turn.offset())) {
+            self.retrying.insert(turn.id());
+        }
+    }
+
+    #[inline]
+    pub(super) fn ended(&mut self, id: TurnId) {
+        if !self.retrying.is_empty() {
+            self.retrying.remove(&id);
+        }
+    }
+
+    pub(super) fn release(&mut self, claim: Claim) {
+        self.excused.retain(|(of, _)| *of != claim);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consumer::state::fixtures::turn;
+
+    const CONFIG: CircuitBreaker =
+        CircuitBreaker { min_groups: 3, probe_every: Duration::from_secs(1) };
+
+    fn fail(breaker: &mut Breaker, offset: u64, group: &str, now: Instant) -> Blame {
+        breaker.failed(&Running::of(&turn(offset, group)), Offset::new(offset), false, now)
+    }
+
+    fn probe(breaker: &mut Breaker, now: Instant) -> Option<u64> {
+        match breaker.probe(now) {
+            Probe::Start(turn) => Some(turn.offset().get()),
+            Probe::Wait(_) => None,
+        }
+    }
+
+    #[test]
+    fn it_opens_when_distinct_failing_groups_outnumber_successes() {
+        let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
+        for (offset, group) in (0..).zip(["a", "a", "a", "b"]) {
+            assert_eq!(fail(&mut breaker, offset, group, now), Blame::Record);
+        }
+        breaker.succeeded(8, now);
+        let retry = Running { attempt: 2, ..Running::of(&turn(4, "c")) };
+        assert_eq!(breaker.failed(&retry, retry.offset, false, now), Blame::Record);
+        assert_eq!(fail(&mut breaker, 5, "d", now), Blame::Record);
+        assert_eq!(fail(&mut breaker, 6, "e", now), Blame::NewOutage);
+        assert_eq!(fail(&mut breaker, 7, "f", now), Blame::Outage);
+    }
+
+    #[test]
+    fn probes_are_spaced_prefer_untried_turns_and_multiply_with_successes() {
+        let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
+        let first = Running::of(&turn(0, "bad"));
+        assert_eq!(breaker.failed(&first, first.offset, true, now), Blame::NewOutage);
+        (0..5).for_each(|offset| breaker.defer(turn(offset, "any")));
+        let at = |seconds| now + Duration::from_secs(seconds);
+        assert_eq!(
+            [0, 1, 1, 2].map(|s| probe(&mut breaker, at(s))),
+            [None, Some(4), None, Some(1)]
+        );
+        assert!(!breaker.succeeded(8, at(2)));
+        assert_eq!([2, 2, 2].map(|s| probe(&mut breaker, at(s))), [Some(3), Some(2), None]);
+        assert!(breaker.succeeded(8, at(7)) && !breaker.is_open());
+        assert_eq!(breaker.take_deferred().count(), 1);
+    }
+}

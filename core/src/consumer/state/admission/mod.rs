@@ -1,0 +1,265 @@
+//! The gate that decides whether a turn may start: limits, pauses and the circuit breaker.
+
+mod breaker;
+mod pauses;
+mod rate;
+
+pub(crate) use breaker::{Blame, Probe};
+pub(crate) use pauses::PauseTarget;
+
+use std::num::NonZeroU32;
+use std::time::{Duration, Instant};
+
+use self::breaker::Breaker;
+use self::pauses::Pauses;
+use self::rate::RateLimiter;
+use crate::consumer::attempt::Running;
+use crate::consumer::config::Options;
+use crate::executor::{Explain, GroupState, Scope, Turn, TurnId};
+use crate::runtime::later;
+use crate::types::{Claim, GroupKey, Offset};
+
+/// While this many turns are being written to dead-letter logs, no turn starts. Each write holds a copy of its
+/// records outside the budget.
+const WRITES_MAX: usize = 2048;
+/// After this long at that limit turns start anyway, so that an unresponsive log does not stop healthy groups.
+const WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
+
+pub(crate) struct Admission {
+    concurrency: usize,
+    rate: Option<RateLimiter>,
+    pauses: Pauses,
+    /// The deferred turns of paused partitions and groups.
+    paused_turns: Vec<Turn>,
+    breaker: Option<Breaker>,
+    /// Since when dead-letter writes have been at their limit.
+    congested_since: Option<Instant>,
+    /// When the driver must wake the workers, because a backoff ends or the gate opens.
+    wake_at: Option<Instant>,
+}
+
+impl Admission {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            concurrency: options.concurrency,
+            rate: options.turns_per_second.and_then(NonZeroU32::new).map(RateLimiter::new),
+            pauses: Pauses::default(),
+            paused_turns: Vec::new(),
+            breaker: options.circuit_breaker.map(Breaker::new),
+            congested_since: None,
+            wake_at: None,
+        }
+    }
+
+    pub(crate) const fn concurrency(&self) -> usize {
+        self.concurrency
+    }
+
+    pub(crate) const fn set_concurrency(&mut self, turns: usize) {
+        self.concurrency = turns;
+    }
+
+    pub(crate) fn set_rate(&mut self, turns_per_second: Option<u32>) {
+        let rate = turns_per_second.and_then(NonZeroU32::new).map(RateLimiter::new);
+        // A new limiter allows a burst, so setting the same rate repeatedly must keep the old one.
+        if rate.as_ref().map(RateLimiter::interval) != self.rate.as_ref().map(RateLimiter::interval)
+        {
+            self.rate = rate;
+        }
+    }
+
+    /// Returns whether anything changed. The caller must then take the deferred turns.
+    pub(super) fn set_paused(&mut self, target: &PauseTarget, paused: bool) -> bool {
+        self.pauses.set(target, paused)
+    }
+
+    pub(crate) const fn is_paused(&self) -> bool {
+        self.pauses.is_consumer_paused()
+    }
+
+    pub(super) fn is_scope_paused(&self, scope: &Scope) -> bool {
+        self.pauses.covers(scope)
+    }
+
+    pub(super) fn is_group_paused(&self, key: Option<&GroupKey>) -> bool {
+        self.pauses.has_group(key)
+    }
+
+    #[inline]
+    pub(crate) fn is_circuit_open(&self) -> bool {
+        self.breaker.as_ref().is_some_and(Breaker::is_open)
+    }
+
+    /// Whether this turn must wait for a resume or for the circuit breaker.
+    #[inline]
+    pub(super) fn defers(&self, turn: &Turn) -> bool {
+        self.pauses.covers_turn(turn) || self.is_circuit_open()
+    }
+
+    pub(super) fn defer(&mut self, turn: Turn) {
+        match &mut self.breaker {
+            Some(breaker) if !self.pauses.covers_turn(&turn) => breaker.defer(turn),
+            _ => self.paused_turns.push(turn),
+        }
+    }
+
+    /// The number of turns that are open in an executor and have not started.
+    pub(super) fn deferred(&self) -> usize {
+        self.paused_turns.len() + self.breaker.as_ref().map_or(0, Breaker::deferred_len)
+    }
+
+    pub(super) fn take_deferred(&mut self) -> Vec<Turn> {
+        let waiting = self.breaker.iter_mut().flat_map(Breaker::take_deferred);
+        std::mem::take(&mut self.paused_turns).into_iter().chain(waiting).collect()
+    }
+
+    /// A deferred turn to start although the circuit breaker is open.
+    #[inline]
+    pub(super) fn probe(&mut self, now: Instant) -> Probe {
+        self.breaker.as_mut().map_or(Probe::Wait(None), |breaker| breaker.probe(now))
+    }
+
+    pub(super) fn turn_failed(
+        &mut self,
+        running: &Running,
+        offset: Offset,
+        unavailable: bool,
+        now: Instant,
+    ) -> Blame {
+        self.breaker
+            .as_mut()
+            .map_or(Blame::Record, |it| it.failed(running, offset, unavailable, now))
+    }
+
+    /// Returns true if the turn closed the circuit breaker. The caller must then take the deferred turns.
+    #[inline]
+    pub(super) fn turn_ended(&mut self, id: TurnId, succeeded: bool, now: Instant) -> bool {
+        let Some(breaker) = &mut self.breaker else { return false };
+        breaker.ended(id);
+        succeeded && breaker.succeeded(self.concurrency, now)
+    }
+
+    pub(super) fn release(&mut self, claim: Claim) {
+        if let Some(breaker) = &mut self.breaker {
+            breaker.release(claim);
+        }
+    }
+
+    /// Corrects the executor's view of a group, to which a deferred turn is running.
+    pub(super) fn explain(&self, scope: &Scope, mut explain: Explain) -> Explain {
+        let is_head = |turn: &Turn| (turn.claim(), turn.offset()) == (explain.claim, explain.head);
+        let paused = self.paused_turns.iter().any(is_head);
+        let deferred = paused || self.breaker.iter().flat_map(Breaker::deferred).any(is_head);
+        explain.attempts -= u32::from(deferred && explain.state == GroupState::Running);
+        if deferred || explain.state == GroupState::Ready {
+            if paused || self.is_paused() || self.pauses.covers(scope) {
+                explain.state = GroupState::Paused;
+            } else if self.is_circuit_open() {
+                explain.state = GroupState::CircuitOpen;
+            }
+        }
+        explain
+    }
+
+    /// Until when no turn may start. `writes` counts the turns being written to dead-letter logs.
+    #[inline]
+    pub(super) fn closed_until(&mut self, now: Instant, writes: usize) -> Option<Instant> {
+        self.rate.as_ref().and_then(|rate| rate.not_before(now)).or_else(|| {
+            if writes < WRITES_MAX {
+                self.congested_since = None;
+                return None;
+            }
+            let until = later(*self.congested_since.get_or_insert(now), WRITES_WAIT_MAX);
+            (now < until).then_some(until)
+        })
+    }
+
+    #[inline]
+    pub(super) fn turn_started(&mut self, turn: &Turn, now: Instant) {
+        if let Some(breaker) = &mut self.breaker {
+            breaker.started(turn);
+        }
+        if let Some(rate) = &mut self.rate {
+            rate.acquire(now);
+        }
+    }
+
+    /// Requests a wake-up. Returns true if it is the earliest, so that the driver must reset its timer.
+    pub(super) fn schedule_wake_up(&mut self, at: Instant) -> bool {
+        let is_earliest = self.wake_at.is_none_or(|scheduled| at < scheduled);
+        if is_earliest {
+            self.wake_at = Some(at);
+        }
+        is_earliest
+    }
+
+    pub(crate) const fn wake_at(&self) -> Option<Instant> {
+        self.wake_at
+    }
+
+    pub(crate) const fn clear_wake_up(&mut self) {
+        self.wake_at = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consumer::state::fixtures::{CLAIM, PARTITION, scope, turn};
+
+    fn starts(admission: &mut Admission, from: Instant, within: Duration) -> u32 {
+        let (mut now, mut count) = (from, 0);
+        while now < from + within {
+            match admission.closed_until(now, 0) {
+                Some(at) => now = at,
+                None => {
+                    admission.turn_started(&turn(0, "a"), now);
+                    count += 1;
+                }
+            }
+        }
+        count
+    }
+
+    #[test]
+    fn no_second_has_more_starts_than_the_rate_and_one_burst() {
+        for rate in [1, 3, 10, 1000] {
+            let mut admission =
+                Admission::new(&Options { turns_per_second: Some(rate), ..Options::default() });
+            let start = Instant::now();
+            let got = starts(&mut admission, start, Duration::from_secs(10));
+            let burst = rate.div_ceil(10);
+            assert!((rate * 10..=rate * 10 + burst).contains(&got), "{rate}: {got}");
+            // A pause earns no more than one burst.
+            let later = start + Duration::from_secs(60);
+            let got = starts(&mut admission, later, Duration::from_secs(1));
+            assert!((rate..=rate + burst).contains(&got), "{rate} after a pause: {got}");
+        }
+    }
+
+    #[test]
+    fn pauses_are_independent_and_explain_their_deferred_turns() {
+        let mut admission = Admission::new(&Options::default());
+        let (group, partition) =
+            (PauseTarget::Group("a".into()), PauseTarget::Partition(PARTITION));
+        assert!(admission.set_paused(&group, true) && !admission.set_paused(&group, true));
+        assert!(admission.set_paused(&partition, true) && admission.defers(&turn(1, "b")));
+        assert!(admission.set_paused(&partition, false) && !admission.defers(&turn(1, "b")));
+        assert!(admission.defers(&turn(0, "a")));
+        admission.defer(turn(0, "a"));
+        let running = Explain::new(CLAIM, Offset::ZERO, GroupState::Running, Instant::now(), 1, 1);
+        let explain = admission.explain(&scope("a"), running);
+        assert_eq!((explain.state, explain.attempts), (GroupState::Paused, 0));
+        assert_eq!((admission.take_deferred().len(), admission.deferred()), (1, 0));
+    }
+
+    #[test]
+    fn dead_letter_writes_close_the_gate_for_a_limited_time() {
+        let (mut admission, now) = (Admission::new(&Options::default()), Instant::now());
+        let until = now + WRITES_WAIT_MAX;
+        assert_eq!(admission.closed_until(now, WRITES_MAX), Some(until));
+        assert_eq!(admission.closed_until(until, WRITES_MAX), None);
+        assert_eq!(admission.closed_until(until, WRITES_MAX - 1), None);
+        assert_eq!(admission.closed_until(until, WRITES_MAX), Some(until + WRITES_WAIT_MAX));
+    }
+}

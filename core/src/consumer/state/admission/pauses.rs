@@ -1,0 +1,56 @@
+//! What an operator has paused.
+
+use std::collections::HashSet;
+
+use crate::executor::{Scope, Turn};
+use crate::types::{GroupKey, PartitionId};
+
+/// What to pause or resume.
+#[derive(Clone, Debug)]
+pub(crate) enum PauseTarget {
+    Consumer,
+    Partition(PartitionId),
+    /// The key in every partition.
+    Group(GroupKey),
+}
+
+/// Pauses are independent of each other and of claims, so they outlast a rebalance.
+#[derive(Default)]
+pub(super) struct Pauses {
+    consumer: bool,
+    partitions: HashSet<PartitionId>,
+    groups: HashSet<GroupKey>,
+}
+
+impl Pauses {
+    /// Returns whether anything changed.
+    pub(super) fn set(&mut self, target: &PauseTarget, paused: bool) -> bool {
+        match (target, paused) {
+            (PauseTarget::Consumer, _) => std::mem::replace(&mut self.consumer, paused) != paused,
+            (PauseTarget::Partition(partition), true) => self.partitions.insert(*partition),
+            (PauseTarget::Partition(partition), false) => self.partitions.remove(partition),
+            (PauseTarget::Group(group), true) => self.groups.insert(group.detached()),
+            (PauseTarget::Group(group), false) => self.groups.remove(group),
+        }
+    }
+
+    pub(super) const fn is_consumer_paused(&self) -> bool {
+        self.consumer
+    }
+
+    /// Whether the partition or the key of a group is paused.
+    pub(super) fn covers(&self, Scope { partition, key }: &Scope) -> bool {
+        self.partitions.contains(partition) || self.has_group(key.as_ref())
+    }
+
+    /// Checks every record, because a turn can have several keys under an order per partition.
+    #[inline]
+    pub(super) fn covers_turn(&self, turn: &Turn) -> bool {
+        (!self.partitions.is_empty() && self.partitions.contains(&turn.partition()))
+            || (!self.groups.is_empty() && turn.records().iter().any(|it| self.has_group(it.key())))
+    }
+
+    pub(super) fn has_group(&self, key: Option<&GroupKey>) -> bool {
+        key.is_some_and(|key| self.groups.contains(key))
+    }
+}

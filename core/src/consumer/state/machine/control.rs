@@ -1,0 +1,107 @@
+//! Applies pauses and the circuit breaker.
+//!
+//! Both work with any executor: a turn that may not start is *deferred*, which keeps it open and so holds its
+//! group. Deferred turns go back to the executor, without an attempt, whenever the conditions change.
+
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::attempt::{Ended, Running, is_redrive};
+use crate::consumer::state::admission::{Blame, PauseTarget};
+use crate::consumer::state::effects::Effects;
+use crate::executor::{Scope, Turn, Verdict};
+use crate::observe::TurnEnd;
+use crate::types::Offset;
+
+impl State {
+    /// Returns whether anything changed.
+    pub(crate) fn set_paused(
+        &mut self,
+        target: &PauseTarget,
+        paused: bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        if !self.admission.set_paused(target, paused) {
+            return false;
+        }
+        if !paused {
+            // Time spent paused must not use up a retry time limit.
+            match target {
+                PauseTarget::Consumer => self.retries.restart(|_| true, now),
+                PauseTarget::Partition(id) => {
+                    self.retries.restart(|(of, _)| of.partition == *id, now)
+                }
+                PauseTarget::Group(key) => {
+                    if let Some(group) = self.explain(key, &[]) {
+                        self.retries.restart(|record| *record == (group.claim, group.head), now);
+                    }
+                }
+            }
+        }
+        self.return_deferred(now, effects);
+        effects.wake_workers = true;
+        true
+    }
+
+    /// Returns the turn unless it must be deferred.
+    #[inline]
+    pub(super) fn screen(&mut self, turn: Turn) -> Option<Turn> {
+        if !self.admission.defers(&turn) {
+            return Some(turn);
+        }
+        if self.admission.is_group_paused(turn.group()) {
+            // Its backlog may fill the partition, which must be reported.
+            self.add_waiting(scope_of(&turn), turn.offset());
+        } else {
+            // Otherwise `park_when_full` would park it for the backlog of the outage.
+            self.holds.remove_waiting(&scope_of(&turn));
+        }
+        self.admission.defer(turn);
+        None
+    }
+
+    /// Returns all deferred turns to their executor. Those that still may not start are deferred again.
+    pub(super) fn return_deferred(&mut self, now: Instant, effects: &mut Effects) {
+        for turn in self.admission.take_deferred() {
+            self.holds.remove_waiting(&scope_of(&turn));
+            let id = turn.id();
+            if is_redrive(id) {
+                self.end_redrive_turn(Ended::cancelled(id, now), now, effects);
+            } else {
+                self.complete(id, Verdict::again(now, false), now, effects);
+            }
+            effects.wake_workers = true;
+        }
+    }
+
+    /// Asks the circuit breaker about the transient failure of the record at `offset`.
+    pub(crate) fn blame(
+        &mut self,
+        running: &Running,
+        offset: Offset,
+        unavailable: bool,
+        now: Instant,
+    ) -> Blame {
+        if !self.assignment.owns(running.claim) {
+            return Blame::Record;
+        }
+        self.admission.turn_failed(running, offset, unavailable, now)
+    }
+
+    #[inline]
+    pub(super) fn update_breaker(&mut self, ended: &Ended, now: Instant, effects: &mut Effects) {
+        let succeeded = ended.end == TurnEnd::Done;
+        // Other workers may use the permits that the success grants.
+        effects.wake_workers |= succeeded && self.admission.is_circuit_open();
+        if self.admission.turn_ended(ended.id, succeeded, now) {
+            effects.circuit_closed = true;
+            self.retries.restart(|_| true, now);
+            self.return_deferred(now, effects);
+        }
+    }
+}
+
+fn scope_of(turn: &Turn) -> Scope {
+    Scope { partition: turn.partition(), key: turn.group().cloned() }
+}
