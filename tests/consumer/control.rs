@@ -152,6 +152,25 @@ fn a_redrive_waits_for_its_paused_group() {
 }
 
 #[test]
+fn a_paused_group_does_not_delay_the_redrive_of_others() {
+    let (world, log, dead) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
+    world.block_on(fill(log.clone(), round_robin(2, 2)));
+    let builder =
+        builder(&world, &log, &MemoryStore::new()).on_exhausted(Policy::dead_letter(dead.clone()));
+    let handler =
+        async |turn: Turn| if turn.is_redriven() { Ok(()) } else { Err(Failure::permanent("no")) };
+    run_during(&world, builder, handler, async |handle| {
+        world.sleep(ms(1_000)).await;
+        handle.pause_group("g0");
+        fill(log.clone(), round_robin(1, 1)).await;
+        world.sleep(ms(1_000)).await;
+        Letters::new(dead).redrive_all().await.unwrap();
+        world.sleep(ms(1_000)).await;
+        assert_eq!((handle.counts().records_redriven, handle.counts().turns_open), (1, 0));
+    });
+}
+
+#[test]
 fn a_paused_group_that_fills_its_partition_is_reported_and_not_parked() {
     let (world, builder) = setup(1, 1, 1_000);
     let builder = builder.budget(Budget::new(300, 1 << 20)).park_when_full(MemoryLog::new(1));

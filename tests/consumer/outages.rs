@@ -88,6 +88,20 @@ fn unavailable_protects_a_single_group_that_has_no_retries() {
 }
 
 #[test]
+fn probes_and_their_successors_keep_the_group_interval() {
+    let (world, _, builder) = setup(20, 100);
+    let last = RefCell::new(std::collections::HashMap::new());
+    let run = builder.group_interval(ms(1_000)).until_end().run_local(async |turn| {
+        let (now, group) = (world.elapsed(), turn.group().cloned());
+        let before = last.borrow_mut().insert(group, now);
+        assert!(before.is_none_or(|before| now - before >= ms(1_000)), "{before:?}, {now:?}");
+        if now < ms(30_000) { Err(Failure::unavailable("down")) } else { Ok(()) }
+    });
+    let summary = world.block_on(run).unwrap();
+    assert_eq!((summary.records_done, summary.turns_panicked), (100, 0));
+}
+
+#[test]
 fn without_a_breaker_unavailable_is_an_ordinary_transient_failure() {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
     world.block_on(fill(log.clone(), round_robin(1, 1)));

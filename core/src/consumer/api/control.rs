@@ -40,7 +40,8 @@ impl Handle {
     ///
     /// Its records wait in memory. If they fill their partition's share of the
     /// [`budget`](crate::ConsumerBuilder::budget), the other groups of that partition wait too, after a
-    /// [`Warning::HeldBack`](crate::Warning::HeldBack).
+    /// [`Warning::HeldBack`](crate::Warning::HeldBack). The same happens when the gaps that they leave fill
+    /// the partition's progress: about 1,000 on Kafka.
     pub fn pause_group(&self, group: impl Into<GroupKey>) -> bool {
         self.set_paused(&PauseTarget::Group(group.into()), true)
     }

@@ -22,6 +22,9 @@ pub(super) async fn redrive_loop(engine: &Engine) {
         while jobs.len() < SCANS_MAX
             && let Some(job) = engine.locked(|state| state.begin_redrive())
         {
+            // A deferred turn of one of its groups would keep the whole job waiting.
+            let now = engine.runtime.now();
+            engine.update(|state, effects| state.return_deferred(now, effects));
             jobs.push(scan(engine, job));
         }
     })

@@ -30,7 +30,9 @@ struct Open {
     next_probe: Instant,
     /// Whether the next timed probe takes the oldest untried turn instead of the newest.
     oldest_next: bool,
-    /// Turns that may start without waiting for the next probe.
+    /// Probes that are back in the executor, and may start when it yields them.
+    chosen: HashSet<(Claim, Offset)>,
+    /// Probes that may be chosen without waiting for `next_probe`.
     permits: usize,
     successes: usize,
     first_success: Option<Instant>,
@@ -48,7 +50,8 @@ pub(crate) enum Blame {
 }
 
 pub(crate) enum Probe {
-    Start(Turn),
+    /// Return this turn to the executor, which then applies its holds and intervals again.
+    Chosen(Turn),
     /// Until when; `None` if no turn waits.
     Wait(Option<Instant>),
 }
@@ -99,8 +102,14 @@ impl Breaker {
         self.excused.insert(record);
         let next_probe = later(now, self.config.probe_every);
         let (permits, successes) = (0, 0);
-        self.open =
-            Some(Open { next_probe, oldest_next: false, permits, successes, first_success: None });
+        self.open = Some(Open {
+            next_probe,
+            chosen: HashSet::new(),
+            oldest_next: false,
+            permits,
+            successes,
+            first_success: None,
+        });
         Blame::NewOutage
     }
 
@@ -118,6 +127,12 @@ impl Breaker {
             || now.saturating_duration_since(*open.first_success.get_or_insert(now)) >= RECOVERY
             || (self.untried.is_empty() && self.failed.is_empty());
         self.open.take_if(|_| recovered).is_some()
+    }
+
+    /// Whether the breaker is closed, or has chosen this turn as a probe.
+    #[inline]
+    pub(super) fn admits(&mut self, turn: &Turn) -> bool {
+        self.open.as_mut().is_none_or(|open| open.chosen.remove(&(turn.claim(), turn.offset())))
     }
 
     /// Keeps a turn until it is chosen as a probe.
@@ -145,7 +160,11 @@ impl Breaker {
             open.oldest_next = !oldest;
         }
         let untried = if oldest { self.untried.pop_front() } else { self.untried.pop_back() };
-        untried.or_else(|| self.failed.pop_front()).map_or(Probe::Wait(None), Probe::Start)
+        let Some(turn) = untried.or_else(|| self.failed.pop_front()) else {
+            return Probe::Wait(None);
+        };
+        open.chosen.insert((turn.claim(), turn.offset()));
+        Probe::Chosen(turn)
     }
 
     pub(super) fn deferred(&self) -> impl Iterator<Item = &Turn> {
@@ -194,7 +213,7 @@ mod tests {
 
     fn probe(breaker: &mut Breaker, now: Instant) -> Option<u64> {
         match breaker.probe(now) {
-            Probe::Start(turn) => Some(turn.offset().get()),
+            Probe::Chosen(turn) => Some(turn.offset().get()),
             Probe::Wait(_) => None,
         }
     }

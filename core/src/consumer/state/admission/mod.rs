@@ -32,6 +32,7 @@ pub(crate) struct Admission {
     /// The deferred turns of paused partitions and groups.
     paused_turns: Vec<Turn>,
     breaker: Option<Breaker>,
+    deferred_redrives: usize,
     /// Since when dead-letter writes have been at their limit.
     congested_since: Option<Instant>,
     /// When the driver must wake the workers, because a backoff ends or the gate opens.
@@ -46,6 +47,7 @@ impl Admission {
             pauses: Pauses::default(),
             paused_turns: Vec::new(),
             breaker: options.circuit_breaker.map(Breaker::new),
+            deferred_redrives: 0,
             congested_since: None,
             wake_at: None,
         }
@@ -92,11 +94,12 @@ impl Admission {
 
     /// Whether this turn must wait for a resume or for the circuit breaker.
     #[inline]
-    pub(super) fn defers(&self, turn: &Turn) -> bool {
-        self.pauses.covers_turn(turn) || self.is_circuit_open()
+    pub(super) fn defers(&mut self, turn: &Turn) -> bool {
+        self.pauses.covers_turn(turn) || self.breaker.as_mut().is_some_and(|it| !it.admits(turn))
     }
 
     pub(super) fn defer(&mut self, turn: Turn) {
+        self.deferred_redrives += usize::from(turn.is_redriven());
         match &mut self.breaker {
             Some(breaker) if !self.pauses.covers_turn(&turn) => breaker.defer(turn),
             _ => self.paused_turns.push(turn),
@@ -108,7 +111,13 @@ impl Admission {
         self.paused_turns.len() + self.breaker.as_ref().map_or(0, Breaker::deferred_len)
     }
 
+    /// Those of them that are not redrives.
+    pub(super) fn deferred_live(&self) -> usize {
+        self.deferred() - self.deferred_redrives
+    }
+
     pub(super) fn take_deferred(&mut self) -> Vec<Turn> {
+        self.deferred_redrives = 0;
         let waiting = self.breaker.iter_mut().flat_map(Breaker::take_deferred);
         std::mem::take(&mut self.paused_turns).into_iter().chain(waiting).collect()
     }
@@ -116,7 +125,11 @@ impl Admission {
     /// A deferred turn to start although the circuit breaker is open.
     #[inline]
     pub(super) fn probe(&mut self, now: Instant) -> Probe {
-        self.breaker.as_mut().map_or(Probe::Wait(None), |breaker| breaker.probe(now))
+        let probe = self.breaker.as_mut().map_or(Probe::Wait(None), |breaker| breaker.probe(now));
+        if let Probe::Chosen(turn) = &probe {
+            self.deferred_redrives -= usize::from(turn.is_redriven());
+        }
+        probe
     }
 
     pub(super) fn turn_failed(

@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use super::State;
-use crate::consumer::attempt::{Ended, Running, is_redrive};
+use crate::consumer::attempt::{Ended, Running};
 use crate::consumer::state::admission::{Blame, PauseTarget};
 use crate::consumer::state::effects::Effects;
 use crate::executor::{Scope, Turn, Verdict};
@@ -25,7 +25,12 @@ impl State {
         if !self.admission.set_paused(target, paused) {
             return false;
         }
-        if !paused {
+        if paused {
+            // Turns that wait for their crash marks have passed the gate already.
+            for partition in self.assignment.partitions() {
+                self.cancel_guarded_turns(partition, now);
+            }
+        } else {
             // Time spent paused must not use up a retry time limit.
             match target {
                 PauseTarget::Consumer => self.retries.restart(|_| true, now),
@@ -62,16 +67,19 @@ impl State {
     }
 
     /// Returns all deferred turns to their executor. Those that still may not start are deferred again.
-    pub(super) fn return_deferred(&mut self, now: Instant, effects: &mut Effects) {
+    pub(crate) fn return_deferred(&mut self, now: Instant, effects: &mut Effects) {
         for turn in self.admission.take_deferred() {
-            self.holds.remove_waiting(&scope_of(&turn));
-            let id = turn.id();
-            if is_redrive(id) {
-                self.end_redrive_turn(Ended::cancelled(id, now), now, effects);
-            } else {
-                self.complete(id, Verdict::again(now, false), now, effects);
-            }
+            self.return_turn(&turn, now, effects);
             effects.wake_workers = true;
+        }
+    }
+
+    pub(super) fn return_turn(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
+        self.holds.remove_waiting(&scope_of(turn));
+        if turn.is_redriven() {
+            self.end_redrive_turn(Ended::cancelled(turn.id(), now), now, effects);
+        } else {
+            self.complete(turn.id(), Verdict::again(now, false), now, effects);
         }
     }
 

@@ -38,7 +38,7 @@ impl State {
             return Step::Take;
         };
         let acquire = || self.isolation.acquire(now, later(now, 2 * ISOLATION_MAX));
-        let open = self.executor.load().open.saturating_sub(self.admission.deferred());
+        let open = self.executor.load().open - self.admission.deferred_live();
         let step = guard.step(now, open, acquire);
         match step {
             Step::Wait(Some(at)) => self.wake_workers_at(at, effects),

@@ -151,7 +151,7 @@ impl State {
     /// The executor's load, and the seat that may hold more.
     pub(crate) fn load(&self) -> (Load, Option<Arc<dyn Seat>>) {
         let mut load = self.executor.load();
-        load.open = load.open.saturating_sub(self.admission.deferred());
+        load.open -= self.admission.deferred_live();
         (load, self.seat.clone())
     }
 

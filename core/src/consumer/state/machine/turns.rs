@@ -85,7 +85,7 @@ impl State {
                     self.divert(turn, now, effects);
                 }
                 Next::Idle { until } => match self.admission.probe(now) {
-                    Probe::Start(turn) => started.extend(self.start(turn, now, effects)),
+                    Probe::Chosen(turn) => self.return_turn(&turn, now, effects),
                     Probe::Wait(probe_at) => {
                         if let Some(at) = until.into_iter().chain(probe_at).min() {
                             self.wake_workers_at(at, effects);
