@@ -190,7 +190,7 @@ fn repeated_warnings_are_counted_in_the_log_and_all_reach_the_hook() {
     let count = Arc::clone(&warnings);
     let run = builder(&world, &log, &MemoryStore::new())
         .on_warning(move |it| {
-            *count.lock().unwrap() += u32::from(matches!(it, Warning::KeepsFailing { .. }))
+            *count.lock().unwrap() += u32::from(matches!(it, Warning::KeepsFailing { .. }));
         })
         .until_end()
         .run_local(async |turn| if turn.attempt() < 8 { Err("flaky") } else { Ok(()) });

@@ -107,10 +107,10 @@ impl Handle {
             match target {
                 PauseTarget::Consumer => tracing::info!(subscription, "consumer {event}"),
                 PauseTarget::Partition(id) => {
-                    tracing::info!(subscription, "partition {id} {event}")
+                    tracing::info!(subscription, "partition {id} {event}");
                 }
                 PauseTarget::Group(group) => {
-                    tracing::info!(subscription, "group \"{group}\" {event}")
+                    tracing::info!(subscription, "group \"{group}\" {event}");
                 }
             }
         }

@@ -35,7 +35,7 @@ impl State {
             match target {
                 PauseTarget::Consumer => self.retries.restart(|_| true, now),
                 PauseTarget::Partition(id) => {
-                    self.retries.restart(|(of, _)| of.partition == *id, now)
+                    self.retries.restart(|(of, _)| of.partition == *id, now);
                 }
                 PauseTarget::Group(key) => {
                     if let Some(group) = self.explain(key, &[]) {
