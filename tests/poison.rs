@@ -135,7 +135,7 @@ fn a_record_that_ends_the_process_goes_to_the_policy_once_its_attempts_are_used_
             ended = live();
         }
         assert_given_up(&ended.unwrap()[0], poison);
-        // Of the first death nobody knew by whom.
+        // No record was marked at the first crash.
         assert_eq!(deaths, ATTEMPTS + 1);
         let runs = disk.runs.lock().unwrap().clone();
         assert_eq!(runs[&poison], ATTEMPTS + 1, "and it never ran again");

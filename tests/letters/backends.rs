@@ -77,8 +77,8 @@ impl Storage {
         self.run(policy, Some(others))
     }
 
-    /// The same with a handler that was mended.
-    fn mended(&self, policy: fn(Arc<dyn Log>) -> Policy) -> Vec<String> {
+    /// The same with a handler that was rerun_fixed.
+    fn rerun_fixed(&self, policy: fn(Arc<dyn Log>) -> Policy) -> Vec<String> {
         let (result, done) = self.run(policy, None);
         result.unwrap();
         done
@@ -144,7 +144,7 @@ fn stop_ends_the_run_and_the_next_one_goes_on_at_the_record(storage: &Storage) {
     let error = result.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Exhausted, "{error}");
     assert_eq!(of("a", &first), ["a0"]);
-    let second = storage.mended(|_| Policy::Stop);
+    let second = storage.rerun_fixed(|_| Policy::Stop);
     assert_eq!(of("a", &second), ["a1", "a2"]);
     assert_others(&[first, second].concat());
 }
@@ -153,14 +153,14 @@ fn skip_leaves_out_the_record_and_no_other(storage: &Storage) {
     let (result, done) = storage.fail(|_| Policy::Skip, 6);
     assert_eq!((result.unwrap().records_skipped, of("a", &done)), (1, vec!["a0", "a2"]));
     assert_others(&done);
-    assert_eq!(storage.mended(|_| Policy::Skip), [""; 0]);
+    assert_eq!(storage.rerun_fixed(|_| Policy::Skip), [""; 0]);
 }
 
 fn block_holds_only_the_group_and_the_next_run_tries_it_again(storage: &Storage) {
     let (result, done) = storage.fail(|_| Policy::Block, 6);
     assert_eq!((result.unwrap().groups_blocked, of("a", &done)), (1, vec!["a0"]));
     assert_others(&done);
-    assert_eq!(storage.mended(|_| Policy::Block), ["a1", "a2"]);
+    assert_eq!(storage.rerun_fixed(|_| Policy::Block), ["a1", "a2"]);
 }
 
 fn dead_letter_moves_the_record_and_the_group_goes_on(storage: &Storage) {
@@ -169,7 +169,7 @@ fn dead_letter_moves_the_record_and_the_group_goes_on(storage: &Storage) {
     assert_others(&done);
     assert_eq!(storage.letters(), ["1 of a: permanent failure: no such case"]);
     assert_eq!(storage.redrive(), 1);
-    assert_eq!(storage.mended(Policy::DeadLetter), ["a1"]);
+    assert_eq!(storage.rerun_fixed(Policy::DeadLetter), ["a1"]);
     assert_eq!(storage.letters(), [""; 0]);
 }
 
@@ -183,13 +183,13 @@ fn what_follows_is_moved_too_and_comes_back_in_order(
     assert_others(&done);
     // The next run knows it before its first turn.
     let storage = storage.filled(3..4);
-    let mut done = storage.mended(policy);
+    let mut done = storage.rerun_fixed(policy);
     done.sort();
     assert_eq!(done, ["b3", "c3"]);
     assert_eq!(storage.letters(), ["3 of a: permanent failure: no such case"]);
     assert_eq!(storage.redrive(), 3);
     let storage = storage.filled(4..5);
-    assert_eq!(of("a", &storage.mended(policy)), ["a1", "a2", "a3", "a4"]);
+    assert_eq!(of("a", &storage.rerun_fixed(policy)), ["a1", "a2", "a3", "a4"]);
     assert_eq!(storage.letters(), [""; 0]);
 }
 

@@ -221,11 +221,6 @@ pub(crate) const fn with_end(failure: Failure) -> (Failure, TurnEnd) {
     (failure, end)
 }
 
-/// Whether this turn redrives a dead letter.
-pub(crate) const fn is_redrive(id: TurnId) -> bool {
-    id.index & Turn::REDRIVEN != 0
-}
-
 /// Formats an error with its sources.
 pub(crate) fn error_chain(error: &dyn StdError) -> String {
     let mut text = error.to_string();

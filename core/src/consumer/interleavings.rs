@@ -3,7 +3,7 @@
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
@@ -15,44 +15,19 @@ use super::config::Options;
 use super::driver::{EngineInlet, commit};
 use super::engine::Engine;
 use super::state::Accepted;
+use super::state::fixtures::{CLAIM, LiveSeat, PARTITION, chunk};
 use super::worker::Worker;
 use crate::executor::{Chains, ChainsOptions, Turn};
 use crate::failure::BoxError;
 use crate::interleavings::{Quiet, Still, explore};
-use crate::log::Chunk;
-use crate::membership::Drain;
-use crate::membership::{Drained, Event, Inlet, Seat};
+use crate::membership::{Drain, Drained, Event, Inlet};
 use crate::observe::Asked;
 use crate::signal::{Seen, Signal};
 use crate::store::{Commit, Committed, Key, OffsetStore};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use crate::types::{
-    Budget, Claim, Epoch, LogId, LogUuid, Offset, Partition, PartitionId, Progress, Record,
-    RoutingEpoch, Stored, Timestamp,
-};
+use crate::types::{Epoch, LogUuid, Offset, Progress};
 use crate::{Error, ErrorKind};
-
-const PARTITION: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
-const CLAIM: Claim = Claim { partition: PARTITION, epoch: Epoch::FIRST };
-
-/// A seat that hears from its coordinator all the time and reads nothing.
-struct IdleSeat;
-
-#[async_trait]
-impl Seat for IdleSeat {
-    fn start(&self, _: Claim, _: Offset) {}
-    fn credit(&self, _: Claim, _: Budget) {}
-    fn live(&self) -> bool {
-        true
-    }
-    async fn drive(&self) -> Error {
-        std::future::pending().await
-    }
-    async fn leave(&self, _: Instant) -> Result<(), Error> {
-        Ok(())
-    }
-}
 
 /// A store that takes its time over a commit, and refuses to be asked for two at once.
 #[derive(Default)]
@@ -107,7 +82,7 @@ fn engine(workers: usize, concurrency: usize, store: Arc<SlowStore>) -> Arc<Engi
     );
     let engine = Arc::new(engine);
     engine.set_workers(workers);
-    engine.update(|state, effects| state.joined(Arc::new(IdleSeat), effects));
+    engine.update(|state, effects| state.joined(Arc::new(LiveSeat), effects));
     EngineInlet(Arc::clone(&engine)).event(Event::Assigned(vec![PARTITION]));
     let (log, partition) = (LogUuid::from_u128(1), PARTITION.partition);
     let key = Arc::new(Key { subscription, log, partition });
@@ -123,17 +98,7 @@ fn engine(workers: usize, concurrency: usize, store: Arc<SlowStore>) -> Arc<Engi
 
 /// Records of these groups arrive, from this offset on.
 fn arrive(engine: &Arc<Engine>, from: u64, groups: &[&'static str]) {
-    let record = |(number, group): (usize, &&'static str)| Stored {
-        offset: Offset::new(from + number as u64),
-        sequence: None,
-        log_time: Timestamp::from_millis(0),
-        routing: RoutingEpoch::new(0),
-        record: Record::new(*group, "body"),
-    };
-    let records: Vec<_> = groups.iter().enumerate().map(record).collect();
-    let next = Offset::new(from + groups.len() as u64);
-    let chunk = Chunk { partition: PARTITION.partition, records, next };
-    EngineInlet(Arc::clone(engine)).event(Event::Records(CLAIM, chunk));
+    EngineInlet(Arc::clone(engine)).event(Event::Records(CLAIM, chunk(from, groups)));
 }
 
 /// Opened step by step, by another thread than the one that waits for it.

@@ -1,7 +1,7 @@
 //! Builds the events for the [`Observer`]. Their order is a public contract, so events that follow from a
 //! state change are emitted under the engine lock.
 
-use super::attempt::{Ended, Running, is_redrive};
+use super::attempt::{Ended, Running};
 use super::config::Config;
 use crate::log::Chunk;
 use crate::observe::{Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, Spot, TurnEnd};
@@ -52,7 +52,7 @@ impl Events<'_> {
     pub(crate) fn began(&self, running: &Running) {
         let (holding, attempt) = (self.holding, running.attempt);
         let spot = self.spot(running.offset, running.group.as_ref());
-        if is_redrive(running.id) && attempt == 1 {
+        if running.id.is_redrive() && attempt == 1 {
             self.observer.observe(&Observed::Returned { holding, spot });
         }
         self.observer.observe(&Observed::Began { holding, spot, attempt });

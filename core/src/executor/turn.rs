@@ -63,6 +63,13 @@ pub struct Turn {
     records: OneOrMany<Stored>,
 }
 
+impl TurnId {
+    /// Whether this turn redrives a dead letter.
+    pub(crate) const fn is_redrive(self) -> bool {
+        self.index >= Turn::REDRIVEN
+    }
+}
+
 impl Turn {
     /// Creates a turn, for executors and tests. `records` must not be empty.
     #[must_use]
@@ -88,6 +95,11 @@ impl Turn {
             OneOrMany::One(_) => self,
             OneOrMany::Many(ref many) => Self { records: many[0].clone().into(), ..self },
         }
+    }
+
+    /// The partition and group of the turn.
+    pub(crate) fn scope(&self) -> Scope {
+        Scope { partition: self.partition(), key: self.group().cloned() }
     }
 
     /// The turn's id, unique among open turns.
@@ -133,7 +145,7 @@ impl Turn {
     /// would wrongly drop it.
     #[must_use]
     pub const fn is_redriven(&self) -> bool {
-        self.id.index >= Self::REDRIVEN
+        self.id.is_redrive()
     }
 
     /// The lowest [`TurnId::index`] of a redriven turn.

@@ -10,7 +10,7 @@ mod crash_guard;
 mod dead_letter;
 mod effects;
 #[cfg(test)]
-mod fixtures;
+pub(super) mod fixtures;
 mod holds;
 mod isolation;
 mod key_sampler;

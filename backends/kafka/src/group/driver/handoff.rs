@@ -93,6 +93,10 @@ mod tests {
         assert_eq!(commits(&[], COMMIT_TIMEOUT), 1);
         assert_eq!(commits(&busy, COMMIT_TIMEOUT), 3);
         assert_eq!(commits(&busy, Duration::ZERO), 1, "the group does not wait for ever");
-        assert_eq!(commits(&[ErrorKind::Denied], COMMIT_TIMEOUT), 1, "no waiting mends that");
+        assert_eq!(
+            commits(&[ErrorKind::Denied], COMMIT_TIMEOUT),
+            1,
+            "a permanent error is not retried"
+        );
     }
 }

@@ -177,7 +177,7 @@ fn a_record_that_kills_reaches_the_policy_after_its_attempts_and_no_other_does()
             }
         }
         assert_eq!(disk.exhausted, [(poison, ATTEMPTS)].into(), "seed {seed}");
-        assert_eq!(crashes, ATTEMPTS + 1, "seed {seed}: of the first death nobody knew by whom");
+        assert_eq!(crashes, ATTEMPTS + 1, "seed {seed}: no record was marked at the first crash");
         disk.assert_ordered_and_complete(30);
     }
 }

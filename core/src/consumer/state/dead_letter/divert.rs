@@ -105,7 +105,7 @@ impl DeadLetterState {
     ) -> Option<Verdict> {
         // Without a destination the records stay, and their group waits.
         let stay = Some(Verdict { terminal: 0, rest: Rest::Hold });
-        let scope = Scope { partition: turn.partition(), key: turn.group().cloned() };
+        let scope = turn.scope();
         let failed = self.failed.get(&(scope.partition, turn.offset()));
         let in_doubt = self.in_doubt.get(&scope);
         let target = failed.map(|it| &it.target).or_else(|| in_doubt.map(|it| &it.target)).cloned();
@@ -228,7 +228,7 @@ impl DeadLetterState {
         from: Option<Offset>,
         group_waits: bool,
     ) -> Option<Scope> {
-        let scope = Scope { partition: turn.partition(), key: turn.group().cloned() };
+        let scope = turn.scope();
         let next = turn.records().get(terminal).map(|stored| stored.offset);
         if let Some(failed) = next.and_then(|next| self.failed.get_mut(&(scope.partition, next))) {
             failed.in_doubt_from = from;

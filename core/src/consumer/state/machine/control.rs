@@ -9,7 +9,7 @@ use super::State;
 use crate::consumer::attempt::{Ended, Running};
 use crate::consumer::state::admission::{Blame, PauseTarget};
 use crate::consumer::state::effects::Effects;
-use crate::executor::{Scope, Turn, Verdict};
+use crate::executor::{Turn, Verdict};
 use crate::observe::TurnEnd;
 use crate::types::Offset;
 
@@ -57,10 +57,10 @@ impl State {
         }
         if self.admission.is_group_paused(turn.group()) {
             // Its backlog may fill the partition, which must be reported.
-            self.add_waiting(scope_of(&turn), turn.offset());
+            self.add_waiting(turn.scope(), turn.offset());
         } else {
             // Otherwise `park_when_full` would park it for the backlog of the outage.
-            self.holds.remove_waiting(&scope_of(&turn));
+            self.holds.remove_waiting(&turn.scope());
         }
         self.admission.defer(turn);
         None
@@ -75,7 +75,7 @@ impl State {
     }
 
     pub(super) fn return_turn(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
-        self.holds.remove_waiting(&scope_of(turn));
+        self.holds.remove_waiting(&turn.scope());
         if turn.is_redriven() {
             self.end_redrive_turn(Ended::cancelled(turn.id(), now), now, effects);
         } else {
@@ -108,8 +108,4 @@ impl State {
             self.return_deferred(now, effects);
         }
     }
-}
-
-fn scope_of(turn: &Turn) -> Scope {
-    Scope { partition: turn.partition(), key: turn.group().cloned() }
 }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::State;
 use crate::Error;
-use crate::consumer::attempt::{Running, is_redrive, with_end};
+use crate::consumer::attempt::{Running, with_end};
 use crate::consumer::observe::observe;
 use crate::consumer::state::crash_guard::{ISOLATION_MAX, Offered, Step};
 use crate::consumer::state::effects::Effects;
@@ -56,7 +56,7 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Option<Turn> {
-        if self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle()) || is_redrive(turn.id()) {
+        if self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle()) || turn.is_redriven() {
             return Some(turn);
         }
         self.offer(turn, now, effects)

@@ -169,7 +169,7 @@ impl State {
         // Before the turn ends, because the group's next record may have to wait for a redrive.
         self.update_holds(&changed);
         if verdict.rest == Rest::Hold {
-            let scope = Scope { partition: turn.partition(), key: turn.group().cloned() };
+            let scope = turn.scope();
             if let Some(refused) = rest.first() {
                 self.block_if_ungrouped(&scope, refused.offset);
             }

@@ -1,32 +1,14 @@
-use async_trait::async_trait;
 use futures::FutureExt;
 
 use super::*;
+use crate::ErrorKind;
 use crate::consumer::attempt::{Ended, Running, with_end};
 use crate::consumer::config::{Options, Policy};
-use crate::consumer::state::fixtures::{CLAIM, PARTITION, chunk, key};
+use crate::consumer::state::fixtures::{CLAIM, LiveSeat, PARTITION, chunk, key};
 use crate::executor::{Chains, ChainsOptions};
 use crate::failure::Failure;
 use crate::observe::Asked;
-use crate::types::{Budget, Claim, Offset, Progress};
-use crate::{Error, ErrorKind};
-
-struct LiveSeat;
-
-#[async_trait]
-impl Seat for LiveSeat {
-    fn start(&self, _: Claim, _: Offset) {}
-    fn credit(&self, _: Claim, _: Budget) {}
-    fn live(&self) -> bool {
-        true
-    }
-    async fn drive(&self) -> Error {
-        std::future::pending().await
-    }
-    async fn leave(&self, _: Instant) -> Result<(), Error> {
-        Ok(())
-    }
-}
+use crate::types::{Offset, Progress};
 
 /// A state that owns one partition with the records `a`, `b`, `a`.
 fn state(policy: Policy, now: Instant) -> State {

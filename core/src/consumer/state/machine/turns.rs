@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::State;
-use crate::consumer::attempt::{Attempt, Ended, NextRetry, Running, is_redrive};
+use crate::consumer::attempt::{Attempt, Ended, NextRetry, Running};
 use crate::consumer::observe::observe;
 use crate::consumer::state::admission::Probe;
 use crate::consumer::state::crash_guard::Step;
@@ -140,7 +140,7 @@ impl State {
         }
         summary.records_done += u64::from(ended.verdict.terminal);
         self.update_breaker(&ended, now, effects);
-        if is_redrive(ended.id) {
+        if ended.id.is_redrive() {
             return self.end_redrive_turn(ended, now, effects);
         }
         if self.crash_guard.as_mut().is_some_and(|guard| guard.ended(ended.id, progressed)) {
