@@ -2,6 +2,7 @@
 
 mod budget;
 mod checkpoint;
+mod isolated;
 mod kinds;
 mod marks;
 mod one_or_many;
@@ -11,6 +12,7 @@ mod record;
 
 pub use budget::{Budget, Credit, Permit};
 pub(crate) use checkpoint::{Checkpoint, LogName, Oldest};
+pub use isolated::{GroupCursor, IsolatedProgress};
 pub use kinds::{AbsentKey, LetterKind};
 pub(crate) use marks::Marks;
 pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};

@@ -59,15 +59,24 @@ impl Progress {
         Self { next, done, marks: self.marks.clone() }
     }
 
-    /// Whether the record at `offset` is finished.
+    /// Whether the record at `offset` is finished, by `next` and `done`. While groups are
+    /// [isolated](Self::isolated), further records may be.
     #[must_use]
     pub fn covers(&self, offset: Offset) -> bool {
         offset < self.next || self.done.contains(offset)
     }
 
-    /// The offset after the highest finished one, or `next` if `done` is empty.
+    /// The offset after the highest finished one, or `next` if there is none above it. This includes
+    /// what [`isolated`](Self::isolated) covers.
     #[must_use]
     pub fn end(&self) -> Offset {
+        if let Some(isolated) = self.isolated() {
+            return isolated
+                .cursors
+                .iter()
+                .map(|it| it.next)
+                .fold(isolated.others.end(), Offset::max);
+        }
         self.done.iter().last().map_or(self.next, |(_, to)| to)
     }
 

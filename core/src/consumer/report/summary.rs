@@ -34,6 +34,10 @@ pub struct Summary {
     pub records_redriven: u64,
     /// Groups that a failed record has [blocked](crate::Policy::Block).
     pub groups_blocked: usize,
+    /// How many times a lagging group was [isolated](crate::ConsumerBuilder::isolated_groups_max).
+    pub isolations: u64,
+    /// How many times an isolated group caught up and rejoined the others.
+    pub rejoins: u64,
     /// Turns that could not be cancelled when the consumer stopped: handlers blocked inside a poll,
     /// and each [`Delivery`](crate::Delivery) that the application still held.
     pub turns_open: usize,

@@ -9,8 +9,8 @@ use crate::types::{GroupKey, Offset, PartitionId};
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
 /// match on the variant.
 ///
-/// `KeepsFailing` and `CircuitOpened` are each logged at `WARN` at most five times a minute, and at `DEBUG`
-/// after that. The next `WARN` event has the number in its `suppressed` field. `on_warning` gets them all.
+/// `KeepsFailing`, `CircuitOpened`, `GroupHot` and `GroupIsolated` are each logged at `WARN` at most five times a
+/// minute, and at `DEBUG` after that. The next `WARN` event has the number in its `suppressed` field. `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
@@ -37,6 +37,82 @@ pub enum Warning {
         records: u64,
         /// A lower bound for the group's records among them.
         of_group: u64,
+    },
+    /// For ten seconds, a group's records have arrived faster than its turns finished them. Reported again only
+    /// after it has caught up.
+    #[non_exhaustive]
+    GroupHot {
+        /// The partition.
+        partition: PartitionId,
+        /// The group.
+        group: Option<GroupKey>,
+        /// Its arrival rate in records per second.
+        arrivals_per_second: u64,
+        /// The time that it takes per record.
+        service_time: Duration,
+    },
+    /// A lagging group was [isolated](crate::ConsumerBuilder::isolated_groups_max): its backlog stays in the log,
+    /// and the other groups continue.
+    #[non_exhaustive]
+    GroupIsolated {
+        /// The partition.
+        partition: PartitionId,
+        /// The group.
+        group: Option<GroupKey>,
+        /// Its first unfinished record.
+        offset: Offset,
+        /// Its unfinished records that had been read. The log may have more.
+        records: u64,
+        /// The time that it took per record; `None` if it finished none while it was measured.
+        service_time: Option<Duration>,
+    },
+    /// An isolated group has caught up. Logged at `INFO`.
+    #[non_exhaustive]
+    GroupRejoined {
+        /// The partition.
+        partition: PartitionId,
+        /// The group.
+        group: Option<GroupKey>,
+    },
+    /// More groups lag than can be [isolated](crate::ConsumerBuilder::isolated_groups_max), so the partition is
+    /// read only as fast as they continue. Reported again only after the partition has had room.
+    #[non_exhaustive]
+    IsolationFull {
+        /// The partition.
+        partition: PartitionId,
+        /// How many of its groups are isolated.
+        isolated: usize,
+    },
+    /// The committed cursors of isolated groups cannot be used, so finished records are delivered again.
+    #[non_exhaustive]
+    IsolationDiscarded {
+        /// The partition.
+        partition: PartitionId,
+        /// Every record from this offset on is delivered.
+        next: Offset,
+        /// The reason.
+        why: &'static str,
+    },
+    /// The backlog of isolated groups cannot be read. The read is retried. Reported again only after a read has
+    /// succeeded.
+    #[non_exhaustive]
+    CatchUpWaits {
+        /// The name of the log.
+        log: String,
+        /// The error.
+        error: String,
+    },
+    /// The oldest backlog of the partition's isolated groups is in the last quarter of the log's retention.
+    /// [`OutOfRange`](crate::OutOfRange) applies when it is deleted. Reported again only after it has left that
+    /// quarter.
+    #[non_exhaustive]
+    RetentionNear {
+        /// The partition.
+        partition: PartitionId,
+        /// The isolated group that is furthest behind.
+        group: Option<GroupKey>,
+        /// Its first unfinished record.
+        offset: Offset,
     },
     /// A partition cannot be claimed because a store, fence or log is unavailable. The claim is
     /// retried. Reported once per claim.
@@ -232,6 +308,12 @@ impl Warning {
             Self::ClaimWaits { partition, .. }
             | Self::BacklogSkipped { partition, .. }
             | Self::GroupParked { partition, .. }
+            | Self::GroupHot { partition, .. }
+            | Self::GroupIsolated { partition, .. }
+            | Self::GroupRejoined { partition, .. }
+            | Self::IsolationFull { partition, .. }
+            | Self::IsolationDiscarded { partition, .. }
+            | Self::RetentionNear { partition, .. }
             | Self::ProgressFull { partition, .. }
             | Self::DeadLettersLost { partition, .. }
             | Self::DeadLettersRetired { partition, .. }
@@ -249,6 +331,7 @@ impl Warning {
             | Self::MemberWaits { .. }
             | Self::NothingAssigned
             | Self::CircuitOpened { .. }
+            | Self::CatchUpWaits { .. }
             | Self::LettersRefused { .. } => None,
         }
     }
@@ -279,17 +362,55 @@ impl fmt::Display for Warning {
                  deleted: reset them to process these records"
             ),
             Self::CommitFailed { error } => write!(f, "cannot commit progress, retrying: {error}"),
-            Self::GroupParked { partition, offset, group } => {
-                match group {
-                    Some(group) => write!(f, "partition {partition}: group \"{group}\"")?,
-                    None => write!(f, "partition {partition}: the group without a key")?,
-                }
+            Self::GroupParked { partition, offset, group } => write!(
+                f,
+                "partition {partition}: {} is parked from offset {offset}, because waiting groups fill the \
+                 partition; redrive it when the failure is fixed",
+                GroupName(group)
+            ),
+            Self::GroupHot { partition, group, arrivals_per_second, service_time } => write!(
+                f,
+                "partition {partition}: {} is hot: {arrivals_per_second} records arrive per second, and each \
+                 takes {service_time:?}; use a finer key, `batch` or a faster handler",
+                GroupName(group)
+            ),
+            Self::GroupIsolated { partition, group, offset, records, service_time } => {
+                let group = GroupName(group);
                 write!(
                     f,
-                    " is parked from offset {offset}, because waiting groups fill the partition; \
-                     redrive it when the failure is fixed"
-                )
+                    "partition {partition}: {group} is isolated at offset {offset}, because "
+                )?;
+                match service_time {
+                    Some(time) => write!(f, "it has {records} records that take {time:?} each")?,
+                    None => write!(f, "{records} records wait for that one")?,
+                }
+                f.write_str("; its backlog stays in the log, and the other groups continue")
             }
+            Self::GroupRejoined { partition, group } => write!(
+                f,
+                "partition {partition}: {} has caught up and is no longer isolated",
+                GroupName(group)
+            ),
+            Self::IsolationFull { partition, isolated } => write!(
+                f,
+                "partition {partition}: more groups lag than can be isolated ({isolated} are), so newer records \
+                 wait for them; see `Handle::explain_partition`, `isolated_groups_max` and `budget`"
+            ),
+            Self::IsolationDiscarded { partition, next, why } => write!(
+                f,
+                "partition {partition}: delivering every record from offset {next} again: the cursors of \
+                 isolated groups cannot be used, because {why}"
+            ),
+            Self::CatchUpWaits { log, error } => write!(
+                f,
+                "cannot read the backlog of isolated groups from log \"{log}\", retrying: {error}"
+            ),
+            Self::RetentionNear { partition, group, offset } => write!(
+                f,
+                "partition {partition}: retention will soon delete the backlog of isolated {}, which is at \
+                 offset {offset}; unblock the group or increase the retention",
+                GroupName(group)
+            ),
             Self::ProgressFull { partition, groups } => write!(
                 f,
                 "partition {partition}: reading is paused, because {groups} blocked or retrying groups \
@@ -379,6 +500,18 @@ impl fmt::Display for Warning {
                      blocks the thread, or its delivery was not acknowledged"
                 )
             }
+        }
+    }
+}
+
+/// Formats as `group "key"`.
+pub(crate) struct GroupName<'a>(pub(crate) &'a Option<GroupKey>);
+
+impl fmt::Display for GroupName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(group) => write!(f, "group \"{group}\""),
+            None => f.write_str("the group without a key"),
         }
     }
 }

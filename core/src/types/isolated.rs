@@ -1,0 +1,244 @@
+//! The part of progress that describes isolated groups.
+//!
+//! It is the first of the [marks](super::Progress::marks), with tag 0:
+//!
+//! ```text
+//! 0: u8 | length: varint | checksum: u32 | ordering: u32 | next: varint | count: varint | count x cursor | others
+//! cursor: group: u64 | offset - next: varint | witness: varint
+//! ```
+//!
+//! Fixed-size numbers are big-endian, and the checksum covers what follows it. `witness` is one more than the
+//! distance back from the cursor to a record of the group, or 0 if none is known. `others` is encoded like
+//! progress without marks.
+//!
+//! The enclosing progress has the same `next`, which is the lowest unfinished offset of any group, and no
+//! finished ranges. A reader that ignores this mark therefore repeats every record from there, in order. Such a
+//! reader preserves the mark, so it counts only while the enclosing progress is unchanged.
+
+use bytes::Bytes;
+use siphasher::sip::SipHasher13;
+
+use super::progress::{put_varint, take_varint};
+use super::{GroupKey, Offset, Progress};
+
+const TAG: u8 = 0;
+/// A witness further back than this is not stored, so that it takes at most three bytes.
+const WITNESS_DISTANCE_MAX: u64 = (1 << 21) - 2;
+
+/// What is finished in a partition that has [isolated](crate::ConsumerBuilder::isolated_groups_max) groups; see
+/// [`Progress::isolated`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct IsolatedProgress {
+    /// The progress of all groups that have no cursor. It has no marks.
+    pub others: Progress,
+    /// One for each isolated group.
+    pub cursors: Vec<GroupCursor>,
+    /// Identifies the rule that assigned records to groups. The cursors are meaningless under another.
+    pub(crate) ordering: u32,
+}
+
+/// The progress of one isolated group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupCursor {
+    /// The [hash](Self::hash) of the group's key.
+    pub group: u64,
+    /// The group's records below this offset are finished, and the others are not.
+    pub next: Offset,
+    /// A record of the group at or below `next`. It reveals a key extractor that changed but kept its name.
+    pub(crate) witness: Option<Offset>,
+}
+
+impl GroupCursor {
+    /// The most that a cursor takes, if it is less than 2^42 offsets above the lowest.
+    pub(crate) const BYTES_MAX: usize = 8 + 6 + 3;
+
+    /// The stored identity of a group: SipHash-1-3 of its key, with the hash key `(0, 0)`. For the group without
+    /// a key, it is the hash of no bytes with `(0, 1)`.
+    #[must_use]
+    pub fn hash(key: Option<&[u8]>) -> u64 {
+        SipHasher13::new_with_keys(0, key.is_none().into()).hash(key.unwrap_or_default())
+    }
+}
+
+impl IsolatedProgress {
+    /// The most that the mark and the enclosing progress take beside the cursors and `others`.
+    pub(crate) const HEAD_BYTES_MAX: usize = 12 + (1 + 3) + 4 + 4 + 10 + 2;
+
+    /// Whether the record at `offset`, of the group `key`, is finished.
+    #[must_use]
+    pub fn covers(&self, offset: Offset, key: Option<&GroupKey>) -> bool {
+        match self.position(key) {
+            Some(index) => offset < self.cursors[index].next,
+            None => self.others.covers(offset),
+        }
+    }
+
+    fn position(&self, key: Option<&GroupKey>) -> Option<usize> {
+        let group = GroupCursor::hash(key.map(AsRef::as_ref));
+        self.cursors.iter().position(|cursor| cursor.group == group)
+    }
+
+    /// Encodes it in front of the other `marks`.
+    pub(crate) fn into_progress(self, marks: &Bytes) -> Progress {
+        let next = self.cursors.iter().map(|it| it.next).fold(self.others.next, Offset::min);
+        let mut value = self.ordering.to_be_bytes().to_vec();
+        put_varint(&mut value, next.get());
+        put_varint(&mut value, self.cursors.len() as u64);
+        for cursor in &self.cursors {
+            value.extend_from_slice(&cursor.group.to_be_bytes());
+            put_varint(&mut value, cursor.next.get() - next.get());
+            let distance = cursor.witness.and_then(|at| cursor.next.get().checked_sub(at.get()));
+            let distance = distance.filter(|distance| *distance <= WITNESS_DISTANCE_MAX);
+            put_varint(&mut value, distance.map_or(0, |distance| distance + 1));
+        }
+        value.extend(Progress::with_done(self.others.next, self.others.done).to_bytes());
+        let mut out = vec![TAG];
+        put_varint(&mut out, 4 + value.len() as u64);
+        out.extend([&checksum(&value)[..], &value, marks].concat());
+        Progress { marks: out.into(), ..Progress::at(next) }
+    }
+
+    /// Returns it with the `next` of the progress that it was written for.
+    fn decode(value: &[u8]) -> Option<(Self, Offset)> {
+        let (ordering, mut rest) = value.split_first_chunk()?;
+        let next = take_varint(&mut rest)?;
+        let mut cursors = Vec::new();
+        for _ in 0..take_varint(&mut rest)? {
+            let group;
+            (group, rest) = rest.split_first_chunk()?;
+            let offset = next.checked_add(take_varint(&mut rest)?)?;
+            let distance = take_varint(&mut rest)?.checked_sub(1);
+            let witness = distance.and_then(|back| offset.checked_sub(back)).map(Offset::new);
+            let group = u64::from_be_bytes(*group);
+            cursors.push(GroupCursor { group, next: Offset::new(offset), witness });
+        }
+        let others = Progress::from_bytes(rest).ok()?;
+        Some((Self { others, cursors, ordering: u32::from_be_bytes(*ordering) }, Offset::new(next)))
+    }
+}
+
+impl Progress {
+    /// The exact progress, if groups were isolated when it was committed. [`next`](Self::next) is then the lowest
+    /// unfinished offset of any group, and [`done`](Self::done) is empty.
+    #[must_use]
+    pub fn isolated(&self) -> Option<IsolatedProgress> {
+        let (isolated, next) = IsolatedProgress::decode(self.split_marks()?.0)?;
+        (next == self.next && self.done.is_empty()).then_some(isolated)
+    }
+
+    /// The marks other than that of the isolated groups.
+    pub(crate) fn other_marks(&self) -> Bytes {
+        self.marks.slice(self.split_marks().map_or(0, |(_, length)| length)..)
+    }
+
+    /// A copy with these [other marks](Self::other_marks).
+    pub(crate) fn with_other_marks(&self, marks: &Bytes) -> Self {
+        let marks = match self.split_marks() {
+            Some((_, length)) => [&self.marks[..length], marks].concat().into(),
+            None => marks.clone(),
+        };
+        Self { next: self.next, done: self.done.clone(), marks }
+    }
+
+    /// A copy in which these records are finished too, and so are their predecessors in isolated groups.
+    pub(crate) fn and_records<'a>(
+        &self,
+        finished: impl IntoIterator<Item = (Offset, Option<&'a GroupKey>)>,
+    ) -> Self {
+        let Some(mut isolated) = self.isolated() else {
+            return self.and(finished.into_iter().map(|(offset, _)| offset));
+        };
+        let mut others = Vec::new();
+        for (offset, key) in finished {
+            match isolated.position(key).map(|index| &mut isolated.cursors[index]) {
+                Some(cursor) if cursor.next <= offset => {
+                    (cursor.next, cursor.witness) = (offset.after(), Some(offset));
+                }
+                Some(_) => {}
+                None => others.push(offset),
+            }
+        }
+        isolated.others = isolated.others.and(others);
+        isolated.into_progress(&self.other_marks())
+    }
+
+    /// The value of the mark without its checksum, and the length of the whole mark.
+    fn split_marks(&self) -> Option<(&[u8], usize)> {
+        let mut rest = self.marks.strip_prefix(&[TAG])?;
+        let length = usize::try_from(take_varint(&mut rest)?).ok()?;
+        let (sum, value) = rest.get(..length)?.split_first_chunk()?;
+        (*sum == checksum(value)).then(|| (value, self.marks.len() - rest.len() + length))
+    }
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 4] {
+    (SipHasher13::new().hash(bytes) as u32).to_be_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Marks, Ranges};
+
+    const MARKS: Bytes = Bytes::from_static(&[1, 0]);
+
+    /// Group `hot` is finished below 10. The others are finished below 100, and in 101..200.
+    fn sample() -> IsolatedProgress {
+        let mut done = Ranges::default();
+        done.push(Offset::new(101), Offset::new(200));
+        let (group, witness) = (GroupCursor::hash(Some(b"hot")), Some(Offset::new(7)));
+        let cursors = vec![GroupCursor { group, next: Offset::new(10), witness }];
+        IsolatedProgress {
+            others: Progress::with_done(Offset::new(100), done),
+            cursors,
+            ordering: 5,
+        }
+    }
+
+    #[test]
+    fn the_encoding_is_stable_and_the_enclosing_progress_covers_no_unfinished_record() {
+        let progress = sample().into_progress(&MARKS);
+        let hex: String = progress.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, "010a000019039a14fd000000050a015f9c4872fea2c7a7000401640101630100");
+        assert_eq!((progress.next, progress.done.len()), (Offset::new(10), 0));
+        assert_eq!((progress.isolated(), progress.other_marks()), (Some(sample()), MARKS));
+        assert_eq!(progress.end(), Offset::new(200));
+        assert!(Marks::from_bytes(&progress.marks).unwrap().open);
+        let bound = IsolatedProgress::HEAD_BYTES_MAX + GroupCursor::BYTES_MAX + MARKS.len();
+        assert!(progress.to_bytes().len() <= bound + sample().others.to_bytes().len());
+    }
+
+    #[test]
+    fn a_cursor_decides_for_its_group_alone() {
+        let covers = |offset, key: &str| sample().covers(Offset::new(offset), Some(&key.into()));
+        assert_eq!([9, 10, 150].map(|at| covers(at, "hot")), [true, false, false]);
+        assert_eq!([10, 100, 150].map(|at| covers(at, "cold")), [true, false, true]);
+        assert_ne!(GroupCursor::hash(None), GroupCursor::hash(Some(b"")));
+    }
+
+    #[test]
+    fn the_mark_is_void_once_another_writer_has_changed_the_progress() {
+        let progress = sample().into_progress(&MARKS);
+        for offset in [10, 12] {
+            let changed = progress.and([Offset::new(offset)]);
+            assert_eq!((changed.isolated(), changed.other_marks()), (None, MARKS));
+        }
+        assert_eq!(Progress { next: Offset::ZERO, ..progress.clone() }.isolated(), None);
+        for cut in 0..progress.marks.len() - MARKS.len() {
+            let marks = progress.marks.slice(..cut);
+            assert_eq!(Progress { marks, ..progress.clone() }.isolated(), None);
+        }
+    }
+
+    #[test]
+    fn a_finished_record_moves_its_cursor_or_joins_the_others() {
+        let (hot, cold) = ("hot".into(), "cold".into());
+        let records = [(30, &hot), (20, &hot), (100, &cold)];
+        let records = records.map(|(offset, key)| (Offset::new(offset), Some(key)));
+        let progress = sample().into_progress(&MARKS).and_records(records);
+        assert_eq!((progress.next, progress.other_marks()), (Offset::new(31), MARKS));
+        assert_eq!(progress.isolated().unwrap().others, Progress::at(Offset::new(200)));
+    }
+}
