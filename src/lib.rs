@@ -117,8 +117,8 @@ pub mod consumer {
     pub use procession_core::{
         AbsentKey, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer, ConsumerBuilder,
         Deliveries, Delivery, Drain, Explain, Failure, GroupState, Handle, Load, Order, OutOfRange,
-        RecordId, Retry, SCHEMA_HEADER, Start, Summary, Turn, Typed, TypedBatch, Warning, typed,
-        typed_batch, typed_blocking,
+        PartitionExplain, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Summary, Turn, Typed,
+        TypedBatch, Warning, typed, typed_batch, typed_blocking,
     };
 }
 

@@ -44,7 +44,7 @@ pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whos
 pub use error::{Error, ErrorKind};
 pub use executor::{
     Chains, ChainsOptions, Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next,
-    OffsetWindow, Order, Rest, Revoke, Scope, Turn, TurnId, Verdict,
+    OffsetWindow, Order, PartitionExplain, Rest, Revoke, Scope, Stall, Turn, TurnId, Verdict,
 };
 pub use failure::{BoxError, Class, Failure};
 pub use log::{

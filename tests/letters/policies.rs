@@ -285,7 +285,9 @@ fn crowded(shop: &Shop, build: impl Fn(ConsumerBuilder) -> ConsumerBuilder) -> u
 #[test]
 fn a_group_that_holds_all_the_room_is_parked_if_somebody_said_where() {
     let (waits, parks) = (Shop::new(&[]), Shop::new(&[]));
-    assert!(crowded(&waits, |builder| builder) < 100, "the others of its partition wait with it");
+    assert_eq!(crowded(&Shop::new(&[]), |builder| builder), 100, "the group is isolated");
+    let done = crowded(&waits, |builder| builder.isolated_groups_max(0));
+    assert!(done < 100, "the others of its partition wait with it");
     let told = |warning: &Warning| matches!(warning, Warning::HeldBack { groups: 1, .. });
     assert_eq!(waits.warnings.lock().unwrap().iter().filter(|w| told(w)).count(), 1);
     let parked = MemoryLog::new(1);

@@ -73,7 +73,7 @@ fn engine(workers: usize, concurrency: usize, store: Arc<SlowStore>) -> Arc<Engi
     let chains = Chains::new(ChainsOptions::new().seed((1, 2)));
     let subscription: Arc<str> = "s".into();
     let engine = Engine::new(
-        Box::new(chains),
+        super::state::Executor::Default(Box::new(chains)),
         vec![Quiet::new()],
         store,
         Arc::clone(&subscription),

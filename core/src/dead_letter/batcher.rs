@@ -1,15 +1,13 @@
 //! Combines concurrent requests into one operation.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Shared, WeakShared};
 
 use crate::Error;
-use crate::runtime::BoxFuture;
+use crate::runtime::{BoxFuture, yield_now};
 use crate::sync::{Mutex, lock};
 
 type Reply<A> = oneshot::Sender<Result<A, Error>>;
@@ -78,18 +76,6 @@ impl<Q: Send + 'static, A: Send + 'static> Batcher<Q, A> {
         *last = batch.downgrade().map(|batch| (queue, batch));
         batch
     }
-}
-
-async fn yield_now() {
-    let mut yielded = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::letter::Letter;
 use crate::Error;
 use crate::types::{
-    Checkpoint, Epoch, GroupKey, Headers, LetterKind, LogName, Marks, Offset, Oldest, Partition,
-    Progress, Record, Stored,
+    Checkpoint, Epoch, GroupKey, Headers, IsolatedProgress, LetterKind, LogName, Marks, Offset,
+    Oldest, Partition, Progress, Record, Stored,
 };
 
 /// A dead letter whose source record the progress does not cover.
@@ -98,6 +98,7 @@ impl Loss {
 #[derive(Clone, Debug)]
 pub(crate) struct Reconciler {
     progress: Progress,
+    isolated: Option<IsolatedProgress>,
     checkpoint: Option<Checkpoint>,
     closed_cleanly: bool,
     /// The progress says that groups are held in this log, and no dead letter has been seen.
@@ -127,6 +128,7 @@ impl Reconciler {
         };
         Ok(Self {
             progress: progress.clone(),
+            isolated: progress.isolated(),
             checkpoint,
             closed_cleanly: !marks.open,
             expects_held,
@@ -151,7 +153,8 @@ impl Reconciler {
     pub(super) fn see(&mut self, at: Offset, letter: Letter, waits: bool) {
         self.expects_held = false;
         let Letter { kind, epoch, attempts, mut stored, .. } = letter;
-        if self.progress.covers(stored.offset) {
+        let is_covered = |it: &IsolatedProgress| it.covers(stored.offset, stored.key());
+        if self.progress.covers(stored.offset) || self.isolated.as_ref().is_some_and(is_covered) {
             return;
         }
         // A claim commits the `open` mark before its first turn. If a later claim ran a turn and the mark is

@@ -1,17 +1,22 @@
 //! Decides which records may run: the executor contract and its default implementation.
 
 mod chains;
+mod explain;
+mod hold;
+mod lag;
 mod order;
 mod turn;
 mod window;
 
 pub use chains::{Chains, ChainsOptions};
+pub use explain::{Explain, GroupState, PartitionExplain, Stall};
+pub use hold::Hold;
+pub(crate) use lag::LagEvent;
 pub use order::Order;
 pub(crate) use turn::Singly;
 pub use turn::{Scope, Turn, TurnId};
 pub use window::OffsetWindow;
 
-use std::fmt;
 use std::time::Instant;
 
 use crate::log::Chunk;
@@ -322,18 +327,6 @@ pub enum Rest {
     Divert,
 }
 
-/// Why a group's records do not run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Hold {
-    /// The group waits until an operator or the application releases it.
-    Blocked,
-    /// Its records are written to a park log.
-    Parked,
-    /// Its records follow a failed one to the dead-letter log.
-    Cascading,
-}
-
 /// How a partition is given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -368,118 +361,4 @@ pub struct Load {
     /// Records admitted and not terminal, and the bytes of the bodies among them held in memory.
     /// [`Handle::load`](crate::Handle::load) adds the bookkeeping of records and groups to the bytes.
     pub held: Budget,
-}
-
-/// The current state of a group, for diagnostics.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Explain {
-    /// The claim under which its head was read.
-    pub claim: Claim,
-    /// The offset of its first unfinished record, which all its other records wait for.
-    pub head: Offset,
-    /// What the head is doing.
-    pub state: GroupState,
-    /// When it entered that state.
-    pub since: Instant,
-    /// The head's attempts so far, including a running one.
-    pub attempts: u32,
-    /// The number of its admitted, unfinished records, including the head.
-    pub records: usize,
-}
-
-impl Explain {
-    /// Creates an explanation, for implementations of [`GroupExecutor`].
-    #[must_use]
-    pub const fn new(
-        claim: Claim,
-        head: Offset,
-        state: GroupState,
-        since: Instant,
-        attempts: u32,
-        records: usize,
-    ) -> Self {
-        Self { claim, head, state, since, attempts, records }
-    }
-}
-
-/// Formats one line, such as "backing off for another 63 ms, 1200 ms in this state, attempt 2, at
-/// offset 14 of partition 0 (epoch 3), 5 unfinished records". The wording is not stable.
-impl fmt::Display for Explain {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let now = Instant::now();
-        match self.state {
-            GroupState::Ready => f.write_str("waiting for a concurrency slot")?,
-            GroupState::Aside => {
-                f.write_str("waiting because the partition's progress is at its size limit")?;
-            }
-            GroupState::Running => f.write_str("running")?,
-            GroupState::Shut => f.write_str("waiting for a turn from an earlier claim to end")?,
-            GroupState::BackingOff { until } => {
-                let left = until.saturating_duration_since(now).as_millis();
-                write!(f, "backing off for another {left} ms")?;
-            }
-            GroupState::Lingering { until } => {
-                let left = until.saturating_duration_since(now).as_millis();
-                write!(f, "waiting up to {left} ms to fill a batch")?;
-            }
-            GroupState::Paced { until } => {
-                let left = until.saturating_duration_since(now).as_millis();
-                write!(f, "waiting {left} ms for the group interval")?;
-            }
-            GroupState::Paused => f.write_str("paused")?,
-            GroupState::CircuitOpen => f.write_str("waiting for the circuit breaker to close")?,
-            GroupState::Loading => f.write_str("waiting for the record to be read again")?,
-            GroupState::Committing => f.write_str("waiting for a commit")?,
-            GroupState::Held(Hold::Blocked) => f.write_str("blocked")?,
-            GroupState::Held(Hold::Parked) => f.write_str("parked")?,
-            GroupState::Held(Hold::Cascading) => f.write_str("cascading")?,
-        }
-        let since = now.saturating_duration_since(self.since).as_millis();
-        let s = if self.records == 1 { "" } else { "s" };
-        write!(
-            f,
-            ", {since} ms in this state, attempt {}, at offset {} of {}, {} unfinished record{s}",
-            self.attempts, self.head, self.claim, self.records
-        )
-    }
-}
-
-/// What the head of a group is doing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum GroupState {
-    /// Ready to run, and waiting for a concurrency slot.
-    Ready,
-    /// Waiting because its partition's progress is at the store's size limit.
-    Aside,
-    /// Its turn is open.
-    Running,
-    /// Waiting for a turn from an earlier claim (a zombie) to end.
-    Shut,
-    /// Waiting for its back-off to end.
-    BackingOff {
-        /// When it ends.
-        until: Instant,
-    },
-    /// Waiting for more records to fill a batch.
-    Lingering {
-        /// When the turn starts even if the batch is not full.
-        until: Instant,
-    },
-    /// Waiting for the minimum interval between two turns of the group.
-    Paced {
-        /// When the interval ends.
-        until: Instant,
-    },
-    /// Waiting for the record to be read from the log again.
-    Loading,
-    /// Waiting for a [commit](Next::Commit) of the records that ran before it in its partition.
-    Committing,
-    /// Blocked, parked or cascading.
-    Held(Hold),
-    /// Waiting because the consumer, its partition or the group is [paused](crate::Handle::pause).
-    Paused,
-    /// Waiting because the [circuit breaker](crate::CircuitBreaker) is open.
-    CircuitOpen,
 }

@@ -158,6 +158,32 @@ impl OffsetWindow {
     /// Marks the record in `slot` as finished. The slot must come from [`deliver`](Self::deliver)
     /// and be unfinished; any other slot panics or corrupts the window.
     pub fn finish(&mut self, slot: u32) {
+        self.unlink(slot, true);
+        self.release(slot);
+    }
+
+    /// Treats the record in `slot` as an offset that does not exist, which adds no range. The slot keeps its offset
+    /// until it is [released](Self::release).
+    pub(super) fn detach(&mut self, slot: u32) {
+        self.unlink(slot, false);
+        let node = &mut self.nodes[slot as usize];
+        (node.prev_and_done, node.next) = (NIL, NIL);
+    }
+
+    /// Returns a [detached](Self::detach) slot for a record.
+    pub(super) fn deliver_detached(&mut self, offset: Offset) -> u32 {
+        self.allocate(Node { offset, prev_and_done: NIL, next: NIL })
+    }
+
+    /// Frees a detached slot.
+    #[inline]
+    pub(super) fn release(&mut self, slot: u32) {
+        self.nodes[slot as usize].next = self.free;
+        self.free = slot;
+    }
+
+    #[inline(always)]
+    fn unlink(&mut self, slot: u32, finished: bool) {
         let node = self.nodes[slot as usize];
         let (prev, next) = (node.prev(), node.next);
         match prev {
@@ -173,7 +199,7 @@ impl OffsetWindow {
         }
         // The first unfinished record moves the watermark past the range above it. Any other record
         // joins that range or starts one.
-        let done = prev != NIL;
+        let done = prev != NIL && (finished || node.done_below() || self.is_done_below(next));
         let was = match next {
             NIL => std::mem::replace(&mut self.done_above, done),
             next => {
@@ -184,8 +210,6 @@ impl OffsetWindow {
             }
         };
         self.ranges = self.ranges + usize::from(done) - usize::from(was);
-        self.nodes[slot as usize].next = self.free;
-        self.free = slot;
         self.unfinished -= 1;
         self.version += 1;
     }
@@ -300,6 +324,77 @@ impl OffsetWindow {
     pub(super) fn neighbors(&self, slot: u32) -> impl Iterator<Item = u32> + use<> {
         let node = self.nodes[slot as usize];
         [node.prev(), node.next].into_iter().filter(|slot| *slot != NIL)
+    }
+
+    /// Whether there is a finished range below the record in `slot`, or below the fetch position for `NIL`.
+    fn is_done_below(&self, slot: u32) -> bool {
+        if slot == NIL { self.done_above } else { self.nodes[slot as usize].done_below() }
+    }
+
+    /// The number of [`ranges`](Self::ranges) if these slots were detached.
+    pub(super) fn ranges_without(&self, is_detached: impl Fn(u32) -> bool) -> usize {
+        // `None` below the first record that stays.
+        let (mut ranges, mut done) = (self.ahead.len(), None);
+        for slot in self.slots().chain([NIL]) {
+            done = done.map(|done| done || self.is_done_below(slot));
+            if slot == NIL || !is_detached(slot) {
+                ranges += usize::from(done.replace(false) == Some(true));
+            }
+        }
+        ranges
+    }
+
+    /// Turns the gaps above the unfinished records below `end` into finished ranges, so that snapshots cover the
+    /// detached records in them. Changes nothing and returns false unless that many ranges `fit`.
+    pub(super) fn cover_gaps(&mut self, end: Offset, fit: impl FnOnce(usize) -> bool) -> bool {
+        let gap_above = |slot: u32| {
+            let Node { offset, next, .. } = self.nodes[slot as usize];
+            let above = if next == NIL { self.next } else { self.offset(next) };
+            (offset.after() < above && !self.is_done_below(next)).then_some(next)
+        };
+        let below = self.slots().take_while(|slot| self.offset(*slot) < end);
+        let gaps: Vec<_> = below.filter_map(gap_above).collect();
+        if !gaps.is_empty() && !fit(self.ranges() + gaps.len()) {
+            return false;
+        }
+        self.ranges += gaps.len();
+        for above in gaps {
+            match above {
+                NIL => self.done_above = true,
+                above => self.nodes[above as usize].prev_and_done |= DONE_BELOW,
+            }
+        }
+        true
+    }
+
+    /// Whether ranges that were finished before the claim are still to be read past.
+    pub(super) fn has_ranges_ahead(&self) -> bool {
+        !self.ahead.is_empty()
+    }
+
+    /// The number of slots, in use or free.
+    pub(super) const fn capacity(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Removes the free slots and renumbers the others, in order. Returns the new number of each old slot.
+    pub(super) fn compact(&mut self) -> Vec<Option<u32>> {
+        let mut moved = vec![Some(0); self.nodes.len()];
+        while self.free != NIL {
+            moved[self.free as usize] = None;
+            self.free = self.nodes[self.free as usize].next;
+        }
+        moved.iter_mut().flatten().zip(0..).for_each(|(new, number)| *new = number);
+        let renumber = |slot: u32| moved.get(slot as usize).copied().flatten().unwrap_or(NIL);
+        let used = self.nodes.iter().zip(&moved).filter(|(_, new)| new.is_some());
+        let renumbered = |(node, _): (&Node, _)| {
+            let mut node = Node { next: renumber(node.next), ..*node };
+            node.set_prev(renumber(node.prev()));
+            node
+        };
+        self.nodes = used.map(renumbered).collect();
+        (self.first, self.last) = (renumber(self.first), renumber(self.last));
+        moved
     }
 
     /// The slot of the last unfinished record.

@@ -85,3 +85,16 @@ pub trait Timer: Send {
     /// and waker.
     fn poll_at(&mut self, at: Instant, cx: &mut Context<'_>) -> Poll<()>;
 }
+
+/// Lets the other futures of the task run once.
+pub(crate) async fn yield_now() {
+    let mut yielded = false;
+    std::future::poll_fn(|cx| {
+        if std::mem::replace(&mut yielded, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}

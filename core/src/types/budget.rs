@@ -43,6 +43,12 @@ impl Budget {
         }
     }
 
+    /// Combines the records of both, and their bytes.
+    #[inline]
+    pub(crate) fn each(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self::new(combine(self.records, other.records), combine(self.bytes, other.bytes))
+    }
+
     /// Whether either number is zero.
     #[must_use]
     pub const fn is_spent(self) -> bool {

@@ -12,6 +12,7 @@ use crate::consumer::config::limit_records;
 use crate::consumer::config::{CircuitBreaker, Options, Policy, Retry, Start};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::{Summary, Warning};
+use crate::consumer::state::Executor;
 use crate::executor::{Chains, ChainsOptions, GroupExecutor, Order, Turn};
 use crate::failure::{BoxError, Class};
 use crate::log::Log;
@@ -27,13 +28,14 @@ use crate::{AbsentKey, Error};
 /// |---|---|---|
 /// | [`start`](Self::start) | [`Start::Earliest`] | |
 /// | [`concurrency`](Self::concurrency) | 256 turns | Ready groups wait; the longest backlog goes first |
-/// | [`budget`](Self::budget) | 100,000 records, 64 MiB | A partition that has used its share is not read; others continue |
+/// | [`budget`](Self::budget) | 100,000 records, 64 MiB | Lagging groups are isolated; otherwise the partition is not read, and others continue |
+/// | [`isolated_groups_max`](Self::isolated_groups_max) | 128 per partition | A warning; further lagging groups can stall their partition |
 /// | [`progress_bytes_max`](Self::progress_bytes_max) | No limit | Records that would enlarge the progress wait |
 /// | [`retry`](Self::retry) | 8 attempts; 100 ms doubling up to 30 s, with jitter | The policy applies |
 /// | [`on_exhausted`](Self::on_exhausted) | [`Policy::Stop`] | |
 /// | A record that [crashes the process](Self::on_exhausted) | Runs again, in isolation | The policy applies, unless it is [`Policy::Stop`] |
 /// | [`turn_timeout`](Self::turn_timeout) | None | The turn is cancelled and counts as a failed attempt |
-/// | [`park_when_full`](Self::park_when_full) | No log | A partition that is full of waiting groups stalls |
+/// | [`park_when_full`](Self::park_when_full) | No log | Waiting groups are isolated, or their partition stalls |
 /// | [`commit_every`](Self::commit_every) | 100 ms, if there is new progress | |
 /// | [`drain_within`](Self::drain_within) | 30 s | Running turns are cancelled |
 /// | [`absent_key`](Self::absent_key) | [`AbsentKey::Reject`] | The consumer stops with an error |
@@ -149,13 +151,13 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Parks blocked or retrying groups in `log` when they fill their partition. By default, the
-    /// partition's other groups stall instead.
+    /// Parks blocked or retrying groups in `log` when they fill their partition. By default, they are
+    /// [isolated](Self::isolated_groups_max) instead, which is limited to a few groups.
     ///
     /// The groups are parked as by [`Policy::Park`] and wait for a redrive. Their backoff is cut
     /// short, and each is reported as [`Warning::GroupParked`]. There are two triggers:
     ///
-    /// - The waiting groups hold seven eighths of the partition's share of the
+    /// - The waiting groups hold seven eighths of an equal share of the
     ///   [`budget`](Self::budget). The largest are parked until three quarters remain.
     ///   [`Warning::HeldBack`] is reported from one half, with or without this setting.
     /// - The progress reaches its [size limit](Self::progress_bytes_max). Half of the waiting
@@ -222,19 +224,43 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Limits the records in memory: queued, running and waiting for a retry. The default is
-    /// 100,000 records and 64 MiB. Each partition gets an equal share, so a stalled one cannot
-    /// starve the others. At least one record is always read.
+    /// Limits the records in memory: queued, running and waiting for a retry. The default is 100,000 records
+    /// and 64 MiB. At least one record is always read.
     ///
-    /// The bytes are those of keys, payloads and headers. Bookkeeping takes at most the same amount
-    /// again, because at most one record is held per 640 bytes of the budget (256 records are
-    /// always allowed). To hold more than 100,000 records, raise both numbers.
+    /// All partitions share it. Each has a reserve of a quarter of an equal share, so a stalled one cannot
+    /// starve the others. One that has nothing ready to run borrows what the others do not use.
     ///
-    /// If records are larger than a share, partitions alternate: reading pauses while such records
-    /// fill the budget. Records that are blocked, back off for 10 s or more, or have failed 8 times
-    /// do not pause it, so each partition may hold one of those above its share.
+    /// The bytes are those of keys, payloads and headers. Bookkeeping takes at most the same amount again,
+    /// because at most one record is held per 640 bytes of the budget (256 records are always allowed). To
+    /// hold more than 100,000 records, raise both numbers.
+    ///
+    /// If records are larger than a share, partitions alternate: reading pauses while such records fill the
+    /// budget. Records that are blocked, back off for 10 s or more, or have failed 8 times do not pause it,
+    /// so each partition may hold one of those above its share.
     pub const fn budget(mut self, budget: Budget) -> Self {
         self.options.budget = budget;
+        self
+    }
+
+    /// Limits how many lagging groups of a partition are isolated at once. The default is 128, and 0 disables
+    /// isolation; [`build`](Self::build) rejects more than 250.
+    ///
+    /// A group lags if it is hot, slow, hung, backing off, blocked or paused. When such groups fill their
+    /// partition's [`budget`](Self::budget) or [progress](Self::progress_bytes_max) while workers are idle, they
+    /// are isolated within about 200 ms: each keeps its next records and a cursor, and the partition is read past
+    /// the rest. A second reader fetches that backlog when the group needs it, in order. The group rejoins the others
+    /// when it has caught up. See [`Warning::GroupIsolated`] and
+    /// [`Handle::explain_partition`](crate::Handle::explain_partition).
+    ///
+    /// The cursors are committed, so a restart or handoff repeats no more than usual. The committed offset stays at
+    /// the oldest unfinished record, so lag counts everything above it.
+    ///
+    /// A cursor takes up to 17 bytes of at most half of the progress, which allows about 85 on Kafka. A member
+    /// isolates at most one group per 8 records of its budget. Beyond these limits it reports
+    /// [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the default
+    /// executor.
+    pub const fn isolated_groups_max(mut self, groups: usize) -> Self {
+        self.options.isolated_groups_max = groups;
         self
     }
 
@@ -520,7 +546,10 @@ impl ConsumerBuilder {
         if self.executor.is_none() {
             self.options.budget = limit_records(self.options.budget);
         }
-        let executor = self.executor.take().unwrap_or_else(|| self.chains());
+        if self.executor.is_some() || self.options.order != Order::PerGroup {
+            self.options.isolated_groups_max = 0;
+        }
+        let executor = self.executor.take().map_or_else(|| self.chains(), Executor::Custom);
         let holds_groups = |policy: &Policy| policy.log().is_some_and(|(kind, _)| kind.holds());
         if executor.ordering() == Order::Unordered && self.options.policies.each().any(holds_groups)
         {
@@ -596,7 +625,7 @@ impl ConsumerBuilder {
         Ok(self.build()?.stream())
     }
 
-    fn chains(&self) -> Box<dyn GroupExecutor> {
+    fn chains(&self) -> Executor {
         let rereadable = self.subscription.logs.iter().all(|log| log.info().rereadable);
         let mut options = ChainsOptions::new()
             .budget(self.options.budget)
@@ -605,13 +634,14 @@ impl ConsumerBuilder {
             .batch(self.options.batch.0, self.options.batch.1)
             .group_interval(self.options.group_interval)
             .progress_bytes_max(self.options.progress_bytes_max.unwrap_or(usize::MAX))
+            .isolating(self.options.isolated_groups_max as u8, self.options.ordering_id())
             // Other logs stream records ahead, so credit causes no read there.
             .batch_credit(rereadable)
             .rereadable(rereadable);
         if let Some(seed) = self.options.seed {
             options = options.seed((seed, seed.rotate_left(32)));
         }
-        Box::new(Chains::new(options))
+        Executor::Default(Box::new(Chains::new(options)))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::consumer::config::with_overhead;
 use crate::consumer::engine::{Completion, Engine};
 use crate::consumer::report::Summary;
 use crate::consumer::state::StopReason;
-use crate::executor::{Explain, Load};
+use crate::executor::{Explain, Load, PartitionExplain};
 use crate::types::{GroupKey, LogId, Partition, PartitionId};
 
 /// Inspects and shuts down a consumer. Cheap to clone, and usable from any thread.
@@ -101,6 +101,17 @@ impl Handle {
         });
         let routed: Vec<_> = routed.collect();
         engine.locked(|state| state.explain(&group, &routed))
+    }
+
+    /// Describes a partition: how far it is read, which group keeps it from being read further, and which groups
+    /// are [isolated](crate::ConsumerBuilder::isolated_groups_max). Use it when [`explain`](Self::explain) knows no
+    /// record of a group, because that record may not have been read yet.
+    ///
+    /// Returns `None` if this member does not own the partition, or has a custom
+    /// [`executor`](crate::ConsumerBuilder::executor).
+    #[must_use]
+    pub fn explain_partition(&self, partition: PartitionId) -> Option<PartitionExplain> {
+        self.engine.upgrade()?.locked(|state| state.explain_partition(partition))
     }
 
     /// Retries a group that is [blocked](crate::Policy::Block) by a failed record, or by a record

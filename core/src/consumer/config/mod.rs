@@ -10,8 +10,8 @@ mod retry;
 
 pub use breaker::CircuitBreaker;
 pub(super) use memory::{limit_records, with_overhead};
-pub(super) use options::Options;
 pub use options::Start;
+pub(super) use options::{ISOLATED_GROUPS_MAX, Options};
 pub(super) use policy::Action;
 pub use policy::Policy;
 pub(super) use resolved::Config;

@@ -18,6 +18,9 @@ use crate::store::Fence;
 use crate::types::{Budget, Progress, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
 
+/// The highest value of `isolated_groups_max`.
+pub(crate) const ISOLATED_GROUPS_MAX: usize = 250;
+
 /// Where a subscription starts in a log for which it has no progress. The position is resolved once
 /// and stored by the first claim; later runs resume from the stored progress and ignore this
 /// setting.
@@ -52,6 +55,8 @@ pub(crate) struct Options {
     pub(crate) policies: Policies,
     pub(crate) budget: Budget,
     pub(crate) progress_bytes_max: Option<usize>,
+    /// Set to 0 at the build if the order or the executor does not allow isolation.
+    pub(crate) isolated_groups_max: usize,
     pub(crate) commit_every: Duration,
     pub(crate) drain_within: Duration,
     pub(crate) runtime: Option<Arc<dyn Runtime>>,
@@ -86,6 +91,7 @@ impl Default for Options {
             policies: Policies::default(),
             budget: Budget::new(100_000, 64 << 20),
             progress_bytes_max: None,
+            isolated_groups_max: 128,
             commit_every: Duration::from_millis(100),
             drain_within: Duration::from_secs(30),
             runtime: None,
@@ -117,6 +123,11 @@ impl Options {
         self.guarded
             || self.abandons_letters
             || self.policies.each().any(|policy| !matches!(policy, Policy::Stop))
+    }
+
+    /// Identifies the rule that assigns records to groups. It is stored, so a rule must keep its number.
+    pub(crate) fn ordering_id(&self) -> u32 {
+        u32::from(self.absent_key == AbsentKey::Spread)
     }
 
     /// Whether any option is set that only the default executor supports.
@@ -199,6 +210,9 @@ impl Options {
         }
         if self.circuit_breaker.is_some_and(|it| it.probe_every.is_zero()) {
             return refuse("`probe_every` of the circuit breaker is zero; set a positive interval");
+        }
+        if self.isolated_groups_max > ISOLATED_GROUPS_MAX {
+            return refuse("`isolated_groups_max` must be at most 250");
         }
         if self.budget.is_spent() {
             return refuse("`budget` must allow at least 1 record and 1 byte");

@@ -11,13 +11,14 @@ use futures::{FutureExt, StreamExt};
 
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
 use super::wait::{retry, run_jobs, sleep};
+use crate::consumer::config::ISOLATED_GROUPS_MAX;
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
 use crate::consumer::report::Warning;
 use crate::consumer::state::{Accepted, ClaimFuture};
 use crate::log::Position;
 use crate::store::Key;
-use crate::types::{Claim, Epoch, Marks, Offset, PartitionId};
+use crate::types::{Claim, Epoch, Marks, Offset, PartitionId, Progress};
 use crate::{Error, ErrorKind};
 
 /// Claims that complete within this time of the first start together, and share the budget from the
@@ -90,6 +91,7 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
                  subscription with `OffsetStore::forget`"
             )));
         }
+        progress = check_cursors(&engine, partition, &progress);
         let mut highest = epoch;
         for fence in &config.options.fences {
             highest =
@@ -100,7 +102,8 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
             match load_indexes(&engine, claim, &key, &progress).await? {
                 Indexes::Loaded(indexes) => {
                     let diverted = indexes.iter().flat_map(|index| &index.uncovered);
-                    progress = progress.and(diverted.map(|letter| letter.stored.offset));
+                    progress = progress
+                        .and_records(diverted.map(|it| (it.stored.offset, it.stored.key())));
                     engine.locked(|state| state.dead_letters().set_loaded(claim, indexes));
                 }
                 Indexes::Conflict(epoch) => conflict = Some(epoch),
@@ -115,6 +118,25 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";
         floor = used.next().ok_or_else(|| config.error(ErrorKind::Exhausted).with_hint(hint))?;
     }
+}
+
+/// Removes the cursors of isolated groups from the progress if this consumer cannot use them.
+fn check_cursors(engine: &Engine, partition: PartitionId, progress: &Progress) -> Progress {
+    let plain = Progress { marks: progress.other_marks(), ..progress.clone() };
+    // A writer that does not know the cursors has made them void, and has repeated the records.
+    let Some(isolated) = progress.isolated() else { return plain };
+    let options = engine.options();
+    let why = if options.isolated_groups_max == 0 {
+        "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
+    } else if isolated.ordering != options.ordering_id() {
+        "they were written under another rule for assigning records to groups"
+    } else if isolated.cursors.len() > ISOLATED_GROUPS_MAX {
+        "there are too many"
+    } else {
+        return progress.clone();
+    };
+    engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
+    plain
 }
 
 /// A partition without a committed offset starts at `start`.

@@ -2,6 +2,7 @@
 //!
 //! Each concern is a small loop. All of them run in one future, and wait on `Engine::changed`.
 
+mod catch_up;
 mod claim;
 mod commit;
 mod dead_letter;
@@ -58,10 +59,11 @@ impl Driver {
                 futures::join!(
                     claim::claim_loop(engine),
                     reload::reload_loop(engine),
+                    catch_up::run(engine),
                     wake_up_loop(engine),
                     dead_letter::run(engine),
                     watchdog_loop(engine),
-                    isolation_loop(engine),
+                    suspect_lease_loop(engine),
                     shutdown::stop_at_end(engine, &*seat),
                     async { engine.fail(seat.drive().await) },
                     std::future::pending::<()>(),
@@ -127,11 +129,11 @@ async fn watchdog_loop(engine: &Engine) {
     }
 }
 
-/// Wakes the workers when another consumer of this process releases the isolation lease.
-async fn isolation_loop(engine: &Engine) {
+/// Wakes the workers when another consumer of this process releases the suspect lease.
+async fn suspect_lease_loop(engine: &Engine) {
     let mut seen = Seen::default();
     loop {
-        engine.isolation_released.changed(&mut seen).await;
+        engine.lease_released.changed(&mut seen).await;
         engine.wake_up();
     }
 }

@@ -33,9 +33,14 @@ impl Engine {
         let admitted = match warning {
             Warning::KeepsFailing { .. } => admit(0),
             Warning::CircuitOpened { .. } => admit(1),
+            Warning::GroupHot { .. } => admit(2),
+            Warning::GroupIsolated { .. } => admit(3),
             _ => Some(0),
         };
         match admitted.map(|count| (count > 0).then_some(count)) {
+            _ if matches!(warning, Warning::GroupRejoined { .. }) => {
+                tracing::info!(subscription, log, "{warning}");
+            }
             Some(suppressed) => tracing::warn!(subscription, log, suppressed, "{warning}"),
             None => tracing::debug!(subscription, log, "{warning}"),
         }

@@ -21,9 +21,9 @@ use self::hooks::HookQueue;
 use self::log_limiter::LogLimiter;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
-use super::state::{Effects, KeySampler, State};
+use super::state::{Effects, Executor, KeySampler, State};
 use crate::dead_letter::Loader;
-use crate::executor::{GroupExecutor, Load};
+use crate::executor::Load;
 use crate::log::Log;
 use crate::runtime::Runtime;
 use crate::signal::Signal;
@@ -43,8 +43,8 @@ pub(crate) struct Engine {
     pub(crate) changed: Signal,
     /// Notified when claims have completed.
     pub(crate) claimed: Signal,
-    /// Notified when another consumer of this process releases the isolation lease.
-    pub(crate) isolation_released: Arc<Signal>,
+    /// Notified when another consumer of this process releases the suspect lease.
+    pub(crate) lease_released: Arc<Signal>,
     pub(crate) completion: Arc<Completion>,
     state: Mutex<State>,
     workers: OnceLock<Box<[WorkerWaker]>>,
@@ -56,8 +56,8 @@ pub(crate) struct Engine {
     /// Incremented when workers must check which of their turns were cancelled, and their share.
     cancellations: AtomicU64,
     hooks: HookQueue,
-    /// For `KeepsFailing` and `CircuitOpened`.
-    log_limiters: Mutex<[LogLimiter; 2]>,
+    /// One for each kind of warning that can come in floods.
+    log_limiters: Mutex<[LogLimiter; 4]>,
     key_sampler: Mutex<KeySampler>,
     watchdog: Watchdog,
 }
@@ -71,7 +71,7 @@ struct WorkerWaker {
 
 impl Engine {
     pub(crate) fn new(
-        executor: Box<dyn GroupExecutor>,
+        executor: Executor,
         logs: Vec<Arc<dyn Log>>,
         store: Arc<dyn OffsetStore>,
         subscription: Arc<str>,
@@ -80,8 +80,8 @@ impl Engine {
     ) -> Self {
         let identities = logs.iter().map(|log| log.info()).map(|it| (it.name.clone(), it.uuid));
         let config = Arc::new(Config::new(subscription, identities, options));
-        let isolation_released = Arc::<Signal>::default();
-        let signal = Arc::clone(&isolation_released);
+        let lease_released = Arc::<Signal>::default();
+        let signal = Arc::clone(&lease_released);
         Self {
             state: Mutex::new(State::new(Arc::clone(&config), executor, runtime.process(), signal)),
             loaders: config.dead_letter_logs.iter().cloned().map(Loader::new).collect(),
@@ -91,7 +91,7 @@ impl Engine {
             store,
             changed: Signal::default(),
             claimed: Signal::default(),
-            isolation_released,
+            lease_released,
             completion: Arc::default(),
             workers: OnceLock::new(),
             reader: AtomicWaker::new(),

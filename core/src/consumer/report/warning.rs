@@ -195,10 +195,10 @@ pub enum Warning {
         /// The limit in bytes.
         bytes_max: usize,
     },
-    /// Blocked or retrying groups hold more than half of their partition's budget. If they fill it,
-    /// the partition's other groups stall, unless groups are
-    /// [parked](crate::ConsumerBuilder::park_when_full). Reported again only after the share has
-    /// fallen.
+    /// Blocked or retrying groups hold more than half of an equal share of the budget. If they fill their
+    /// partition, they are [isolated](crate::ConsumerBuilder::isolated_groups_max) or
+    /// [parked](crate::ConsumerBuilder::park_when_full); otherwise its other groups stall. Reported again
+    /// only after they have held less.
     HeldBack {
         /// The partition.
         partition: PartitionId,
@@ -424,8 +424,8 @@ impl fmt::Display for Warning {
             Self::HeldBack { partition, groups, records } => write!(
                 f,
                 "partition {partition}: {groups} blocked or retrying groups hold {records} \
-                 records, over half of its budget; other groups stall when it is full; fix \
-                 the failures, raise `budget` or set `park_when_full`"
+                 records, over half of its budget; other groups stall when it is full, unless \
+                 these can be isolated; fix the failures, raise `budget` or set `park_when_full`"
             ),
             Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;
@@ -505,7 +505,7 @@ impl fmt::Display for Warning {
 }
 
 /// Formats as `group "key"`.
-pub(crate) struct GroupName<'a>(pub(crate) &'a Option<GroupKey>);
+struct GroupName<'a>(&'a Option<GroupKey>);
 
 impl fmt::Display for GroupName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

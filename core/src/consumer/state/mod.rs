@@ -9,20 +9,22 @@ mod commit;
 mod crash_guard;
 mod dead_letter;
 mod effects;
+mod executor;
 #[cfg(test)]
 pub(super) mod fixtures;
 mod holds;
-mod isolation;
 mod key_sampler;
 mod lifecycle;
 mod machine;
 mod reloads;
 mod retries;
+mod suspect_lease;
 
 pub(crate) use admission::{Blame, PauseTarget};
 pub(crate) use commit::CommitDue;
 pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, WriteResult};
 pub(crate) use effects::{Effects, HookCall};
+pub(crate) use executor::Executor;
 pub(crate) use key_sampler::KeySampler;
 pub(crate) use lifecycle::StopReason;
 pub(crate) use machine::{Accepted, ClaimFuture, Snapshot, State};

@@ -16,7 +16,7 @@ impl Chains {
     pub(super) fn records_allowed(&self, chain: u32) -> u32 {
         let it = self.groups.get(chain);
         let records_max = if it.is_diverted() { DIVERTED_MAX } else { self.turn_records_max };
-        if self.progress_bytes_max == usize::MAX {
+        if self.progress_bytes_max == usize::MAX || it.is_isolated() {
             return records_max;
         }
         self.records_within_limit(chain, records_max)
@@ -69,6 +69,16 @@ impl Chains {
         match self.claims.live(slot).map_or(NIL, |live| live.aside.first) {
             NIL => runnable,
             first => self.resume_one(first, now) | runnable,
+        }
+    }
+
+    /// Resumes all of the claim's set-aside chains that fit now.
+    pub(super) fn resume_all_aside(&mut self, slot: u32, now: Nanos) {
+        let mut next = self.claims.live(slot).map_or(NIL, |live| live.aside.first);
+        while next != NIL {
+            let chain = next;
+            next = self.groups.get(chain).link.1;
+            self.resume_one(chain, now);
         }
     }
 

@@ -21,12 +21,12 @@ impl Chains {
     #[inline]
     pub(super) fn keeps_body(&self, chain: u32) -> bool {
         let it = self.groups.get(chain);
-        if it.len < self.bodies_max {
+        if it.len < self.bodies_max || it.is_isolated() {
             return true;
         }
         // At most two groups have more than two fifths of the records.
         let is_dropped = |live: &LiveClaim| {
-            u64::from(it.len) * 5 > live.held.records * 2 || is_stalled(live, it)
+            u64::from(it.len) * 5 > live.main_held().records * 2 || is_stalled(live, it)
         };
         !self.bodies_strict
             && (self.claims.is_half_empty(it.slot)
@@ -37,7 +37,7 @@ impl Chains {
     #[cold]
     pub(super) fn evict_if_stalled(&mut self, chain: u32) {
         let it = self.groups.get(chain);
-        if it.len <= self.bodies_max || self.claims.is_half_empty(it.slot) {
+        if it.len <= self.bodies_max || it.is_isolated() || self.claims.is_half_empty(it.slot) {
             return;
         }
         let Some(live) = self.claims.live_mut(it.slot).filter(|live| is_stalled(live, it)) else {
@@ -55,8 +55,10 @@ impl Chains {
     }
 
     /// The reader may have used up the claim's share, so reloads may exceed it by a quarter.
-    pub(super) fn reload_budget(&self, held: Budget) -> Budget {
-        let share = self.claims.share().bytes;
+    pub(super) fn reload_budget(&self, slot: Option<u32>) -> Budget {
+        let live = slot.and_then(|slot| self.claims.live(slot));
+        let held = live.map_or(Budget::ZERO, LiveClaim::main_held);
+        let share = slot.map_or(self.claims.pool().share(), |slot| self.claims.share(slot)).bytes;
         let bytes = (share / 4).saturating_sub(held.bytes.saturating_sub(share));
         let records = if self.bodies_strict { self.bodies_max.into() } else { RELOAD_MAX.records };
         Budget::new(records, bytes.clamp(1, RELOAD_MAX.bytes))
@@ -66,7 +68,8 @@ impl Chains {
     /// for. Groups that have not asked yet get theirs too while there is room, which saves them a read.
     #[cold]
     pub(super) fn refill(&mut self, slot: u32, records: &mut [Stored], now: Nanos) {
-        let refill_below = if self.bodies_strict { 0 } else { self.claims.share().bytes / 4 * 3 };
+        let refill_below =
+            if self.bodies_strict { 0 } else { self.claims.share(slot).bytes / 4 * 3 };
         let Some(live) = self.claims.live_mut(slot) else { return };
         let (mut cursor, mut loaded) = (None, Vec::new());
         for stored in records {
@@ -83,7 +86,7 @@ impl Chains {
             let it = self.groups.get(live.entries.chain_of(entry));
             let asked = it.state == State::Loading
                 && (!self.bodies_strict || loaded.contains(&live.entries.chain_of(entry)));
-            let wanted = asked || (live.held.bytes < refill_below && !is_stalled(live, it));
+            let wanted = asked || (live.main_held().bytes < refill_below && !is_stalled(live, it));
             if wanted && !live.entries.get(entry).has_body() {
                 live.held.bytes += stored.record.size_bytes() as u64;
                 live.entries.get_mut(entry).fill(stored);

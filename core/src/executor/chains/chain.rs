@@ -8,13 +8,17 @@ use siphasher::sip::SipHasher13;
 use crate::executor::Hold;
 use crate::types::{GroupKey, PartitionId};
 
+use super::cursors::NOT_ISOLATED;
 use super::entries::NIL;
 use super::timers::Nanos;
 
+/// [`Chain::finished`] of a chain that was never sampled, or has finished too many records since.
+pub(super) const UNCOUNTED: u16 = u16::MAX;
+
 /// One active scope: its unfinished records and the state of its head.
 ///
-/// A chain without records or an open turn is removed, unless it has a hold or its interval has not
-/// ended.
+/// A chain without records or an open turn is removed, unless it has a hold, is isolated or its
+/// interval has not ended.
 #[derive(Debug)]
 pub(super) struct Chain {
     name: ChainKey,
@@ -36,6 +40,10 @@ pub(super) struct Chain {
     pub(super) link: (u32, u32),
     /// When ready, its sequence number for ageing. When timed, the id of its timer.
     pub(super) stamp: u32,
+    /// Records finished since the lag monitor sampled it.
+    pub(super) finished: u16,
+    /// Its index among the claim's cursors.
+    pub(super) isolated: u8,
     pub(super) state: State,
     pub(super) hold: Option<Hold>,
     /// The head does not linger, because it is a retry or its group was diverted.
@@ -80,12 +88,31 @@ impl Chain {
         len: 0,
         link: (NIL, NIL),
         stamp: 0,
+        finished: UNCOUNTED,
+        isolated: NOT_ISOLATED,
         state: State::Waiting,
         hold: None,
         skip_linger: false,
         standalone: false,
         detached: false,
     };
+
+    pub(super) fn key(&self) -> Option<GroupKey> {
+        let bytes = match &self.name {
+            ChainKey::Short { bytes, len } => bytes.get(..usize::from(*len))?,
+            ChainKey::Long(bytes) => bytes,
+        };
+        Some(Bytes::copy_from_slice(bytes).into())
+    }
+
+    pub(super) const fn is_isolated(&self) -> bool {
+        self.isolated != NOT_ISOLATED
+    }
+
+    /// Whether it stays in the table without records.
+    pub(super) const fn is_kept(&self) -> bool {
+        self.hold.is_some() || self.is_isolated()
+    }
 
     pub(super) const fn is_blocked(&self) -> bool {
         matches!(self.hold, Some(Hold::Blocked))
@@ -333,6 +360,7 @@ impl ChainTable {
         chain.slot = slot;
         (chain.tail, chain.len) = (NIL, 0);
         chain.hold = None;
+        chain.finished = UNCOUNTED;
         chain.detached = false;
         index
     }

@@ -124,6 +124,30 @@ impl Entries {
         (last, rest)
     }
 
+    /// The `len` entries of the ring that ends with `tail`, from the first.
+    pub(super) fn ring(&self, tail: u32, len: u32) -> impl Iterator<Item = u32> {
+        (0..len).scan(tail, |entry, _| {
+            *entry = self.next_of(*entry);
+            Some(*entry)
+        })
+    }
+
+    /// Follows the window, which has `moved` its slots. `moved_in_chain` gets each chain with an entry's old and
+    /// new slot, in ascending order.
+    pub(super) fn compact(
+        &mut self,
+        moved: &[Option<u32>],
+        mut moved_in_chain: impl FnMut(u32, u32, u32),
+    ) {
+        let Self { links, entries } = std::mem::take(self);
+        for (old, (link, entry)) in (0..).zip(links.into_iter().zip(entries)) {
+            let Some(new) = moved[old as usize] else { continue };
+            self.links.push(Link { next: moved[link.next as usize].unwrap_or(NIL), ..link });
+            self.entries.push(entry);
+            moved_in_chain(link.chain, old, new);
+        }
+    }
+
     /// The chain of a record; `NIL` once it was dropped.
     pub(super) fn chain_of(&self, slot: u32) -> u32 {
         self.links[slot as usize].chain
@@ -175,6 +199,12 @@ impl Entry {
         }
         self.flags &= !(BODY | TIMED);
         bytes as u64
+    }
+
+    /// The bytes of the body.
+    pub(super) fn bytes(&self) -> u64 {
+        let key = self.key.as_ref().map_or(0, |key| key.as_bytes().len());
+        (key + self.payload.as_ref().map_or(0, Bytes::len) + self.headers.encoded().len()) as u64
     }
 
     pub(super) const fn has_body(&self) -> bool {

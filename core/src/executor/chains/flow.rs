@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use crate::executor::{Completed, Hold, Next, Rest, Turn, Verdict};
 use crate::log::Chunk;
-use crate::types::{Budget, Offset, OneOrMany, Stored};
+use crate::types::{Budget, GroupKey, Offset, OneOrMany, Stored};
 
 use super::Chains;
 use super::chain::{Chain, State};
@@ -20,15 +20,23 @@ const LOOKUP_BATCH: usize = 16;
 
 /// The hash of a record's scope, and its chain or `NIL`.
 #[derive(Clone, Copy)]
-struct Lookup {
+pub(super) struct Lookup {
     hash: u32,
     chain: u32,
+}
+
+impl Lookup {
+    const NONE: Self = Self { hash: 0, chain: NIL };
+
+    pub(super) fn chain(self) -> Option<u32> {
+        (self.chain != NIL).then_some(self.chain)
+    }
 }
 
 impl Chains {
     pub(super) fn admit_chunk(&mut self, slot: u32, mut chunk: Chunk, now: Nanos) {
         let Some(live) = self.claims.live(slot).filter(|live| !live.draining) else { return };
-        let before = live.held;
+        let (before, has_isolated) = (live.held, !live.cursors.is_empty());
         if self.aside != 0 {
             // New records may show that the last entry borders a range finished before the claim.
             self.neighbors.extend(live.window.last());
@@ -39,11 +47,18 @@ impl Chains {
         if old > 0 {
             self.refill(slot, &mut chunk.records[..old], now);
         }
-        for records in chunk.records[old..].chunks_mut(LOOKUP_BATCH) {
-            let lookups = self.look_up_batch(slot, records);
-            for (lookup, stored) in lookups.into_iter().zip(records) {
-                new |= self.admit_record(slot, stored, lookup, now);
+        if !has_isolated {
+            for records in chunk.records[old..].chunks_mut(LOOKUP_BATCH) {
+                let lookups = self.look_up_batch(slot, records);
+                for (lookup, stored) in lookups.into_iter().zip(records) {
+                    new |= self.admit_record(slot, stored, lookup, now);
+                }
             }
+        } else if new || old < chunk.records.len() {
+            let end =
+                chunk.records.last().map_or(chunk.next, |last| chunk.next.max(last.offset.after()));
+            (new, chunk.next) = (true, end);
+            self.admit_beside_isolated(slot, &mut chunk.records[old..], end, now);
         }
         let Some(live) = self.claims.live_mut(slot) else { return };
         self.held = self.held.plus(live.held.minus(before));
@@ -57,11 +72,18 @@ impl Chains {
         self.claims.check_credit(slot);
     }
 
+    #[inline]
+    pub(super) fn look_up(&self, slot: u32, key: Option<&GroupKey>) -> Lookup {
+        let OrderingKey::Shared(name) = self.ordering.of(key) else { return Lookup::NONE };
+        let hash = self.groups.hash(self.claims.get(slot).id, name);
+        Lookup { hash, chain: self.groups.find(hash, slot, name).unwrap_or(NIL) }
+    }
+
     /// Looks up several records before admitting any. The lookups are independent, so their cache
     /// misses overlap.
     fn look_up_batch(&self, slot: u32, records: &[Stored]) -> [Lookup; LOOKUP_BATCH] {
         let id = self.claims.get(slot).id;
-        let mut lookups = [Lookup { hash: 0, chain: NIL }; LOOKUP_BATCH];
+        let mut lookups = [Lookup::NONE; LOOKUP_BATCH];
         for (lookup, stored) in lookups.iter_mut().zip(records) {
             if let OrderingKey::Shared(name) = self.ordering.of(stored.record.key()) {
                 lookup.hash = self.groups.hash(id, name);
@@ -76,8 +98,14 @@ impl Chains {
     }
 
     /// Returns whether the record is at or above the fetch position.
-    #[inline]
-    fn admit_record(&mut self, slot: u32, stored: &mut Stored, lookup: Lookup, now: Nanos) -> bool {
+    #[inline(always)]
+    pub(super) fn admit_record(
+        &mut self,
+        slot: u32,
+        stored: &mut Stored,
+        lookup: Lookup,
+        now: Nanos,
+    ) -> bool {
         let Some(live) = self.claims.live_mut(slot) else { return false };
         if stored.offset < live.window.fetch_position() {
             return false;
@@ -92,8 +120,8 @@ impl Chains {
     }
 
     /// Puts a record at the end of its chain.
-    #[inline]
-    fn append(
+    #[inline(always)]
+    pub(super) fn append(
         &mut self,
         slot: u32,
         id: u32,
@@ -120,7 +148,7 @@ impl Chains {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn chain_of(&mut self, slot: u32, stored: &Stored, lookup: Lookup, now: Nanos) -> u32 {
         let mut found = lookup.chain;
         if found == NIL {
@@ -150,7 +178,7 @@ impl Chains {
         if self.aside != 0 {
             live.collect_neighbors(it.tail, 1, &mut self.neighbors);
         }
-        live.finish(it, 1, &mut self.held);
+        live.finish(it, 1, &mut self.held, now);
         it.state = State::Waiting;
         let mut runnable = if it.len == 0 {
             self.retire(chain, 0, now);
@@ -214,7 +242,7 @@ impl Chains {
         live.open += 1;
         // Build a single record in place: moving it costs more than the rest of this function.
         if records_max == 1 || it.len == 1 || alone {
-            live.running += 1;
+            live.running += usize::from(!it.is_isolated());
             let id = self.turns.open(chain, 1);
             it.state = State::Running;
             it.link.0 = id.index;
@@ -225,7 +253,7 @@ impl Chains {
             return Next::Run(Turn::new(id, claim, attempt, OneOrMany::One(entry.stored(offset))));
         }
         let records = live.records(it, records_max);
-        live.running += records.len();
+        live.running += if it.is_isolated() { 0 } else { records.len() };
         let id = self.turns.open(chain, records.len() as u32);
         it.state = State::Running;
         it.link.0 = id.index;
@@ -236,17 +264,21 @@ impl Chains {
     /// Ends a turn of a live claim.
     #[inline]
     pub(super) fn end_turn(&mut self, turn: Ended, verdict: Verdict, now: Nanos) -> Completed {
-        let chain = turn.chain;
+        let (chain, per_group) = (turn.chain, self.claims.pool().per_group());
         let it = self.groups.get_mut(chain);
         let (slot, free_at) = (it.slot, free_at(it.since, self.interval));
         let Some(live) = self.claims.live_mut(slot) else { unreachable!("a zombie has no claim") };
         live.open -= 1;
-        live.running -= turn.records as usize;
+        live.running -= if it.is_isolated() { 0 } else { turn.records as usize };
         let terminal = verdict.terminal.min(turn.records);
         if self.aside != 0 {
             live.collect_neighbors(it.tail, terminal, &mut self.neighbors);
         }
-        live.finish(it, terminal, &mut self.held);
+        let quarters = it.is_isolated().then(|| live.cursors.quarters(it.isolated, per_group));
+        live.finish(it, terminal, &mut self.held, now);
+        self.finished += u64::from(terminal);
+        self.backlog_wanted |=
+            quarters.is_some_and(|before| live.cursors.quarters(it.isolated, per_group) != before);
         let mut completed = Completed { progressed: terminal > 0, ..Completed::default() };
         it.state = State::Waiting;
         if terminal < turn.records && verdict.rest == Rest::Hold {
@@ -312,13 +344,19 @@ impl LiveClaim {
 
     /// Finishes the chain's first `records` records, and also subtracts them from the total `held`.
     #[inline(always)]
-    fn finish(&mut self, chain: &mut Chain, records: u32, held: &mut Budget) {
+    fn finish(&mut self, chain: &mut Chain, records: u32, held: &mut Budget, now: Nanos) {
         for _ in 0..records {
             let (head, tail) = self.entries.pop(chain.tail);
             chain.tail = tail;
             chain.len -= 1;
-            self.window.finish(head);
             let gone = Budget::new(1, self.entries.clear(head));
+            if chain.is_isolated() {
+                self.window.release(head);
+                self.cursors.finish(chain.isolated, gone.bytes, now);
+            } else {
+                self.window.finish(head);
+            }
+            chain.finished = chain.finished.saturating_add(1);
             self.held = self.held.minus(gone);
             *held = held.minus(gone);
         }

@@ -1,7 +1,7 @@
 //! Holds and releases groups.
 
 use crate::executor::{Hold, Scope};
-use crate::types::PartitionId;
+use crate::types::{GroupKey, PartitionId};
 
 use super::Chains;
 use super::chain::State;
@@ -17,17 +17,19 @@ impl Chains {
             return;
         };
         let slot = self.claims.slot(scope.partition);
-        let hash = self.groups.hash(scope.partition, name);
-        match (self.groups.find(hash, slot, name), how) {
-            (Some(chain), _) => self.set_hold(chain, how),
-            (None, None) => {}
-            (None, Some(_)) => {
-                let chain = self.groups.add(hash, slot, name, self.time.now());
-                self.groups.get_mut(chain).hold = how;
-                self.groups.get_mut(chain).detach_name();
-                self.empty_chains += 1;
-            }
-        }
+        let chain = self.find_or_add_empty(slot, name);
+        self.set_hold(chain, how);
+    }
+
+    /// The caller must keep a new chain, or remove it.
+    pub(super) fn find_or_add_empty(&mut self, slot: u32, name: Option<&GroupKey>) -> u32 {
+        let hash = self.groups.hash(self.claims.get(slot).id, name);
+        self.groups.find(hash, slot, name).unwrap_or_else(|| {
+            let chain = self.groups.add(hash, slot, name, self.time.now());
+            self.groups.get_mut(chain).detach_name();
+            self.empty_chains += 1;
+            chain
+        })
     }
 
     fn set_hold(&mut self, chain: u32, how: Option<Hold>) {
@@ -41,10 +43,7 @@ impl Chains {
         it.skip_linger |= it.is_diverted();
         let blocked = it.is_blocked();
         if it.len == 0 && !it.has_open_turn() {
-            if how.is_none() && it.state != State::Paced {
-                self.empty_chains -= 1;
-                self.groups.remove(chain);
-            }
+            self.remove_if_unused(chain);
         } else if was_blocked != blocked {
             match it.state {
                 State::Ready => {

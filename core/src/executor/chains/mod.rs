@@ -1,14 +1,22 @@
 //! The default executor: one queue (a *chain*) of unfinished records per active scope.
 
 mod aside;
+mod backlog;
 mod bodies;
 mod chain;
 mod claims;
+mod cursors;
 mod entries;
+mod explain;
 mod flow;
 mod hold;
+mod isolate;
+mod lag;
+mod monitor;
 mod options;
 mod ordering_key;
+mod pace;
+mod pool;
 mod progress_limit;
 mod ready;
 mod revoke;
@@ -18,18 +26,19 @@ mod wait;
 
 pub use options::ChainsOptions;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::time::Instant;
 
 use self::chain::{ChainTable, State};
 use self::claims::{Claims, LiveClaim};
 use self::ordering_key::{OrderingKey, OrderingRule};
+use self::pool::Pool;
 use self::ready::Ready;
 use self::timers::{Nanos, Timeline, TimerHeap};
 use self::turns::Turns;
 use super::{
-    Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next, Revoke, Scope, TurnId, Verdict,
+    Completed, Explain, GroupExecutor, Hold, LagEvent, Load, Next, Revoke, Scope, TurnId, Verdict,
 };
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, Offset, Progress};
@@ -59,6 +68,10 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// # Ordering
 /// Chains are identified by partition and key, not by claim. A running turn of a fenced claim
 /// therefore blocks its group until it ends, however often the partition is reassigned.
+///
+/// # Isolation
+/// The executor that a [`ConsumerBuilder`](crate::ConsumerBuilder) creates also shares its budget among the claims
+/// and [isolates](crate::ConsumerBuilder::isolated_groups_max) lagging groups. One created here does neither.
 pub struct Chains {
     ordering: OrderingRule,
     /// How many records of a chain keep their bodies.
@@ -91,6 +104,18 @@ pub struct Chains {
     turns: Turns,
     time: Timeline,
     held: Budget,
+    /// The number of records that turns have finished.
+    finished: u64,
+    /// The limit of isolated groups per claim.
+    isolated_max: u8,
+    ordering_id: u32,
+    /// The slots of the claims that have isolated groups.
+    isolating: BTreeSet<u32>,
+    /// An isolated group has run short of records.
+    backlog_wanted: bool,
+    /// The claims are not checked for lag before this time.
+    lag_check_at: Nanos,
+    lag_events: Vec<LagEvent>,
 }
 
 impl Chains {
@@ -108,7 +133,11 @@ impl Chains {
             empty_chains: 0,
             standalone_zombies: HashMap::new(),
             loading: HashMap::new(),
-            claims: Claims::new(options.budget, options.ranges_max, options.batch_credit),
+            claims: Claims::new(
+                Pool::new(options.budget, options.lends, options.turn_records_max),
+                options.ranges_max,
+                options.batch_credit,
+            ),
             progress_bytes_max: options.progress_bytes_max,
             ahead_min: progress_limit::ahead_min(
                 options.progress_bytes_max,
@@ -123,6 +152,13 @@ impl Chains {
             turns: Turns::new(),
             time: Timeline::default(),
             held: Budget::ZERO,
+            finished: 0,
+            isolated_max: options.isolated_max,
+            ordering_id: options.ordering_id,
+            isolating: BTreeSet::new(),
+            backlog_wanted: false,
+            lag_check_at: 0,
+            lag_events: Vec::new(),
         }
     }
 
@@ -130,6 +166,11 @@ impl Chains {
         let slot = self.claims.find(scope.partition)?;
         let OrderingKey::Shared(name) = self.ordering.of(scope.key.as_ref()) else { return None };
         self.groups.find(self.groups.hash(scope.partition, name), slot, name)
+    }
+
+    fn scope_of(&self, chain: u32) -> Scope {
+        let it = self.groups.get(chain);
+        Scope { partition: self.claims.get(it.slot).id, key: it.key() }
     }
 }
 
@@ -142,7 +183,7 @@ impl Default for Chains {
 #[deny(clippy::missing_trait_methods)]
 impl GroupExecutor for Chains {
     fn assign(&mut self, claim: Claim, progress: &Progress, now: Instant) {
-        self.time.observe(now);
+        let now = self.time.observe(now);
         let slot = self.claims.slot(claim.partition);
         if let Some(live) = self.claims.live(slot) {
             if live.claim.epoch >= claim.epoch {
@@ -150,9 +191,13 @@ impl GroupExecutor for Chains {
             }
             self.fence(slot);
         }
-        let live = LiveClaim::new(claim, progress, self.progress_bytes_max, self.ahead_min);
+        let isolated = progress.isolated().filter(|_| self.isolated_max > 0);
+        let live =
+            LiveClaim::new(claim, progress, isolated, self.progress_bytes_max, self.ahead_min);
+        let restored = live.cursors.indexes().len();
         self.claims.get_mut(slot).live = Some(live);
         self.claims.divide_budget(true);
+        self.add_isolated(slot, restored, now);
     }
 
     fn admit(&mut self, claim: Claim, chunk: Chunk, now: Instant) {
@@ -218,7 +263,9 @@ impl GroupExecutor for Chains {
 
     fn progress(&mut self, claim: Claim) -> Option<Progress> {
         let slot = self.claims.find_live(claim)?;
-        self.claims.live_mut(slot)?.progress()
+        self.rejoin(slot);
+        self.claims.compact(slot, &mut self.groups);
+        self.claims.live_mut(slot)?.progress(self.ordering_id)
     }
 
     fn committed(&mut self, claim: Claim, progress: &Progress) {
@@ -241,36 +288,7 @@ impl GroupExecutor for Chains {
     }
 
     fn explain(&self, scope: &Scope) -> Option<Explain> {
-        let chain = self.groups.get(self.find(scope)?);
-        let since = self.time.instant(chain.since)?;
-        if chain.len == 0 {
-            // Only a zombie, a hold or an interval is left.
-            let turn = self.turns.zombie(chain.link.0).filter(|_| chain.state == State::Shut)?;
-            let (state, attempt) = (GroupState::Shut, turn.attempt);
-            let records = self.turns.records(chain.link.0) as usize;
-            return Some(Explain::new(turn.claim, turn.head, state, since, attempt, records));
-        }
-        let live = self.claims.live(chain.slot)?;
-        let head = live.entries.first(chain.tail);
-        let running = chain.state == State::Running;
-        let attempts = live.entries.get(head).attempts() + u32::from(running);
-        let state = match (chain.state, chain.hold) {
-            (State::Running, _) => GroupState::Running,
-            (State::Shut, _) => GroupState::Shut,
-            (_, Some(hold)) => GroupState::Held(hold),
-            (State::BackingOff, None) => {
-                GroupState::BackingOff { until: self.time.instant(chain.until())? }
-            }
-            (State::Paced, None) => GroupState::Paced { until: self.time.instant(chain.until())? },
-            (State::Lingering, None) => {
-                GroupState::Lingering { until: self.time.instant(chain.until())? }
-            }
-            (State::Loading, None) => GroupState::Loading,
-            (State::Aside, None) => GroupState::Aside,
-            (State::Ready | State::Waiting, None) => GroupState::Ready,
-        };
-        let offset = live.window.offset(head);
-        Some(Explain::new(live.claim, offset, state, since, attempts, chain.len as usize))
+        self.explain_scope(scope)
     }
 
     fn ordering(&self) -> super::Order {
@@ -290,7 +308,7 @@ impl GroupExecutor for Chains {
     }
 
     fn reload_max(&self, claim: Claim) -> Budget {
-        self.reload_budget(self.held(claim).unwrap_or_default())
+        self.reload_budget(self.claims.find_live(claim))
     }
 
     fn cancel_back_off(&mut self, scope: &Scope) {

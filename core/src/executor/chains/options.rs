@@ -22,6 +22,9 @@ pub struct ChainsOptions {
     pub(super) bodies_strict: bool,
     pub(super) rereadable: bool,
     pub(super) batch_credit: bool,
+    pub(super) lends: bool,
+    pub(super) isolated_max: u8,
+    pub(super) ordering_id: u32,
     pub(super) ranges_max: usize,
     pub(super) progress_bytes_max: usize,
     pub(super) turn_records_max: u32,
@@ -40,6 +43,9 @@ impl Default for ChainsOptions {
             bodies_strict: false,
             rereadable: false,
             batch_credit: false,
+            lends: false,
+            isolated_max: 0,
+            ordering_id: 0,
             ranges_max: 16_384,
             progress_bytes_max: usize::MAX,
             turn_records_max: 1,
@@ -98,6 +104,13 @@ impl ChainsOptions {
     /// Whether small amounts of credit are collected for a short time, because each one causes a read.
     pub(crate) const fn batch_credit(mut self, yes: bool) -> Self {
         self.batch_credit = yes;
+        self
+    }
+
+    /// Lets claims borrow the budget that others do not use, and isolates up to `groups_max` groups of each. The
+    /// caller must check for lag and read their backlog. `ordering_id` is stored with their cursors.
+    pub(crate) const fn isolating(mut self, groups_max: u8, ordering_id: u32) -> Self {
+        (self.lends, self.isolated_max, self.ordering_id) = (true, groups_max, ordering_id);
         self
     }
 

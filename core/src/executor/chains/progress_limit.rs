@@ -1,14 +1,16 @@
 //! Decides how many finished ranges fit into the stored progress of a claim.
 
-use crate::types::Progress;
+use crate::types::{GroupCursor, IsolatedProgress, Progress};
 
 /// The size limit of one claim's progress.
 ///
 /// A started turn cannot be undone, so the limit is checked for the worst case beforehand: every
 /// running record finishes without its neighbours and adds a range.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct ProgressLimit {
     /// The bytes available, after marks and the reserve for a gap.
+    total: usize,
+    /// What the cursors of isolated groups leave of them.
     bytes: usize,
     /// This many ranges fit at any offsets.
     ranges_safe: usize,
@@ -36,11 +38,25 @@ pub(super) fn ahead_min(progress_bytes_max: usize, turn_records_max: u32) -> u64
 impl ProgressLimit {
     /// `marks` bytes of `bytes_max` are always taken.
     pub(super) fn new(bytes_max: usize, marks: usize) -> Self {
-        if bytes_max == usize::MAX {
-            return Self { bytes: usize::MAX, ranges_safe: usize::MAX };
+        let is_unlimited = bytes_max == usize::MAX;
+        let total =
+            if is_unlimited { usize::MAX } else { bytes_max.saturating_sub(marks + GAP_BYTES) };
+        Self { total, bytes: usize::MAX, ranges_safe: usize::MAX }.with_cursors(0)
+    }
+
+    /// The limit while this many groups are isolated.
+    pub(super) const fn with_cursors(self, cursors: usize) -> Self {
+        if self.total == usize::MAX {
+            return self;
         }
-        let bytes = bytes_max.saturating_sub(marks + GAP_BYTES);
-        Self { bytes, ranges_safe: bytes.saturating_sub(HEAD_BYTES) / RANGE_BYTES }
+        let head = if cursors == 0 { 0 } else { IsolatedProgress::HEAD_BYTES_MAX };
+        let bytes = self.total.saturating_sub(head + cursors * GroupCursor::BYTES_MAX);
+        Self { bytes, ranges_safe: bytes.saturating_sub(HEAD_BYTES) / RANGE_BYTES, ..self }
+    }
+
+    /// Cursors get half of the bytes.
+    pub(super) const fn cursors_max(&self) -> usize {
+        (self.total / 2).saturating_sub(IsolatedProgress::HEAD_BYTES_MAX) / GroupCursor::BYTES_MAX
     }
 
     pub(super) const fn ranges_safe(&self) -> usize {

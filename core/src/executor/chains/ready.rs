@@ -61,6 +61,10 @@ impl Ready {
         Self { queues: [Queue::EMPTY; 32], filled: 0, picks: 0, stamp: 0 }
     }
 
+    pub(super) const fn is_empty(&self) -> bool {
+        self.filled == 0
+    }
+
     /// Puts a chain of at least one record at the end of the queue of its length.
     #[inline]
     pub(super) fn push(&mut self, groups: &mut ChainTable, chain: u32) {

@@ -20,13 +20,7 @@ impl Chains {
             return open;
         }
         self.loading.retain(|(of, _), _| *of != slot);
-        let entrys: Vec<u32> = live.window.slots().collect();
-        for entry in entrys {
-            let Some(live) = self.claims.live(slot) else { break };
-            let chain = live.entries.chain_of(entry);
-            if chain == NIL || live.entries.first(self.groups.get(chain).tail) != entry {
-                continue;
-            }
+        for chain in self.chains_with_records(slot) {
             if self.groups.get(chain).state == State::Running {
                 self.drop_behind_turn(chain);
             } else {
@@ -47,13 +41,10 @@ impl Chains {
         let now = self.time.now();
         let Some(live) = self.claims.live(slot) else { return 0 };
         let (open, sharing) = (live.open, !live.draining);
-        let entrys: Vec<u32> = live.window.slots().collect();
-        for entry in entrys {
+        let chains = self.chains_with_records(slot);
+        self.forget_isolated(slot);
+        for chain in chains {
             let Some(live) = self.claims.live(slot) else { break };
-            let chain = live.entries.chain_of(entry);
-            if chain == NIL || self.groups.get(chain).tail == NIL {
-                continue;
-            }
             let head = live.entries.first(self.groups.get(chain).tail);
             let zombie = Zombie {
                 claim: live.claim,
@@ -87,6 +78,13 @@ impl Chains {
             self.claims.divide_budget(false);
         }
         open
+    }
+
+    fn chains_with_records(&self, slot: u32) -> Vec<u32> {
+        let mut isolated = self.isolated_chains(slot);
+        isolated.retain(|chain| self.groups.get(*chain).len > 0);
+        let others = self.claims.live(slot).into_iter().flat_map(|live| live.chains(&self.groups));
+        others.map(|(chain, _)| chain).chain(isolated).collect()
     }
 
     /// Unschedules the head, unless its turn is open. Returns the earliest start of the next turn.
@@ -140,7 +138,7 @@ impl Chains {
         }
     }
 
-    /// Drops the remaining records of a draining claim's chain. They stay unfinished in the window.
+    /// Drops the remaining records of a draining claim's chain. They stay unfinished in the progress.
     pub(super) fn drop_rest(&mut self, chain: u32) {
         let it = self.groups.get_mut(chain);
         let Some(live) = self.claims.live_mut(it.slot) else { return };

@@ -9,6 +9,7 @@ use super::chain::Chain;
 use super::entries::Entry;
 use super::*;
 use crate::AbsentKey;
+use crate::GroupState;
 use crate::executor::{Rest, Turn};
 use crate::types::{
     Epoch, GroupKey, Headers, LogId, Offset, Partition, PartitionId, Ranges, Record, RoutingEpoch,
@@ -17,6 +18,7 @@ use crate::types::{
 
 mod divert;
 mod interval;
+mod isolation;
 mod orders;
 mod progress_limit;
 mod several;

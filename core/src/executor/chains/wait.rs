@@ -176,12 +176,12 @@ impl Chains {
         false
     }
 
-    /// Removes a chain without records or an open turn, unless it has a hold or `free_at` is in the
+    /// Removes a chain without records or an open turn, unless it is kept or `free_at` is in the
     /// future.
     #[inline]
     pub(super) fn retire(&mut self, chain: u32, free_at: Nanos, now: Nanos) {
         let it = self.groups.get(chain);
-        if free_at <= now && it.hold.is_none() || it.is_standalone() {
+        if free_at <= now && !it.is_kept() || it.is_standalone() {
             self.groups.remove(chain);
             return;
         }
@@ -193,6 +193,15 @@ impl Chains {
             (it.state, it.stamp, it.since) = (State::Paced, stamp, now);
             it.set_until(free_at);
             self.expiry.set(Timer { at: free_at, chain, stamp });
+        }
+    }
+
+    /// Removes an empty chain whose hold or isolation has ended.
+    pub(super) fn remove_if_unused(&mut self, chain: u32) {
+        let it = self.groups.get(chain);
+        if it.len == 0 && !it.has_open_turn() && !it.is_kept() && it.state != State::Paced {
+            self.empty_chains -= 1;
+            self.groups.remove(chain);
         }
     }
 

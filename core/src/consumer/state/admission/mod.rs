@@ -17,7 +17,7 @@ use crate::consumer::attempt::Running;
 use crate::consumer::config::Options;
 use crate::executor::{Explain, GroupState, Scope, Turn, TurnId};
 use crate::runtime::later;
-use crate::types::{Claim, GroupKey, Offset};
+use crate::types::{Claim, GroupKey, Offset, PartitionId};
 
 /// While this many turns are being written to dead-letter logs, no turn starts. Each write holds a copy of its
 /// records outside the budget.
@@ -81,6 +81,10 @@ impl Admission {
 
     pub(super) fn is_scope_paused(&self, scope: &Scope) -> bool {
         self.pauses.covers(scope)
+    }
+
+    pub(super) fn is_partition_paused(&self, partition: PartitionId) -> bool {
+        self.pauses.has_partition(partition)
     }
 
     pub(super) fn is_group_paused(&self, key: Option<&GroupKey>) -> bool {

@@ -50,6 +50,10 @@ impl Pauses {
             || (!self.groups.is_empty() && turn.records().iter().any(|it| self.has_group(it.key())))
     }
 
+    pub(super) fn has_partition(&self, partition: PartitionId) -> bool {
+        self.partitions.contains(&partition)
+    }
+
     pub(super) fn has_group(&self, key: Option<&GroupKey>) -> bool {
         key.is_some_and(|key| self.groups.contains(key))
     }

@@ -167,7 +167,7 @@ impl<T> CrashGuard<T> {
         self.active.is_empty() && self.waiting.is_empty() && self.suspect.is_none()
     }
 
-    /// Whether a suspect needs the process-wide isolation lease.
+    /// Whether a suspect needs the process-wide suspect lease.
     pub(super) const fn is_isolating(&self) -> bool {
         match &self.suspect {
             Some(suspect) => !matches!(suspect.phase, Phase::Draining { .. }),
@@ -185,7 +185,7 @@ impl<T> CrashGuard<T> {
         records: u64,
         limited: bool,
     ) -> Result<Progress, Error> {
-        let mut marks = Marks::from_bytes(&progress.marks)?;
+        let mut marks = Marks::from_bytes(&progress.other_marks())?;
         marks.suspects.retain(|offset, _| !progress.covers(*offset));
         while marks.suspects.len() >= 2 * self.marked_max {
             // After many crashes, forget the weakest suspects. They are marked again when they run.
@@ -216,7 +216,7 @@ impl<T> CrashGuard<T> {
         };
         self.claims.insert(claim.partition, guarded);
         self.update_active(claim.partition);
-        Ok(Progress { marks: placeholder, ..progress.clone() })
+        Ok(progress.with_other_marks(&placeholder))
     }
 
     /// Decides about a turn of one record. Not called while [idle](Self::is_idle).
@@ -245,7 +245,7 @@ impl<T> CrashGuard<T> {
     }
 
     /// The next thing to do. `open` counts all open turns, including those kept here. `enter` takes the
-    /// isolation lease, or returns when its holder times out.
+    /// suspect lease, or returns when its holder times out.
     pub(super) fn step(
         &mut self,
         now: Instant,
@@ -380,23 +380,21 @@ impl<T> CrashGuard<T> {
         let mut marks = guarded.marks.clone();
         marks.open = guarded.made_open;
         let marks = marks.to_bytes();
-        let unchanged = guarded.awaited <= guarded.acked && marks == guarded.durable.marks;
-        let mut new = new.map(|new| Progress { marks: marks.clone(), ..new });
+        let unchanged = guarded.awaited <= guarded.acked && marks == guarded.durable.other_marks();
+        let new = new.map(|new| new.with_other_marks(&marks));
         if new.as_ref().is_some_and(&fits) {
             return new;
         }
         if unchanged {
             return None;
         }
-        let old = Progress { marks, ..guarded.durable.clone() };
+        let old = guarded.durable.with_other_marks(&marks);
         if fits(&old) {
             return Some(old);
         }
         // The marks exceed the size limit of the store, so the claim runs unguarded.
         guarded.disable();
-        if let Some(new) = &mut new {
-            new.marks = guarded.marks.to_bytes();
-        }
+        let new = new.map(|new| new.with_other_marks(&guarded.marks.to_bytes()));
         if let Some(Suspect { id, claim, offset, turn: Some(turn), .. }) =
             self.suspect.take_if(|suspect| suspect.claim == claim)
         {
@@ -422,7 +420,7 @@ impl<T> CrashGuard<T> {
         guarded.durable = progress.clone();
         guarded.open = guarded.made_open || guarded.is_disabled();
         guarded.acked = guarded.acked.max(guarded.made);
-        let bare = Progress { marks: guarded.placeholder.clone(), ..progress.clone() };
+        let bare = progress.with_other_marks(&guarded.placeholder);
         self.update_active(claim.partition);
         Some(bare)
     }

@@ -119,6 +119,14 @@ impl Holds {
         self.changed = true;
     }
 
+    /// The group holds fewer records.
+    pub(super) fn recount_later(&mut self, scope: &Scope) {
+        if let Some(groups) = self.waiting.get_mut(&scope.partition) {
+            groups.touch(&scope.key);
+            self.changed = true;
+        }
+    }
+
     /// The group does not wait for a retry any more. Its next failure adds it again.
     pub(super) fn remove_waiting(&mut self, scope: &Scope) {
         if let Some(groups) = self.waiting.get_mut(&scope.partition) {

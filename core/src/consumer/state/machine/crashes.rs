@@ -37,7 +37,7 @@ impl State {
         let Some(guard) = self.crash_guard.as_mut().filter(|guard| !guard.is_idle()) else {
             return Step::Take;
         };
-        let acquire = || self.isolation.acquire(now, later(now, 2 * ISOLATION_MAX));
+        let acquire = || self.suspect_lease.acquire(now, later(now, 2 * ISOLATION_MAX));
         let open = self.executor.load().open - self.admission.deferred_live();
         let step = guard.step(now, open, acquire);
         match step {
@@ -96,11 +96,11 @@ impl State {
 
     /// Releases the process-wide lease once no suspect needs it.
     #[inline]
-    pub(super) fn release_isolation(&mut self, effects: &mut Effects) {
-        if self.isolation.is_held()
+    pub(super) fn release_suspect_lease(&mut self, effects: &mut Effects) {
+        if self.suspect_lease.is_held()
             && !self.crash_guard.as_ref().is_some_and(|it| it.is_isolating())
         {
-            effects.wake_consumers = self.isolation.release();
+            effects.wake_consumers = self.suspect_lease.release();
         }
     }
 }

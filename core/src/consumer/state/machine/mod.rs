@@ -5,6 +5,7 @@ mod commits;
 mod control;
 mod crashes;
 mod failures;
+mod lagging;
 mod ownership;
 mod parking;
 mod redrives;
@@ -26,14 +27,15 @@ use super::commit::CommitSchedule;
 use super::crash_guard::CrashGuard;
 use super::dead_letter::DeadLetterState;
 use super::effects::Effects;
+use super::executor::Executor;
 use super::holds::Holds;
-use super::isolation::Isolation;
 use super::lifecycle::Lifecycle;
 use super::reloads::Reloads;
 use super::retries::Retries;
+use super::suspect_lease::SuspectLease;
 use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
-use crate::executor::{Explain, GroupExecutor, Load, Order, Scope, Turn};
+use crate::executor::{Explain, Load, Order, Scope, Turn};
 use crate::membership::{DrainState, Seat};
 use crate::signal::Signal;
 use crate::types::{GroupKey, PartitionId};
@@ -44,7 +46,7 @@ use crate::types::{GroupKey, PartitionId};
 /// expose only those methods of a component that need no coordination.
 pub(crate) struct State {
     config: Arc<Config>,
-    executor: Box<dyn GroupExecutor>,
+    executor: Executor,
     assignment: Assignment<ClaimFuture>,
     admission: Admission,
     commits: CommitSchedule,
@@ -54,7 +56,7 @@ pub(crate) struct State {
     dead_letters: DeadLetterState,
     /// `None` if every policy stops the consumer, as a crash does anyway.
     crash_guard: Option<CrashGuard<Turn>>,
-    isolation: Isolation,
+    suspect_lease: SuspectLease,
     lifecycle: Lifecycle,
     summary: Summary,
     /// Set from the join until the consumer is closed and no turn can still run. It refers to the engine.
@@ -66,12 +68,12 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// `isolation` is notified when another consumer of this `process` releases the isolation lease.
+    /// `lease_released` is notified when another consumer of this `process` releases the suspect lease.
     pub(crate) fn new(
         config: Arc<Config>,
-        executor: Box<dyn GroupExecutor>,
+        executor: Executor,
         process: u64,
-        isolation: Arc<Signal>,
+        lease_released: Arc<Signal>,
     ) -> Self {
         let (options, logs) = (&config.options, &config.dead_letter_logs);
         let crashes_max = options.retry.crashes_max();
@@ -87,7 +89,7 @@ impl State {
             reloads: Reloads::default(),
             dead_letters: DeadLetterState::new(log_names, options.seed),
             crash_guard: options.guards().then(guard),
-            isolation: Isolation::new(process, isolation),
+            suspect_lease: SuspectLease::new(process, lease_released),
             lifecycle: Lifecycle::default(),
             summary: Summary::default(),
             seat: None,
@@ -107,11 +109,12 @@ impl State {
         if self.reader_waits && !self.executor.is_over_budget() {
             (self.reader_waits, effects.wake_reader) = (false, true);
         }
+        self.report_lag(effects);
         if !effects.credits.is_empty() || !effects.starts.is_empty() {
             effects.seat.clone_from(&self.seat);
         }
         self.check_end(effects);
-        self.release_isolation(effects);
+        self.release_suspect_lease(effects);
     }
 
     pub(crate) const fn assignment(&mut self) -> &mut Assignment<ClaimFuture> {

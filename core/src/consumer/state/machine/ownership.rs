@@ -91,8 +91,11 @@ impl State {
             observe(&self.config, claim, |events| events.absorbed(&letter.stored, letter.kind));
         });
         self.update_holds(&held);
+        // The backlog of isolated groups is read separately.
+        let from = progress.isolated().map_or(progress.next, |isolated| isolated.others.next);
         self.assignment.own(claim, key, progress.next);
-        effects.starts.push((claim, progress.next));
+        self.assignment.admit(claim, from);
+        effects.starts.push((claim, from));
         // A redrive may have been requested while the partition had no owner.
         effects.wake_driver = true;
         Ok(claim)

@@ -8,6 +8,7 @@ use crate::Error;
 use crate::consumer::report::Summary;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::lifecycle::StopReason;
+use crate::executor::Chains;
 use crate::membership::Seat;
 use crate::types::{Offset, PartitionId};
 
@@ -28,8 +29,12 @@ impl State {
         if !self.config.options.until_end || self.lifecycle.stop_reason().is_some() {
             return;
         }
+        let is_idle = || {
+            self.holds.is_idle(&*self.executor)
+                && !self.executor.chains().is_some_and(Chains::awaits_backlog)
+        };
         // Once the end was reached, a dead-letter write is for a later record and does not delay the stop.
-        let at_end = self.assignment.is_at_end(|| self.holds.is_idle(&*self.executor))
+        let at_end = self.assignment.is_at_end(is_idle)
             && (self.lifecycle.is_at_end() || self.dead_letters.writes() == 0)
             && !self.dead_letters.has_redrives();
         effects.wake_driver |= self.lifecycle.set_at_end(at_end);
@@ -67,7 +72,7 @@ impl State {
             self.cancel_guarded_turns(partition, now);
         }
         self.crash_guard = None;
-        self.release_isolation(effects);
+        self.release_suspect_lease(effects);
         let outcome = self.lifecycle.close(result.map(|()| self.summary()));
         (outcome, (self.take_seat(), self.commit_in_flight.take(), self.assignment.take_pending()))
     }

@@ -15,7 +15,7 @@ fn state(policy: Policy, now: Instant) -> State {
     let mut options = Options::default();
     options.policies.all = policy;
     let config = Arc::new(Config::new("test".into(), [("log".to_owned(), key().log)], options));
-    let executor = Box::new(Chains::new(ChainsOptions::new()));
+    let executor = Executor::Default(Box::new(Chains::new(ChainsOptions::new())));
     let (mut state, effects) =
         (State::new(config, executor, 0, Arc::default()), &mut Effects::default());
     state.joined(Arc::new(LiveSeat), effects);

@@ -84,6 +84,7 @@ impl State {
                     self.holds.turn_taken(&turn);
                     self.divert(turn, now, effects);
                 }
+                Next::Idle { .. } if self.check_lag(now, effects) => {}
                 Next::Idle { until } => match self.admission.probe(now) {
                     Probe::Chosen(turn) => self.return_turn(&turn, now, effects),
                     Probe::Wait(probe_at) => {

@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::signal::Signal;
 
 /// One consumer's handle to the lease.
-pub(super) struct Isolation {
+pub(super) struct SuspectLease {
     /// See [`Runtime::process`](crate::Runtime::process). Simulations have several.
     process: u64,
     /// Identifies the consumer, and is notified when another consumer releases the lease.
@@ -26,7 +26,7 @@ struct Lease {
 /// The leases that are held or awaited, by process.
 static LEASES: Mutex<BTreeMap<u64, Lease>> = Mutex::new(BTreeMap::new());
 
-impl Isolation {
+impl SuspectLease {
     pub(super) const fn new(process: u64, signal: Arc<Signal>) -> Self {
         Self { process, signal, held: false }
     }
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn the_lease_is_exclusive_until_it_is_released_expires_or_its_holder_is_dropped() {
         // No other test uses these process numbers.
-        let [mut a, mut b, mut c] = [1, 1, 2].map(|id| Isolation::new(id, Arc::default()));
+        let [mut a, mut b, mut c] = [1, 1, 2].map(|id| SuspectLease::new(id, Arc::default()));
         let now = Instant::now();
         let [soon, late] = [1, 2].map(|hours| now + Duration::from_secs(3600 * hours));
         assert_eq!(a.acquire(now, soon), Ok(()));

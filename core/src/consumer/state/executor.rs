@@ -1,0 +1,45 @@
+//! The executor of a consumer.
+
+use std::ops::{Deref, DerefMut};
+
+use crate::executor::{Chains, GroupExecutor};
+
+/// Only the default executor isolates groups, which takes more than the public trait offers.
+pub(crate) enum Executor {
+    Default(Box<Chains>),
+    Custom(Box<dyn GroupExecutor>),
+}
+
+impl Executor {
+    #[inline]
+    pub(super) fn chains(&self) -> Option<&Chains> {
+        if let Self::Default(chains) = self { Some(chains) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn chains_mut(&mut self) -> Option<&mut Chains> {
+        if let Self::Default(chains) = self { Some(chains) } else { None }
+    }
+}
+
+impl Deref for Executor {
+    type Target = dyn GroupExecutor;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Self::Default(chains) => &**chains,
+            Self::Custom(executor) => &**executor,
+        }
+    }
+}
+
+impl DerefMut for Executor {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        match self {
+            Self::Default(chains) => &mut **chains,
+            Self::Custom(executor) => &mut **executor,
+        }
+    }
+}

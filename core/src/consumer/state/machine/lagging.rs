@@ -1,0 +1,129 @@
+//! Lets the default executor isolate lagging groups, gives it their backlog, and reports what it does.
+
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::observe::observe;
+use crate::consumer::report::Warning;
+use crate::consumer::state::effects::Effects;
+use crate::executor::{Explain, LagEvent, PartitionExplain, Scope};
+use crate::log::Chunk;
+use crate::types::{Budget, Claim, LogId, Offset, PartitionId};
+
+impl State {
+    /// A worker has room and no turn is ready. Returns true if an isolation has changed that.
+    #[inline]
+    pub(super) fn check_lag(&mut self, now: Instant, effects: &mut Effects) -> bool {
+        // During an outage every group lags, and isolating some would free nothing.
+        let chains = self.executor.chains_mut().filter(|_| !self.admission.is_circuit_open());
+        let Some(chains) = chains else { return false };
+        let may_isolate = |scope: &Scope| {
+            let is_parked_instead = self.config.overflow_log().is_some()
+                && self.holds.is_waiting(scope)
+                && !self.admission.is_scope_paused(scope);
+            !is_parked_instead && !self.admission.is_partition_paused(scope.partition)
+        };
+        let (again_at, has_ready) = (chains.check_lag(now, may_isolate), chains.has_ready());
+        if let Some(at) = again_at {
+            self.wake_workers_at(at, effects);
+        }
+        has_ready
+    }
+
+    #[inline]
+    pub(super) fn report_lag(&mut self, effects: &mut Effects) {
+        let Some(chains) = self.executor.chains_mut() else { return };
+        effects.wake_driver |= chains.take_backlog_wanted();
+        for event in chains.take_lag_events().into_iter().flatten() {
+            let warning = self.count_lag_event(event);
+            effects.warnings.push(warning);
+            self.commits.mark_dirty();
+            effects.wake_all();
+        }
+    }
+
+    #[cold]
+    fn count_lag_event(&mut self, event: LagEvent) -> Warning {
+        match event {
+            LagEvent::Hot { scope, arrivals_per_second, service_time } => {
+                let Scope { partition, key: group } = scope;
+                Warning::GroupHot { partition, group, arrivals_per_second, service_time }
+            }
+            LagEvent::Isolated { scope, offset, records, service_time } => {
+                self.summary.isolations += 1;
+                self.holds.recount_later(&scope);
+                let Scope { partition, key: group } = scope;
+                Warning::GroupIsolated { partition, group, offset, records, service_time }
+            }
+            LagEvent::Rejoined(Scope { partition, key: group }) => {
+                self.summary.rejoins += 1;
+                Warning::GroupRejoined { partition, group }
+            }
+            LagEvent::Limit { partition, isolated } => {
+                Warning::IsolationFull { partition, isolated }
+            }
+        }
+    }
+
+    /// What the isolated groups of a log need to have read. An empty list must be requested again soon.
+    pub(crate) fn backlog_reads(
+        &mut self,
+        log: LogId,
+        now: Instant,
+    ) -> Option<Vec<(Claim, Offset, Budget)>> {
+        self.executor.chains_mut()?.backlog_reads(log, now)
+    }
+
+    /// Gives the isolated groups of a claim the records that were read from offset `from`.
+    pub(crate) fn admit_backlog(
+        &mut self,
+        claim: Claim,
+        from: Offset,
+        chunk: Chunk,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let chains = self.executor.chains_mut().filter(|_| self.assignment.owns(claim));
+        let Some(chains) = chains else { return };
+        observe(&self.config, claim, |events| events.admitted(&chunk));
+        self.holds.admitted(claim.partition, &chunk);
+        chains.admit_backlog(claim, from, chunk, now);
+        effects.wake_driver |= self.commits.mark_dirty();
+        effects.wake_workers = true;
+    }
+
+    /// Moves the cursors below `earliest` to `to`, because retention has deleted their records.
+    pub(crate) fn skip_backlog(
+        &mut self,
+        claim: Claim,
+        (earliest, to): (Offset, Offset),
+        effects: &mut Effects,
+    ) {
+        let skipped =
+            self.executor.chains_mut().and_then(|it| it.skip_backlog(claim, earliest, to));
+        let Some((from, to)) = skipped else { return };
+        observe(&self.config, claim, |events| events.moved(to));
+        effects.warnings.push(Warning::Skipped { partition: claim.partition, from, to });
+        effects.wake_driver |= self.commits.mark_dirty();
+    }
+
+    /// The claims of a log that have isolated groups.
+    pub(crate) fn isolating_claims(&self, log: LogId) -> Vec<Claim> {
+        let claims = self.executor.chains().into_iter().flat_map(|it| it.isolating_claims());
+        claims.filter(|claim| claim.partition.log == log).collect()
+    }
+
+    /// The isolated group of a claim whose backlog retention would reach first.
+    pub(crate) fn oldest_isolated(&self, claim: Claim) -> Option<(Scope, Explain)> {
+        self.executor.chains()?.oldest_isolated(claim)
+    }
+
+    pub(crate) fn explain_partition(&self, partition: PartitionId) -> Option<PartitionExplain> {
+        let mut explain =
+            self.executor.chains()?.explain_claim(self.assignment.claim(partition)?)?;
+        for (scope, group) in explain.cause.iter_mut().chain(&mut explain.isolated) {
+            *group = self.admission.explain(scope, group.clone());
+        }
+        Some(explain)
+    }
+}

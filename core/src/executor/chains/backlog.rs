@@ -1,0 +1,147 @@
+//! Gives isolated groups their records, from the claim's reader or from a second read of the log.
+
+use std::time::Instant;
+
+use super::Chains;
+use super::claims::LiveClaim;
+use super::cursors::Need;
+use super::flow::Lookup;
+use super::timers::Nanos;
+use crate::log::Chunk;
+use crate::types::{Budget, Claim, GroupCursor, GroupKey, LogId, Offset, Stored};
+
+impl Chains {
+    /// Returns true once after a change that may call for a read.
+    #[inline]
+    pub(crate) fn take_backlog_wanted(&mut self) -> bool {
+        std::mem::take(&mut self.backlog_wanted)
+    }
+
+    /// Where to read in the partitions of a log, and how much. `None` if there is nothing to read until
+    /// [a change](Self::take_backlog_wanted). If the list is empty, the passing of time may add to it.
+    ///
+    /// A group asks when it is down to a quarter of what it may hold. Other partitions then join from a half,
+    /// because one pass over a file log serves them all.
+    pub(crate) fn backlog_reads(
+        &mut self,
+        log: LogId,
+        now: Instant,
+    ) -> Option<Vec<(Claim, Offset, Budget)>> {
+        if self.isolating.is_empty() {
+            return None;
+        }
+        let (max, now) = (self.claims.pool().per_group(), self.time.observe(now));
+        let claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
+        let claims = claims.filter(|live| !live.draining && live.claim.partition.log == log);
+        let need = |live: &LiveClaim, quarters| {
+            live.cursors.next_read(live.window.fetch_position(), max, quarters, now)
+        };
+        let needs: Vec<_> = claims.map(|live| (live, need(live, 1))).collect();
+        if !needs.iter().any(|(_, need)| matches!(need, Need::Read(..))) {
+            return needs.iter().any(|(_, need)| *need == Need::Waiting).then(Vec::new);
+        }
+        let read =
+            |(live, urgent)| match if urgent == Need::Nothing { need(live, 2) } else { urgent } {
+                Need::Read(from, max) => Some((live.claim, from, max)),
+                Need::Nothing | Need::Waiting => None,
+            };
+        Some(needs.into_iter().filter_map(read).collect())
+    }
+
+    /// Takes the answer to one of the [reads](Self::backlog_reads). It must not go beyond what was admitted.
+    pub(crate) fn admit_backlog(&mut self, claim: Claim, from: Offset, chunk: Chunk, now: Instant) {
+        let now = self.time.observe(now);
+        let Some(slot) = self.claims.find_live(claim) else { return };
+        let Some(live) = self.claims.live_mut(slot).filter(|live| !live.draining) else { return };
+        let (before, end) = (live.held, chunk.next.min(live.window.fetch_position()));
+        live.cursors.begin_pass(from);
+        for mut stored in chunk.records.into_iter().take_while(|stored| stored.offset < end) {
+            let lookup = self.look_up(slot, stored.key());
+            self.offer_isolated(slot, &mut stored, lookup, now);
+        }
+        let Some(live) = self.claims.live_mut(slot) else { return };
+        live.cursors.end_pass(end);
+        self.held = self.held.plus(live.held.minus(before));
+    }
+
+    /// Admits the new records of a claim that has isolated groups.
+    pub(super) fn admit_beside_isolated(
+        &mut self,
+        slot: u32,
+        records: &mut [Stored],
+        end: Offset,
+        now: Nanos,
+    ) {
+        let Some(live) = self.claims.live_mut(slot) else { return };
+        live.cursors.begin_pass(live.window.fetch_position());
+        let mut isolated = Budget::ZERO;
+        for stored in records {
+            let (lookup, bytes) = (self.look_up(slot, stored.key()), stored.record.size_bytes());
+            if self.offer_isolated(slot, stored, lookup, now) {
+                isolated = isolated.plus(Budget::new(1, bytes as u64));
+            } else {
+                self.admit_record(slot, stored, lookup, now);
+            }
+        }
+        let max = self.claims.pool().per_group();
+        let Some(live) = self.claims.live_mut(slot) else { return };
+        live.delivered = live.delivered.plus(isolated);
+        live.cursors.end_pass(end);
+        self.backlog_wanted |= live.cursors.is_any_short(end, max, 1);
+    }
+
+    /// Returns false if the record's group is not isolated.
+    #[inline]
+    fn offer_isolated(
+        &mut self,
+        slot: u32,
+        stored: &mut Stored,
+        lookup: Lookup,
+        now: Nanos,
+    ) -> bool {
+        let known = lookup.chain().filter(|chain| self.groups.get(*chain).is_isolated());
+        let Some(chain) = known.or_else(|| self.resolve(slot, stored.key())) else { return false };
+        let (max, bytes) = (self.claims.pool().per_group(), stored.record.size_bytes() as u64);
+        let Some(live) = self.claims.live_mut(slot) else { return true };
+        if live.cursors.offer(self.groups.get(chain).isolated, (stored.offset, bytes), max, now) {
+            let entry = live.window.deliver_detached(stored.offset);
+            self.append(slot, entry, stored, lookup, bytes, now);
+        }
+        true
+    }
+
+    /// The chain of a group that was isolated before the claim, if this is its first record since.
+    #[inline]
+    fn resolve(&mut self, slot: u32, key: Option<&GroupKey>) -> Option<u32> {
+        let hash = || GroupCursor::hash(key.map(AsRef::as_ref));
+        let index = self.claims.live(slot)?.cursors.find_unresolved(hash)?;
+        let chain = self.find_or_add_empty(slot, key);
+        self.claims.live_mut(slot)?.cursors.resolve(index, chain);
+        self.groups.get_mut(chain).isolated = index;
+        Some(chain)
+    }
+
+    /// Retention has deleted the records below `earliest`. Moves the cursors there to `to`, or to the fetch position
+    /// if that is lower, and returns the skipped offsets.
+    pub(crate) fn skip_backlog(
+        &mut self,
+        claim: Claim,
+        earliest: Offset,
+        to: Offset,
+    ) -> Option<(Offset, Offset)> {
+        let live = self.claims.live_mut(self.claims.find_live(claim)?)?;
+        let to = to.min(live.window.fetch_position());
+        Some((live.cursors.skip(earliest, to)?, to))
+    }
+
+    /// Whether an isolated group has no record in memory, and more in the log.
+    pub(crate) fn awaits_backlog(&self) -> bool {
+        let mut claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
+        claims.any(|live| live.cursors.is_any_short(live.window.fetch_position(), Budget::MAX, 0))
+    }
+
+    /// The claims that have isolated groups.
+    pub(crate) fn isolating_claims(&self) -> impl Iterator<Item = Claim> {
+        self.isolating.iter().filter_map(|slot| Some(self.claims.live(*slot)?.claim))
+    }
+}

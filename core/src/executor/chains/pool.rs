@@ -1,0 +1,177 @@
+//! Divides the budget among the claims and the isolated groups.
+
+use crate::types::Budget;
+
+/// A claim's reserve is this fraction of an equal share.
+const RESERVE_PARTS: u64 = 4;
+/// The most that one isolated group holds, unless its batches are larger.
+const GROUP_MAX: Budget = Budget::new(8192, 4 << 20);
+/// An isolated group may hold at least this many records, which limits their number.
+const GROUP_RECORDS_MIN: u64 = 4;
+
+/// The budget, and how much of it is in use.
+///
+/// Credit cannot be taken back, so a claim is *charged* for what it holds and what it may still receive. If the
+/// pool lends, a claim gets credit in proportion to what it uses, and an idle one is charged only its reserve.
+#[derive(Debug)]
+pub(super) struct Pool {
+    budget: Budget,
+    lends: bool,
+    turn_records_max: u64,
+    /// Claims among which the budget is shared: those that are not draining.
+    claims: u64,
+    share: Budget,
+    charged: Budget,
+    isolated: u64,
+    per_group: Budget,
+}
+
+impl Pool {
+    pub(super) fn new(budget: Budget, lends: bool, turn_records_max: u32) -> Self {
+        Self {
+            budget,
+            lends,
+            turn_records_max: turn_records_max.into(),
+            claims: 0,
+            share: budget,
+            charged: Budget::ZERO,
+            isolated: 0,
+            per_group: Budget::ZERO,
+        }
+    }
+
+    pub(super) const fn budget(&self) -> Budget {
+        self.budget
+    }
+
+    /// An equal share of the budget.
+    pub(super) const fn share(&self) -> Budget {
+        self.share
+    }
+
+    /// A claim joins or leaves. This clears all charges, so the caller must charge each claim again.
+    pub(super) fn divide(&mut self, joins: bool) {
+        self.claims = if joins { self.claims + 1 } else { self.claims - 1 };
+        self.share = part(self.budget, self.claims);
+        self.charged = Budget::ZERO;
+    }
+
+    /// Replaces a claim's charge with what it uses now, or with its reserve if that is more.
+    pub(super) fn charge(&mut self, charge: &mut Budget, used: Budget) {
+        let new = used.each(part(self.share, RESERVE_PARTS), u64::max);
+        self.charged = self.charged.minus(*charge).plus(new);
+        *charge = new;
+    }
+
+    /// The most that the claim with this charge can get now. Above an equal share it gets three quarters of what
+    /// is free, so claims that compete for it end up with equal parts.
+    pub(super) fn ceiling(&self, charge: Budget) -> Budget {
+        if !self.lends {
+            return self.share;
+        }
+        let groups = self.per_group.each(self.budget, |each, _| each * self.isolated);
+        let free = self.budget.minus(groups).minus(self.charged.minus(charge));
+        free.each(self.share, |free, share| {
+            free.min(share).max(free - free / 4).max(share / RESERVE_PARTS).max(1)
+        })
+    }
+
+    /// What a claim may hold. It gets more than an equal share only while it has nothing ready to run.
+    pub(super) fn allowance(&self, charge: Budget, held: Budget, is_starved: bool) -> Budget {
+        let ceiling = self.ceiling(charge);
+        if !self.lends || self.claims <= 1 {
+            return ceiling;
+        }
+        let ceiling = if is_starved { ceiling } else { ceiling.each(self.share, u64::min) };
+        let reserve = part(self.share, RESERVE_PARTS);
+        held.each(reserve, |held, reserve| held.saturating_mul(4).max(reserve))
+            .each(ceiling, u64::min)
+    }
+
+    /// What each isolated group may hold. Together they get at most half of the budget.
+    pub(super) const fn per_group(&self) -> Budget {
+        self.per_group
+    }
+
+    /// How many more groups can be isolated, if their records have `record_bytes` each.
+    pub(super) fn isolation_room(&self, record_bytes: u64) -> u64 {
+        let Budget { records, bytes } = part(self.budget, 2);
+        let fit = (records / GROUP_RECORDS_MIN).min(bytes / record_bytes.max(1));
+        fit.max(2).saturating_sub(self.isolated)
+    }
+
+    pub(super) fn add_isolated(&mut self, groups: usize) {
+        self.set_isolated(self.isolated + groups as u64);
+    }
+
+    pub(super) fn remove_isolated(&mut self, groups: usize) {
+        self.set_isolated(self.isolated - groups as u64);
+    }
+
+    fn set_isolated(&mut self, groups: u64) {
+        let max = Budget::new(GROUP_MAX.records.max(4 * self.turn_records_max), GROUP_MAX.bytes);
+        self.isolated = groups;
+        self.per_group = part(self.budget, 2 * groups).each(max, u64::min);
+    }
+}
+
+/// At least one record and one byte.
+fn part(whole: Budget, parts: u64) -> Budget {
+    whole.each(whole, |whole, _| (whole / parts.max(1)).max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn both(amount: u64) -> Budget {
+        Budget::new(amount, amount)
+    }
+
+    fn idle_claims<const N: usize>() -> (Pool, [Budget; N]) {
+        let (mut pool, mut charges) = (Pool::new(both(100_000), true, 1), [Budget::ZERO; N]);
+        (0..N).for_each(|_| pool.divide(true));
+        charges.iter_mut().for_each(|charge| pool.charge(charge, Budget::ZERO));
+        (pool, charges)
+    }
+
+    /// The claim receives all that it may hold.
+    fn fill(pool: &mut Pool, charge: &mut Budget, is_starved: bool) {
+        let allowance = pool.allowance(*charge, *charge, is_starved);
+        pool.charge(charge, allowance);
+    }
+
+    #[test]
+    fn a_starved_claim_borrows_what_idle_ones_do_not_use_and_leaves_them_their_reserves() {
+        let (mut pool, mut charges) = idle_claims::<100>();
+        (0..10).for_each(|_| fill(&mut pool, &mut charges[0], false));
+        assert_eq!(charges[0], both(1_000));
+        (0..10).for_each(|_| fill(&mut pool, &mut charges[0], true));
+        assert_eq!(charges[0], both(56_438));
+        for charge in &mut charges[1..] {
+            (0..10).for_each(|_| fill(&mut pool, charge, true));
+            assert!(charge.records >= 250);
+        }
+        assert!(charges.iter().map(|it| it.records).sum::<u64>() <= 100_000);
+    }
+
+    #[test]
+    fn claims_that_compete_end_up_with_equal_parts() {
+        let (mut pool, mut charges) = idle_claims::<8>();
+        (0..10).for_each(|_| fill(&mut pool, &mut charges[0], true));
+        for _ in 0..50 {
+            charges.iter_mut().for_each(|charge| fill(&mut pool, charge, true));
+        }
+        assert_eq!(charges, [both(12_500); 8]);
+    }
+
+    #[test]
+    fn isolated_groups_take_at_most_half_of_the_budget() {
+        let (mut pool, [charge]) = idle_claims();
+        pool.add_isolated(50);
+        assert_eq!((pool.per_group(), pool.ceiling(charge)), (both(1_000), both(50_000)));
+        assert_eq!([1, 500, 5_000].map(|bytes| pool.isolation_room(bytes)), [12_450, 50, 0]);
+        pool.remove_isolated(50);
+        assert_eq!(pool.ceiling(charge), both(100_000));
+    }
+}

@@ -1,0 +1,397 @@
+//! A lagging group delays only itself, however long its backlog is.
+
+use std::cell::Cell;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use procession::{
+    Budget, ConsumerBuilder, ErrorKind, Failure, FileLog, GroupState, Handle, Letters, Log, LogId,
+    Offset, Order, OutOfRange, Partition, PartitionId, Policy, Stall, Summary, Turn, Warning,
+};
+use procession_memory::{MemoryLog, MemoryStore};
+
+use crate::common::{builder, long_back_off, ms, progress_of, run_during};
+use crate::support::metered::Metered;
+use crate::support::{Effects, Virtual, fill, round_robin};
+
+const BUDGET: Budget = Budget::new(400, 1 << 20);
+const PARTITION: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
+/// The records of the lagging group `g0`, and the number of healthy groups with one record each.
+const HOT: usize = 5_000;
+const HEALTHY: usize = 500;
+
+/// The backlog of `g0`, in front of the healthy records or with one of those after every tenth.
+fn records(interleaved: bool) -> Vec<(String, String)> {
+    let hot = round_robin(1, HOT).zip(0..).map(|(record, n)| (n, record));
+    let place = |n| if interleaved { n * HOT / HEALTHY } else { HOT };
+    let healthy = (0..HEALTHY).map(|n| (place(n), (format!("healthy{n}"), "0".to_owned())));
+    let mut all: Vec<_> = hot.chain(healthy).collect();
+    all.sort_by_key(|(place, _)| *place);
+    all.into_iter().map(|(_, record)| record).collect()
+}
+
+fn is_hot(turn: &Turn) -> bool {
+    turn.group().unwrap().as_ref() == b"g0"
+}
+
+struct Site {
+    world: Virtual,
+    log: MemoryLog,
+    store: MemoryStore,
+    effects: Effects,
+    warnings: Arc<Mutex<Vec<Warning>>>,
+}
+
+impl Site {
+    fn new(records: impl IntoIterator<Item = (String, String)>) -> Self {
+        let (world, log) = (Virtual::new(), MemoryLog::new(1));
+        world.block_on(fill(log.clone(), records));
+        let (store, effects) = (MemoryStore::new(), Effects::default());
+        Self { world, log, store, effects, warnings: Arc::default() }
+    }
+
+    fn builder(&self) -> ConsumerBuilder {
+        let warnings = Arc::clone(&self.warnings);
+        builder(&self.world, &self.log, &self.store)
+            .budget(BUDGET)
+            .drain_within(ms(100))
+            .on_warning(move |warning| warnings.lock().unwrap().push(warning.clone()))
+    }
+
+    /// Takes 10 ms for `g0`, and no time for other groups.
+    async fn handle(&self, turn: Turn) -> Result<(), Failure> {
+        self.world.sleep(ms(if is_hot(&turn) { 10 } else { 0 })).await;
+        self.effects.add(&turn);
+        Ok(())
+    }
+
+    /// Runs for a second, which isolates `g0` and finishes the healthy groups.
+    fn isolate(&self, builder: ConsumerBuilder) {
+        let second = async |_: &Handle| self.world.sleep(ms(1_000)).await;
+        let summary = run_during(&self.world, builder, |turn| self.handle(turn), second);
+        assert_eq!((summary.isolations, self.healthy_done()), (1, HEALTHY));
+    }
+
+    fn finish(&self, builder: ConsumerBuilder) -> Result<Summary, procession::Error> {
+        self.world.block_on(builder.until_end().run_local(|turn| self.handle(turn)))
+    }
+
+    fn healthy_done(&self) -> usize {
+        self.effects.all().iter().filter(|(group, _)| group.starts_with("healthy")).count()
+    }
+
+    fn warned(&self, matches: impl Fn(&Warning) -> bool) -> Vec<String> {
+        self.warnings
+            .lock()
+            .unwrap()
+            .iter()
+            .filter(|it| matches(it))
+            .map(Warning::to_string)
+            .collect()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Lag {
+    Slow,
+    Hung,
+    BackingOff,
+    Blocked,
+    Paused,
+}
+
+#[test]
+fn every_kind_of_lagging_group_is_isolated_and_rejoins_in_order() {
+    for lag in [Lag::Slow, Lag::Hung, Lag::BackingOff, Lag::Blocked, Lag::Paused] {
+        for (interleaved, bytes_max) in [(false, None), (true, None), (true, Some(300))] {
+            println!("{lag:?}, interleaved: {interleaved}, progress limit: {bytes_max:?}");
+            lag_and_recover(lag, interleaved, bytes_max);
+        }
+    }
+}
+
+fn lag_and_recover(lag: Lag, interleaved: bool, bytes_max: Option<usize>) {
+    let (site, first) = (Site::new(records(interleaved)), Cell::new(true));
+    let builder = site.builder().on_exhausted(Policy::Block);
+    let builder = bytes_max.into_iter().fold(builder, ConsumerBuilder::progress_bytes_max);
+    let handler = async |turn: Turn| {
+        match (is_hot(&turn) && first.replace(false)).then_some(lag) {
+            Some(Lag::Hung) => site.world.sleep(ms(600_000)).await,
+            Some(Lag::BackingOff) => return Err(long_back_off()),
+            Some(Lag::Blocked) => return Err(Failure::permanent("closed")),
+            _ => {}
+        }
+        site.handle(turn).await
+    };
+    let summary = run_during(&site.world, builder, handler, async |handle| {
+        if lag == Lag::Paused {
+            handle.pause_group("g0");
+        }
+        site.world.sleep(ms(500)).await;
+        assert_eq!(site.healthy_done(), HEALTHY);
+        assert!(handle.load().held.records <= BUDGET.records / 2);
+        let explain = handle.explain("g0").unwrap();
+        assert!(explain.cursor > Some(explain.head) && explain.to_string().contains("isolated"));
+        let partition = handle.explain_partition(PARTITION).unwrap();
+        assert_eq!((partition.stall, &partition.isolated[0].1), (None, &explain));
+        assert_eq!(explain.state == GroupState::Paused, lag == Lag::Paused);
+        handle.resume_group("g0");
+        handle.release("g0");
+        site.world.sleep(ms(700_000)).await;
+    });
+    assert_eq!(site.effects.assert_ordered_and_complete(HOT + HEALTHY), 0);
+    assert_eq!((summary.isolations, summary.rejoins), (1, 1));
+    let reports = site
+        .warned(|it| matches!(it, Warning::GroupIsolated { .. } | Warning::GroupRejoined { .. }));
+    assert!(reports.len() == 2 && reports.iter().all(|it| it.contains("\"g0\"")), "{reports:?}");
+    let progress = site.world.block_on(progress_of(&site.log, &site.store, 0));
+    assert_eq!((progress.next.get() as usize, progress.isolated()), (HOT + HEALTHY, None));
+}
+
+#[test]
+fn an_isolated_group_runs_at_its_serial_rate() {
+    let site = Site::new(records(true));
+    assert_eq!(site.finish(site.builder()).unwrap().rejoins, 1);
+    assert!(site.world.elapsed() <= ms(10 * HOT as u64 + 200), "{:?}", site.world.elapsed());
+}
+
+#[test]
+fn a_restart_repeats_nothing_and_new_records_do_not_wait_for_the_backlog() {
+    for policy in [Policy::Stop, Policy::Block] {
+        let site = Site::new(records(true));
+        site.isolate(site.builder().on_exhausted(policy.clone()));
+        let progress = site.world.block_on(progress_of(&site.log, &site.store, 0));
+        assert!(progress.next.get() < 200 && progress.to_bytes().len() < 50, "{progress:?}");
+        site.world.block_on(fill(site.log.clone(), [("healthy0".to_owned(), "1".to_owned())]));
+        let script = async |_: &Handle| {
+            site.world.sleep(ms(1)).await;
+            assert_eq!(site.healthy_done(), HEALTHY + 1);
+        };
+        run_during(
+            &site.world,
+            site.builder().on_exhausted(policy),
+            |turn| site.handle(turn),
+            script,
+        );
+        site.finish(site.builder()).unwrap();
+        assert_eq!(site.effects.assert_ordered_and_complete(HOT + HEALTHY + 1), 0);
+    }
+}
+
+#[test]
+fn a_consumer_that_cannot_use_the_cursors_says_so_and_repeats_in_order() {
+    let changes: [fn(ConsumerBuilder) -> ConsumerBuilder; 3] = [
+        |builder| builder.isolated_groups_max(0),
+        |builder| builder.order(Order::PerPartition),
+        |builder| builder.absent_key(procession::AbsentKey::Spread),
+    ];
+    for change in changes {
+        let site = Site::new(records(false));
+        site.isolate(site.builder());
+        site.finish(change(site.builder())).unwrap();
+        assert_eq!(site.effects.assert_ordered_and_complete(HOT + HEALTHY), HEALTHY);
+        assert_eq!(site.warned(|it| matches!(it, Warning::IsolationDiscarded { .. })).len(), 1);
+    }
+}
+
+#[test]
+fn out_of_range_applies_when_retention_reaches_a_cursor() {
+    let site = Site::new(records(false));
+    site.isolate(site.builder());
+    let done = site.effects.len() - HEALTHY;
+    site.log.trim(Partition::new(0), Offset::new(4_000)).unwrap();
+    assert_eq!(site.finish(site.builder()).unwrap_err().kind(), ErrorKind::Trimmed);
+    assert_eq!(
+        site.finish(site.builder().out_of_range(OutOfRange::Earliest)).unwrap().records_done,
+        1_000
+    );
+    let (from, to) = (Offset::new(done as u64), Offset::new(4_000));
+    let skipped = Warning::Skipped { partition: PARTITION, from, to };
+    assert_eq!(site.warned(|it| *it == skipped).len(), 1);
+
+    let site = Site::new(records(false));
+    site.isolate(site.builder());
+    site.log.trim(Partition::new(0), Offset::new(4_000)).unwrap();
+    assert_eq!(
+        site.finish(site.builder().out_of_range(OutOfRange::Latest)).unwrap().records_done,
+        0
+    );
+}
+
+#[test]
+fn an_isolated_group_is_parked_and_redriven_in_order() {
+    let (site, parked) = (Site::new(records(true)), MemoryLog::new(1));
+    let builder = || site.builder().on_exhausted(Policy::park(parked.clone()));
+    site.isolate(builder());
+    let run = builder().until_end().run_local(async |_| Err(Failure::permanent("closed")));
+    let waiting = HOT + HEALTHY - site.effects.len();
+    assert_eq!(site.world.block_on(run).unwrap().records_parked as usize, waiting);
+    site.world.block_on(Letters::new(parked.clone()).redrive("g0")).unwrap();
+    site.finish(builder()).unwrap();
+    assert_eq!(site.effects.assert_ordered_and_complete(HOT + HEALTHY), 0);
+}
+
+#[test]
+fn dead_letters_above_a_cursor_are_not_taken_for_a_reset() {
+    let (site, dead) = (Site::new(records(true)), MemoryLog::new(1));
+    let builder = || site.builder().on_exhausted(Policy::dead_letter(dead.clone()));
+    let handler = async |turn: Turn| match is_hot(&turn) {
+        true => site.handle(turn).await,
+        false => Err(Failure::permanent("closed")),
+    };
+    for _ in 0..3 {
+        run_during(&site.world, builder(), &handler, async |_| site.world.sleep(ms(1_000)).await);
+    }
+    assert_eq!(site.world.block_on(Letters::new(dead.clone()).show_all()).unwrap().len(), HEALTHY);
+    assert_eq!(site.warned(|it| matches!(it, Warning::DeadLettersRetired { .. })), [""; 0]);
+    assert_eq!(site.warned(|it| matches!(it, Warning::Failed { .. })).len(), HEALTHY);
+}
+
+#[test]
+fn beyond_the_limit_the_partition_waits_and_says_for_which_group() {
+    let healthy = ("healthy".to_owned(), "0".to_owned());
+    let site = Site::new(round_robin(3, 3_000).chain([healthy]));
+    let handler = async |turn: Turn| {
+        site.world.sleep(ms(10)).await;
+        site.effects.add(&turn);
+        Ok(())
+    };
+    let summary =
+        run_during(&site.world, site.builder().isolated_groups_max(2), handler, async |handle| {
+            site.world.sleep(ms(2_005)).await;
+            assert_eq!((handle.explain("healthy"), site.healthy_done()), (None, 0));
+            handle.pause();
+            site.world.sleep(ms(1_000)).await;
+            let explain = handle.explain_partition(PARTITION).unwrap();
+            assert_eq!(explain.stall, Some(Stall::Budget), "{explain}");
+            assert!(explain.to_string().contains("\" in partition 0 is paused"), "{explain}");
+            handle.resume();
+            site.world.sleep(ms(20_000)).await;
+        });
+    assert_eq!((summary.isolations, site.effects.assert_ordered_and_complete(3_001)), (0, 0));
+    assert_eq!(site.warned(|it| matches!(it, Warning::IsolationFull { isolated: 0, .. })).len(), 1);
+    let refused = site.builder().isolated_groups_max(251).build().unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Config);
+}
+
+/// Handles 60,000 records of `groups` groups with turns of `millis(group, offset)`, and returns how many times the log was read.
+fn times_read(groups: usize, concurrency: usize, millis: fn(u64, u64) -> u64) -> (f64, Summary) {
+    let (world, log, effects) = (Virtual::new(), Metered::new(1), Effects::default());
+    let (mut rng, mut counts) = (fastrand::Rng::with_seed(1), vec![0; groups]);
+    let record = |_| {
+        let group = rng.usize(..groups);
+        counts[group] += 1;
+        (format!("g{group}"), (counts[group] - 1).to_string())
+    };
+    world.block_on(fill(log.clone(), (0..60_000).map(record)));
+    let builder =
+        ConsumerBuilder::new("test", log.clone(), MemoryStore::new()).runtime(world.clone());
+    let builder =
+        builder.budget(Budget::new(20_000, 64 << 20)).concurrency(concurrency).until_end();
+    let summary = world.block_on(builder.run_local(async |turn| {
+        let group = turn.group().unwrap().to_string()[1..].parse().unwrap();
+        world.sleep(ms(millis(group, turn.offset().get()))).await;
+        effects.add(&turn);
+        Ok::<_, Failure>(())
+    }));
+    assert_eq!(effects.assert_ordered_and_complete(60_000), 0);
+    (log.records() as f64 / 60_000.0, summary.unwrap())
+}
+
+#[test]
+fn fifty_lagging_groups_share_their_reads() {
+    let speeds: [fn(u64, u64) -> u64; 3] = [
+        |_, offset| 8 + offset % 5,
+        |group, _| 5 + group,
+        |group, offset| if group < 10 && offset < 1_000 { 1_000 } else { 10 },
+    ];
+    for millis in speeds {
+        let (times, summary) = times_read(50, 256, millis);
+        println!("read {times} times; {} isolations", summary.isolations);
+        assert!(summary.isolations >= 10 && times <= 4.0);
+    }
+}
+
+#[test]
+fn nothing_is_read_twice_while_all_workers_are_busy() {
+    let (times, summary) = times_read(50, 32, |_, offset| 8 + offset % 5);
+    assert!(summary.isolations == 0 && times <= 1.0, "read {times} times; {summary:?}");
+}
+
+#[test]
+fn a_group_whose_records_arrive_faster_than_it_runs_is_reported_once() {
+    let site = Site::new([]);
+    run_during(
+        &site.world,
+        site.builder().budget(Budget::new(100_000, 64 << 20)),
+        |turn| site.handle(turn),
+        async |_| {
+            let mut records = round_robin(2, 12_000);
+            for _ in 0..2_000 {
+                fill(site.log.clone(), records.by_ref().take(6)).await;
+                site.world.sleep(ms(20)).await;
+            }
+        },
+    );
+    let warnings = site.warnings.lock().unwrap();
+    let [Warning::GroupHot { group, arrivals_per_second: 149..=151, service_time, .. }] =
+        &warnings[..]
+    else {
+        panic!("{warnings:?}")
+    };
+    assert_eq!(
+        (group, service_time.abs_diff(ms(10)) < Duration::from_micros(100)),
+        (&Some("g0".into()), true)
+    );
+}
+
+#[test]
+fn a_partition_borrows_the_budget_that_idle_ones_do_not_use() {
+    let (world, log, effects) = (Virtual::new(), MemoryLog::new(100), Effects::default());
+    let info = log.info();
+    let route = |key: &str| info.router.route(key.as_bytes(), info.partitions);
+    let keys = (0..).map(|n| format!("healthy{n}")).filter(|key| route(key) == route("g0"));
+    world.block_on(fill(
+        log.clone(),
+        round_robin(1, 5_000).chain(keys.take(100).map(|key| (key, "0".into()))),
+    ));
+    let handler = async |turn: Turn| {
+        world.sleep(ms(10)).await;
+        effects.add(&turn);
+        Ok(())
+    };
+    let script = async |_: &Handle| world.sleep(ms(15)).await;
+    let summary = run_during(&world, builder(&world, &log, &MemoryStore::new()), handler, script);
+    assert_eq!((summary.isolations, effects.len()), (0, 102));
+}
+
+#[test]
+fn the_file_log_keeps_an_isolated_backlog_across_a_reopen() {
+    let (dir, effects) = (tempfile::tempdir().unwrap(), Effects::default());
+    let open = || {
+        futures::executor::block_on(FileLog::open(dir.path()).partitions(1).into_future()).unwrap()
+    };
+    let log = open();
+    futures::executor::block_on(fill(log.clone(), records(true)));
+    let consumer =
+        log.subscribe("test").budget(BUDGET).drain_within(Duration::ZERO).build().unwrap();
+    let handle = consumer.handle();
+    let summary = futures::executor::block_on(consumer.run_local(async |turn| {
+        if is_hot(&turn) {
+            std::future::pending::<()>().await;
+        }
+        effects.add(&turn);
+        if effects.len() == HEALTHY {
+            handle.request_shutdown();
+        }
+        Ok::<_, Failure>(())
+    }));
+    assert_eq!(summary.unwrap().isolations, 1);
+    futures::executor::block_on(log.close()).unwrap();
+    let run = open().subscribe("test").budget(BUDGET).until_end().run_local(async |turn| {
+        effects.add(&turn);
+        Ok::<_, Failure>(())
+    });
+    assert_eq!(futures::executor::block_on(run).unwrap().rejoins, 1);
+    assert_eq!(effects.assert_ordered_and_complete(HOT + HEALTHY), 0);
+}
