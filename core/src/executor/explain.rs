@@ -169,7 +169,7 @@ impl fmt::Display for PartitionExplain {
         match self.stall {
             Some(Stall::Budget) => f.write_str("; reading waits, because they fill its budget")?,
             Some(Stall::Progress) => {
-                f.write_str("; reading waits, because its progress is full")?
+                f.write_str("; reading waits, because its progress is full")?;
             }
             None => {}
         }

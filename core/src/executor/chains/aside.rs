@@ -2,8 +2,8 @@
 
 use super::Chains;
 use super::chain::{ChainTable, State};
-use super::claims::LiveClaim;
 use super::entries::NIL;
+use super::live_claim::LiveClaim;
 use super::timers::Nanos;
 use crate::executor::window::RangeEffect;
 

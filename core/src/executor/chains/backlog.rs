@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use super::Chains;
-use super::claims::LiveClaim;
 use super::cursors::Need;
 use super::flow::Lookup;
+use super::live_claim::LiveClaim;
 use super::timers::Nanos;
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, GroupCursor, GroupKey, LogId, Offset, Stored};

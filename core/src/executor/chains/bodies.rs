@@ -5,7 +5,7 @@
 
 use super::Chains;
 use super::chain::{Chain, ChainTable, State};
-use super::claims::LiveClaim;
+use super::live_claim::LiveClaim;
 use super::timers::Nanos;
 use crate::types::{Budget, Stored};
 
@@ -58,7 +58,8 @@ impl Chains {
     pub(super) fn reload_budget(&self, slot: Option<u32>) -> Budget {
         let live = slot.and_then(|slot| self.claims.live(slot));
         let held = live.map_or(Budget::ZERO, LiveClaim::main_held);
-        let share = slot.map_or(self.claims.pool().share(), |slot| self.claims.share(slot)).bytes;
+        let share =
+            slot.map_or_else(|| self.claims.pool().share(), |slot| self.claims.share(slot)).bytes;
         let bytes = (share / 4).saturating_sub(held.bytes.saturating_sub(share));
         let records = if self.bodies_strict { self.bodies_max.into() } else { RELOAD_MAX.records };
         Budget::new(records, bytes.clamp(1, RELOAD_MAX.bytes))

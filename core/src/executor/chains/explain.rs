@@ -2,7 +2,7 @@
 
 use super::Chains;
 use super::chain::State;
-use super::claims::LiveClaim;
+use super::live_claim::LiveClaim;
 use crate::executor::{Explain, GroupState, PartitionExplain, Scope, Stall};
 use crate::types::{Claim, GroupCursor};
 
@@ -68,7 +68,7 @@ impl Chains {
         let slot = self.claims.find_live(claim)?;
         let live = self.claims.live(slot)?;
         let describe = |chain| Some((self.scope_of(chain), self.explain_chain(chain)?));
-        let stall = self.claims.stall(slot);
+        let stall = live.stall(self.claims.ranges_max());
         let cause = stall.and_then(|stall| match stall {
             Stall::Budget => live.chains(&self.groups).min_by_key(|(_, len)| u32::MAX - len),
             Stall::Progress => live.chains(&self.groups).next(),

@@ -8,8 +8,9 @@ use crate::types::{Budget, GroupKey, Offset, OneOrMany, Stored};
 
 use super::Chains;
 use super::chain::{Chain, State};
-use super::claims::{Excess, LiveClaim};
+use super::claims::Excess;
 use super::entries::NIL;
+use super::live_claim::LiveClaim;
 use super::ordering_key::OrderingKey;
 use super::timers::Nanos;
 use super::turns::{Ended, Zombie};

@@ -58,7 +58,6 @@ impl Chains {
         (live.limit, live.running) = (limit, live.running - running);
         self.add_isolated(slot, chains.len(), now);
         self.resume_all_aside(slot, now);
-        self.claims.compact(slot, &mut self.groups);
         true
     }
 
@@ -146,8 +145,9 @@ impl Chains {
         let Some(live) = self.claims.live(slot).filter(|live| !live.cursors.is_empty()) else {
             return;
         };
+        let ranges_max = self.claims.ranges_max();
         for index in live.cursors.indexes().rev() {
-            if self.claims.cover_caught_up(slot, index) {
+            if self.claims.live_mut(slot).is_some_and(|it| it.cover_caught_up(index, ranges_max)) {
                 self.remove_isolated(slot, index, true);
             }
         }

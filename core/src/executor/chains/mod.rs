@@ -12,6 +12,7 @@ mod flow;
 mod hold;
 mod isolate;
 mod lag;
+mod live_claim;
 mod monitor;
 mod options;
 mod ordering_key;
@@ -31,7 +32,8 @@ use std::fmt;
 use std::time::Instant;
 
 use self::chain::{ChainTable, State};
-use self::claims::{Claims, LiveClaim};
+use self::claims::Claims;
+use self::live_claim::LiveClaim;
 use self::ordering_key::{OrderingKey, OrderingRule};
 use self::pool::Pool;
 use self::ready::Ready;
@@ -264,8 +266,10 @@ impl GroupExecutor for Chains {
     fn progress(&mut self, claim: Claim) -> Option<Progress> {
         let slot = self.claims.find_live(claim)?;
         self.rejoin(slot);
-        self.claims.compact(slot, &mut self.groups);
-        self.claims.live_mut(slot)?.progress(self.ordering_id)
+        let share = self.claims.pool().share();
+        let live = self.claims.live_mut(slot)?;
+        live.compact(share, &mut self.groups);
+        live.progress(self.ordering_id)
     }
 
     fn committed(&mut self, claim: Claim, progress: &Progress) {

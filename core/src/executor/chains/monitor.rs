@@ -50,8 +50,9 @@ impl Chains {
         self.claims.live(slot).filter(|live| !live.draining)?;
         // Other claims may have freed some of the budget.
         self.claims.check_credit(slot);
-        let (is_full, has_room) = (self.claims.is_filled(slot, 3), !self.claims.is_filled(slot, 1));
-        let is_full = is_full && self.isolated_max > 0;
+        let (live, claims) = (self.claims.live(slot)?, &self.claims);
+        let is_filled = |quarters| live.is_filled(quarters, claims.pool(), claims.ranges_max());
+        let (is_full, has_room) = (is_filled(3) && self.isolated_max > 0, !is_filled(1));
         let monitor = &mut self.claims.live_mut(slot)?.monitor;
         if has_room {
             monitor.has_room();
