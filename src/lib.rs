@@ -221,6 +221,9 @@ mod manual {
     #[doc = include_str!("../docs/kafka.md")]
     struct Kafka;
 
+    #[doc = include_str!("../docs/hot-keys.md")]
+    struct HotKeys;
+
     #[doc = include_str!("../docs/keys.md")]
     struct Keys;
 

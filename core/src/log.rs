@@ -235,6 +235,8 @@ pub struct CleanupPolicy {
     pub retain_bytes: Option<u64>,
     /// A record may be deleted once a newer record has the same key.
     pub compacts: bool,
+    /// The limits do not apply to records that a subscription in the log's own store has not finished.
+    pub keeps_unfinished: bool,
 }
 
 /// Which failures a record survives. Each level includes the lower ones.

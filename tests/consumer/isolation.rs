@@ -1,9 +1,15 @@
 //! A lagging group delays only itself, however long its backlog is.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::executor::block_on;
+use procession::{
+    Appending, Batch, Chunk, CleanupPolicy, Commit, Epoch, Error, Key, LogInfo, OffsetStore,
+    Position, Version, Want,
+};
 use procession::{
     Budget, ConsumerBuilder, ErrorKind, Failure, FileLog, GroupState, Handle, Letters, Log, LogId,
     Offset, Order, OutOfRange, Partition, PartitionId, Policy, Stall, Summary, Turn, Warning,
@@ -51,8 +57,14 @@ impl Site {
     }
 
     fn builder(&self) -> ConsumerBuilder {
+        self.builder_on(self.log.clone())
+    }
+
+    fn builder_on(&self, log: impl Log + 'static) -> ConsumerBuilder {
         let warnings = Arc::clone(&self.warnings);
-        builder(&self.world, &self.log, &self.store)
+        ConsumerBuilder::new("test", log, self.store.clone())
+            .runtime(self.world.clone())
+            .workers(1)
             .budget(BUDGET)
             .drain_within(ms(100))
             .on_warning(move |warning| warnings.lock().unwrap().push(warning.clone()))
@@ -72,7 +84,7 @@ impl Site {
         assert_eq!((summary.isolations, self.healthy_done()), (1, HEALTHY));
     }
 
-    fn finish(&self, builder: ConsumerBuilder) -> Result<Summary, procession::Error> {
+    fn finish(&self, builder: ConsumerBuilder) -> Result<Summary, Error> {
         self.world.block_on(builder.until_end().run_local(|turn| self.handle(turn)))
     }
 
@@ -192,6 +204,111 @@ fn a_consumer_that_cannot_use_the_cursors_says_so_and_repeats_in_order() {
         assert_eq!(site.effects.assert_ordered_and_complete(HOT + HEALTHY), HEALTHY);
         assert_eq!(site.warned(|it| matches!(it, Warning::IsolationDiscarded { .. })).len(), 1);
     }
+}
+
+#[test]
+fn progress_without_its_cursors_or_with_another_offset_repeats_in_order() {
+    for resets in [false, true] {
+        let site = Site::new(records(false));
+        site.isolate(site.builder());
+        let done = site.effects.len();
+        let key = Key {
+            subscription: "test".into(),
+            log: site.log.info().uuid,
+            partition: Partition::new(0),
+        };
+        let (epoch, mut progress) =
+            block_on(site.store.claim(&key, Epoch::FIRST, None)).unwrap().unwrap();
+        if resets {
+            progress.next = Offset::ZERO;
+        } else {
+            progress.marks.clear();
+        }
+        block_on(site.store.commit(&[Commit { key: &key, epoch, progress: &progress }])).unwrap();
+        site.finish(site.builder()).unwrap();
+        let repeats = site.effects.assert_ordered_and_complete(HOT + HEALTHY);
+        assert_eq!(repeats, if resets { done } else { HEALTHY });
+    }
+}
+
+/// A log with a retention of 100 s, whose reads below offset [`HOT`] fail on demand.
+struct Unreliable(MemoryLog, Arc<AtomicBool>);
+
+#[async_trait::async_trait]
+impl Log for Unreliable {
+    fn info(&self) -> Arc<LogInfo> {
+        self.0.info()
+    }
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        let mut policy = CleanupPolicy::default();
+        policy.retain_for = Some(ms(100_000));
+        policy
+    }
+    fn append(&self, batch: Batch) -> Appending {
+        self.0.append(batch)
+    }
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        if self.1.load(Ordering::SeqCst) && wants[0].from.get() < HOT as u64 {
+            return Err(Error::new(ErrorKind::Unavailable, "read an old segment"));
+        }
+        self.0.read(wants, max).await
+    }
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        self.0.ends(at).await
+    }
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        self.0.changed(seen).await
+    }
+}
+
+#[test]
+fn a_failing_catch_up_is_reported_once_and_delays_no_other_group() {
+    let (site, fails) = (Site::new(records(false)), Arc::<AtomicBool>::default());
+    let builder = site.builder_on(Unreliable(site.log.clone(), Arc::clone(&fails)));
+    run_during(
+        &site.world,
+        builder,
+        |turn| site.handle(turn),
+        async |handle| {
+            site.world.sleep(ms(1_000)).await;
+            fails.store(true, Ordering::SeqCst);
+            site.world.sleep(ms(10_000)).await;
+            fill(site.log.clone(), [("healthy0".to_owned(), "1".to_owned())]).await;
+            site.world.sleep(ms(1)).await;
+            assert_eq!(
+                (handle.explain("g0").unwrap().state, site.healthy_done()),
+                (GroupState::Loading, HEALTHY + 1)
+            );
+            fails.store(false, Ordering::SeqCst);
+            site.world.sleep(ms(60_000)).await;
+        },
+    );
+    assert_eq!(site.effects.assert_ordered_and_complete(HOT + HEALTHY + 1), 0);
+    assert_eq!(site.warned(|it| matches!(it, Warning::CatchUpWaits { .. })).len(), 1);
+}
+
+#[test]
+fn retention_that_nears_a_cursor_is_reported_once() {
+    // The wall time of the virtual clock starts at the epoch too.
+    let log = MemoryLog::builder().partitions(1).clock(|| std::time::UNIX_EPOCH).build().unwrap();
+    let site = Site { log, ..Site::new([]) };
+    site.world.block_on(fill(site.log.clone(), records(false)));
+    let builder = site.builder_on(Unreliable(site.log.clone(), Arc::default()));
+    let reports = || site.warned(|it| matches!(it, Warning::RetentionNear { .. }));
+    run_during(
+        &site.world,
+        builder,
+        |turn| site.handle(turn),
+        async |handle| {
+            handle.pause_group("g0");
+            site.world.sleep(ms(74_000)).await;
+            assert_eq!(reports(), [""; 0]);
+            site.world.sleep(ms(16_000)).await;
+            assert!(reports()[0].contains("\"g0\""), "{:?}", reports());
+            site.world.sleep(ms(100_000)).await;
+        },
+    );
+    assert_eq!(reports().len(), 1);
 }
 
 #[test]
@@ -366,17 +483,24 @@ fn a_partition_borrows_the_budget_that_idle_ones_do_not_use() {
 }
 
 #[test]
-fn the_file_log_keeps_an_isolated_backlog_across_a_reopen() {
+fn the_file_log_keeps_an_isolated_backlog_through_retention_and_a_reopen() {
     let (dir, effects) = (tempfile::tempdir().unwrap(), Effects::default());
-    let open = || {
-        futures::executor::block_on(FileLog::open(dir.path()).partitions(1).into_future()).unwrap()
+    let options = || {
+        FileLog::open(dir.path())
+            .partitions(1)
+            .segment_bytes(64 << 10)
+            .record_bytes_max(4 << 10)
+            .retain_bytes(64 << 10)
     };
+    let open = || block_on(options().into_future()).unwrap();
     let log = open();
-    futures::executor::block_on(fill(log.clone(), records(true)));
+    // Retention waits only for subscriptions that exist.
+    block_on(log.subscribe("test").until_end().run_local(async |_| Ok::<_, Failure>(()))).unwrap();
+    block_on(fill(log.clone(), records(true)));
     let consumer =
         log.subscribe("test").budget(BUDGET).drain_within(Duration::ZERO).build().unwrap();
     let handle = consumer.handle();
-    let summary = futures::executor::block_on(consumer.run_local(async |turn| {
+    let summary = block_on(consumer.run_local(async |turn| {
         if is_hot(&turn) {
             std::future::pending::<()>().await;
         }
@@ -387,11 +511,15 @@ fn the_file_log_keeps_an_isolated_backlog_across_a_reopen() {
         Ok::<_, Failure>(())
     }));
     assert_eq!(summary.unwrap().isolations, 1);
-    futures::executor::block_on(log.close()).unwrap();
-    let run = open().subscribe("test").budget(BUDGET).until_end().run_local(async |turn| {
+    block_on(log.trim()).unwrap();
+    block_on(log.close()).unwrap();
+    let log = open();
+    let run = log.subscribe("test").budget(BUDGET).until_end().run_local(async |turn| {
         effects.add(&turn);
         Ok::<_, Failure>(())
     });
-    assert_eq!(futures::executor::block_on(run).unwrap().rejoins, 1);
+    assert_eq!(block_on(run).unwrap().rejoins, 1);
+    block_on(log.trim()).unwrap();
+    assert!(block_on(log.ends(Position::Earliest)).unwrap()[0] > Offset::ZERO, "retention works");
     assert_eq!(effects.assert_ordered_and_complete(HOT + HEALTHY), 0);
 }

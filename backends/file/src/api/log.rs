@@ -163,6 +163,7 @@ impl Log for FileLog {
     fn cleanup_policy(&self) -> CleanupPolicy {
         let (rules, mut policy) = (self.0.handles.rules, CleanupPolicy::default());
         (policy.retain_bytes, policy.retain_for) = (rules.bytes, rules.age);
+        policy.keeps_unfinished = rules.is_enabled() && !rules.unfinished;
         policy
     }
 

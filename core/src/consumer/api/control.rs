@@ -38,10 +38,8 @@ impl Handle {
 
     /// Pauses a key in every partition of this member.
     ///
-    /// Its records wait in memory. If they fill their partition's share of the
-    /// [`budget`](crate::ConsumerBuilder::budget), the other groups of that partition wait too, after a
-    /// [`Warning::HeldBack`](crate::Warning::HeldBack). The same happens when the gaps that they leave fill
-    /// the partition's progress: about 1,000 on Kafka.
+    /// Its records wait in memory. If they fill their partition, the group is
+    /// [isolated](crate::ConsumerBuilder::isolated_groups_max) and the others continue.
     pub fn pause_group(&self, group: impl Into<GroupKey>) -> bool {
         self.set_paused(&PauseTarget::Group(group.into()), true)
     }

@@ -148,7 +148,7 @@ async fn skip_trimmed(
 /// Sets no timer while no group is isolated.
 async fn retention_loop(engine: &Engine, id: LogId, log: &dyn Log) {
     let policy = log.cleanup_policy();
-    if policy.retain_for.is_none() && policy.retain_bytes.is_none() {
+    if policy.keeps_unfinished || (policy.retain_for.is_none() && policy.retain_bytes.is_none()) {
         return;
     }
     let interval =

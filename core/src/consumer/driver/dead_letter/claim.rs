@@ -28,7 +28,7 @@ pub(crate) enum Indexes {
 /// Refuses a compacted dead-letter log and warns about one with limited retention.
 pub(crate) fn check_cleanup(engine: &Engine) -> Result<(), Error> {
     for log in &engine.config.dead_letter_logs {
-        let CleanupPolicy { retain_for, retain_bytes, compacts } = log.cleanup_policy();
+        let CleanupPolicy { retain_for, retain_bytes, compacts, .. } = log.cleanup_policy();
         let log = log.info().name.clone();
         if compacts {
             return Err(engine.config.error(ErrorKind::Config).with_hint(format!(
