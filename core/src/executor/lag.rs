@@ -11,5 +11,5 @@ pub(crate) enum LagEvent {
     Hot { scope: Scope, arrivals_per_second: u64, service_time: Duration },
     Isolated { scope: Scope, offset: Offset, records: u64, service_time: Option<Duration> },
     Rejoined(Scope),
-    Limit { partition: PartitionId, isolated: usize },
+    Limit { partition: PartitionId, isolated: usize, isolated_max: usize },
 }

@@ -147,16 +147,19 @@ async fn skip_trimmed(
 
 /// Sets no timer while no group is isolated.
 async fn retention_loop(engine: &Engine, id: LogId, log: &dyn Log) {
+    let claims = || engine.locked(|state| state.isolating_claims(id));
+    let isolation = || until(engine, || (!claims().is_empty()).then_some(()));
+    // A log that cannot determine its policy may log a warning, which matters only from here on.
+    isolation().await;
     let policy = log.cleanup_policy();
     if policy.keeps_unfinished || (policy.retain_for.is_none() && policy.retain_bytes.is_none()) {
         return;
     }
     let interval =
         (policy.retain_for.unwrap_or(Duration::MAX) / 8).clamp(CHECK_EVERY.0, CHECK_EVERY.1);
-    let (claims, mut reported) =
-        (|| engine.locked(|state| state.isolating_claims(id)), HashSet::new());
+    let mut reported = HashSet::new();
     loop {
-        until(engine, || (!claims().is_empty()).then_some(())).await;
+        isolation().await;
         // After a claim, the groups are known only once they have been read.
         sleep(engine, CHECK_EVERY.0).await;
         let before = std::mem::take(&mut reported);

@@ -82,6 +82,8 @@ pub enum Warning {
         partition: PartitionId,
         /// How many of its groups are isolated.
         isolated: usize,
+        /// How many can be, under the setting, the budget and the size limit of the progress.
+        isolated_max: usize,
     },
     /// The committed cursors of isolated groups cannot be used, so finished records are delivered again.
     #[non_exhaustive]
@@ -391,9 +393,9 @@ impl fmt::Display for Warning {
                 "partition {partition}: {} has caught up and is no longer isolated",
                 GroupName(group)
             ),
-            Self::IsolationFull { partition, isolated } => write!(
+            Self::IsolationFull { partition, isolated, isolated_max } => write!(
                 f,
-                "partition {partition}: more groups lag than can be isolated ({isolated} are), so newer records \
+                "partition {partition}: more groups lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
                  wait for them; see `Handle::explain_partition`, `isolated_groups_max` and `budget`"
             ),
             Self::IsolationDiscarded { partition, next, why } => write!(

@@ -95,7 +95,11 @@ impl Chains {
         let Some(live) = self.claims.live_mut(slot) else { return };
         if (choice.too_many || refused) && monitor.limit_reached() {
             let (partition, isolated) = (live.claim.partition, live.cursors.indexes().len());
-            self.lag_events.push(LagEvent::Limit { partition, isolated });
+            self.lag_events.push(LagEvent::Limit {
+                partition,
+                isolated,
+                isolated_max: isolated + room,
+            });
         }
         live.monitor = monitor;
     }

@@ -59,8 +59,8 @@ impl State {
                 self.summary.rejoins += 1;
                 Warning::GroupRejoined { partition, group }
             }
-            LagEvent::Limit { partition, isolated } => {
-                Warning::IsolationFull { partition, isolated }
+            LagEvent::Limit { partition, isolated, isolated_max } => {
+                Warning::IsolationFull { partition, isolated, isolated_max }
             }
         }
     }
