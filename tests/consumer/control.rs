@@ -182,7 +182,7 @@ fn a_paused_group_that_fills_its_partition_is_reported_and_not_parked() {
     let summary = run_during(&world, builder, handler, async |handle| {
         handle.pause_group("g0");
         world.sleep(ms(5_000)).await;
-        assert_logged(1, &["WARN", "partition 0", "over half of its budget"]);
+        assert_logged(1, &["WARN", "partition 0", "over half of its share"]);
         assert_logged(1, &["WARN", "partition 0", "is isolated"]);
         handle.resume_group("g0");
         world.sleep(ms(5_000)).await;

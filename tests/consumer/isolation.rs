@@ -482,6 +482,126 @@ fn a_partition_borrows_the_budget_that_idle_ones_do_not_use() {
     assert_eq!((summary.isolations, effects.len()), (0, 102));
 }
 
+fn run_of(key: &str, count: usize) -> impl Iterator<Item = (String, String)> {
+    (0..count).map(move |n| (key.to_owned(), n.to_string()))
+}
+
+#[test]
+fn credit_that_idle_partitions_have_left_from_bursts_does_not_starve_another() {
+    let (world, log) = (Virtual::new(), MemoryLog::new(8));
+    let info = log.info();
+    let key_in = |partition| {
+        (0..)
+            .map(|n| format!("k{n}"))
+            .find(|key| info.router.route(key.as_bytes(), info.partitions) == partition)
+            .unwrap()
+    };
+    let handler = async |turn: Turn| {
+        world.sleep(ms(if turn.partition().number() == 7 { 600_000 } else { 1 })).await;
+        Ok(())
+    };
+    let builder = builder(&world, &log, &MemoryStore::new()).budget(Budget::new(8_000, 64 << 20));
+    run_during(&world, builder.isolated_groups_max(0), handler, async |handle| {
+        for (partition, count) in (0..).zip([1_200, 600, 300, 200, 150, 100, 2_000, 10_000]) {
+            fill(log.clone(), run_of(&key_in(partition), count)).await;
+            world.sleep(ms(10_000)).await;
+        }
+        let held = handle.load().held.records;
+        assert!((3_000..=8_000).contains(&held), "{held} records; an equal share is 1,000");
+    });
+}
+
+#[test]
+fn a_fast_group_that_hangs_later_is_isolated_and_then_costs_no_timer() {
+    for (workers, fast) in [(1, 100), (1, 5_000), (4, 5_000)] {
+        let site = Site::new(run_of("g0", fast + 2_000).chain(run_of("healthy", 1)));
+        let (world, effects) = (site.world.clone(), site.effects.clone());
+        let consumer = site.builder().workers(workers).build().unwrap();
+        let handle = consumer.handle();
+        let run = consumer.run(move |turn: Turn| {
+            let (world, effects) = (world.clone(), effects.clone());
+            async move {
+                match turn.offset().get() as usize {
+                    0 => world.sleep(ms(10)).await,
+                    offset if offset == fast => std::future::pending().await,
+                    _ => effects.add(&turn),
+                }
+                Ok::<_, Failure>(())
+            }
+        });
+        let script = async {
+            site.world.sleep(ms(600)).await;
+            assert_eq!(site.healthy_done(), 1);
+            // A recurring timer would keep this from ending.
+            site.world.sleep(Duration::from_secs(1 << 32)).await;
+            handle.request_shutdown();
+        };
+        site.world.block_on(futures::future::join(run, script)).0.unwrap();
+    }
+}
+
+#[test]
+fn a_blocked_group_is_parked_when_it_fills_what_an_isolated_one_has_left() {
+    let site =
+        Site::new(run_of("g0", 1_000).chain(run_of("bad", 1_000)).chain(run_of("healthy", 1)));
+    let handler = async |turn: Turn| match turn.group().unwrap().as_str() {
+        Some("g0") => std::future::pending().await,
+        Some("bad") => Err(Failure::permanent("closed")),
+        _ => site.handle(turn).await,
+    };
+    let builder = site.builder().on_exhausted(Policy::Block).park_when_full(MemoryLog::new(1));
+    let summary =
+        run_during(&site.world, builder, handler, async |_| site.world.sleep(ms(5_000)).await);
+    assert_eq!((summary.isolations, summary.records_parked, site.healthy_done()), (1, 1_000, 1));
+}
+
+#[test]
+fn isolated_groups_still_fill_their_batches() {
+    for (groups, batch) in [(4, 20), (20, 20), (20, 100)] {
+        let elapsed = [0, 128].map(|isolated_max| {
+            let site = Site::new(round_robin(groups, 20_000));
+            let builder =
+                site.builder().budget(Budget::new(4_000, 64 << 20)).batch(batch, ms(1_000));
+            let run = builder.isolated_groups_max(isolated_max).until_end().run_local(async |_| {
+                site.world.sleep(ms(100)).await;
+                Ok::<_, Failure>(())
+            });
+            let summary = site.world.block_on(run).unwrap();
+            assert_eq!(summary.isolations > 0, isolated_max > 0 && batch == 20);
+            site.world.elapsed()
+        });
+        assert!(elapsed[1] <= elapsed[0] + ms(1_100), "{groups} groups, {batch}: {elapsed:?}");
+    }
+}
+
+#[test]
+fn a_slower_isolated_group_does_not_slow_the_others() {
+    let (site, end) = (Site::new(round_robin(5, 10_000)), Cell::new(Duration::ZERO));
+    let run = site.builder().until_end().run_local(async |turn| {
+        site.world.sleep(ms(if is_hot(&turn) { 40 } else { 10 })).await;
+        end.set(if is_hot(&turn) { end.get() } else { site.world.elapsed() });
+        Ok::<_, Failure>(())
+    });
+    assert_eq!(site.world.block_on(run).unwrap().isolations, 5);
+    assert!(end.get() <= ms(21_000), "2,000 turns of 10 ms took {:?}", end.get());
+}
+
+#[test]
+fn cursors_that_exceed_a_new_size_limit_are_discarded_so_that_commits_continue() {
+    let site = Site::new(round_robin(40, 8_000));
+    let handler = async |_| {
+        site.world.sleep(ms(10)).await;
+        Ok(())
+    };
+    let script = async |_: &Handle| site.world.sleep(ms(500)).await;
+    assert_eq!(run_during(&site.world, site.builder(), handler, script).isolations, 40);
+    assert!(
+        run_during(&site.world, site.builder().progress_bytes_max(300), handler, script).commits
+            > 3
+    );
+    assert_eq!(site.warned(|it| matches!(it, Warning::IsolationDiscarded { .. })).len(), 1);
+}
+
 #[test]
 fn the_file_log_keeps_an_isolated_backlog_through_retention_and_a_reopen() {
     let (dir, effects) = (tempfile::tempdir().unwrap(), Effects::default());

@@ -66,6 +66,11 @@ impl IsolatedProgress {
     /// The most that the mark and the enclosing progress take beside the cursors and `others`.
     pub(crate) const HEAD_BYTES_MAX: usize = 12 + (1 + 3) + 4 + 4 + 10 + 2;
 
+    /// The most that it takes beside `others`.
+    pub(crate) const fn bytes_max(&self) -> usize {
+        Self::HEAD_BYTES_MAX + self.cursors.len() * GroupCursor::BYTES_MAX
+    }
+
     /// Whether the record at `offset`, of the group `key`, is finished.
     #[must_use]
     pub fn covers(&self, offset: Offset, key: Option<&GroupKey>) -> bool {
@@ -126,6 +131,17 @@ impl Progress {
     pub fn isolated(&self) -> Option<IsolatedProgress> {
         let (isolated, next) = IsolatedProgress::decode(self.split_marks()?.0)?;
         (next == self.next && self.done.is_empty()).then_some(isolated)
+    }
+
+    /// Returns a test for whether a record that was once the first of its group is finished.
+    pub(crate) fn covers_heads(&self) -> impl Fn(Offset) -> bool {
+        let isolated = self.isolated();
+        move |offset| {
+            let is_head =
+                |it: &IsolatedProgress| it.cursors.iter().any(|cursor| cursor.next == offset);
+            self.covers(offset)
+                || isolated.as_ref().is_some_and(|it| it.others.covers(offset) && !is_head(it))
+        }
     }
 
     /// The marks other than that of the isolated groups.
@@ -216,6 +232,15 @@ mod tests {
         assert_eq!([9, 10, 150].map(|at| covers(at, "hot")), [true, false, false]);
         assert_eq!([10, 100, 150].map(|at| covers(at, "cold")), [true, false, true]);
         assert_ne!(GroupCursor::hash(None), GroupCursor::hash(Some(b"")));
+    }
+
+    #[test]
+    fn the_head_of_a_group_is_finished_unless_it_is_at_a_cursor_or_in_a_hole() {
+        let progress = sample().into_progress(&MARKS);
+        assert_eq!(
+            [9, 10, 50, 100].map(Offset::new).map(progress.covers_heads()),
+            [true, false, true, false]
+        );
     }
 
     #[test]

@@ -247,7 +247,7 @@ impl ConsumerBuilder {
     ///
     /// A group lags if it is hot, slow, hung, backing off, blocked or paused. When such groups fill their
     /// partition's [`budget`](Self::budget) or [progress](Self::progress_bytes_max) while workers are idle, they
-    /// are isolated within about 200 ms: each keeps its next records and a cursor, and the partition is read past
+    /// are isolated within 100 to 500 ms: each keeps its next records and a cursor, and the partition is read past
     /// the rest. A second reader fetches that backlog when the group needs it, in order. The group rejoins the others
     /// when it has caught up. See [`Warning::GroupIsolated`] and
     /// [`Handle::explain_partition`](crate::Handle::explain_partition).
@@ -256,7 +256,7 @@ impl ConsumerBuilder {
     /// the oldest unfinished record, so lag counts everything above it.
     ///
     /// A cursor takes up to 17 bytes of at most half of the progress, which allows about 85 on Kafka. A member
-    /// isolates at most one group per 8 records of its budget. Beyond these limits it reports
+    /// isolates at most one group per 8 records, or 8 batches, of its budget. Beyond these limits it reports
     /// [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the default
     /// executor.
     pub const fn isolated_groups_max(mut self, groups: usize) -> Self {

@@ -35,6 +35,7 @@ impl Engine {
             Warning::CircuitOpened { .. } => admit(1),
             Warning::GroupHot { .. } => admit(2),
             Warning::GroupIsolated { .. } => admit(3),
+            Warning::IsolationFull { .. } => admit(4),
             _ => Some(0),
         };
         match admitted.map(|count| (count > 0).then_some(count)) {

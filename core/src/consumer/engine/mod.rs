@@ -57,7 +57,7 @@ pub(crate) struct Engine {
     cancellations: AtomicU64,
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
-    log_limiters: Mutex<[LogLimiter; 4]>,
+    log_limiters: Mutex<[LogLimiter; 5]>,
     key_sampler: Mutex<KeySampler>,
     watchdog: Watchdog,
 }

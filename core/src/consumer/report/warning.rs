@@ -9,8 +9,8 @@ use crate::types::{GroupKey, Offset, PartitionId};
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
 /// match on the variant.
 ///
-/// `KeepsFailing`, `CircuitOpened`, `GroupHot` and `GroupIsolated` are each logged at `WARN` at most five times a
-/// minute, and at `DEBUG` after that. The next `WARN` event has the number in its `suppressed` field. `on_warning` gets them all.
+/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `GroupIsolated` and `IsolationFull` are each logged at `WARN`
+/// at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its `suppressed` field. `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
@@ -426,7 +426,7 @@ impl fmt::Display for Warning {
             Self::HeldBack { partition, groups, records } => write!(
                 f,
                 "partition {partition}: {groups} blocked or retrying groups hold {records} \
-                 records, over half of its budget; other groups stall when it is full, unless \
+                 records, over half of its share of the budget; other groups stall when it is full, unless \
                  these can be isolated; fix the failures, raise `budget` or set `park_when_full`"
             ),
             Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {

@@ -20,7 +20,7 @@ impl Chains {
     /// Where to read in the partitions of a log, and how much. `None` if there is nothing to read until
     /// [a change](Self::take_backlog_wanted). If the list is empty, the passing of time may add to it.
     ///
-    /// A group asks when it is down to a quarter of what it may hold. Other partitions then join from a half,
+    /// A group asks when it is down to a quarter of what it may hold. Other partitions then join a quarter earlier,
     /// because one pass over a file log serves them all.
     pub(crate) fn backlog_reads(
         &mut self,
@@ -31,20 +31,24 @@ impl Chains {
             return None;
         }
         let (max, now) = (self.claims.pool().per_group(), self.time.observe(now));
+        let refill = self.claims.pool().refill_quarters();
         let claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
         let claims = claims.filter(|live| !live.draining && live.claim.partition.log == log);
         let need = |live: &LiveClaim, quarters| {
             live.cursors.next_read(live.window.fetch_position(), max, quarters, now)
         };
-        let needs: Vec<_> = claims.map(|live| (live, need(live, 1))).collect();
+        let needs: Vec<_> = claims.map(|live| (live, need(live, refill))).collect();
         if !needs.iter().any(|(_, need)| matches!(need, Need::Read(..))) {
             return needs.iter().any(|(_, need)| *need == Need::Waiting).then(Vec::new);
         }
-        let read =
-            |(live, urgent)| match if urgent == Need::Nothing { need(live, 2) } else { urgent } {
-                Need::Read(from, max) => Some((live.claim, from, max)),
-                Need::Nothing | Need::Waiting => None,
-            };
+        let read = |(live, urgent)| match if urgent == Need::Nothing {
+            need(live, refill + 1)
+        } else {
+            urgent
+        } {
+            Need::Read(from, max) => Some((live.claim, from, max)),
+            Need::Nothing | Need::Waiting => None,
+        };
         Some(needs.into_iter().filter_map(read).collect())
     }
 
@@ -83,11 +87,11 @@ impl Chains {
                 self.admit_record(slot, stored, lookup, now);
             }
         }
-        let max = self.claims.pool().per_group();
+        let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
         let Some(live) = self.claims.live_mut(slot) else { return };
         live.delivered = live.delivered.plus(isolated);
         live.cursors.end_pass(end);
-        self.backlog_wanted |= live.cursors.is_any_short(end, max, 1);
+        self.backlog_wanted |= live.cursors.is_any_short(end, max, refill);
     }
 
     /// Returns false if the record's group is not isolated.

@@ -186,7 +186,6 @@ impl Claims {
             self.track_excess(slot, Excess::ShareChanged);
             if let Some(live) = &mut self.slots[slot as usize].live {
                 live.update_allowance(&self.pool);
-                live.update_threshold();
             }
             self.check_credit(slot);
         }

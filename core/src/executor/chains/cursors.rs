@@ -25,8 +25,11 @@ pub(super) const NOT_ISOLATED: u8 = u8::MAX;
 const READ_MAX: Budget = Budget::new(4096, 2 << 20);
 /// Up to this many groups with a backlog never wait for each other.
 const INDEPENDENT_MAX: usize = 3;
-/// Otherwise a group waits for those that are at most this many times slower.
-const SLOWDOWN_MAX: u64 = 5;
+/// How many times slower, in tenths, a group may become to share its passes: if the groups run at one or two speeds,
+/// and otherwise.
+const SLOWDOWN: (u64, u64) = (15, 50);
+/// A group that is this many times slower than the fastest is stuck, or reads rarely.
+const STUCK: u64 = 125;
 
 /// What a claim needs to have read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -255,12 +258,13 @@ impl Cursors {
         let mut behind: Vec<_> =
             behind.map(|it| (it, it.quarters(max), it.pace.per_offset(now))).collect();
         behind.sort_by_key(|(group, ..)| (group.served, group.cursor));
-        let mut need = Need::Nothing;
+        let (mut need, mut slowdown) = (Need::Nothing, None);
         for &(group, _, pace) in behind.iter().filter(|(_, held, _)| *held <= quarters) {
             let reach = max.records.saturating_mul(group.pace.stride());
-            let slowest = pace
-                .filter(|_| behind.len() > INDEPENDENT_MAX)
-                .map(|it| it.saturating_mul(SLOWDOWN_MAX));
+            let slowest = pace.filter(|_| behind.len() > INDEPENDENT_MAX).map(|pace| {
+                let paces = || behind.iter().filter_map(|(.., pace)| *pace).collect();
+                pace.saturating_mul(*slowdown.get_or_insert_with(|| slowdown_for(paces()))) / 10
+            });
             let mut companions = behind.iter().filter(|(other, _, pace)| {
                 let distance = group.cursor.get().checked_sub(other.cursor.get());
                 distance.is_some_and(|it| it <= reach) && pace.is_some_and(|it| Some(it) <= slowest)
@@ -297,6 +301,15 @@ impl Cursors {
     fn get(&self, index: u8) -> &Group {
         &self.groups[usize::from(index)]
     }
+}
+
+/// The [`SLOWDOWN`] among groups with these paces.
+fn slowdown_for(mut paces: Vec<Nanos>) -> u64 {
+    paces.sort_unstable();
+    let stuck = paces.first().map_or(0, |fastest| fastest.saturating_mul(STUCK));
+    paces.retain(|pace| *pace <= stuck);
+    paces.dedup_by(|pace, faster| *pace <= faster.saturating_mul(SLOWDOWN.0) / 10);
+    if paces.len() <= 2 { SLOWDOWN.0 } else { SLOWDOWN.1 }
 }
 
 impl Group {
@@ -393,12 +406,18 @@ mod tests {
             cursors.add((0, 0), ((0..records).map(Offset::new).collect(), 0), Offset::new(50), 0);
             cursors.finish(index, 0, 100);
         }
-        cursors.finish(0, 0, 100);
-        assert_eq!(cursors.next_read(END, max, 1, 150), Need::Waiting);
+        cursors.finish(0, 0, 180);
+        assert_eq!(cursors.next_read(END, max, 1, 100), Need::Waiting);
         let read = Need::Read(Offset::new(50), Budget::new(2, 1 << 18));
         assert_eq!(cursors.next_read(END, max, 1, 400), read);
         (1..4).for_each(|index| cursors.finish(index, 0, 150));
         assert_eq!(cursors.next_read(END, max, 1, 150), read);
+    }
+
+    #[test]
+    fn groups_slow_down_much_only_if_they_run_at_many_speeds() {
+        assert_eq!(slowdown_for(vec![10, 11, 12, 40, 1 << 40]), 15);
+        assert_eq!(slowdown_for((1..=100).collect()), 50);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::timers::Nanos;
 /// The time between samples while a decision is pending.
 pub(super) const SAMPLE_SOON: Nanos = 50_000_000;
 /// The time between samples of a full claim in which no group can be isolated.
-const SAMPLE_FULL: Nanos = 400_000_000;
+const SAMPLE_FULL: Nanos = 200_000_000;
 const SAMPLE_OTHERWISE: Nanos = 1_000_000_000;
 /// A group that takes this long per record is slow.
 const SLOW: Nanos = 5_000_000;
@@ -23,6 +23,16 @@ const HOT_WINDOW: Nanos = 5_000_000_000;
 const HOT_GROWTH_MIN: u32 = 16;
 /// How many consecutive intervals or windows must agree.
 const STREAK: u8 = 2;
+
+/// When all claims are checked next.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LagCheck {
+    pub(super) not_before: Nanos,
+    /// When a claim needs it, even if nothing changes.
+    pub(super) due: Option<Nanos>,
+    /// A counter of the executor's changes, as of the last check.
+    pub(super) changes: u64,
+}
 
 /// A group's state when it is sampled.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +53,8 @@ pub(super) struct LagMonitor {
     member_finished: u64,
     /// A counter of the claim's changes, as of then.
     changes: u64,
+    /// It had changed since the sample before, so a group that was fast then may have stopped since.
+    was_active: bool,
     /// The next sample may lead to an isolation.
     pending: bool,
     /// The limit was reported, and the claim has had no room since.
@@ -91,7 +103,7 @@ impl LagMonitor {
 
     /// Whether a full claim needs a timer for its next sample.
     pub(super) const fn needs_timer(&self, changes: u64) -> bool {
-        self.pending || self.changes != changes
+        self.pending || self.was_active || self.changes != changes
     }
 
     /// Replaces the samples with these readings, longest first. Returns the groups that have become hot.
@@ -103,6 +115,7 @@ impl LagMonitor {
     ) -> Vec<Hot> {
         let interval = now.saturating_sub(self.sampled_at.replace(now).unwrap_or(now));
         let is_member_slow = (member_finished - self.member_finished) * MEMBER_SLOW <= interval;
+        self.was_active = self.changes != changes;
         (self.member_finished, self.changes, self.pending) = (member_finished, changes, true);
         let (before, mut hot) = (std::mem::take(&mut self.samples), Vec::new());
         for &Reading { chain, len, finished } in readings {
@@ -131,21 +144,21 @@ impl LagMonitor {
         let mut groups: Vec<_> = self.samples.iter().filter(|it| may_isolate(it.chain)).collect();
         let longest = groups.first().map_or(0, |it| u64::from(it.len));
         let any_slow = groups.first().is_some_and(|it| it.slow >= STREAK);
+        let first_undecided = groups.first().is_some_and(|it| it.is_undecided());
+        let too_many = any_slow && groups.len() > room;
         // Short groups free too little. They are chosen later if the claim stays full.
         groups.retain(|it| u64::from(it.len) >= (longest / 16).max(held / 256));
-        let undecided = |it: &&Sample| it.slow < STREAK && (it.slow > 0 || !it.measured);
-        let first_undecided = groups.first().is_some_and(undecided);
         // Isolating some of many equal groups would only let the rest fill the claim.
         let excluded = groups.get(room).map(|it| it.len.saturating_mul(4));
         groups.retain(|it| it.len >= excluded.unwrap_or(0));
-        self.pending = first_undecided || groups.iter().any(undecided);
+        self.pending = first_undecided || groups.iter().any(|it| it.is_undecided());
         groups.retain(|it| it.slow >= STREAK);
         if groups.iter().map(|it| u64::from(it.len)).sum::<u64>() < held / 8 {
             groups.clear();
         }
         self.pending |= !groups.is_empty();
         Choice {
-            too_many: groups.is_empty() && any_slow && excluded.is_some(),
+            too_many: too_many && groups.is_empty(),
             chains: groups.iter().map(|it| (it.chain, it.service_time)).collect(),
         }
     }
@@ -175,6 +188,10 @@ impl Sample {
             hot: 0,
             reported_hot: false,
         }
+    }
+
+    const fn is_undecided(&self) -> bool {
+        self.slow < STREAK && (self.slow > 0 || !self.measured)
     }
 
     fn update_window(&mut self, finished: u64, now: Nanos) -> Option<Hot> {
@@ -233,6 +250,7 @@ mod tests {
     #[test]
     fn of_too_many_groups_only_outliers_are_chosen() {
         assert_eq!(choose(&[(100, 1); 3], 3, 2), Choice { chains: Vec::new(), too_many: true });
+        assert!(choose(&[(2, 1); 400], 3, 128).too_many);
         assert_eq!(chains(&choose(&[(400, 1), (100, 1), (100, 1)], 3, 2)), [0]);
     }
 

@@ -45,6 +45,8 @@ pub(super) struct LiveClaim {
     ahead_min: u64,
     /// What the pool last allowed it to hold, and what it is charged there.
     allowance: Budget,
+    /// An eighth of the allowance or of an equal share, whichever is less.
+    step: Budget,
     charge: Budget,
     /// The bytes above an equal share that it has been allowed to hold.
     borrowed: u64,
@@ -105,6 +107,7 @@ impl LiveClaim {
             ahead: ahead_min,
             ahead_min,
             allowance: Budget::ZERO,
+            step: Budget::ZERO,
             charge: Budget::ZERO,
             borrowed: 0,
             announced: Budget::ZERO,
@@ -153,6 +156,9 @@ impl LiveClaim {
     pub(super) fn update_allowance(&mut self, pool: &Pool) {
         self.allowance = pool.allowance(self.charge, self.main_held(), self.ready == 0);
         self.allowance.records = self.allowance.records.min(self.ahead);
+        self.step =
+            self.allowance.each(pool.share(), |allowed, share| allowed.min(share).div_ceil(8));
+        self.update_threshold();
     }
 
     /// The most that the pool would allow it to hold.
@@ -177,17 +183,14 @@ impl LiveClaim {
         self.borrowed = borrowed.max(self.allowance.minus(pool.share()).bytes);
     }
 
-    /// Sets the returned total at which the window has moved by an eighth of the allowance. Saturates.
-    pub(super) fn update_threshold(&mut self) {
-        let eighth = self.allowance.each(self.allowance, |all, _| all.div_ceil(8));
-        self.credit_threshold = self.announced.plus(eighth).minus(self.allowance);
+    /// Sets the returned total at which the window has moved by a step. Saturates.
+    const fn update_threshold(&mut self) {
+        self.credit_threshold = self.announced.plus(self.step).minus(self.allowance);
     }
 
     /// Whether this window lets the reader fetch a whole batch, and the announced one is well behind it.
     pub(super) fn is_worth_a_read(&self, window: Budget) -> bool {
-        let share = self.allowance;
-        let records = share.records.div_ceil(8).min(CREDIT_BATCH.records);
-        let batch = Budget::new(records, share.bytes.div_ceil(8).min(CREDIT_BATCH.bytes));
+        let batch = self.step.each(CREDIT_BATCH, u64::min);
         let (room, moved) = (window.minus(self.delivered), window.minus(self.announced));
         batch.minus(room) == Budget::ZERO && batch.minus(moved).is_spent()
     }

@@ -33,6 +33,7 @@ use std::time::Instant;
 
 use self::chain::{ChainTable, State};
 use self::claims::Claims;
+use self::lag::LagCheck;
 use self::live_claim::LiveClaim;
 use self::ordering_key::{OrderingKey, OrderingRule};
 use self::pool::Pool;
@@ -108,6 +109,8 @@ pub struct Chains {
     held: Budget,
     /// The number of records that turns have finished.
     finished: u64,
+    /// The number of calls that added records.
+    admissions: u64,
     /// The limit of isolated groups per claim.
     isolated_max: u8,
     ordering_id: u32,
@@ -115,8 +118,7 @@ pub struct Chains {
     isolating: BTreeSet<u32>,
     /// An isolated group has run short of records.
     backlog_wanted: bool,
-    /// The claims are not checked for lag before this time.
-    lag_check_at: Nanos,
+    lag_check: LagCheck,
     lag_events: Vec<LagEvent>,
 }
 
@@ -155,11 +157,12 @@ impl Chains {
             time: Timeline::default(),
             held: Budget::ZERO,
             finished: 0,
+            admissions: 0,
             isolated_max: options.isolated_max,
             ordering_id: options.ordering_id,
             isolating: BTreeSet::new(),
             backlog_wanted: false,
-            lag_check_at: 0,
+            lag_check: LagCheck::default(),
             lag_events: Vec::new(),
         }
     }
@@ -205,6 +208,7 @@ impl GroupExecutor for Chains {
     fn admit(&mut self, claim: Claim, chunk: Chunk, now: Instant) {
         let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
+        self.admissions += 1;
         self.admit_chunk(slot, chunk, now);
     }
 

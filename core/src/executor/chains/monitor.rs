@@ -5,9 +5,10 @@ use std::time::Instant;
 
 use super::Chains;
 use super::chain::UNCOUNTED;
-use super::lag::{Reading, SAMPLE_SOON};
+use super::lag::{LagCheck, Reading, SAMPLE_SOON};
 use super::timers::Nanos;
 use crate::executor::{LagEvent, Scope};
+use crate::types::{Budget, Claim};
 
 impl Chains {
     /// Call this when a worker has room and no turn is ready. Returns when to call it again, if there are no other
@@ -23,15 +24,23 @@ impl Chains {
         if self.held.records <= (self.groups.len() - self.empty_chains) as u64 {
             return None;
         }
-        if now < self.lag_check_at {
-            return self.time.instant(self.lag_check_at);
+        let changes = self.finished + self.admissions;
+        let LagCheck { not_before, due, changes: before } = self.lag_check;
+        if now < not_before {
+            return self.time.instant(if changes == before { due? } else { not_before });
         }
-        self.lag_check_at = now.saturating_add(SAMPLE_SOON);
+        let not_before = now.saturating_add(SAMPLE_SOON);
         let due =
             (0..self.claims.len()).filter_map(|slot| self.check_claim(slot, now, &may_isolate));
-        let due = due.min().map(|due| due.max(self.lag_check_at));
+        let due = due.min().map(|due| due.max(not_before));
+        self.lag_check = LagCheck { not_before, due, changes };
         // The checks may have deferred credit.
         self.time.instant(due.into_iter().chain(self.claims.release_deferred(now)).min()?)
+    }
+
+    /// The most that the claim can hold now.
+    pub(crate) fn ceiling(&self, claim: Claim) -> Option<Budget> {
+        Some(self.claims.live(self.claims.find_live(claim)?)?.ceiling(self.claims.pool()))
     }
 
     /// Whether a turn is ready, which an isolation can cause.

@@ -4,15 +4,15 @@ use crate::types::Budget;
 
 /// A claim's reserve is this fraction of an equal share.
 const RESERVE_PARTS: u64 = 4;
-/// The most that one isolated group holds, unless its batches are larger.
+/// The most that one isolated group holds, without batches.
 const GROUP_MAX: Budget = Budget::new(8192, 4 << 20);
-/// An isolated group may hold at least this many records, which limits their number.
-const GROUP_RECORDS_MIN: u64 = 4;
+/// An isolated group may hold at least this many turns, which limits their number.
+const GROUP_TURNS_MIN: u64 = 4;
 
 /// The budget, and how much of it is in use.
 ///
 /// Credit cannot be taken back, so a claim is *charged* for what it holds and what it may still receive. If the
-/// pool lends, a claim gets credit in proportion to what it uses, and an idle one is charged only its reserve.
+/// pool lends, a claim gets credit in steps of at most half a share, so an idle one is charged little.
 #[derive(Debug)]
 pub(super) struct Pool {
     budget: Budget,
@@ -83,9 +83,19 @@ impl Pool {
             return ceiling;
         }
         let ceiling = if is_starved { ceiling } else { ceiling.each(self.share, u64::min) };
-        let reserve = part(self.share, RESERVE_PARTS);
-        held.each(reserve, |held, reserve| held.saturating_mul(4).max(reserve))
-            .each(ceiling, u64::min)
+        let step = |held: u64, share: u64| held.saturating_mul(3).min(share.div_ceil(2));
+        let wanted = held.plus(held.each(self.share, step));
+        wanted.each(part(self.share, RESERVE_PARTS), u64::max).each(ceiling, u64::min)
+    }
+
+    /// An isolated group is read when it holds at most this many quarters of what it may. They must cover its running
+    /// turn and the next.
+    pub(super) const fn refill_quarters(&self) -> u64 {
+        if self.turn_records_max > 1 && self.per_group.records < 8 * self.turn_records_max {
+            2
+        } else {
+            1
+        }
     }
 
     /// What each isolated group may hold. Together they get at most half of the budget.
@@ -96,7 +106,11 @@ impl Pool {
     /// How many more groups can be isolated, if their records have `record_bytes` each.
     pub(super) fn isolation_room(&self, record_bytes: u64) -> u64 {
         let Budget { records, bytes } = part(self.budget, 2);
-        let fit = (records / GROUP_RECORDS_MIN).min(bytes / record_bytes.max(1));
+        let group = GROUP_TURNS_MIN * self.turn_records_max;
+        // Without batches, one large record is enough.
+        let group_bytes =
+            record_bytes.max(1).saturating_mul(if self.turn_records_max > 1 { group } else { 1 });
+        let fit = (records / group).min(bytes / group_bytes);
         fit.max(2).saturating_sub(self.isolated)
     }
 
@@ -109,7 +123,8 @@ impl Pool {
     }
 
     fn set_isolated(&mut self, groups: u64) {
-        let max = Budget::new(GROUP_MAX.records.max(4 * self.turn_records_max), GROUP_MAX.bytes);
+        let records = GROUP_MAX.records.max(GROUP_TURNS_MIN * self.turn_records_max);
+        let max = Budget::new(records, GROUP_MAX.bytes * self.turn_records_max);
         self.isolated = groups;
         self.per_group = part(self.budget, 2 * groups).each(max, u64::min);
     }
@@ -146,7 +161,7 @@ mod tests {
         let (mut pool, mut charges) = idle_claims::<100>();
         (0..10).for_each(|_| fill(&mut pool, &mut charges[0], false));
         assert_eq!(charges[0], both(1_000));
-        (0..10).for_each(|_| fill(&mut pool, &mut charges[0], true));
+        (0..200).for_each(|_| fill(&mut pool, &mut charges[0], true));
         assert_eq!(charges[0], both(56_438));
         for charge in &mut charges[1..] {
             (0..10).for_each(|_| fill(&mut pool, charge, true));
@@ -158,7 +173,7 @@ mod tests {
     #[test]
     fn claims_that_compete_end_up_with_equal_parts() {
         let (mut pool, mut charges) = idle_claims::<8>();
-        (0..10).for_each(|_| fill(&mut pool, &mut charges[0], true));
+        (0..200).for_each(|_| fill(&mut pool, &mut charges[0], true));
         for _ in 0..50 {
             charges.iter_mut().for_each(|charge| fill(&mut pool, charge, true));
         }

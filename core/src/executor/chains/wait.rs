@@ -4,6 +4,7 @@ use crate::executor::Rest;
 
 use super::Chains;
 use super::chain::{ChainTable, State};
+use super::live_claim::LiveClaim;
 use super::timers::{Nanos, Timer};
 
 impl Chains {
@@ -42,7 +43,13 @@ impl Chains {
 
     fn must_linger(&self, chain: u32) -> bool {
         let it = self.groups.get(chain);
-        it.len < self.turn_records_max && !it.skip_linger && !it.is_standalone()
+        // The next records of a group that is behind the reader have arrived already.
+        let is_behind =
+            |live: &LiveClaim| live.cursors.cursor(it.isolated) < live.window.fetch_position();
+        it.len < self.turn_records_max
+            && !it.skip_linger
+            && !it.is_standalone()
+            && !(it.is_isolated() && self.claims.live(it.slot).is_some_and(is_behind))
     }
 
     /// Ends the linger once the chain has a full batch.

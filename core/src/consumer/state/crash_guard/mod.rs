@@ -186,7 +186,8 @@ impl<T> CrashGuard<T> {
         limited: bool,
     ) -> Result<Progress, Error> {
         let mut marks = Marks::from_bytes(&progress.other_marks())?;
-        marks.suspects.retain(|offset, _| !progress.covers(*offset));
+        let is_finished = progress.covers_heads();
+        marks.suspects.retain(|offset, _| !is_finished(*offset));
         while marks.suspects.len() >= 2 * self.marked_max {
             // After many crashes, forget the weakest suspects. They are marked again when they run.
             let Some(least) = marks.suspects.iter().min_by_key(|(_, crashes)| **crashes) else {
@@ -351,7 +352,8 @@ impl<T> CrashGuard<T> {
     ) -> Option<Progress> {
         let Some(guarded) = find(&mut self.claims, claim) else { return new.filter(fits) };
         if let Some(new) = &new {
-            guarded.marks.suspects.retain(|offset, _| !new.covers(*offset));
+            let is_finished = new.covers_heads();
+            guarded.marks.suspects.retain(|offset, _| !is_finished(*offset));
             guarded.unverified.take_if(|unverified| unverified.below <= new.next);
         }
         guarded.made += 1;

@@ -7,7 +7,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::holds::{Check, Pressure, Usage};
 use crate::executor::{GroupState, Hold};
-use crate::types::{Claim, PartitionId};
+use crate::types::{Budget, Claim, PartitionId};
 
 impl State {
     #[inline]
@@ -66,7 +66,10 @@ impl State {
     fn capacity(&self, claim: Claim) -> u64 {
         let held = self.executor.held(claim).unwrap_or_else(|| self.executor.load().held);
         let bytes_each = (held.bytes / held.records.max(1)).max(1);
-        let budget = self.config.options.budget;
-        (budget.records.min(budget.bytes / bytes_each) / self.assignment.len() as u64).max(1)
+        let fit = |budget: Budget| budget.records.min(budget.bytes / bytes_each);
+        let share = fit(self.config.options.budget) / self.assignment.len() as u64;
+        // Isolated groups and other partitions may have left it less.
+        let ceiling = self.executor.chains().and_then(|chains| chains.ceiling(claim));
+        ceiling.map_or(share, |ceiling| share.min(fit(ceiling))).max(1)
     }
 }
