@@ -118,7 +118,7 @@ pub mod consumer {
         AbsentKey, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer, ConsumerBuilder,
         Deliveries, Delivery, Drain, Explain, Failure, GroupState, Handle, Load, Order, OutOfRange,
         PartitionExplain, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Summary, Turn, Typed,
-        TypedBatch, Warning, typed, typed_batch, typed_blocking,
+        TypedBatch, UNKEYED_GROUP, Warning, typed, typed_batch, typed_blocking,
     };
 }
 

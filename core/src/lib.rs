@@ -65,5 +65,5 @@ pub use types::{
     AbsentKey, Budget, Claim, Credit, Epoch, GroupCursor, GroupKey, Headers, HeadersIter,
     IsolatedProgress, LetterKind, LogId, LogUuid, Offset, OneOrMany, OneOrManyIntoIter, Partition,
     PartitionId, Permit, ProducerId, Progress, Ranges, Record, RecordId, RoutingEpoch, Sequence,
-    Stored, Timestamp,
+    Stored, Timestamp, UNKEYED_GROUP,
 };

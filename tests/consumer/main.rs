@@ -19,6 +19,7 @@ mod handling;
 mod isolation;
 mod large_records;
 mod observed;
+mod ordering_keys;
 mod outages;
 mod progress;
 mod queues;

@@ -22,6 +22,7 @@ use crate::types::{
 pub const LETTER_HEADER: &str = "procession-letter";
 pub(super) const SUBSCRIPTION_HEADER: &str = "procession-subscription";
 const ERROR_HEADER: &str = "procession-error";
+const EXTRACTOR_HEADER: &str = "procession-ordering-key";
 
 /// Longer error chains are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
@@ -55,6 +56,9 @@ pub struct Letter {
     /// Whether a redrive will [skip](super::Letters::skip) it. Only [`Letters`](super::Letters)
     /// sets this; [`Letter::read`] leaves it `false`.
     pub skipped: bool,
+    /// The name of the [key extractor](crate::ConsumerBuilder::ordering_key) under which it was written. If there
+    /// is one, [`stored`](Self::stored) has the extracted key; see [`Stored::original`].
+    pub ordering_key: Option<String>,
     /// The source offset of its predecessor in the same batch. If the log stored this letter but
     /// not the predecessor, this letter is ignored.
     pub(crate) behind: Option<Offset>,
@@ -97,11 +101,12 @@ impl Letter {
         let (before, mut headers) = stored.headers().split_at_last(LETTER_HEADER)?;
         let fields = Fields(text(headers.next()?.1)?);
         let kind = LetterKind::read(fields.kind())?;
-        let (mut subscription, mut error) = (None, None);
+        let (mut subscription, mut error, mut extractor) = (None, None, None);
         for (name, value) in headers {
             match name {
                 SUBSCRIPTION_HEADER => subscription = text(value),
                 ERROR_HEADER => error = text(value),
+                EXTRACTOR_HEADER => extractor = text(value),
                 _ => {}
             }
         }
@@ -140,6 +145,7 @@ impl Letter {
             class,
             error: None,
             skipped: false,
+            ordering_key: extractor.map(str::to_owned),
             behind,
             stored: Stored {
                 offset: Offset::new(offset?),
@@ -194,6 +200,24 @@ impl Letter {
         let (key, payload) = (record.key().cloned(), record.payload().cloned());
         // The log assigns the current time: Kafka's retention counts from the record's timestamp.
         Record::from_parts(key, payload, headers, None)
+    }
+
+    /// Adds the name of the key extractor, if any, to an encoded dead letter.
+    pub(crate) fn with_extractor(letter: Record, name: Option<&str>) -> Record {
+        name.into_iter().fold(letter, |letter, name| letter.with_header(EXTRACTOR_HEADER, name))
+    }
+
+    /// Whether an encoded dead letter may have been written under a key extractor. Cheaper than decoding it.
+    pub(crate) fn names_extractor(stored: &Stored) -> bool {
+        stored.headers().get(EXTRACTOR_HEADER).is_some()
+    }
+
+    /// The record as it is in the source log.
+    pub(crate) fn original(&self) -> Record {
+        match self.ordering_key {
+            Some(_) => self.stored.original(),
+            None => self.stored.record.clone(),
+        }
     }
 }
 

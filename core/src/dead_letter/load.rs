@@ -60,7 +60,21 @@ pub(crate) async fn resolve(
     uncovered: &[Uncovered],
 ) -> Result<Resolution, Error> {
     let wanted: BTreeSet<_> = uncovered.iter().map(|letter| letter.stored.offset).collect();
-    let Some(last) = wanted.last() else { return Ok(Resolution::default()) };
+    if wanted.is_empty() {
+        return Ok(Resolution::default());
+    }
+    let (records, end) = read_offsets(source, partition, &wanted, fingerprint).await?;
+    Ok(Resolution::new(uncovered.to_vec(), &records, end))
+}
+
+/// Maps those of the `wanted` records that still exist. Also returns the end of the partition.
+pub(crate) async fn read_offsets<T>(
+    source: &dyn Log,
+    partition: Partition,
+    wanted: &BTreeSet<Offset>,
+    map: impl Fn(&Stored) -> T,
+) -> Result<(BTreeMap<Offset, T>, Offset), Error> {
+    let last = wanted.last().copied().unwrap_or_default();
     let mut from = end_of(source, partition, Position::Earliest).await?;
     let end = end_of(source, partition, Position::End).await?;
     let mut records = BTreeMap::new();
@@ -71,11 +85,11 @@ pub(crate) async fn resolve(
         };
         for chunk in chunks {
             let found = chunk.records.iter().filter(|stored| wanted.contains(&stored.offset));
-            records.extend(found.map(|stored| (stored.offset, fingerprint(stored))));
+            records.extend(found.map(|stored| (stored.offset, map(stored))));
             from = chunk.next;
         }
     }
-    Ok(Resolution::new(uncovered.to_vec(), &records, end))
+    Ok((records, end))
 }
 
 /// Retention can move the start of the log during a scan. The next scan starts there.
@@ -100,6 +114,8 @@ pub(crate) struct LoadRequest {
     pub(crate) reconciler: Reconciler,
     /// What the new owner has written after its claim.
     pub(crate) control_records: Vec<ControlRecord>,
+    /// Whether a dead letter belongs to a group of another ordering than the consumer's.
+    pub(crate) is_foreign: Arc<dyn Fn(&Letter) -> bool + Send + Sync>,
 }
 
 /// The dead-letter state that a new owner starts with.
@@ -114,6 +130,8 @@ pub(crate) struct LoadedIndex {
     pub(crate) loss: Option<Loss>,
     /// The scan was long enough to justify a new snapshot.
     pub(crate) long_scan: bool,
+    /// The unfinished parked and cascaded letters of another ordering.
+    pub(crate) foreign: Vec<Offset>,
 }
 
 /// The partition that stores each key's dead letters. They stay there when the log gains
@@ -173,6 +191,7 @@ struct Loading {
     epoch_reused: bool,
     /// The last snapshot: its offset, where reading starts and the epoch there.
     start: Option<(Offset, Offset, Epoch)>,
+    foreign: Vec<Offset>,
 }
 
 impl Indexes {
@@ -183,6 +202,7 @@ impl Indexes {
             earliest: earliest[&request.partition],
             start: None,
             epoch_reused: false,
+            foreign: Vec::new(),
             request,
         });
         Self { all: all.collect(), by_key, with_letters: HashSet::new() }
@@ -241,13 +261,24 @@ impl Indexes {
         each_in(log, spans, |partition, stored| {
             let at = stored.offset;
             if let Some(letter) = Letter::read(&stored)
-                && let Some(Loading { request, index, epoch_reused, .. }) =
+                && let Some(Loading { request, index, epoch_reused, foreign, .. }) =
                     self.get(&letter.origin, partition, at)
             {
                 request.reconciler.note_present(at);
                 if index.see(at, &letter) {
                     *epoch_reused |= letter.epoch == request.epoch;
-                    request.reconciler.see(at, letter, !index.is_finished(at));
+                    if letter.kind.holds()
+                        && !index.is_finished(at)
+                        && (request.is_foreign)(&letter)
+                    {
+                        foreign.push(at);
+                    }
+                    request.reconciler.see(
+                        at,
+                        letter,
+                        !index.is_finished(at),
+                        &*request.is_foreign,
+                    );
                 }
             }
         })
@@ -280,7 +311,8 @@ impl Loading {
 
     fn finish(self) -> LoadedIndex {
         let span = self.span();
-        let Self { request, mut index, earliest, epoch_reused, .. } = self;
+        let Self { request, mut index, earliest, epoch_reused, mut foreign, .. } = self;
+        foreign.retain(|at| !index.is_finished(*at));
         let loss = request.reconciler.loss(earliest, span.start, span.end);
         let mut uncovered = request.reconciler.finish();
         // A finished copy later in the log also finishes the earlier one.
@@ -288,7 +320,15 @@ impl Loading {
         let conflict = index.epoch().filter(|epoch| *epoch > request.epoch || epoch_reused);
         index.settle();
         let long_scan = span.end.get().saturating_sub(span.start.get()) > SHORT_SCAN_MAX;
-        LoadedIndex { index, partition: request.partition, uncovered, conflict, loss, long_scan }
+        LoadedIndex {
+            index,
+            partition: request.partition,
+            uncovered,
+            conflict,
+            loss,
+            long_scan,
+            foreign,
+        }
     }
 }
 

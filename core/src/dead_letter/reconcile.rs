@@ -28,6 +28,8 @@ pub(crate) struct Uncovered {
     pub(crate) waits: bool,
     /// The source record, without its payload.
     pub(crate) stored: Stored,
+    /// Its key came from another ordering, so it says nothing about the cursors of isolated groups.
+    pub(crate) is_foreign: bool,
     fingerprint: u64,
     /// A crash left it uncovered, not a reset.
     from_crash: bool,
@@ -150,11 +152,24 @@ impl Reconciler {
     }
 
     /// Takes the valid dead letter at offset `at`.
-    pub(super) fn see(&mut self, at: Offset, letter: Letter, waits: bool) {
+    pub(super) fn see(
+        &mut self,
+        at: Offset,
+        letter: Letter,
+        waits: bool,
+        is_foreign: impl Fn(&Letter) -> bool,
+    ) {
         self.expects_held = false;
+        if self.progress.covers(letter.stored.offset) {
+            return;
+        }
+        let is_foreign = is_foreign(&letter);
+        let original = letter.ordering_key.is_some().then(|| letter.original());
         let Letter { kind, epoch, attempts, mut stored, .. } = letter;
-        let is_covered = |it: &IsolatedProgress| it.covers(stored.offset, stored.key());
-        if self.progress.covers(stored.offset) || self.isolated.as_ref().is_some_and(is_covered) {
+        let is_covered = |it: &IsolatedProgress| {
+            it.covers(stored.offset, stored.key()) || is_foreign && it.others.covers(stored.offset)
+        };
+        if self.isolated.as_ref().is_some_and(is_covered) {
             return;
         }
         // A claim commits the `open` mark before its first turn. If a later claim ran a turn and the mark is
@@ -166,12 +181,23 @@ impl Reconciler {
         }
         let from_crash = self.continues_from.is_some_and(|from| from <= epoch);
         if from_crash || waits {
-            let fingerprint = fingerprint(&stored);
+            let fingerprint = match original {
+                Some(record) => fingerprint(&Stored { record, ..stored }),
+                None => fingerprint(&stored),
+            };
             // A reset can uncover a whole log, and headers keep their record's buffer alive.
             let headers = if from_crash { stored.headers().clone() } else { Headers::EMPTY };
             stored.record =
                 Record::from_parts(stored.key().map(GroupKey::detached), None, headers, None);
-            self.uncovered.push(Uncovered { at, kind, waits, stored, fingerprint, from_crash });
+            self.uncovered.push(Uncovered {
+                at,
+                kind,
+                waits,
+                stored,
+                is_foreign,
+                fingerprint,
+                from_crash,
+            });
         }
     }
 

@@ -97,6 +97,15 @@ impl Turn {
         }
     }
 
+    /// Keeps only the first `count` records, at least one. The others run again after the turn ends.
+    #[must_use]
+    pub(crate) fn into_first(mut self, count: usize) -> Self {
+        if let OneOrMany::Many(many) = &mut self.records {
+            many.truncate(count);
+        }
+        self
+    }
+
     /// The partition and group of the turn.
     pub(crate) fn scope(&self) -> Scope {
         Scope { partition: self.partition(), key: self.group().cloned() }
@@ -126,7 +135,8 @@ impl Turn {
         self.claim.epoch
     }
 
-    /// The group of the head record; `None` for a record without a key.
+    /// The group of the head record; `None` for a record without a key. It is the record's key, or the one that
+    /// the [key extractor](crate::ConsumerBuilder::ordering_key) returned.
     #[must_use]
     pub fn group(&self) -> Option<&GroupKey> {
         self.record().key()

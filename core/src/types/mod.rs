@@ -2,6 +2,7 @@
 
 mod budget;
 mod checkpoint;
+mod extractor;
 mod isolated;
 mod kinds;
 mod marks;
@@ -12,6 +13,8 @@ mod record;
 
 pub use budget::{Budget, Credit, Permit};
 pub(crate) use checkpoint::{Checkpoint, LogName, Oldest};
+pub(crate) use extractor::KeyExtractor;
+pub use extractor::UNKEYED_GROUP;
 pub use isolated::{GroupCursor, IsolatedProgress};
 pub use kinds::{AbsentKey, LetterKind};
 pub(crate) use marks::Marks;

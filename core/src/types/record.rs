@@ -59,6 +59,12 @@ impl Record {
         (self.key.take(), self.payload.take(), headers)
     }
 
+    /// Replaces the key.
+    pub(crate) fn with_key(mut self, key: Option<GroupKey>) -> Self {
+        self.key = key;
+        self
+    }
+
     /// Appends a header.
     ///
     /// # Panics
@@ -288,7 +294,8 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// The key, if the record has one.
+    /// The key, if the record has one. Under a [key extractor](crate::ConsumerBuilder::ordering_key) it is the
+    /// extracted key; see [`original`](Self::original).
     #[must_use]
     pub const fn key(&self) -> Option<&GroupKey> {
         self.record.key()

@@ -19,7 +19,7 @@ use crate::log::Log;
 use crate::membership::{LocalMembership, Membership, OutOfRange, Subscription};
 use crate::runtime::{Bare, Runtime};
 use crate::store::{Fence, OffsetStore};
-use crate::types::{Budget, Claim};
+use crate::types::{Budget, Claim, GroupKey, KeyExtractor, Record};
 use crate::{AbsentKey, Error};
 
 /// Configures and runs a [`Consumer`]. Every setting has a default:
@@ -39,6 +39,7 @@ use crate::{AbsentKey, Error};
 /// | [`commit_every`](Self::commit_every) | 100 ms, if there is new progress | |
 /// | [`drain_within`](Self::drain_within) | 30 s | Running turns are cancelled |
 /// | [`absent_key`](Self::absent_key) | [`AbsentKey::Reject`] | The consumer stops with an error |
+/// | [`ordering_key`](Self::ordering_key) | The record's key | The policy applies to a record that has none |
 /// | [`order`](Self::order) | [`Order::PerGroup`] | |
 /// | [`batch`](Self::batch) | One record per turn, no linger | |
 /// | [`group_interval`](Self::group_interval), [`turns_per_second`](Self::turns_per_second) | No limit | Turns wait |
@@ -173,6 +174,8 @@ impl ConsumerBuilder {
     ///
     /// By default the consumer stops:
     /// - with [`Config`](crate::ErrorKind::Config) if groups are held in a log that none of its policies uses;
+    /// - with [`Config`](crate::ErrorKind::Config) if records were parked or cascaded under another
+    ///   [`ordering_key`](Self::ordering_key). This option discards those;
     /// - with [`Trimmed`](crate::ErrorKind::Trimmed) if records of held groups were deleted from their log, for
     ///   example by retention. Groups that still have records there stay held;
     /// - with [`Mismatch`](crate::ErrorKind::Mismatch) if a restored or truncated source log reuses the offsets
@@ -303,10 +306,65 @@ impl ConsumerBuilder {
     }
 
     /// Sets how records without a key are handled. The default, [`AbsentKey::Reject`], stops the
-    /// consumer at the first one.
+    /// consumer at the first one; with an [`ordering_key`](Self::ordering_key), it fails that record by policy.
     pub const fn absent_key(mut self, policy: AbsentKey) -> Self {
         self.options.absent_key = policy;
         self
+    }
+
+    /// Orders records by the key that `extract` returns, for a log whose entity is in a header or the payload.
+    /// By default they are ordered by their record keys.
+    ///
+    /// **Order holds within a partition.** Records with one ordering key in two partitions are two groups, so
+    /// producers must send an entity's records to one partition.
+    ///
+    /// [`Turn::group`], [`Handle`](crate::Handle), [`Letters`](crate::Letters), warnings and observers all use
+    /// the ordering key. [`Stored::original`](crate::Stored::original) returns the record with its own key.
+    /// [`Turn::sequence`] still counts per record key.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # fn f(builder: ConsumerBuilder) -> ConsumerBuilder {
+    /// // Payloads look like "account-7,deposit,50".
+    /// builder.ordering_key("account", |record| {
+    ///     let payload = record.payload()?;
+    ///     Some(payload.slice(..payload.iter().position(|byte| *byte == b',')?).into())
+    /// })
+    /// # }
+    /// ```
+    ///
+    /// `extract` must be fast and depend only on the record. It runs each time a record is read, on the
+    /// reading thread, which may be Kafka's poll thread.
+    ///
+    /// # Records without an ordering key
+    /// If `extract` panics, or returns `None` under the default [`absent_key`](Self::absent_key), the record
+    /// fails with [`Class::Corrupt`] in the group [`UNKEYED_GROUP`](crate::UNKEYED_GROUP), and the
+    /// [policy](Self::on_exhausted) applies. The handler does not see it. Its entity is unknown, so later records
+    /// do not wait for it; [`Policy::Park`] and [`Policy::Cascade`] store it as a plain dead letter. A redrive
+    /// calls `extract` again.
+    ///
+    /// # Changing the extractor
+    /// `name` (1 to 255 bytes) identifies the function in stored state. Use the same one in all members, and
+    /// **change it whenever the function returns another result for any record**. While groups are parked or
+    /// cascading under another name, or under none, the consumer stops with
+    /// [`Config`](crate::ErrorKind::Config): redrive or discard them first.
+    pub fn ordering_key(
+        mut self,
+        name: impl Into<Arc<str>>,
+        extract: impl Fn(&Record) -> Option<GroupKey> + Send + Sync + 'static,
+    ) -> Self {
+        self.options.extractor = Some(KeyExtractor::new(name.into(), Arc::new(extract)));
+        self
+    }
+
+    /// Orders records by the value of their last header with this name. It sets an
+    /// [`ordering_key`](Self::ordering_key) named `header:` followed by `header`.
+    pub fn ordering_header(self, header: impl Into<String>) -> Self {
+        let header = header.into();
+        self.ordering_key(format!("header:{header}"), move |record| {
+            let headers = record.headers();
+            Some(headers.encoded().slice_ref(headers.get(&header)?).into())
+        })
     }
 
     /// Runs turns on worker tasks of this runtime, and uses its clock and timers. By default the

@@ -15,7 +15,7 @@ use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::runtime::Runtime;
 use crate::store::Fence;
-use crate::types::{Budget, Progress, Timestamp};
+use crate::types::{Budget, KeyExtractor, Progress, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
 
 /// The highest value of `isolated_groups_max`.
@@ -63,6 +63,7 @@ pub(crate) struct Options {
     pub(crate) workers: Option<usize>,
     pub(crate) classify: Option<Arc<Classify>>,
     pub(crate) absent_key: AbsentKey,
+    pub(crate) extractor: Option<KeyExtractor>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
     pub(crate) hooks: Hooks,
     pub(crate) observing: Observing,
@@ -98,6 +99,7 @@ impl Default for Options {
             workers: None,
             classify: None,
             absent_key: AbsentKey::Reject,
+            extractor: None,
             fences: Vec::new(),
             hooks: Hooks::default(),
             observing: Observing::default(),
@@ -127,7 +129,10 @@ impl Options {
 
     /// Identifies the rule that assigns records to groups. It is stored, so a rule must keep its number.
     pub(crate) fn ordering_id(&self) -> u32 {
-        u32::from(self.absent_key == AbsentKey::Spread)
+        let spread = u32::from(self.absent_key == AbsentKey::Spread);
+        let Some(extractor) = &self.extractor else { return spread };
+        // With an extractor, `Reject` and `Serial` put a record without a key into different groups.
+        extractor.id() << 2 | u32::from(self.absent_key == AbsentKey::Serial) << 1 | spread
     }
 
     /// Whether any option is set that only the default executor supports.
@@ -178,6 +183,9 @@ impl Options {
         }
         if name.contains('\0') {
             return refuse("the subscription name must not contain a NUL byte");
+        }
+        if self.extractor.as_ref().is_some_and(|it| !(1..=255).contains(&it.name().len())) {
+            return refuse("the name given to `ordering_key` must be 1 to 255 bytes long");
         }
         if self.concurrency == 0 {
             return refuse("`concurrency` must be at least 1");

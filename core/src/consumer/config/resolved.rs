@@ -6,7 +6,7 @@ use super::options::Options;
 use super::policy::Action;
 use crate::failure::Class;
 use crate::log::Log;
-use crate::types::{LogUuid, PartitionId};
+use crate::types::{AbsentKey, KeyExtractor, LogUuid, PartitionId, Record, Stored};
 use crate::{Error, ErrorKind};
 
 /// The options of a consumer, with the identities of its logs.
@@ -42,6 +42,33 @@ impl Config {
             Action::Divert(_, log) => Some(log),
             _ => None,
         }
+    }
+
+    /// Gives records from a source log their ordering keys, and returns the bytes that this adds. It calls the
+    /// key extractor, so the engine must not be locked.
+    pub(crate) fn rekey(&self, records: &mut [Stored]) -> u64 {
+        if self.options.extractor.is_none() {
+            return 0;
+        }
+        let mut added = 0;
+        for Stored { record, .. } in records {
+            let size = record.size_bytes();
+            *record = self.rekeyed(record);
+            added += record.size_bytes() - size;
+        }
+        added as u64
+    }
+
+    /// Like [`rekey`](Self::rekey), for one record.
+    pub(crate) fn rekeyed(&self, record: &Record) -> Record {
+        match &self.options.extractor {
+            Some(it) => it.rekey(record, self.options.absent_key != AbsentKey::Reject),
+            None => record.clone(),
+        }
+    }
+
+    pub(crate) fn extractor_name(&self) -> Option<&str> {
+        self.options.extractor.as_ref().map(KeyExtractor::name)
     }
 
     pub(crate) const fn log_count(&self) -> usize {

@@ -96,12 +96,13 @@ async fn read(
 ) -> Result<(), Error> {
     let want =
         |&(claim, from, max): &Read| Want { partition: claim.partition.partition, from, max };
-    for chunk in log.read(&reads.iter().map(want).collect::<Vec<_>>(), READ_MAX).await? {
+    for mut chunk in log.read(&reads.iter().map(want).collect::<Vec<_>>(), READ_MAX).await? {
         let is_answered = |(claim, from, _): &&Read| {
             claim.partition.partition == chunk.partition && *from < chunk.next
         };
         let Some(&(claim, from, _)) = reads.iter().find(is_answered) else { continue };
         unserved.remove(&claim);
+        engine.config.rekey(&mut chunk.records);
         let now = engine.runtime.now();
         engine.update(|state, effects| state.admit_backlog(claim, from, chunk, now, effects));
     }

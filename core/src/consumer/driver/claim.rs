@@ -16,9 +16,10 @@ use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
 use crate::consumer::report::Warning;
 use crate::consumer::state::{Accepted, ClaimFuture};
+use crate::dead_letter::read_offsets;
 use crate::log::Position;
 use crate::store::Key;
-use crate::types::{Claim, Epoch, Marks, Offset, PartitionId, Progress};
+use crate::types::{Claim, Epoch, GroupCursor, Marks, Offset, PartitionId, Progress, Stored};
 use crate::{Error, ErrorKind};
 
 /// Claims that complete within this time of the first start together, and share the budget from the
@@ -92,6 +93,15 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
             )));
         }
         progress = check_cursors(&engine, partition, &progress);
+        if config.options.extractor.is_some()
+            && let Some(isolated) = progress.isolated()
+        {
+            let check = || witnesses_match(&engine, partition, &isolated.cursors).boxed();
+            if !retry(&engine, wanted, waits, check).await? {
+                let why = "the `ordering_key` function has changed but kept its name";
+                progress = discard_cursors(&engine, partition, &progress, why);
+            }
+        }
         let mut highest = epoch;
         for fence in &config.options.fences {
             highest =
@@ -102,6 +112,11 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
             match load_indexes(&engine, claim, &key, &progress).await? {
                 Indexes::Loaded(indexes) => {
                     let diverted = indexes.iter().flat_map(|index| &index.uncovered);
+                    // Such a letter does not imply that the earlier records of a present group are finished.
+                    if diverted.clone().any(|it| it.is_foreign) && progress.isolated().is_some() {
+                        let why = "a consumer with another `ordering_key` has run since";
+                        progress = discard_cursors(&engine, partition, &progress, why);
+                    }
                     progress = progress
                         .and_records(diverted.map(|it| (it.stored.offset, it.stored.key())));
                     engine.locked(|state| state.dead_letters().set_loaded(claim, indexes));
@@ -137,8 +152,33 @@ fn check_cursors(engine: &Engine, partition: PartitionId, progress: &Progress) -
     } else {
         return progress.clone();
     };
+    discard_cursors(engine, partition, progress, why)
+}
+
+fn discard_cursors(
+    engine: &Engine,
+    partition: PartitionId,
+    progress: &Progress,
+    why: &'static str,
+) -> Progress {
     engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
-    plain
+    Progress { marks: progress.other_marks(), ..progress.clone() }
+}
+
+/// Whether the key extractor still assigns each cursor's witness to the cursor's group. Deleted records match.
+async fn witnesses_match(
+    engine: &Engine,
+    partition: PartitionId,
+    cursors: &[GroupCursor],
+) -> Result<bool, Error> {
+    let witnesses = cursors.iter().filter_map(|cursor| cursor.witness).collect();
+    let hash = |stored: &Stored| {
+        GroupCursor::hash(engine.config.rekeyed(&stored.record).key().map(AsRef::as_ref))
+    };
+    let (hashes, _) =
+        read_offsets(engine.log(partition), partition.partition, &witnesses, hash).await?;
+    let found = |cursor: &GroupCursor| hashes.get(&cursor.witness?);
+    Ok(cursors.iter().all(|cursor| found(cursor).is_none_or(|hash| *hash == cursor.group)))
 }
 
 /// A partition without a committed offset starts at `start`.

@@ -38,7 +38,10 @@ async fn reload(engine: &Engine, claim: Claim, offset: Offset) {
     let read = engine.log(partition).read(&[want], max).await;
     let now = engine.runtime.now();
     let error = match read.map(|chunks| chunks.into_iter().next()) {
-        Ok(Some(chunk)) if chunk.records.first().is_some_and(|first| first.offset == offset) => {
+        Ok(Some(mut chunk))
+            if chunk.records.first().is_some_and(|first| first.offset == offset) =>
+        {
+            engine.config.rekey(&mut chunk.records);
             return engine.update(|state, effects| state.reloaded(claim, chunk, now, effects));
         }
         Ok(_) => {

@@ -27,11 +27,15 @@ impl Engine {
     }
 
     pub(crate) fn admit(&self, claim: Claim, mut chunk: Chunk) {
+        let added = self.config.rekey(&mut chunk.records);
         self.reject_absent_key(claim, &mut chunk);
         let warnings = lock(&self.key_sampler).sample(&chunk);
         warnings.iter().flatten().for_each(|warning| self.warn(warning));
         let now = self.runtime.now();
-        self.update(|state, effects| state.admit(claim, chunk, now, effects));
+        self.update(|state, effects| {
+            state.assignment().add_rekeyed_bytes(claim, added);
+            state.admit(claim, chunk, now, effects);
+        });
     }
 
     /// Whether the budget allows more records. If not, `waker` is woken when it does.

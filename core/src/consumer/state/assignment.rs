@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::store::Key;
-use crate::types::{Claim, LogId, Offset, Partition, PartitionId};
+use crate::types::{Budget, Claim, LogId, Offset, Partition, PartitionId};
 
 /// With this many partitions or fewer, a scan is cheaper than a lookup.
 const SCAN_MAX: usize = 16;
@@ -34,6 +34,8 @@ struct Owned {
     cancelled: bool,
     /// Every record below this offset was given to the executor.
     admitted: Offset,
+    /// By how much the key extractor has enlarged the records that the membership delivered.
+    rekeyed_bytes: u64,
     end: Option<Offset>,
     /// Every record below `end` is terminal or blocked.
     end_reached: bool,
@@ -124,7 +126,16 @@ impl<F: Clone> Assignment<F> {
         // Without new records there is no commit that would set this.
         let end_reached = end.is_some_and(|end| next >= end);
         let (draining, cancelled) = (false, false);
-        let owned = Owned { claim, key, draining, cancelled, admitted: next, end, end_reached };
+        let owned = Owned {
+            claim,
+            key,
+            draining,
+            cancelled,
+            admitted: next,
+            rekeyed_bytes: 0,
+            end,
+            end_reached,
+        };
         self.owned.insert(claim.partition, owned);
     }
 
@@ -161,6 +172,20 @@ impl<F: Clone> Assignment<F> {
         let Some(owned) = self.get_mut(claim).filter(|owned| !owned.draining) else { return false };
         owned.admitted = owned.admitted.max(next);
         true
+    }
+
+    pub(crate) fn add_rekeyed_bytes(&mut self, claim: Claim, bytes: u64) {
+        if bytes > 0
+            && let Some(owned) = self.get_mut(claim)
+        {
+            owned.rekeyed_bytes += bytes;
+        }
+    }
+
+    /// Converts the executor's read window for the membership, which counts records at their original size.
+    pub(super) fn original_window(&self, claim: Claim, window: Budget) -> Budget {
+        let owned = self.owned.get(&claim.partition).filter(|owned| owned.claim == claim);
+        window.minus(Budget::new(0, owned.map_or(0, |owned| owned.rekeyed_bytes)))
     }
 
     pub(super) fn admitted(&self, partition: PartitionId) -> Option<Offset> {

@@ -115,6 +115,7 @@ impl Fixture {
         attempts: u32,
     ) -> Offset {
         let letter = Letter {
+            ordering_key: None,
             kind,
             origin: Arc::new(origin()),
             epoch: self.epoch,

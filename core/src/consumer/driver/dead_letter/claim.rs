@@ -10,7 +10,7 @@ use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
-    ControlRecord, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution, append_one,
+    ControlRecord, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution, append_one,
     finished_records, resolve,
 };
 use crate::log::{Batch, CleanupPolicy};
@@ -104,6 +104,7 @@ async fn load_index(
     };
     // Voids what older epochs write from here on. Readers ignore it if a higher epoch came first.
     let claimed = write(&ControlRecord::Claimed { epoch }).await?;
+    let config = Arc::clone(&engine.config);
     let mut request = LoadRequest {
         key: Arc::clone(key),
         epoch,
@@ -111,6 +112,7 @@ async fn load_index(
         claimed,
         reconciler,
         control_records: Vec::new(),
+        is_foreign: Arc::new(move |letter| is_foreign(&config, letter)),
     };
     loop {
         let loaded = retry(engine, wanted, refused, || loader.load(&request).boxed()).await?;
@@ -120,6 +122,14 @@ async fn load_index(
         let compare = || resolve(source, key.partition, &loaded.uncovered).boxed();
         let Resolution { absorbed, retired, displaced } =
             retry(engine, wanted, waits, compare).await?;
+        if retired.is_empty() && displaced.is_empty() && !loaded.foreign.is_empty() {
+            report_foreign(engine, &info.name, loaded.foreign.len())?;
+            for control in finished_records(&loaded.foreign, epoch) {
+                write(&control).await?;
+                request.control_records.push(control);
+            }
+            continue;
+        }
         if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, loaded.loss)?;
             if loaded.long_scan {
@@ -139,6 +149,30 @@ async fn load_index(
             engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
         }
     }
+}
+
+/// Whether a dead letter was written under another key extractor. The key reveals one that kept its name.
+fn is_foreign(config: &Config, letter: &Letter) -> bool {
+    letter.ordering_key.as_deref() != config.extractor_name()
+        || letter.ordering_key.is_some()
+            && config.rekeyed(&letter.original()).key() != letter.stored.key()
+}
+
+/// Groups that are held under other keys would not hold the newer records of their entities.
+fn report_foreign(engine: &Engine, log: &str, count: usize) -> Result<(), Error> {
+    let cause = format!(
+        "{count} parked or cascaded records in log \"{log}\" were grouped by another `ordering_key` than this \
+         consumer's ({})",
+        engine.config.extractor_name().unwrap_or("the record key")
+    );
+    if !engine.options().abandons_letters {
+        return Err(engine.config.error(ErrorKind::Config).with_hint(format!(
+            "{cause}; continuing would reorder them; redrive or discard them with the previous setting \
+             running, or run once with `abandon_letters()` to discard them"
+        )));
+    }
+    tracing::warn!(subscription = &*engine.config.subscription, "{cause}; discarding them");
+    Ok(())
 }
 
 /// New records at the offsets of unfinished dead letters would be taken for duplicates of them.

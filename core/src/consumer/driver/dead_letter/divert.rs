@@ -36,7 +36,7 @@ async fn write_batch(engine: &Engine, writes: Vec<DivertWrite>) {
             let letter =
                 Letter::write(target.kind, key, turn.epoch(), time, stored, cause, previous);
             previous = Some(stored.offset);
-            (*partition, letter)
+            (*partition, Letter::with_extractor(letter, engine.config.extractor_name()))
         })
     });
     let mut outcomes = log.append(Batch::many(letters)).await.into_iter();

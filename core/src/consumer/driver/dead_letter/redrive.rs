@@ -1,15 +1,17 @@
 //! Reads the dead letters of redriven groups, and stores their results as control records.
 
+use std::collections::HashMap;
+
 use futures::future::join_all;
 
 use super::report::{back_off, log_retry, report_loss};
 use crate::consumer::driver::wait::{RETRY_AFTER, run_jobs, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{ControlWrite, RedriveJob};
-use crate::dead_letter::end_of;
-use crate::log::{Batch, Outcome, Position, Want};
+use crate::dead_letter::{Letter, end_of};
+use crate::log::{Batch, Chunk, Outcome, Position, Want};
 use crate::signal::Seen;
-use crate::types::{Budget, Offset};
+use crate::types::{Budget, Offset, Record};
 use crate::{Error, ErrorKind};
 
 /// The most scans that run at a time.
@@ -47,10 +49,10 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
                 };
                 from = chunk.next;
                 chunk.records.retain(|stored| stored.offset < job.scan.to);
-                let now = engine.runtime.now();
-                if !engine
-                    .update(|state, effects| state.schedule_redrive(&job, chunk, now, effects))
-                {
+                let (rekeyed, now) = (rekey(engine, &job, &chunk), engine.runtime.now());
+                if !engine.update(|state, effects| {
+                    state.schedule_redrive(&job, chunk, rekeyed, now, effects)
+                }) {
                     return;
                 }
                 continue;
@@ -75,6 +77,24 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
         state.dead_letters().end_scan(&job);
         effects.wake_driver = true;
     });
+}
+
+/// The records of the dead letters in `chunk` with their present ordering keys. The extractor or the payload may
+/// have changed since they were written. Empty if no extractor is involved.
+fn rekey(engine: &Engine, job: &RedriveJob, chunk: &Chunk) -> HashMap<Offset, Record> {
+    if engine.options().extractor.is_none() && !chunk.records.iter().any(Letter::names_extractor) {
+        return HashMap::new();
+    }
+    let mut payloads = engine.locked(|state| state.dead_letters().superseded(job, chunk));
+    let letters = chunk.records.iter().filter_map(|stored| {
+        let letter = Letter::read_of(stored, &job.key)?;
+        let mut record = letter.original();
+        if let Some(payload) = payloads.remove(&stored.offset) {
+            record = record.with_payload(payload);
+        }
+        Some((stored.offset, engine.config.rekeyed(&record)))
+    });
+    letters.collect()
 }
 
 /// Where a job continues after retention has deleted the dead letters it was about to read.

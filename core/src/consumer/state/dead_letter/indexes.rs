@@ -61,6 +61,7 @@ impl DeadLetterState {
         groups.extend(failed.map(|(_, failed)| failed.group));
         let in_doubt = self.in_doubt.extract_if(|scope, _| scope.partition == partition);
         groups.extend(in_doubt.map(|(scope, _)| scope.key));
+        groups.extend(self.release_regrouped(partition).into_iter().map(|scope| scope.key));
         for id in (0..self.logs.len()).map(|log| index_id(log, partition)) {
             let Some(owned) = self.indexes.remove(&id) else { continue };
             for (group, _) in owned.index.groups() {

@@ -5,10 +5,13 @@
 //!  indexes.rs  a claim loads an index; commands and newer claims in the log update it
 //!  redrive.rs  command ─> scan ─> redrive executor ─> handler ─> control record; the group resumes
 //! ```
+//!
+//! `regrouped.rs` extends redrives to records whose ordering key has changed.
 
 mod divert;
 mod indexes;
 mod redrive;
+mod regrouped;
 #[cfg(test)]
 mod tests;
 
@@ -56,6 +59,8 @@ pub(crate) struct DeadLetterState {
     /// Schedules redriven records. Its partitions are index ids, and its offsets are redrive numbers.
     redrive: Chains,
     redrive_turns: HashMap<TurnId, RedriveTurn>,
+    /// The new groups that redriven records have reserved, by index id and redrive number.
+    regrouped: HashMap<(PartitionId, Offset), Scope>,
     /// A redrive job waits for turns to end.
     awaits_turns: bool,
     /// A redrive job waits for its read-ahead to shrink.
@@ -85,11 +90,13 @@ struct OwnedIndex {
 }
 
 /// Where a redriven record was in its source log, and where its dead letter is.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Origin {
     offset: Offset,
     sequence: Option<Sequence>,
     letter: Offset,
+    /// Its ordering key, if that is no longer the key of its dead letter.
+    new_group: Option<Group>,
 }
 
 struct RedriveTurn {
@@ -148,6 +155,7 @@ impl DeadLetterState {
             retry_logged: HashMap::new(),
             redrive: Chains::new(options),
             redrive_turns: HashMap::new(),
+            regrouped: HashMap::new(),
             awaits_turns: false,
             awaits_room: false,
         }
@@ -184,6 +192,7 @@ impl DeadLetterState {
 
     fn is_redriving(&self, scope: &Scope) -> bool {
         self.indexes_of(scope.partition).any(|(_, owned)| owned.index.is_redriving(&scope.key))
+            || self.is_reserved(scope)
     }
 
     /// The log in which the group is parked or cascading.

@@ -1,5 +1,6 @@
 //! Redrives dead letters: schedules them before the newer records of their groups, and records the results.
 
+use std::collections::HashMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,7 +14,9 @@ use crate::executor::{
 use crate::log::Chunk;
 use crate::observe::TurnEnd;
 use crate::store::Key;
-use crate::types::{Budget, Claim, LetterKind, Offset, OneOrMany, Partition, PartitionId, Stored};
+use crate::types::{
+    Budget, Claim, LetterKind, Offset, OneOrMany, Partition, PartitionId, Record, Stored,
+};
 
 /// The read-ahead for redrives, outside the consumer's budget. Each job may exceed it by one read.
 const READ_AHEAD_MAX: Budget = Budget::new(4096, 4 << 20);
@@ -26,7 +29,7 @@ pub(crate) struct RedriveJob {
     /// The partition in the dead-letter log.
     pub(crate) partition: Partition,
     pub(crate) scan: RedriveScan,
-    key: Arc<Key>,
+    pub(crate) key: Arc<Key>,
     /// Its groups that had an open turn at the last check.
     busy: Vec<Scope>,
     /// None has one any more, so the end of the scan is fixed.
@@ -51,6 +54,8 @@ pub(crate) struct RedriveEnd {
     pub(crate) done: bool,
     /// The record failed again, and stays in its log as this kind.
     pub(crate) stays: Option<LetterKind>,
+    /// The old and the new group of a record whose ordering key has changed.
+    pub(crate) regrouped: Vec<Scope>,
     /// The last redrive turn of this draining claim has ended.
     pub(crate) drained: Option<Claim>,
 }
@@ -124,10 +129,12 @@ impl DeadLetterState {
     }
 
     /// Schedules the dead letters in a chunk that the job has read. Returns false if the claim has ended.
+    /// `rekeyed` has the records that must run with their present ordering key, by the offset of their letter.
     pub(crate) fn schedule(
         &mut self,
         job: &RedriveJob,
         chunk: Chunk,
+        mut rekeyed: HashMap<Offset, Record>,
         now: Instant,
         mut discarded: impl FnMut(&Stored),
     ) -> bool {
@@ -142,14 +149,24 @@ impl DeadLetterState {
                     // A record can be redriven several times, but an executor accepts each offset once.
                     let (number, Stored { offset, sequence, .. }) =
                         (owned.next_number, &letter.stored);
-                    let origin =
-                        Origin { offset: *offset, sequence: *sequence, letter: stored.offset };
-                    owned.redriving.insert(number, origin);
-                    owned.next_number = number.after();
+                    let mut origin = Origin {
+                        offset: *offset,
+                        sequence: *sequence,
+                        letter: stored.offset,
+                        new_group: None,
+                    };
                     let mut stored = Stored { offset: number, ..letter.stored };
-                    if let Some(payload) = payload {
+                    if !rekeyed.is_empty()
+                        && let Some(record) = rekeyed.remove(&origin.letter)
+                    {
+                        origin.new_group =
+                            (record.key() != stored.key()).then(|| record.key().cloned());
+                        stored.record = record.with_key(stored.key().cloned());
+                    } else if let Some(payload) = payload {
                         stored.record = stored.record.with_payload(payload);
                     }
+                    owned.redriving.insert(number, origin);
+                    owned.next_number = number.after();
                     records.push(stored);
                 }
             }
@@ -194,12 +211,17 @@ impl DeadLetterState {
             };
             let (index_id, number, epoch) = (turn.partition(), turn.offset(), turn.epoch());
             let origin = self.indexes.get(&index_id).and_then(|it| it.redriving.get(&number));
-            let Some(&Origin { offset, sequence, letter }) = origin else {
+            let Some(Origin { offset, sequence, letter, new_group }) = origin.cloned() else {
                 // The partition was released.
                 self.redrive.complete(turn.id(), Verdict::done(1), now);
                 continue;
             };
-            let stored = Stored { offset, sequence, ..turn.record().clone() };
+            let mut stored = Stored { offset, sequence, ..turn.record().clone() };
+            if let Some(key) = new_group {
+                stored.record = stored.record.with_key(key.clone());
+                self.regrouped
+                    .insert((index_id, number), Scope { partition: source_of(index_id), key });
+            }
             let id = TurnId { index: turn.id().index | Turn::REDRIVEN, ..turn.id() };
             let group = turn.group().cloned();
             self.redrive_turns.insert(id, RedriveTurn { index_id, epoch, group, letter, number });
@@ -221,6 +243,11 @@ impl DeadLetterState {
             self.redrive.complete(id, verdict, now);
             return Some(end);
         };
+        if !self.regrouped.is_empty()
+            && let Some(new) = self.regrouped.remove(&(index_id, number))
+        {
+            end.regrouped = vec![Scope { partition: new.partition, key: group.clone() }, new];
+        }
         if let Some(exhausted) = &ended.exhausted {
             owned.redriving.remove(&number);
             let attempts = exhausted.cause.attempts;

@@ -13,7 +13,15 @@ fn parking(now: Instant) -> (DeadLetterState, DivertWrite) {
     let mut state = DeadLetterState::new(vec![key().log.into()], Some(1));
     let (index, partition) = (PartitionIndex::new(key()), Partition::new(0));
     let (uncovered, conflict, loss) = (Vec::new(), None, None);
-    let loaded = LoadedIndex { index, partition, uncovered, conflict, loss, long_scan: false };
+    let loaded = LoadedIndex {
+        index,
+        partition,
+        uncovered,
+        conflict,
+        loss,
+        long_scan: false,
+        foreign: Vec::new(),
+    };
     state.set_loaded(CLAIM, vec![loaded]);
     assert_eq!(state.own(CLAIM, now, |_| {}), []);
     let cause = Cause { class: Class::Permanent, attempts: 1, error: "invalid".to_owned() };
@@ -77,7 +85,9 @@ fn a_redriven_group_resumes_only_when_its_result_is_durable() {
     let (Target { kind, cause, .. }, record) = (&write.target, write.turn.record());
     let time = Timestamp::default();
     let letter = Letter::write(*kind, &key(), CLAIM.epoch, time, record, cause.as_ref(), None);
-    assert!(state.schedule(&job, chunk_at(1, letter), now, |_| panic!("discarded")));
+    assert!(
+        state.schedule(&job, chunk_at(1, letter), HashMap::new(), now, |_| panic!("discarded"))
+    );
     state.end_scan(&job);
     let Next::Run(turn) = state.next(now) else { panic!("no redrive turn") };
     assert_eq!((turn.claim(), turn.offset(), turn.is_redriven()), (CLAIM, Offset::ZERO, true));

@@ -4,8 +4,6 @@ use std::time::Instant;
 
 use super::State;
 use crate::Error;
-use crate::consumer::attempt::{Running, with_end};
-use crate::consumer::observe::observe;
 use crate::consumer::state::crash_guard::{ISOLATION_MAX, Offered, Step};
 use crate::consumer::state::effects::Effects;
 use crate::executor::{Turn, Verdict};
@@ -71,15 +69,8 @@ impl State {
             Offered::Start(turn) => return Some(turn),
             Offered::Kept => self.commit_now(effects),
             Offered::Exhausted(turn, crashes) => {
-                let running = Running { attempt: crashes, ..Running::of(&turn) };
                 let why = format!("the process ended {crashes} times while this record ran");
-                let (failure, random) =
-                    (with_end(Failure::permanent(why)), &mut fastrand::Rng::new());
-                let (ended, _) = running.failed(&self.config, failure, now, random, |_, _| None);
-                observe(&self.config, running.claim, |events| {
-                    events.began(&running);
-                    events.ended(&running, &ended);
-                });
+                let ended = self.fail_unstarted(&turn, crashes, Failure::permanent(why), now);
                 self.end_turn(ended, now, effects);
             }
         }

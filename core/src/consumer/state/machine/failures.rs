@@ -3,13 +3,14 @@
 use std::time::Instant;
 
 use super::State;
-use crate::consumer::attempt::Exhausted;
+use crate::consumer::attempt::{Ended, Exhausted, Running, with_end};
 use crate::consumer::config::Action;
 use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
 use crate::consumer::state::dead_letter::{DivertWrite, WriteEnd, WriteResult, Written};
 use crate::consumer::state::effects::Effects;
 use crate::executor::{Hold, Rest, Scope, Turn, Verdict};
+use crate::failure::Failure;
 use crate::types::{AbsentKey, GroupKey, LetterKind, Offset, PartitionId};
 
 impl State {
@@ -62,6 +63,24 @@ impl State {
             }
         }
         verdict
+    }
+
+    /// The outcome of a turn of one record that fails without reaching the handler. It is not retried.
+    pub(super) fn fail_unstarted(
+        &self,
+        turn: &Turn,
+        attempts: u32,
+        failure: Failure,
+        now: Instant,
+    ) -> Ended {
+        let running = Running { attempt: attempts, ..Running::of(turn) };
+        let random = &mut fastrand::Rng::new();
+        let (ended, _) = running.failed(&self.config, with_end(failure), now, random, |_, _| None);
+        observe(&self.config, running.claim, |events| {
+            events.began(&running);
+            events.ended(&running, &ended);
+        });
+        ended
     }
 
     /// Call this while the record's turn is open. If no scope explains it then, it is a group by itself.

@@ -6,6 +6,7 @@ mod control;
 mod crashes;
 mod failures;
 mod lagging;
+mod ordering_keys;
 mod ownership;
 mod parking;
 mod redrives;
@@ -103,8 +104,11 @@ impl State {
     /// Adds the effects that any change can have. The engine calls this before it unlocks.
     #[inline]
     pub(crate) fn after_change(&mut self, effects: &mut Effects) {
-        while let Some(credit) = self.executor.credit() {
-            effects.credits.push(credit);
+        while let Some((claim, mut window)) = self.executor.credit() {
+            if self.config.options.extractor.is_some() {
+                window = self.assignment.original_window(claim, window);
+            }
+            effects.credits.push((claim, window));
         }
         if self.reader_waits && !self.executor.is_over_budget() {
             (self.reader_waits, effects.wake_reader) = (false, true);

@@ -1,5 +1,6 @@
 //! Applies commands from the dead-letter logs, and holds groups while they are redriven.
 
+use std::collections::HashMap;
 use std::time::Instant;
 
 use super::State;
@@ -10,6 +11,7 @@ use crate::consumer::state::dead_letter::{ControlWrite, RedriveJob};
 use crate::consumer::state::effects::Effects;
 use crate::executor::Scope;
 use crate::log::Chunk;
+use crate::types::{Offset, Record};
 
 impl State {
     /// Applies the control records in a chunk of a dead-letter log.
@@ -44,11 +46,12 @@ impl State {
         &mut self,
         job: &RedriveJob,
         chunk: Chunk,
+        rekeyed: HashMap<Offset, Record>,
         now: Instant,
         effects: &mut Effects,
     ) -> bool {
         effects.wake_all();
-        self.dead_letters.schedule(job, chunk, now, |it| {
+        self.dead_letters.schedule(job, chunk, rekeyed, now, |it| {
             observe(&self.config, job.claim, |events| {
                 events.skipped(it.offset, it.key(), "discarded");
             });
@@ -58,6 +61,7 @@ impl State {
     pub(super) fn end_redrive_turn(&mut self, ended: Ended, now: Instant, effects: &mut Effects) {
         let Some(end) = self.dead_letters.end_turn(&ended, now) else { return };
         self.summary.records_redriven += u64::from(end.done);
+        self.update_holds(&end.regrouped);
         if let Some((kind, exhausted)) = end.stays.zip(ended.exhausted) {
             let Exhausted { claim, offset, group, cause, .. } = *exhausted;
             observe(&self.config, claim, |it| it.removed(offset, group.as_ref(), kind, "again"));

@@ -59,7 +59,9 @@ impl State {
             match self.crash_guard_step(now, effects) {
                 Step::Take => {}
                 Step::Start(turn) => {
-                    started.push(turn);
+                    if !self.push_started(turn, started, now, effects) {
+                        return true;
+                    }
                     continue;
                 }
                 Step::Commit | Step::Wait(_) => return true,
@@ -70,8 +72,12 @@ impl State {
             }
             match self.next(now) {
                 Next::Run(turn) => {
-                    if let Some(turn) = self.screen(turn) {
-                        started.extend(self.start(turn, now, effects));
+                    if !(turn.is_redriven() && self.waits_for_group(&turn, now, effects))
+                        && let Some(turn) = self.screen(turn)
+                        && let Some(turn) = self.start(turn, now, effects)
+                        && !self.push_started(turn, started, now, effects)
+                    {
+                        return true;
                     }
                 }
                 Next::Load { claim, offset } => {

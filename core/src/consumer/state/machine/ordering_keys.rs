@@ -1,0 +1,83 @@
+//! Fails records that have no ordering key, and serialises redriven records whose key has changed.
+
+use std::time::{Duration, Instant};
+
+use super::State;
+use crate::consumer::config::Action;
+use crate::consumer::state::effects::Effects;
+use crate::executor::{GroupState, Turn};
+use crate::failure::Failure;
+use crate::runtime::later;
+use crate::types::{KeyExtractor, LetterKind};
+
+/// How often a redriven record checks whether the open turn of its new group has ended.
+const GROUP_BUSY_RETRY: Duration = Duration::from_millis(20);
+
+impl State {
+    /// Adds the turn to `started`, unless it fails for lack of a key. Returns false if that stops the consumer.
+    #[inline]
+    pub(super) fn push_started(
+        &mut self,
+        turn: Turn,
+        started: &mut Vec<Turn>,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        if self.config.options.extractor.is_none() {
+            started.push(turn);
+            return true;
+        }
+        started.extend(self.fail_unkeyed(turn, now, effects));
+        self.lifecycle.is_running()
+    }
+
+    /// Returns the part of a turn that the handler may get.
+    #[inline(never)]
+    fn fail_unkeyed(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
+        let Some(error) = KeyExtractor::error_of(turn.record()) else {
+            // Under an order per partition, a batch has several keys.
+            let unkeyed = turn.records().iter().position(|it| KeyExtractor::error_of(it).is_some());
+            return Some(match unkeyed {
+                Some(index) => turn.into_first(index),
+                None => turn,
+            });
+        };
+        let attempts = turn.attempt();
+        let mut ended =
+            self.fail_unstarted(&turn.into_head(), attempts, Failure::corrupt(error), now);
+        if let Some(exhausted) = &mut ended.exhausted
+            && let Action::Divert(kind, _) = &mut exhausted.action
+        {
+            // Unkeyed records are unrelated, so one does not hold the next.
+            *kind = LetterKind::Dead;
+        }
+        self.end_turn(ended, now, effects);
+        None
+    }
+
+    /// Postpones a redrive turn, and returns true, if another turn of its group is open. That is possible only
+    /// if a dead letter now has another key than the one it was written under.
+    pub(super) fn waits_for_group(
+        &mut self,
+        turn: &Turn,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        if !self.dead_letters.has_regrouped() {
+            return false;
+        }
+        let scope = turn.scope();
+        self.update_holds(std::slice::from_ref(&scope));
+        if !self.dead_letters.is_group_busy(turn, &*self.executor) {
+            return false;
+        }
+        self.dead_letters.postpone(turn.id(), later(now, GROUP_BUSY_RETRY), now);
+        let state =
+            self.executor.explain(&scope).map(|it| self.admission.explain(&scope, it).state);
+        if matches!(state, Some(GroupState::Paused | GroupState::CircuitOpen)) {
+            // The open turn is a deferred one, which does not end by itself.
+            self.return_deferred(now, effects);
+        }
+        true
+    }
+}
