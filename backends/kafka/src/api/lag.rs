@@ -12,6 +12,9 @@ impl KafkaLog {
     /// progress counts from its first record. Compaction and transactions leave gaps, so there may
     /// be fewer records than offsets; the lag still reaches zero.
     ///
+    /// While a partition has [isolated](procession_core::Progress::isolated) groups, its lag is an
+    /// upper bound: it counts every offset from the lowest cursor, whichever group it belongs to.
+    ///
     /// This queries the brokers and does not join the consumer group.
     ///
     /// # Cancel safety
@@ -65,5 +68,11 @@ mod tests {
         // A recreated topic ends below the progress.
         assert_eq!(unfinished(Some(&progress), at(0), at(14)), 4 - 2);
         assert_eq!(unfinished(Some(&progress), at(0), at(5)), 0);
+    }
+
+    #[test]
+    fn every_offset_above_a_cursor_is_lag() {
+        let progress = crate::offsets::tests::isolated();
+        assert_eq!(unfinished(Some(&progress), Offset::ZERO, Offset::new(200)), 190);
     }
 }

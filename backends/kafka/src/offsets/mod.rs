@@ -8,7 +8,7 @@
 //! Numbers are little-endian; the checksum covers what follows it. `topic` is the topic id: members
 //! may commit once more after a topic was recreated, and that commit must not apply to its
 //! successor. `progress` is [`Progress::to_bytes`]. If its `next` differs from the committed
-//! offset, another client has moved the offset, and the finished ranges are ignored.
+//! offset, another client has moved the offset, and the finished ranges and cursors are ignored.
 //!
 //! `origin` is a hash of the cluster id and the topic name. It tells a commit that was copied to a mirror from one
 //! for a deleted topic. The zeros make the length of the text 1 modulo 4, which is not valid Base64: Parallel
@@ -266,13 +266,14 @@ pub(crate) struct UncommittedProgress {
 }
 
 impl UncommittedProgress {
-    /// `None` if the progress has a finished range above the last record. That range was a gap, and
-    /// after truncation it may hold records.
+    /// `None` if the progress has a finished range or a cursor above the last record. Those offsets
+    /// were a gap or were not fetched, and after truncation they may hold new records.
     pub(crate) fn new(
         (claim, mut progress): (Claim, Progress),
         (last, leader_epoch): (Offset, i32),
     ) -> Option<Self> {
-        if progress.done.is_empty() {
+        // Changing `next` would invalidate the cursors of isolated groups.
+        if progress.done.is_empty() && progress.isolated().is_none() {
             progress.next = progress.next.min(last.after());
         }
         let is_known = progress.end() <= last.after();
@@ -301,12 +302,15 @@ impl CommitMetadata {
         self
     }
 
-    /// Whether there are finished ranges above the committed offset.
+    /// Whether anything above the committed offset is finished. While groups are isolated, only the
+    /// marks say so.
     pub(crate) fn has_finished_ranges(&self) -> bool {
-        self.progress.as_ref().is_some_and(|progress| !progress.done.is_empty())
+        self.progress.as_ref().is_some_and(|progress| progress.end() > progress.next)
     }
 
-    /// Drops the finished ranges if they extend beyond `end`, since truncated offsets are reused.
+    /// Drops the finished ranges and cursors if any extends beyond `end`, since truncated offsets are
+    /// reused.
+    ///
     /// Fails if the end is unknown: dropping them anyway would repeat records and move commits
     /// backwards.
     pub(crate) fn within<E>(mut self, end: Result<Offset, E>) -> Result<Self, E> {
@@ -352,4 +356,4 @@ fn checksum(bytes: &[u8]) -> u32 {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -14,6 +14,14 @@ fn progress() -> Progress {
     Progress::with_done(Offset::new(1000), done)
 }
 
+/// One group is finished below 10. The others are finished below 100, and in 101..200.
+pub(crate) fn isolated() -> Progress {
+    let bytes = BASE64.decode("AQoAABkDmhT9AAAABQoBX5xIcv6ix6cABAFkAQFjAQA").unwrap();
+    let progress = Progress::from_bytes(&bytes).unwrap();
+    assert_eq!((progress.next.get(), progress.done.len(), progress.end().get()), (10, 0, 200));
+    progress
+}
+
 fn live(progress: Progress) -> CommitMetadata {
     CommitMetadata::new(epoch(), progress, None)
 }
@@ -177,6 +185,42 @@ fn what_was_finished_counts_if_nobody_has_claimed_the_partition_since() {
     // Another client has moved the offset; its commit has no epoch.
     let moved = CommitMetadata { epoch: None, ..committed };
     assert_eq!(and(&moved, epoch()), moved);
+}
+
+#[test]
+fn cursors_count_only_at_their_committed_offset_and_in_their_topic() {
+    let (at, topic) = (Offset::new(10), Some(TopicId(1)));
+    let metadata = CommitMetadata::new(epoch(), isolated(), topic);
+    let text = metadata.encode(at, HERE, 4096);
+    assert_eq!(decode(at, &text), metadata);
+    for moved in [0, 50].map(Offset::new) {
+        assert_eq!(decode(moved, &text).progress, Some(Progress::at(moved)));
+    }
+    let mirror = (Origin(9), Some(TopicId(2)));
+    let copied = DecodedCommit::new(at, &text).in_topic(mirror, |_| false, |_| false).unwrap();
+    assert_eq!(copied.metadata.progress, Some(Progress::at(at)));
+}
+
+#[test]
+fn cursors_are_dropped_if_the_log_ends_below_what_the_other_groups_finished() {
+    let metadata = live(isolated());
+    assert!(metadata.has_finished_ranges(), "the claim must look up the end");
+    let within = |end| metadata.clone().within(Ok::<_, ()>(Offset::new(end))).unwrap();
+    assert_eq!(within(200), metadata);
+    for end in [199, 100, 50, 5] {
+        assert_eq!(within(end), live(Progress::at(Offset::new(10))));
+    }
+}
+
+#[test]
+fn uncommitted_cursors_count_only_if_the_log_is_unchanged_up_to_their_end() {
+    let partition = PartitionId::new(LogId::new(0), Partition::new(0));
+    let lost = (Claim { partition, epoch: epoch() }, isolated());
+    let finished = |last| UncommittedProgress::new(lost.clone(), (Offset::new(last), 3));
+    assert!([5, 50, 198].into_iter().all(|last| finished(last).is_none()));
+    let (committed, finished) = (live(Progress::at(Offset::new(4))), finished(199).unwrap());
+    assert_eq!(committed.clone().with_uncommitted(&finished, 3), live(isolated()));
+    assert_eq!(committed.clone().with_uncommitted(&finished, 4), committed);
 }
 
 #[test]

@@ -76,7 +76,8 @@ pub(super) fn fetch_commits(
     Ok(looked)
 }
 
-/// Drops finished ranges above the end of the log. If the end is unknown, the claim fails.
+/// Drops finished ranges and cursors above the end of the log. If the end is unknown, the claim
+/// fails.
 fn check_ends(client: &GroupClient, looked: &mut [FetchedCommit]) {
     let has_ranges = |found: &&DecodedCommit| found.metadata.has_finished_ranges();
     let mut list = TopicPartitionList::new();
