@@ -29,6 +29,9 @@ use crate::config::KafkaOptions;
 /// # Reading
 /// Records of open and aborted transactions are not read, unless you change `isolation.level`.
 ///
+/// A read that starts where an earlier one ended continues its fetch. The log keeps up to 32 MiB of
+/// records that were fetched ahead, for about ten seconds.
+///
 /// [`Stored::log_time`](procession_core::Stored::log_time) and [`Position::Time`] use the Kafka
 /// timestamp. The broker sets it on topics with `message.timestamp.type=LogAppendTime`. Otherwise
 /// the producer sets it, and it can decrease within a partition if producers' clocks differ.
@@ -111,7 +114,8 @@ impl Log for KafkaLog {
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.state.reader.read(self.info(), wants, max).await
+        let state = Arc::clone(&self.0.state);
+        self.0.state.reader.read(move || state.refresh(), wants, max).await
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {

@@ -7,9 +7,9 @@
 use std::ffi::{c_char, c_int, c_void};
 
 use rdkafka::bindings::{
-    rd_kafka_ConfigResource_t, rd_kafka_error_t, rd_kafka_event_t, rd_kafka_group_list,
-    rd_kafka_metadata as Metadata, rd_kafka_queue_t, rd_kafka_resp_err_t, rd_kafka_t,
-    rd_kafka_topic_partition_list_t as List, rd_kafka_topic_result_t, rd_kafka_topic_t,
+    rd_kafka_ConfigResource_t, rd_kafka_error_destroy, rd_kafka_error_t, rd_kafka_event_t,
+    rd_kafka_group_list, rd_kafka_metadata as Metadata, rd_kafka_queue_t, rd_kafka_resp_err_t,
+    rd_kafka_t, rd_kafka_topic_partition_list_t as List, rd_kafka_topic_result_t, rd_kafka_topic_t,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -105,4 +105,18 @@ unsafe extern "C" {
         found: *mut *const rd_kafka_group_list,
         timeout_ms: c_int,
     ) -> RawCode;
+}
+
+/// # Safety
+/// `error` is null, or an error that the caller owns.
+pub(super) unsafe fn outcome(error: *mut rd_kafka_error_t) -> Result<(), Code> {
+    if error.is_null() {
+        return Ok(());
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let code = Code::from(rd_kafka_error_code(error));
+        rd_kafka_error_destroy(error);
+        Err(code)
+    }
 }

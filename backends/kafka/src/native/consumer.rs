@@ -12,7 +12,7 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, Metadata, metadata, start};
-use super::code::{self, RawCode};
+use super::code::{self, RawCode, outcome};
 use super::event::locations;
 use super::ffi::{array, millis, result, text};
 use super::queue::Queue;
@@ -133,6 +133,20 @@ impl Consumer {
     pub(crate) fn assign(&self, list: &TopicPartitionList) -> KafkaResult<()> {
         // SAFETY: both are alive, and the list is copied.
         result(unsafe { bindings::rd_kafka_assign(self.native(), list.ptr()) })
+            .map_err(KafkaError::Rebalance)
+    }
+
+    /// Adds to the assignment.
+    pub(crate) fn incremental_assign(&self, list: &TopicPartitionList) -> KafkaResult<()> {
+        // SAFETY: both are alive, and the list is copied; the error is ours.
+        unsafe { outcome(bindings::rd_kafka_incremental_assign(self.native(), list.ptr())) }
+            .map_err(KafkaError::Rebalance)
+    }
+
+    /// Removes from the assignment.
+    pub(crate) fn incremental_unassign(&self, list: &TopicPartitionList) -> KafkaResult<()> {
+        // SAFETY: both are alive, and the list is copied; the error is ours.
+        unsafe { outcome(bindings::rd_kafka_incremental_unassign(self.native(), list.ptr())) }
             .map_err(KafkaError::Rebalance)
     }
 

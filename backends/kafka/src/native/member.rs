@@ -19,7 +19,7 @@ use rdkafka::producer::PARTITION_UA;
 use rdkafka::types::RDKafkaType;
 
 use super::client::{Context, fatal_error, metadata, start};
-use super::code::{self, RawCode};
+use super::code::{self, RawCode, outcome};
 use super::event::{EventKind, locations};
 use super::feed::{Callbacks, Feed};
 use super::ffi::{millis, result, text};
@@ -387,19 +387,5 @@ unsafe fn is_incremental(client: *mut bindings::rd_kafka_t) -> bool {
     unsafe {
         let protocol = bindings::rd_kafka_rebalance_protocol(client);
         !protocol.is_null() && CStr::from_ptr(protocol) == c"COOPERATIVE"
-    }
-}
-
-/// # Safety
-/// `error` is null, or an error that the caller owns.
-unsafe fn outcome(error: *mut bindings::rd_kafka_error_t) -> Result<(), Code> {
-    if error.is_null() {
-        return Ok(());
-    }
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        let code = Code::from(code::rd_kafka_error_code(error));
-        bindings::rd_kafka_error_destroy(error);
-        Err(code)
     }
 }

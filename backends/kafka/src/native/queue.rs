@@ -46,6 +46,12 @@ impl Queue {
         Event::new(unsafe { bindings::rd_kafka_queue_poll(self.0.as_ptr(), millis(timeout)) })
     }
 
+    /// The number of queued events.
+    pub(crate) fn len(&self) -> usize {
+        // SAFETY: the queue is alive.
+        unsafe { bindings::rd_kafka_queue_length(self.0.as_ptr()) }
+    }
+
     /// Interrupts the current or next wait in [`poll`](Self::poll).
     pub(crate) fn wake(&self) {
         // SAFETY: the queue is alive, and this is no signal handler.

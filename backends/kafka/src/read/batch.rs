@@ -53,37 +53,45 @@ impl ReadBatch {
         self.open.contains_key(&partition)
     }
 
-    /// Adds a record, or closes its partition if it exceeds a budget. A partition's first record
-    /// may exceed that partition's budget, and the very first record the total.
-    pub(super) fn offer(&mut self, partition: Partition, stored: Stored) {
+    /// Adds a record, or returns it if its partition is closed. A record that exceeds a budget closes
+    /// the partition. A partition's first record may exceed that partition's budget, and the very
+    /// first record the total.
+    pub(super) fn offer(&mut self, partition: Partition, stored: Stored) -> Option<Stored> {
         let Some(row) = self.open.get(&partition).map(|index| &mut self.rows[*index]) else {
-            return;
+            return Some(stored);
         };
-        if stored.offset < row.chunk.next {
-            return;
-        }
         let size = Budget::new(1, stored.record.size_bytes() as u64);
         let fits = |b: Budget| size.records <= b.records && size.bytes <= b.bytes;
         let first = row.chunk.records.is_empty();
         if !(fits(row.left) || first) || !(fits(self.left) || first && self.records == 0) {
-            self.open.remove(&partition);
-            return;
+            self.close(partition);
+            return Some(stored);
         }
         (row.left, self.left) = (row.left.minus(size), self.left.minus(size));
         self.records += 1;
         row.chunk.next = stored.offset.after();
         row.chunk.records.push(stored);
-        if row.chunk.next >= row.end || row.left.is_spent() || self.left.is_spent() {
-            self.open.remove(&partition);
+        if self.left.is_spent() {
+            self.open.clear();
+        } else if row.chunk.next >= row.end || row.left.is_spent() {
+            self.close(partition);
+        }
+        None
+    }
+
+    /// The partition has no further record below `next`.
+    pub(super) fn advance(&mut self, partition: Partition, next: Offset) {
+        if let Some(row) = self.open.get(&partition).map(|index| &mut self.rows[*index]) {
+            row.chunk.next = row.chunk.next.max(next);
+            if row.chunk.next >= row.end {
+                self.close(partition);
+            }
         }
     }
 
-    /// The partition has reached EOF at `next`.
-    pub(super) fn ended(&mut self, partition: Partition, next: Offset) {
-        if let Some(index) = self.open.remove(&partition) {
-            let chunk = &mut self.rows[index].chunk;
-            chunk.next = chunk.next.max(next);
-        }
+    /// The partition accepts no more records.
+    pub(super) fn close(&mut self, partition: Partition) {
+        self.open.remove(&partition);
     }
 
     /// The chunks that advanced, by records or by a gap.
@@ -129,7 +137,7 @@ mod tests {
         ] {
             for (own, whole) in [(budget, ALL), (ALL, budget)] {
                 let mut batch = batch(own, whole, 100);
-                (5..20).for_each(|offset| batch.offer(P, stored(offset)));
+                (5..20).for_each(|offset| drop(batch.offer(P, stored(offset))));
                 assert!(batch.is_done());
                 assert_eq!(offsets(batch), ((5..5 + taken).collect(), 5 + taken));
             }
@@ -149,7 +157,7 @@ mod tests {
     #[test]
     fn a_gap_up_to_the_end_is_passed() {
         let mut batch = batch(ALL, ALL, 8);
-        batch.ended(P, Offset::new(8));
+        batch.advance(P, Offset::new(8));
         assert!(batch.is_done() && !batch.has_records());
         let chunks = batch.into_chunks();
         assert_eq!((chunks[0].records.len(), chunks[0].next), (0, Offset::new(8)));

@@ -44,12 +44,42 @@ impl Client {
         &self,
         locations: impl IntoIterator<Item = (Partition, Offset)>,
     ) -> KafkaResult<()> {
+        let list = self.list(locations)?;
+        if list.count() == 0 { self.consumer.unassign() } else { self.consumer.assign(&list) }
+    }
+
+    /// Adds to the assignment. The other partitions keep their prefetched records.
+    pub(super) fn add(&self, locations: &[(Partition, Offset)]) -> KafkaResult<()> {
+        if locations.is_empty() {
+            return Ok(());
+        }
+        self.consumer.incremental_assign(&self.list(locations.iter().copied())?)
+    }
+
+    /// Removes from the assignment. None of their prefetched records is polled afterwards.
+    pub(super) fn remove(&self, partitions: &[Partition]) -> KafkaResult<()> {
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let list = self.list(partitions.iter().map(|partition| (*partition, Offset::ZERO)))?;
+        self.consumer.incremental_unassign(&list)
+    }
+
+    fn list(
+        &self,
+        locations: impl IntoIterator<Item = (Partition, Offset)>,
+    ) -> KafkaResult<TopicPartitionList> {
         let mut list = TopicPartitionList::new();
         for (partition, offset) in locations {
             let offset = KafkaOffset::Offset(i64::try_from(offset.get()).unwrap_or(i64::MAX));
             list.add_partition_offset(&self.topic, number(partition), offset)?;
         }
-        if list.count() == 0 { self.consumer.unassign() } else { self.consumer.assign(&list) }
+        Ok(list)
+    }
+
+    /// The number of events that wait to be polled.
+    pub(super) fn queued(&self) -> usize {
+        self.queue.len()
     }
 
     pub(super) fn poll(&self, timeout: Duration) -> Option<Event> {

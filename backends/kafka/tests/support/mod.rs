@@ -23,7 +23,7 @@ use rdkafka::{ClientConfig, TopicPartitionList};
 pub(crate) use brokers::Brokers;
 pub(crate) use cluster::Cluster;
 pub(crate) use forgetful::Forgetful;
-pub(crate) use site::{Member, PATIENCE, Place, Site, Step, Story, sleep};
+pub(crate) use site::{Member, PATIENCE, Place, Site, Step, Story, progress_in, sleep};
 
 /// The address of the brokers that `scripts/kafka` started. Tests that call this are `#[ignore]`d.
 #[track_caller]

@@ -29,6 +29,14 @@ pub(crate) async fn sleep(duration: Duration) {
     poll_fn(|cx| timer.poll_at(at, cx)).await;
 }
 
+/// The progress in commit metadata, if this library wrote it.
+pub(crate) fn progress_in(metadata: &str) -> Option<Progress> {
+    // After the version: checksum, epoch, state, the topic id if the state says so, and the progress.
+    let bytes = BASE64.decode(metadata.strip_prefix("pr1")?).unwrap();
+    let start = if bytes[12] & 2 == 0 { 13 } else { 17 };
+    Some(Progress::from_bytes(&bytes[start..]).unwrap())
+}
+
 /// A record of a partition.
 pub(crate) type Place = (PartitionId, Offset);
 
@@ -270,10 +278,7 @@ impl Site {
     /// How many records are known to be finished, below the committed offsets and above them.
     pub(crate) fn finished_total(&self, partitions: i32) -> u64 {
         let finished = |(offset, text): (i64, String)| {
-            // Behind the version: checksum, epoch, state, and which topic, if that says so; then the progress.
-            let note = text.strip_prefix("pr1").map(|note| BASE64.decode(note).unwrap());
-            let start = |note: &[u8]| if note[12] & 2 == 0 { 13 } else { 17 };
-            let progress = note.map(|note| Progress::from_bytes(&note[start(&note)..]).unwrap());
+            let progress = progress_in(&text);
             let above = progress.iter().flat_map(|progress| progress.done.iter());
             let above: u64 = above.map(|(from, to)| to.get() - from.get()).sum();
             above + u64::try_from(offset).unwrap_or(0)

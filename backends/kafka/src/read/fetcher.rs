@@ -1,0 +1,298 @@
+//! Runs reads on a client, and keeps fetching between reads that continue each other.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use procession_core::{
+    Budget, Chunk, Error, ErrorKind, LogId, LogInfo, Offset, Partition, PartitionId, Position,
+    RoutingEpoch, Stored, Timestamp, Want,
+};
+use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
+
+use super::batch::ReadBatch;
+use super::client::Client;
+use super::end_offsets::EndOffsets;
+use super::read_ahead::{Positions, ReadAhead};
+use crate::config::KafkaOptions;
+use crate::native::{EventKind, Message};
+use crate::support::buffers::join;
+use crate::support::errors::{error, kind_of};
+use crate::support::{partition_id, time_left};
+
+/// How long fetching continues after a read. Meanwhile librdkafka checks its queue every
+/// `fetch.queue.backoff.ms`, or polls the broker at the end of the log.
+const FETCH_FOR: Duration = Duration::from_secs(1);
+
+/// How long a read of several partitions waits for the next record, since their fetches start one
+/// after another.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// A short queue, because what is fetched for a read that is not continued is wasted.
+const DEFAULTS: [(&str, &str); 4] = [
+    ("fetch.wait.max.ms", "10"),
+    ("queued.min.messages", "4096"),
+    ("queued.max.messages.kbytes", "4096"),
+    ("fetch.queue.backoff.ms", "5"),
+];
+
+/// A want, and the known end of its partition, which is above it.
+type Bounded = (Want, Offset);
+
+/// A client whose assignment is the [fetched](ReadAhead::fetched) partitions.
+pub(super) struct Fetcher {
+    client: Client,
+    ahead: ReadAhead,
+    topic: String,
+    read_at: Instant,
+}
+
+impl Fetcher {
+    pub(super) fn new(options: &KafkaOptions) -> Result<Self, Error> {
+        let (client, topic) = (Client::new(options, &DEFAULTS)?, options.topic.clone());
+        Ok(Self { client, ahead: ReadAhead::default(), topic, read_at: Instant::now() })
+    }
+
+    pub(super) const fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(super) fn read(
+        &mut self,
+        end_offsets: &EndOffsets,
+        wants: &[Want],
+        max: Budget,
+    ) -> Result<Vec<Chunk>, Error> {
+        let wants = self.bound(end_offsets, wants)?;
+        if wants.is_empty() {
+            return Ok(Vec::new());
+        }
+        let batch = self.fetch(&wants, max).and_then(|batch| {
+            // At the end of the log, a long-polling fetch would only delay offset queries.
+            let is_at_end =
+                |(partition, to): &(Partition, Offset)| *to >= end_offsets.end(*partition);
+            let ended = self.ahead.fetched().filter(is_at_end).map(|(partition, _)| partition);
+            self.stop(ended.collect()).map(|()| batch)
+        });
+        self.read_at = Instant::now();
+        if batch.is_err() {
+            self.reset()?;
+        }
+        Ok(batch?.into_chunks())
+    }
+
+    /// When fetching stops, unless another read comes first.
+    pub(super) fn stops_at(&self) -> Option<Instant> {
+        self.ahead.fetched().next().map(|_| self.read_at + FETCH_FOR)
+    }
+
+    /// Stops fetching and discards kept records, as far as that is due.
+    pub(super) fn expire(&mut self, now: Instant) -> Result<(), Error> {
+        if self.stops_at().is_some_and(|at| at <= now) {
+            self.leave(&Positions::new())?;
+        }
+        self.ahead.expire(now);
+        Ok(())
+    }
+
+    /// Fails for a partition that does not exist.
+    pub(super) fn check_partitions(&self, info: &LogInfo, wants: &[Want]) -> Result<(), Error> {
+        let missing = wants.iter().find(|want| want.partition.get() >= info.partitions.get());
+        missing.map_or(Ok(()), |want| Err(self.refused(want, ErrorKind::NotFound)))
+    }
+
+    /// Pairs each want with the end of its partition, and leaves out those that are at the end.
+    fn bound(&self, end_offsets: &EndOffsets, wants: &[Want]) -> Result<Vec<Bounded>, Error> {
+        // Query the end only for reads at or beyond the known one.
+        let ahead = |want: &&Want| want.from >= end_offsets.end(want.partition);
+        let unknown: Vec<_> = wants.iter().filter(ahead).map(|want| want.partition).collect();
+        if !unknown.is_empty() {
+            let ends = self.client.ends(&unknown, Position::End)?;
+            unknown
+                .into_iter()
+                .zip(ends)
+                .for_each(|(partition, end)| end_offsets.advance(partition, end));
+        }
+        if let Some(want) = wants.iter().find(|want| want.from > end_offsets.end(want.partition)) {
+            return Err(self.refused(want, ErrorKind::NotYetWritten));
+        }
+        let wants = wants.iter().map(|want| (*want, end_offsets.end(want.partition)));
+        Ok(wants.filter(|(want, end)| want.from < *end).collect())
+    }
+
+    fn fetch(&mut self, wants: &[Bounded], max: Budget) -> Result<ReadBatch, Error> {
+        let positions: Positions = wants.iter().map(|(it, _)| (it.partition, it.from)).collect();
+        self.leave(&positions)?;
+        let continued = self.ahead.begin(&positions, Instant::now());
+        self.check_earliest(&continued, &positions)?;
+        let mut batch = ReadBatch::new(wants.iter().copied(), max);
+        wants.iter().for_each(|(want, _)| self.ahead.serve(want.partition, &mut batch));
+        let open = positions.into_keys().filter(|partition| batch.is_open(*partition));
+        let starts: Vec<_> = open.filter_map(|it| Some((it, self.ahead.start(it)?))).collect();
+        self.check(self.client.add(&starts))?;
+        let started = starts.into_iter().map(|(partition, _)| partition).collect();
+        self.fill(&mut batch, wants, &started)?;
+        Ok(batch)
+    }
+
+    /// Fails if records that were fetched for an earlier read have been deleted since.
+    fn check_earliest(&self, partitions: &[Partition], positions: &Positions) -> Result<(), Error> {
+        if partitions.is_empty() {
+            return Ok(());
+        }
+        let earliest = self.client.ends(partitions, Position::Earliest)?;
+        let trimmed = partitions.iter().zip(earliest).find(|(it, first)| positions[*it] < *first);
+        let Some((&partition, _)) = trimmed else { return Ok(()) };
+        Err(self.error(ErrorKind::Trimmed, partition).at_offset(positions[&partition]))
+    }
+
+    /// Polls until `batch` is done or nothing more arrives. The fetches of `started` are new.
+    fn fill(
+        &mut self,
+        batch: &mut ReadBatch,
+        wants: &[Bounded],
+        started: &BTreeSet<Partition>,
+    ) -> Result<(), Error> {
+        let deadline = self.client.deadline();
+        let mut last_error = None;
+        // Without room, the current runs have records, so the batch has some too.
+        while !batch.is_done() && self.ahead.make_room() {
+            // Once there are records, add only those that arrive promptly.
+            let timeout = match batch.has_records() {
+                true if wants.len() > 1 => LINGER,
+                true => Duration::ZERO,
+                false => time_left(deadline),
+            };
+            let Some(event) = self.client.poll(timeout.min(Duration::from_secs(1))) else {
+                if batch.has_records() {
+                    break;
+                }
+                self.client.check_auth()?;
+                if Instant::now() < deadline {
+                    continue;
+                }
+                let last_error = last_error.or_else(|| self.client.last_failure());
+                let hint = last_error
+                    .unwrap_or_else(|| "no broker responded within `connect_within`".to_owned());
+                return Err(Error::new(ErrorKind::Timeout, self.operation()).with_hint(hint));
+            };
+            match event.kind() {
+                EventKind::Failed { code, reason, location: Some(at) }
+                    if batch.is_open(partition(at.partition)) =>
+                {
+                    if matches!(code, Code::AutoOffsetReset | Code::OffsetOutOfRange) {
+                        return Err(self.out_of_range(wants, partition(at.partition)));
+                    }
+                    let mut error = self.error(kind_of(code), partition(at.partition));
+                    if let Ok(offset) = u64::try_from(at.offset) {
+                        error = error.at_offset(Offset::new(offset));
+                    }
+                    let error = error.with_hint(reason);
+                    if !error.is_retryable() {
+                        return Err(error);
+                    }
+                    last_error = Some(error.to_string());
+                }
+                EventKind::Failed { reason, location: None, .. } => last_error = Some(reason),
+                kind => {
+                    let is_end = matches!(kind, EventKind::End(_));
+                    let Some(partition) = self.keep(kind)? else { continue };
+                    self.ahead.serve(partition, batch);
+                    // An older fetch may have reached EOF before further records were appended.
+                    if is_end && started.contains(&partition) {
+                        batch.close(partition);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a record or an EOF to its run, and returns its partition.
+    fn keep(&mut self, event: EventKind<'_>) -> Result<Option<Partition>, Error> {
+        match event {
+            EventKind::Message(message) => {
+                self.ahead.push(partition(message.partition()), stored(message));
+                Ok(Some(partition(message.partition())))
+            }
+            EventKind::End(at) => {
+                self.ahead.advance(partition(at.partition), Offset::new(at.offset as u64));
+                Ok(Some(partition(at.partition)))
+            }
+            // librdkafka may skip a batch that it cannot decode, which would look like a gap. The
+            // read that reaches this offset fetches it again, and returns the error.
+            EventKind::Failed { location: Some(at), .. } => {
+                self.stop(vec![partition(at.partition)]).map(|()| None)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Stops the fetches that a read at `positions` does not continue, and keeps what they have queued.
+    fn leave(&mut self, positions: &Positions) -> Result<(), Error> {
+        if self.ahead.left_by(positions).is_empty() {
+            return Ok(());
+        }
+        // Counted first, because librdkafka refills the queue while it is polled.
+        for _ in 0..self.client.queued() {
+            let event = self.ahead.make_room().then(|| self.client.poll(Duration::ZERO));
+            let Some(event) = event.flatten() else { break };
+            self.keep(event.kind())?;
+        }
+        self.stop(self.ahead.left_by(positions))
+    }
+
+    fn stop(&mut self, mut partitions: Vec<Partition>) -> Result<(), Error> {
+        partitions.retain(|partition| self.ahead.stop(*partition));
+        self.check(self.client.remove(&partitions))
+    }
+
+    /// Stops all fetches and discards all records.
+    fn reset(&mut self) -> Result<(), Error> {
+        self.ahead = ReadAhead::default();
+        self.check(self.client.assign([]))
+    }
+
+    /// Determines whether an out-of-range offset is below or above the log.
+    fn out_of_range(&self, wants: &[Bounded], partition: Partition) -> Error {
+        let Some((want, _)) = wants.iter().find(|(want, _)| want.partition == partition) else {
+            return Error::new(ErrorKind::Unavailable, "read an unassigned partition");
+        };
+        match self.client.ends(&[partition], Position::Earliest) {
+            Ok(earliest) if want.from < earliest[0] => self.refused(want, ErrorKind::Trimmed),
+            // The offset existed a moment ago: the log was truncated or the topic recreated.
+            Ok(_) => self.refused(want, ErrorKind::NotYetWritten),
+            Err(error) => error,
+        }
+    }
+
+    fn check(&self, result: KafkaResult<()>) -> Result<(), Error> {
+        result.map_err(|cause| error(self.operation(), cause))
+    }
+
+    fn refused(&self, want: &Want, kind: ErrorKind) -> Error {
+        self.error(kind, want.partition).at_offset(want.from)
+    }
+
+    fn error(&self, kind: ErrorKind, partition: Partition) -> Error {
+        Error::new(kind, self.operation()).in_partition(PartitionId::new(LogId::new(0), partition))
+    }
+
+    fn operation(&self) -> String {
+        format!("read log \"{}\"", self.topic)
+    }
+}
+
+fn partition(number: i32) -> Partition {
+    partition_id(0, number).partition
+}
+
+/// Copies a fetched record.
+fn stored(message: Message<'_>) -> Stored {
+    Stored {
+        offset: Offset::new(message.offset() as u64),
+        sequence: None,
+        log_time: message.timestamp().0.unwrap_or(Timestamp::from_millis(0)),
+        routing: RoutingEpoch::new(1),
+        record: message.copy(join),
+    }
+}

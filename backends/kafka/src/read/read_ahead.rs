@@ -1,0 +1,177 @@
+//! Keeps the records that were fetched beyond a read, for the read that continues it. No I/O.
+//!
+//! A *run* holds every record of a partition in a range of offsets. The runs of the latest read are
+//! *current*, and only those are fetched. Earlier runs are kept too, because a caller may alternate
+//! between partitions, or between positions in one partition.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use procession_core::{Offset, Partition, Stored};
+
+use super::batch::ReadBatch;
+
+/// The limit for all runs together. When it is reached, the oldest runs are discarded; if only
+/// current ones are left, the read returns what it has.
+const BYTES_MAX: usize = 32 << 20;
+/// The limit for the number of earlier runs, which every read searches.
+const EARLIER_MAX: usize = 256;
+/// A run is discarded when it has not been read for this long.
+const KEEP_FOR: Duration = Duration::from_secs(10);
+
+/// Where a read starts in each of its partitions.
+pub(super) type Positions = BTreeMap<Partition, Offset>;
+
+#[derive(Debug, Default)]
+pub(super) struct ReadAhead {
+    current: BTreeMap<Partition, Run>,
+    /// Least recently read first.
+    earlier: VecDeque<Run>,
+    /// The total of all runs.
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Run {
+    partition: Partition,
+    /// `records` has every record in `from..to`.
+    from: Offset,
+    to: Offset,
+    records: VecDeque<Stored>,
+    /// The client fetches the partition, and its next record is at or above `to`.
+    is_fetched: bool,
+    read_at: Instant,
+}
+
+impl ReadAhead {
+    /// The fetched partitions, each with the offset below which all records have arrived.
+    pub(super) fn fetched(&self) -> impl Iterator<Item = (Partition, Offset)> + '_ {
+        self.current.values().filter(|run| run.is_fetched).map(|run| (run.partition, run.to))
+    }
+
+    /// The fetched partitions that a read at `positions` does not continue.
+    pub(super) fn left_by(&self, positions: &Positions) -> Vec<Partition> {
+        let is_left = |run: &&Run| run.is_fetched && !run.is_continued_by(positions);
+        self.current.values().filter(is_left).map(|run| run.partition).collect()
+    }
+
+    /// Begins a read, and returns the partitions in which it continues a run. Those that it
+    /// [leaves](Self::left_by) must have been [stopped](Self::stop).
+    pub(super) fn begin(&mut self, positions: &Positions, now: Instant) -> Vec<Partition> {
+        self.retire(|run| !run.is_fetched || !run.is_continued_by(positions));
+        self.expire(now);
+        let mut continued = Vec::new();
+        for (&partition, &from) in positions {
+            let has = |run: &Run| run.partition == partition && (run.from..run.to).contains(&from);
+            let earlier = || self.earlier.remove(self.earlier.iter().rposition(has)?);
+            let found = self.current.remove(&partition).or_else(earlier);
+            continued.extend(found.is_some().then_some(partition));
+            let mut run = found.unwrap_or_else(|| Run::new(partition, from, now));
+            let skipped = run.records.partition_point(|stored| stored.offset < from);
+            self.bytes -= run.records.drain(..skipped).map(|it| bytes(&it)).sum::<usize>();
+            (run.from, run.read_at) = (from, now);
+            self.current.insert(partition, run);
+        }
+        while self.earlier.len() > EARLIER_MAX {
+            self.discard_oldest();
+        }
+        continued
+    }
+
+    /// Marks a current run as fetched and returns the offset to fetch from, unless it is fetched
+    /// already.
+    pub(super) fn start(&mut self, partition: Partition) -> Option<Offset> {
+        let run = self.current.get_mut(&partition)?;
+        (!std::mem::replace(&mut run.is_fetched, true)).then_some(run.to)
+    }
+
+    /// Marks a run as no longer fetched, and returns whether it was. It keeps its records.
+    pub(super) fn stop(&mut self, partition: Partition) -> bool {
+        self.current.get_mut(&partition).is_some_and(|run| std::mem::take(&mut run.is_fetched))
+    }
+
+    /// Adds the next record of a fetched partition.
+    pub(super) fn push(&mut self, partition: Partition, stored: Stored) {
+        if let Some(run) = self.current.get_mut(&partition)
+            && run.is_fetched
+            && stored.offset >= run.to
+        {
+            self.bytes += bytes(&stored);
+            run.to = stored.offset.after();
+            run.records.push_back(stored);
+        }
+    }
+
+    /// A fetched partition has no further record below `next`.
+    pub(super) fn advance(&mut self, partition: Partition, next: Offset) {
+        if let Some(run) = self.current.get_mut(&partition).filter(|run| run.is_fetched) {
+            run.to = run.to.max(next);
+        }
+    }
+
+    /// Moves as many of a partition's records to `batch` as it accepts.
+    pub(super) fn serve(&mut self, partition: Partition, batch: &mut ReadBatch) {
+        let Some(run) = self.current.get_mut(&partition) else { return };
+        while let Some(stored) = run.records.pop_front() {
+            let (size, next) = (bytes(&stored), stored.offset.after());
+            if let Some(refused) = batch.offer(partition, stored) {
+                return run.records.push_front(refused);
+            }
+            self.bytes -= size;
+            run.from = next;
+        }
+        batch.advance(partition, run.to);
+    }
+
+    /// Discards earlier runs until another record may be added, and returns whether it may.
+    pub(super) fn make_room(&mut self) -> bool {
+        while self.bytes >= BYTES_MAX && !self.earlier.is_empty() {
+            self.discard_oldest();
+        }
+        self.bytes < BYTES_MAX
+    }
+
+    /// Discards the runs that have not been read for [`KEEP_FOR`] and are not fetched.
+    pub(super) fn expire(&mut self, now: Instant) {
+        let is_old = |run: &Run| !run.is_fetched && now >= run.read_at + KEEP_FOR;
+        self.retire(is_old);
+        while self.earlier.front().is_some_and(is_old) {
+            self.discard_oldest();
+        }
+    }
+
+    /// Moves current runs to the earlier ones, or drops them if they are empty.
+    fn retire(&mut self, is_retired: impl Fn(&Run) -> bool) {
+        for (partition, run) in std::mem::take(&mut self.current) {
+            if !is_retired(&run) {
+                self.current.insert(partition, run);
+            } else if run.from < run.to {
+                self.earlier.push_back(run);
+            }
+        }
+    }
+
+    fn discard_oldest(&mut self) {
+        if let Some(run) = self.earlier.pop_front() {
+            self.bytes -= run.records.iter().map(bytes).sum::<usize>();
+        }
+    }
+}
+
+impl Run {
+    const fn new(partition: Partition, from: Offset, read_at: Instant) -> Self {
+        Self { partition, from, to: from, records: VecDeque::new(), is_fetched: false, read_at }
+    }
+
+    fn is_continued_by(&self, positions: &Positions) -> bool {
+        positions.get(&self.partition).is_some_and(|at| (self.from..=self.to).contains(at))
+    }
+}
+
+/// The memory that a kept record takes.
+fn bytes(stored: &Stored) -> usize {
+    size_of::<Stored>() + stored.record.size_bytes()
+}
+
+#[cfg(test)]
+mod tests;
