@@ -4,6 +4,7 @@
 mod support;
 
 use std::ops::Range;
+use std::time::Duration;
 
 use futures::executor::block_on;
 use procession_core::{
@@ -70,7 +71,7 @@ fn a_read_returns_records_that_were_appended_after_its_fetch_reached_the_end() {
     append(&log, 0, 0..2, 10);
     let mut wants = [want(0, 0, 1)];
     read(&log, &mut wants).unwrap();
-    while !cluster.is_read_within(std::time::Duration::from_millis(100)) {
+    while !cluster.is_read_within(Duration::from_millis(100)) {
         wants = [want(0, 0, 1)];
         read(&log, &mut wants).unwrap();
     }

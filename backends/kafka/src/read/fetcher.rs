@@ -19,10 +19,6 @@ use crate::support::buffers::join;
 use crate::support::errors::{error, kind_of};
 use crate::support::{partition_id, time_left};
 
-/// How long fetching continues after a read. Meanwhile librdkafka checks its queue every
-/// `fetch.queue.backoff.ms`, or polls the broker at the end of the log.
-const FETCH_FOR: Duration = Duration::from_secs(1);
-
 /// How long a read of several partitions waits for the next record, since their fetches start one
 /// after another.
 const LINGER: Duration = Duration::from_millis(50);
@@ -43,13 +39,12 @@ pub(super) struct Fetcher {
     client: Client,
     ahead: ReadAhead,
     topic: String,
-    read_at: Instant,
 }
 
 impl Fetcher {
     pub(super) fn new(options: &KafkaOptions) -> Result<Self, Error> {
         let (client, topic) = (Client::new(options, &DEFAULTS)?, options.topic.clone());
-        Ok(Self { client, ahead: ReadAhead::default(), topic, read_at: Instant::now() })
+        Ok(Self { client, ahead: ReadAhead::default(), topic })
     }
 
     pub(super) const fn client(&self) -> &Client {
@@ -73,23 +68,20 @@ impl Fetcher {
             let ended = self.ahead.fetched().filter(is_at_end).map(|(partition, _)| partition);
             self.stop(ended.collect()).map(|()| batch)
         });
-        self.read_at = Instant::now();
         if batch.is_err() {
             self.reset()?;
         }
         Ok(batch?.into_chunks())
     }
 
-    /// When fetching stops, unless another read comes first.
+    /// When [`expire`](Self::expire) will stop a fetch.
     pub(super) fn stops_at(&self) -> Option<Instant> {
-        self.ahead.fetched().next().map(|_| self.read_at + FETCH_FOR)
+        self.ahead.stops_at()
     }
 
     /// Stops fetching and discards kept records, as far as that is due.
     pub(super) fn expire(&mut self, now: Instant) -> Result<(), Error> {
-        if self.stops_at().is_some_and(|at| at <= now) {
-            self.leave(&Positions::new())?;
-        }
+        self.leave(&Positions::new(), now)?;
         self.ahead.expire(now);
         Ok(())
     }
@@ -121,8 +113,9 @@ impl Fetcher {
 
     fn fetch(&mut self, wants: &[Bounded], max: Budget) -> Result<ReadBatch, Error> {
         let positions: Positions = wants.iter().map(|(it, _)| (it.partition, it.from)).collect();
-        self.leave(&positions)?;
-        let continued = self.ahead.begin(&positions, Instant::now());
+        let now = Instant::now();
+        self.leave(&positions, now)?;
+        let continued = self.ahead.begin(&positions, now);
         self.check_earliest(&continued, &positions)?;
         let mut batch = ReadBatch::new(wants.iter().copied(), max);
         wants.iter().for_each(|(want, _)| self.ahead.serve(want.partition, &mut batch));
@@ -154,8 +147,8 @@ impl Fetcher {
     ) -> Result<(), Error> {
         let deadline = self.client.deadline();
         let mut last_error = None;
-        // Without room, the current runs have records, so the batch has some too.
-        while !batch.is_done() && self.ahead.make_room() {
+        // Without room, the runs of this read have records, so the batch has some too.
+        while !batch.is_done() && self.make_room()? {
             // Once there are records, add only those that arrive promptly.
             let timeout = match batch.has_records() {
                 true if wants.len() > 1 => LINGER,
@@ -207,6 +200,14 @@ impl Fetcher {
         Ok(())
     }
 
+    /// Returns whether another record may be kept. The partitions of the running read come first.
+    fn make_room(&mut self) -> Result<bool, Error> {
+        if !self.ahead.make_room() {
+            self.stop(self.ahead.unwanted())?;
+        }
+        Ok(self.ahead.make_room())
+    }
+
     /// Adds a record or an EOF to its run, and returns its partition.
     fn keep(&mut self, event: EventKind<'_>) -> Result<Option<Partition>, Error> {
         match event {
@@ -227,9 +228,9 @@ impl Fetcher {
         }
     }
 
-    /// Stops the fetches that a read at `positions` does not continue, and keeps what they have queued.
-    fn leave(&mut self, positions: &Positions) -> Result<(), Error> {
-        if self.ahead.left_by(positions).is_empty() {
+    /// Stops the fetches that a read at `positions` leaves, and keeps what they have queued.
+    fn leave(&mut self, positions: &Positions, now: Instant) -> Result<(), Error> {
+        if self.ahead.left_by(positions, now).is_empty() {
             return Ok(());
         }
         // Counted first, because librdkafka refills the queue while it is polled.
@@ -238,7 +239,7 @@ impl Fetcher {
             let Some(event) = event.flatten() else { break };
             self.keep(event.kind())?;
         }
-        self.stop(self.ahead.left_by(positions))
+        self.stop(self.ahead.left_by(positions, now))
     }
 
     fn stop(&mut self, mut partitions: Vec<Partition>) -> Result<(), Error> {

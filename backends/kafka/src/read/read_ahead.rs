@@ -1,8 +1,8 @@
 //! Keeps the records that were fetched beyond a read, for the read that continues it. No I/O.
 //!
-//! A *run* holds every record of a partition in a range of offsets. The runs of the latest read are
-//! *current*, and only those are fetched. Earlier runs are kept too, because a caller may alternate
-//! between partitions, or between positions in one partition.
+//! A *run* holds every record of a partition in a range of offsets. A partition's latest run is
+//! *current*, and only that one can be fetched. Earlier runs are kept too, because a caller may
+//! alternate between positions in one partition.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,10 +12,13 @@ use procession_core::{Offset, Partition, Stored};
 use super::batch::ReadBatch;
 
 /// The limit for all runs together. When it is reached, the oldest runs are discarded; if only
-/// current ones are left, the read returns what it has.
+/// those of the running read are left, it returns what it has.
 const BYTES_MAX: usize = 32 << 20;
 /// The limit for the number of earlier runs, which every read searches.
 const EARLIER_MAX: usize = 256;
+/// How long a run is fetched after it was read. Meanwhile librdkafka checks its queue every
+/// `fetch.queue.backoff.ms`, or polls the broker at the end of the log.
+const FETCH_FOR: Duration = Duration::from_secs(1);
 /// A run is discarded when it has not been read for this long.
 const KEEP_FOR: Duration = Duration::from_secs(10);
 
@@ -40,6 +43,8 @@ struct Run {
     records: VecDeque<Stored>,
     /// The client fetches the partition, and its next record is at or above `to`.
     is_fetched: bool,
+    /// It is part of the latest read.
+    is_wanted: bool,
     read_at: Instant,
 }
 
@@ -49,16 +54,32 @@ impl ReadAhead {
         self.current.values().filter(|run| run.is_fetched).map(|run| (run.partition, run.to))
     }
 
-    /// The fetched partitions that a read at `positions` does not continue.
-    pub(super) fn left_by(&self, positions: &Positions) -> Vec<Partition> {
-        let is_left = |run: &&Run| run.is_fetched && !run.is_continued_by(positions);
-        self.current.values().filter(is_left).map(|run| run.partition).collect()
+    /// When the first fetch is [left](Self::left_by), unless a read continues it.
+    pub(super) fn stops_at(&self) -> Option<Instant> {
+        self.current.values().filter(|run| run.is_fetched).map(|run| run.read_at + FETCH_FOR).min()
+    }
+
+    /// The fetched partitions that a read at `positions` moves elsewhere, or that it leaves out and
+    /// that have not been read for [`FETCH_FOR`].
+    pub(super) fn left_by(&self, positions: &Positions, now: Instant) -> Vec<Partition> {
+        let is_left = |run: &&Run| match positions.get(&run.partition) {
+            Some(at) => !(run.from..=run.to).contains(at),
+            None => now >= run.read_at + FETCH_FOR,
+        };
+        let fetched = self.current.values().filter(|run| run.is_fetched);
+        fetched.filter(is_left).map(|run| run.partition).collect()
+    }
+
+    /// The current runs that are not part of the latest read.
+    pub(super) fn unwanted(&self) -> Vec<Partition> {
+        self.current.values().filter(|run| !run.is_wanted).map(|run| run.partition).collect()
     }
 
     /// Begins a read, and returns the partitions in which it continues a run. Those that it
     /// [leaves](Self::left_by) must have been [stopped](Self::stop).
     pub(super) fn begin(&mut self, positions: &Positions, now: Instant) -> Vec<Partition> {
-        self.retire(|run| !run.is_fetched || !run.is_continued_by(positions));
+        self.retire(|run| !run.is_fetched);
+        self.current.values_mut().for_each(|run| run.is_wanted = false);
         self.expire(now);
         let mut continued = Vec::new();
         for (&partition, &from) in positions {
@@ -69,7 +90,7 @@ impl ReadAhead {
             let mut run = found.unwrap_or_else(|| Run::new(partition, from, now));
             let skipped = run.records.partition_point(|stored| stored.offset < from);
             self.bytes -= run.records.drain(..skipped).map(|it| bytes(&it)).sum::<usize>();
-            (run.from, run.read_at) = (from, now);
+            (run.from, run.is_wanted, run.read_at) = (from, true, now);
             self.current.insert(partition, run);
         }
         while self.earlier.len() > EARLIER_MAX {
@@ -123,8 +144,12 @@ impl ReadAhead {
         batch.advance(partition, run.to);
     }
 
-    /// Discards earlier runs until another record may be added, and returns whether it may.
+    /// Discards runs that are neither fetched nor wanted until another record may be added, and
+    /// returns whether it may.
     pub(super) fn make_room(&mut self) -> bool {
+        if self.bytes >= BYTES_MAX {
+            self.retire(|run| !run.is_fetched && !run.is_wanted);
+        }
         while self.bytes >= BYTES_MAX && !self.earlier.is_empty() {
             self.discard_oldest();
         }
@@ -160,11 +185,8 @@ impl ReadAhead {
 
 impl Run {
     const fn new(partition: Partition, from: Offset, read_at: Instant) -> Self {
-        Self { partition, from, to: from, records: VecDeque::new(), is_fetched: false, read_at }
-    }
-
-    fn is_continued_by(&self, positions: &Positions) -> bool {
-        positions.get(&self.partition).is_some_and(|at| (self.from..=self.to).contains(at))
+        let records = VecDeque::new();
+        Self { partition, from, to: from, records, is_fetched: false, is_wanted: true, read_at }
     }
 }
 

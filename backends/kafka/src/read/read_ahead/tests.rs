@@ -18,7 +18,7 @@ fn stored(offset: u64, payload: Bytes) -> Stored {
 
 /// Begins a read as the fetcher does, and returns whether it continues a run.
 fn begin(ahead: &mut ReadAhead, partition: Partition, from: u64, now: Instant) -> bool {
-    for left in ahead.left_by(&at(partition, from)) {
+    for left in ahead.left_by(&at(partition, from), now) {
         assert!(ahead.stop(left));
     }
     !ahead.begin(&at(partition, from), now).is_empty()
@@ -58,7 +58,7 @@ fn a_read_may_skip_kept_records_but_one_outside_the_run_starts_another() {
     fetch(&mut ahead, 10, 10..20, now);
     assert_eq!(read(&mut ahead, 14, 1, now), (vec![14], 15));
     for from in [10, 14, 21] {
-        assert_eq!(ahead.left_by(&at(P, from)), [P]);
+        assert_eq!(ahead.left_by(&at(P, from), now), [P]);
         fetch(&mut ahead, from, [], now);
     }
     assert!(!begin(&mut ahead, OTHER, 15, now));
@@ -92,6 +92,19 @@ fn the_oldest_runs_make_room_and_a_current_one_never_does() {
     assert!(!ahead.make_room());
     assert_eq!(read(&mut ahead, 200, 9, now), (vec![200, 201, 202], 203));
     assert_eq!(ahead.bytes, 0);
+}
+
+#[test]
+fn a_partition_that_a_read_leaves_out_is_fetched_briefly_and_gives_way_to_that_read() {
+    let (mut ahead, now) = (ReadAhead::default(), Instant::now());
+    fetch(&mut ahead, 10, [], now);
+    assert!(!begin(&mut ahead, OTHER, 0, now));
+    assert_eq!(ahead.stops_at(), Some(now + FETCH_FOR));
+    assert_eq!(ahead.left_by(&at(OTHER, 0), now + FETCH_FOR), [P]);
+    ahead.push(P, stored(10, vec![0; BYTES_MAX].into()));
+    assert!(!ahead.make_room());
+    assert_eq!(ahead.unwanted(), [P]);
+    assert!(ahead.stop(P) && ahead.make_room());
 }
 
 #[test]
