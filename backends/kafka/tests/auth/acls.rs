@@ -1,9 +1,10 @@
 //! Users without the DescribeConfigs and Create rights.
 
+use std::iter::repeat_n;
 use std::num::NonZeroU32;
 
 use futures::executor::block_on;
-use procession_core::{Error, ErrorKind, Policy, Record};
+use procession_core::{Batch, Budget, Error, ErrorKind, Log, Partition, Policy, Record, Turn};
 use procession_kafka::KafkaOptions;
 
 use crate::support::topic_name;
@@ -29,6 +30,27 @@ fn without_describe_configs_the_broker_enforces_the_size_limit() {
     assert!(read(&log).unwrap() > 0);
     assert_eq!(consume(&log).unwrap(), 2);
     assert_eq!(block_on(log.lag(&topic)).unwrap(), [0]);
+}
+
+/// The user has no right on the group id of the client that reads the backlog.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_isolated_group_catches_up_with_the_rights_for_consuming() {
+    let log = options(&minimal_topic(&[])).connect_blocking().unwrap();
+    let keys = repeat_n("hot", 20_000).chain(["cold"]);
+    block_on(log.append(Batch::many(keys.map(|key| (Partition::new(0), Record::new(key, ""))))));
+    let builder = log.subscribe(topic_name("minimal")).budget(Budget::new(1_000, 1 << 20));
+    let consumer = builder.until_end().build().unwrap();
+    let handle = consumer.handle();
+    handle.pause_group("hot");
+    let run = consumer.run(move |turn: Turn| {
+        if turn.group().is_some_and(|group| group == "cold") {
+            handle.resume_group("hot");
+        }
+        async { Ok::<_, Error>(()) }
+    });
+    let summary = promptly(run).unwrap();
+    assert_eq!((summary.records_done, summary.isolations), (20_001, 1));
 }
 
 #[test]
