@@ -10,7 +10,8 @@ pub(super) struct ReadBatch {
     rows: Vec<Row>,
     /// The rows that take more records, by partition.
     open: HashMap<Partition, usize>,
-    /// What is left of the budget of the whole read.
+    /// The budget of the whole read, and what is left of it.
+    max: Budget,
     left: Budget,
     records: usize,
 }
@@ -35,7 +36,7 @@ impl ReadBatch {
         });
         let rows: Vec<_> = rows.collect();
         let open = rows.iter().map(|row| row.chunk.partition).zip(0..).collect();
-        Self { rows, open, left: max, records: 0 }
+        Self { rows, open, max, left: max, records: 0 }
     }
 
     /// Whether every partition has reached its end or a budget.
@@ -65,6 +66,11 @@ impl ReadBatch {
         let first = row.chunk.records.is_empty();
         if !(fits(row.left) || first) || !(fits(self.left) || first && self.records == 0) {
             self.close(partition);
+            // More than half of the total is used. Waiting for a record that fits the rest would fetch
+            // far ahead in the closed partitions.
+            if !fits(self.left) && self.left.bytes < self.max.bytes / 2 {
+                self.open.clear();
+            }
             return Some(stored);
         }
         (row.left, self.left) = (row.left.minus(size), self.left.minus(size));
@@ -161,6 +167,18 @@ mod tests {
         assert!(batch.is_done() && !batch.has_records());
         let chunks = batch.into_chunks();
         assert_eq!((chunks[0].records.len(), chunks[0].next), (0, Offset::new(8)));
+    }
+
+    #[test]
+    fn a_record_that_exceeds_the_total_ends_the_read_unless_most_of_it_is_left() {
+        let want = |partition| (Want { partition, from: Offset::ZERO, max: ALL }, Offset::new(50));
+        for (bytes, is_done) in [(15, true), (100, false)] {
+            let mut batch = ReadBatch::new([P, Partition::new(0)].map(want), Budget::new(9, bytes));
+            batch.offer(P, stored(0));
+            let large = Stored { record: Record::new("key", vec![0; 100]), ..stored(1) };
+            assert!(batch.offer(P, large).is_some());
+            assert_eq!(batch.is_done(), is_done);
+        }
     }
 
     #[test]
