@@ -326,7 +326,7 @@ mod tests {
                 refused += u32::from(slow.is_err());
                 if let Some((ticket, event)) = read(&text) {
                     fast += 1;
-                    assert_eq!(slow, Ok((ticket, event.owned())), "{text}");
+                    assert_eq!(slow, Ok((ticket, event.owned(), None)), "{text}");
                 }
             }
         }

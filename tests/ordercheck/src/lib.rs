@@ -58,6 +58,7 @@ mod event;
 pub mod explain;
 mod fast;
 mod hash;
+mod isolated;
 mod names;
 mod packed;
 mod parse;
@@ -71,7 +72,8 @@ mod slow;
 
 pub use check::{Checker, Options};
 pub use event::{Applied, Committed, Event, Group, Owner, Parting, Place, Sent, Verdict};
-pub use parse::{Malformed, hex, parse};
+pub use isolated::Isolated;
+pub use parse::{Malformed, hex, parse, parse_with_isolated};
 pub use plot::{PARTS_MAX, Plot};
 pub use record::{Member, Recorder};
 pub use report::{Anomaly, Counts, Report};

@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::event::{Applied, Committed, Event, Group, Owner, Parting, Place, Sent, Verdict};
 use crate::fast;
+use crate::isolated::Isolated;
 
 /// The reason that a history cannot be checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,14 +37,28 @@ impl std::error::Error for Malformed {}
 /// # Errors
 /// When the line is not one well-formed event.
 pub fn parse(line: u64, text: &str) -> Result<(i64, Event), Malformed> {
+    parse_with_isolated(line, text).map(|(ticket, event, _)| (ticket, event))
+}
+
+/// Like [`parse`], and also returns the `isolated` field of a commit that has one.
+///
+/// # Errors
+/// When the line is not one well-formed event.
+pub fn parse_with_isolated(
+    line: u64,
+    text: &str,
+) -> Result<(i64, Event, Option<Isolated>), Malformed> {
     match fast::read(text) {
-        Some((ticket, event)) => Ok((ticket, event.owned())),
+        Some((ticket, event)) => Ok((ticket, event.owned(), None)),
         None => parse_slowly(line, text),
     }
 }
 
 /// Reads any line, and says what is wrong with it.
-pub(crate) fn parse_slowly(line: u64, text: &str) -> Result<(i64, Event), Malformed> {
+pub(crate) fn parse_slowly(
+    line: u64,
+    text: &str,
+) -> Result<(i64, Event, Option<Isolated>), Malformed> {
     let value: Value = serde_json::from_str(text).map_err(|error| Malformed {
         line,
         column: Some(error.column()),
@@ -53,7 +68,12 @@ pub(crate) fn parse_slowly(line: u64, text: &str) -> Result<(i64, Event), Malfor
         return Err(Malformed { line, column: Some(1), why: "not a json object".into() });
     };
     let mut fields = Fields(map);
-    let read = fields.int("t").and_then(|ticket| Ok((ticket, fields.event()?)));
+    let read = fields.int("t").and_then(|ticket| {
+        let event = fields.event()?;
+        let isolated =
+            if matches!(event, Event::Commit { .. }) { fields.isolated()? } else { None };
+        Ok((ticket, event, isolated))
+    });
     read.map_err(|(field, why)| Malformed { line, column: column(text, field), why })
 }
 
@@ -182,6 +202,42 @@ impl Fields {
                 other => return Err(unlisted("res", other)),
             },
         })
+    }
+
+    fn isolated(&mut self) -> Result<Option<Isolated>, Fault> {
+        let Some(value) = self.0.remove("isolated") else { return Ok(None) };
+        let read = Self::object("isolated", value).and_then(|mut fields| fields.exact_progress());
+        read.map(Some).map_err(|(_, why)| ("isolated", format!("in isolated, {why}")))
+    }
+
+    fn exact_progress(&mut self) -> Result<Isolated, Fault> {
+        let next = self.int("o")?;
+        let prefix = self.maybe_text("prefix")?.unwrap_or_default();
+        let mut isolated = Isolated { next, done: self.done(next)?, cursors: Vec::new(), prefix };
+        let Value::Array(cursors) = self.need("cursors")? else {
+            return Err(("cursors", "cursors is not an array".into()));
+        };
+        for cursor in cursors {
+            let mut cursor = Self::object("cursors", cursor)?;
+            let hash = match cursor.maybe_text("h")? {
+                Some(digits) => hex(&digits)
+                    .and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?)))
+                    .ok_or_else(|| ("h", format!("h is {digits:?}, not 16 hex digits")))?,
+                None => isolated.hash(&cursor.group()?),
+            };
+            if isolated.cursor(hash).is_some() {
+                return Err(("cursors", "a group has two cursors".into()));
+            }
+            isolated.cursors.push((hash, cursor.int("o")?));
+        }
+        Ok(isolated)
+    }
+
+    fn object(field: &'static str, value: Value) -> Result<Self, Fault> {
+        match value {
+            Value::Object(map) => Ok(Self(map)),
+            other => Err((field, format!("{other} is not an object"))),
+        }
     }
 
     /// The finished ranges: ascending, none empty, a gap between, not below `next`.

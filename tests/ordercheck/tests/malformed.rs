@@ -19,6 +19,9 @@ fn each_fault_is_named_with_its_line() {
     let commit = |done: &str| {
         format!(r#"{{"t":2,"e":"commit","o":5,"done":{done},"m":"x","ep":1,"res":"ok"}}"#)
     };
+    let cursors = |cursors: &str| {
+        commit(&format!(r#"[],"isolated":{{"o":9,"done":[],"cursors":{cursors}}}"#))
+    };
     for (name, line, why) in [
         ("bad json", r#"{"t":2,"e":}"#, "line 2, column 12: bad json"),
         ("two values", r#"{"t":2,"e":"finish"} {}"#, "bad json"),
@@ -39,6 +42,10 @@ fn each_fault_is_named_with_its_line() {
         ("odd hex", r#"{"t":2,"e":"barrier","g":{"hex":"616"},"re":1}"#, "hex"),
         ("no hex", r#"{"t":2,"e":"barrier","g":{"hex":"6g"},"re":1}"#, "hex"),
         ("an object without hex", r#"{"t":2,"e":"barrier","g":{},"re":1}"#, "hex"),
+        ("isolated is no object", &commit(r#"[],"isolated":1"#), "1 is not an object"),
+        ("a short hash", &cursors(r#"[{"h":"ab","o":5}]"#), "not 16 hex digits"),
+        ("a cursor without an offset", &cursors(r#"[{"g":"a"}]"#), "in isolated, the field o"),
+        ("two cursors", &cursors(r#"[{"g":"a","o":5},{"g":"a","o":6}]"#), "two cursors"),
         ("no why", r#"{"t":2,"e":"dead","o":1,"g":"a"}"#, "why is missing"),
         (
             "unlisted scope",

@@ -42,8 +42,10 @@ impl Checker {
                         })
                 };
                 for offset in part.offsets(done) {
+                    let group =
+                        || part.record(offset).map_or(&[][..], |it| self.log.name(it.group));
                     let lost = seen.is_some_and(|seen| {
-                        seen.last_ok.as_ref().is_some_and(|commit| commit.covers(offset))
+                        seen.last_ok.as_ref().is_some_and(|commit| commit.covers(offset, group))
                             && !seen.closed_once.contains(offset)
                             && offset >= part.trim.max(seen.highest_reset)
                     });

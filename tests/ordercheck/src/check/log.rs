@@ -87,6 +87,11 @@ impl Partition {
         self.records.rows().map(|(offset, row)| (offset, Record::from_row(row)))
     }
 
+    /// The records from an offset on, ascending.
+    pub(super) fn records_from(&self, from: i64) -> impl Iterator<Item = (i64, Record)> + '_ {
+        self.records.from(from).map(|(offset, row)| (offset, Record::from_row(row)))
+    }
+
     /// The stored offsets, in no order, without those of stretches that may be skipped.
     pub(super) fn offsets<'a>(
         &'a self,
@@ -169,6 +174,10 @@ impl Log {
             self.groups.push(GroupLog { name: name.into(), ..GroupLog::default() });
             group
         })
+    }
+
+    pub(super) fn name(&self, group: u32) -> &[u8] {
+        &self.groups[group as usize].name
     }
 
     pub(super) fn lane(&mut self, partition: i64, group: u32) -> Lane {

@@ -20,6 +20,7 @@ use self::subscription::{Standing, Sub};
 use crate::event::{Event, Place, Seen};
 use crate::fast;
 use crate::hash::Map;
+use crate::isolated::Isolated;
 use crate::parse::{Malformed, parse_slowly};
 use crate::report::{Anomaly, Counts, Report, shown};
 
@@ -85,24 +86,29 @@ impl Checker {
             return Err(Malformed { line, column: None, why: "a blank line".into() });
         }
         if let Some((ticket, event)) = fast::read(text) {
-            return self.next(ticket, event);
+            return self.next(ticket, event, None);
         }
         if text.trim().is_empty() {
             self.blank = Some(self.line);
             return Ok(());
         }
-        let (ticket, event) = parse_slowly(self.line, text)?;
-        self.next(ticket, event.seen())
+        let (ticket, event, isolated) = parse_slowly(self.line, text)?;
+        self.next(ticket, event.seen(), isolated)
     }
 
-    fn next(&mut self, ticket: i64, event: Seen<'_>) -> Result<(), Malformed> {
+    fn next(
+        &mut self,
+        ticket: i64,
+        event: Seen<'_>,
+        isolated: Option<Isolated>,
+    ) -> Result<(), Malformed> {
         if let Some(before) = self.ticket.filter(|before| ticket <= *before) {
             let why = format!("the ticket {ticket} is not above {before}, the one before");
             return Err(Malformed { line: self.line, column: None, why });
         }
         self.ticket = Some(ticket);
         self.counts.events += 1;
-        self.event(event)
+        self.event(event, isolated)
     }
 
     /// Checks the rules that need the whole history, and returns the report.
@@ -113,7 +119,7 @@ impl Checker {
         Report { anomalies: self.found, counts: self.counts }
     }
 
-    fn event(&mut self, event: Seen<'_>) -> Result<(), Malformed> {
+    fn event(&mut self, event: Seen<'_>, isolated: Option<Isolated>) -> Result<(), Malformed> {
         match event {
             Event::Send { group, seq, result } => self.send(group, seq, result),
             Event::Stored { partition, offset, group, seq } => {
@@ -141,7 +147,7 @@ impl Checker {
                 self.commit(
                     sub,
                     partition,
-                    progress::Progress { next, done, line: self.line },
+                    progress::Progress { next, done, isolated, line: self.line },
                     owner.epoch,
                     result,
                 );

@@ -2,22 +2,54 @@
 
 use super::{At, Checker};
 use crate::event::Committed;
+use crate::isolated::Isolated;
 
 /// What one commit covers, and its line.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) next: i64,
     pub(super) done: Vec<(i64, i64)>,
+    pub(super) isolated: Option<Isolated>,
     pub(super) line: u64,
 }
 
 impl Progress {
-    pub(super) fn covers(&self, offset: i64) -> bool {
-        offset < self.next || self.done.iter().any(|(from, to)| (*from..*to).contains(&offset))
+    /// Whether it covers the record at `offset`. Its group is looked up only if there are cursors.
+    pub(super) fn covers<'a>(&self, offset: i64, group: impl FnOnce() -> &'a [u8]) -> bool {
+        let within = |next: i64, done: &[(i64, i64)]| {
+            let at = done.partition_point(|(_, to)| *to <= offset);
+            offset < next || done.get(at).is_some_and(|(from, _)| *from <= offset)
+        };
+        within(self.next, &self.done)
+            || self.isolated.as_ref().is_some_and(|isolated| {
+                let cursor = isolated.cursor(isolated.hash(group()));
+                cursor.map_or_else(|| within(isolated.next, &isolated.done), |next| offset < next)
+            })
+    }
+
+    /// Ranges that include every record that `before` covers and this does not.
+    fn suspects(&self, before: &Self) -> Vec<(i64, i64)> {
+        let isolated = self.isolated.as_ref();
+        let (mut from, done) = isolated.map_or((self.next, &self.done), |it| (it.next, &it.done));
+        let mut ranges = Vec::new();
+        for (start, end) in done {
+            ranges.push((std::mem::replace(&mut from, *end), *start));
+        }
+        ranges.push((from, before.end()));
+        let Some(isolated) = isolated else { return ranges };
+        // A cursor that both have bounds what was covered of its group, so its backlog is not scanned.
+        let earlier = before.isolated.as_ref();
+        let earlier = earlier.filter(|it| it.prefix == isolated.prefix && before.done.is_empty());
+        for (group, next) in &isolated.cursors {
+            let bound = earlier.and_then(|earlier| earlier.cursor(*group));
+            ranges.push((*next, bound.unwrap_or_else(|| before.end())));
+        }
+        ranges
     }
 
     fn end(&self) -> i64 {
-        self.done.last().map_or(self.next, |(_, to)| *to)
+        let end = self.done.last().map_or(self.next, |(_, to)| *to);
+        self.isolated.as_ref().map_or(end, |isolated| isolated.end().max(end))
     }
 
     /// The offset it no longer covers although the one before it did.
@@ -63,19 +95,49 @@ impl Checker {
             let why = format!("committed with epoch {epoch} after epoch {top}");
             self.report(7, None, At::Sub(sub, partition, None), vec![since, line], why);
         }
-        let lost = before.and_then(|before| Some((progress.regress(&before)?, before.line)));
+        let lost = before.and_then(|before| {
+            let by_offset = progress.next < before.next
+                || (progress.isolated.is_none() && before.isolated.is_none());
+            let offset = if by_offset {
+                progress.regress(&before)
+            } else {
+                self.uncovered(partition, &before, &progress)
+            };
+            Some((offset?, before.line))
+        });
         if let Some((offset, since)) = lost {
             let why = "the commit before covered it and this one does not".to_owned();
             self.report(6, None, At::Sub(sub, partition, Some(offset)), vec![since, line], why);
         }
     }
 
+    /// The first stored record that `before` covers and `now` does not.
+    fn uncovered(&self, partition: i64, before: &Progress, now: &Progress) -> Option<i64> {
+        let part = self.log.partitions.get(&partition)?;
+        let first_in = |(from, to): (i64, i64)| {
+            let mut records = part.records_from(from).take_while(|(offset, _)| *offset < to);
+            records.find_map(|(offset, record)| {
+                let group = || self.log.name(record.group);
+                (before.covers(offset, group) && !now.covers(offset, group)).then_some(offset)
+            })
+        };
+        now.suspects(before).into_iter().filter_map(first_in).min()
+    }
+
     /// A record is named once, at the first commit that covers it too early.
     fn judge_ahead(&mut self, sub: usize, partition: i64, progress: &Progress) {
         let part = self.subs[sub].part(partition);
-        let mut ahead: Vec<i64> = part.pending.range(..progress.next).map(|(at, _)| *at).collect();
-        for (from, to) in &progress.done {
-            ahead.extend(part.pending.range(*from..*to).map(|(at, _)| *at));
+        let mut ahead = Vec::new();
+        if progress.isolated.is_some() {
+            for (offset, (lane, _)) in part.pending.range(..progress.end()) {
+                if progress.covers(*offset, || self.log.name(self.log.group_of(*lane))) {
+                    ahead.push(*offset);
+                }
+            }
+        } else {
+            for (from, to) in [(i64::MIN, progress.next)].iter().chain(&progress.done) {
+                ahead.extend(part.pending.range(*from..*to).map(|(at, _)| *at));
+            }
         }
         for offset in ahead {
             let part = self.subs[sub].part(partition);

@@ -1,16 +1,26 @@
 //! One event to one line: the canonical shape, which is also the one that is read fastest.
 
 use crate::event::{Applied, Committed, Event, Owner, Parting, Place, Sent, Verdict};
+use crate::isolated::Isolated;
 
 /// Appends the line of an event, newline and all.
 ///
 /// Fields that have their default are left out (`s` main, `a` 1), except for `p`. A group is text
 /// where its bytes are, and hex where they are not.
-pub(super) fn write(out: &mut Vec<u8>, ticket: i64, event: &Event, asked: Option<i64>) {
+pub(super) fn write(
+    out: &mut Vec<u8>,
+    ticket: i64,
+    event: &Event,
+    isolated: Option<&Isolated>,
+    asked: Option<i64>,
+) {
     let mut line = Line(out);
     line.0.extend_from_slice(b"{\"t\":");
     line.number(ticket);
     line.event(event);
+    if let Some(isolated) = isolated {
+        line.isolated(isolated);
+    }
     if let Some(asked) = asked {
         line.int("asked", asked);
     }
@@ -105,6 +115,19 @@ impl Line<'_> {
         if parting == Parting::ParkGroup {
             self.text("scope", "group");
         }
+    }
+
+    fn isolated(&mut self, isolated: &Isolated) {
+        self.name("isolated").0.extend_from_slice(b"{\"o\":");
+        self.number(isolated.next);
+        self.ranges(&isolated.done);
+        if !isolated.prefix.is_empty() {
+            self.text("prefix", &isolated.prefix);
+        }
+        let cursors = isolated.cursors.iter();
+        let cursors: Vec<String> =
+            cursors.map(|(hash, next)| format!("{{\"h\":\"{hash:016x}\",\"o\":{next}}}")).collect();
+        self.name("cursors").0.extend_from_slice(format!("[{}]}}", cursors.join(",")).as_bytes());
     }
 
     fn kind(&mut self, kind: &str) -> &mut Self {

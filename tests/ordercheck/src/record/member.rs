@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Recorder, State};
 use crate::event::{Applied, Committed, Event, Owner, Place};
+use crate::isolated::Isolated;
 
 /// A member of a recorded run. Clones are the same member.
 ///
@@ -76,7 +77,7 @@ impl Member {
         self.alive(|state| {
             if !state.raced(sub, partition, epoch, asked) {
                 let (sub, owner) = (sub.to_owned(), self.owner(epoch));
-                state.write_asked(&Event::Own { sub, partition, owner }, Some(asked));
+                state.write_with(&Event::Own { sub, partition, owner }, None, Some(asked));
             }
         });
     }
@@ -91,12 +92,24 @@ impl Member {
         result: Committed,
         asked: i64,
     ) {
+        self.commit_isolated((sub, partition, epoch), (next, done), None, result, asked);
+    }
+
+    /// Like [`commit`](Self::commit), with the exact progress if groups are isolated.
+    pub fn commit_isolated(
+        &self,
+        (sub, partition, epoch): (&str, i64, i64),
+        (next, done): (i64, Vec<(i64, i64)>),
+        isolated: Option<&Isolated>,
+        result: Committed,
+        asked: i64,
+    ) {
         self.alive(|state| {
             let raced = state.raced(sub, partition, epoch, asked);
             let result = if raced && result == Committed::Ok { Committed::Unknown } else { result };
             let (sub, owner) = (sub.to_owned(), self.owner(epoch));
             let event = Event::Commit { sub, partition, next, done, owner, result };
-            state.write_asked(&event, Some(asked));
+            state.write_with(&event, isolated, Some(asked));
         });
     }
 

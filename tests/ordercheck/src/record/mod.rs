@@ -19,6 +19,7 @@ pub use self::member::Member;
 use self::pen::Pen;
 use self::sends::Sends;
 use crate::event::{Event, Group};
+use crate::isolated::Isolated;
 
 /// Records the history of a run.
 ///
@@ -76,11 +77,16 @@ struct State {
 
 impl State {
     fn write(&mut self, event: &Event) -> i64 {
-        self.write_asked(event, None)
+        self.write_with(event, None, None)
     }
 
-    fn write_asked(&mut self, event: &Event, asked: Option<i64>) -> i64 {
-        let ticket = self.pen.write(event, asked);
+    fn write_with(
+        &mut self,
+        event: &Event,
+        isolated: Option<&Isolated>,
+        asked: Option<i64>,
+    ) -> i64 {
+        let ticket = self.pen.write(event, isolated, asked);
         self.known.note(ticket, event);
         ticket
     }

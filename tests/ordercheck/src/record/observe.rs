@@ -11,6 +11,7 @@ use procession_core::{
 
 use super::{Member, Recorder, State};
 use crate::event::{Committed, Event, Group, Parting, Place, Sent, Verdict};
+use crate::isolated::{Isolated, NO_KEY};
 
 /// The partitions of a log, as far as a history can tell them from those of the next one.
 const PARTITIONS: i64 = 1 << 16;
@@ -28,7 +29,14 @@ impl Observer for Member {
             Observed::Committed { holding, progress, end, asked } => {
                 let partition = self.recorder.state().partition(&holding);
                 let holding = (holding.subscription, partition, epoch(&holding));
-                self.commit(holding, covered(progress), committed(end), asked.0 as i64);
+                let isolated = isolated(progress, partition);
+                self.commit_isolated(
+                    holding,
+                    covered(progress),
+                    isolated.as_ref(),
+                    committed(end),
+                    asked.0 as i64,
+                );
             }
             _ => drop(self.alive(|state| {
                 let event = self.turn(state, event)?;
@@ -138,7 +146,7 @@ impl State {
         let log = self.log(spot.log);
         let (partition, offset) = (number(log, spot.partition.get()), int(spot.offset.get()));
         let group = spot.group.map(|group| name(log, group));
-        let group = group.unwrap_or_else(|| format!("(no key) {partition}/{offset}").into_bytes());
+        let group = group.unwrap_or_else(|| format!("{NO_KEY}{partition}/{offset}").into_bytes());
         (partition, offset, group)
     }
 
@@ -164,7 +172,11 @@ fn name(log: usize, group: &GroupKey) -> Group {
     if log == 0 {
         return group.as_bytes().to_vec();
     }
-    [format!("log{log}/").as_bytes(), group.as_bytes()].concat()
+    [prefix(log).as_bytes(), group.as_bytes()].concat()
+}
+
+fn prefix(log: usize) -> String {
+    if log == 0 { String::new() } else { format!("log{log}/") }
 }
 
 fn epoch(holding: &Holding<'_>) -> i64 {
@@ -178,6 +190,13 @@ fn int(value: u64) -> i64 {
 fn covered(progress: &Progress) -> (i64, Vec<(i64, i64)>) {
     let done = progress.done.iter().map(|(from, to)| (int(from.get()), int(to.get())));
     (int(progress.next.get()), done.collect())
+}
+
+fn isolated(progress: &Progress, partition: i64) -> Option<Isolated> {
+    let exact = progress.isolated()?;
+    let (next, done) = covered(&exact.others);
+    let cursors = exact.cursors.iter().map(|it| (it.group, int(it.next.get()))).collect();
+    Some(Isolated { next, done, cursors, prefix: prefix((partition / PARTITIONS) as usize) })
 }
 
 const fn sent(end: SendEnd) -> Sent {

@@ -133,9 +133,10 @@ impl Checker {
                 let seen = state.parts.get(partition);
                 let standing = finished.standings.get(sub).and_then(|parts| parts.get(partition));
                 let trim = finished.trims.get(partition).copied().unwrap_or(i64::MIN);
-                for offset in part.records.keys().copied() {
+                for (&offset, record) in &part.records {
+                    let group = &self.log.groups[record.group as usize].name;
                     let lost = seen.is_some_and(|seen| {
-                        seen.last_ok.as_ref().is_some_and(|commit| commit.covers(offset))
+                        seen.last_ok.as_ref().is_some_and(|commit| commit.covers(offset, group))
                             && !seen.closed_once.contains(offset)
                             && offset >= part.trim.max(seen.highest_reset())
                     });

@@ -17,6 +17,7 @@ use self::log::{Key, Log, Pos};
 use self::subscription::{Standing, Sub};
 use crate::check::Options;
 use crate::event::{Event, Place};
+use crate::isolated::Isolated;
 use crate::parse::{Malformed, parse_slowly as parse};
 use crate::report::{Anomaly, Counts, Report, shown};
 
@@ -70,14 +71,14 @@ impl Checker {
             self.blank = Some(self.line);
             return Ok(());
         }
-        let (ticket, event) = parse(self.line, text)?;
+        let (ticket, event, isolated) = parse(self.line, text)?;
         if let Some(before) = self.ticket.filter(|before| ticket <= *before) {
             let why = format!("the ticket {ticket} is not above {before}, the one before");
             return Err(Malformed { line: self.line, column: None, why });
         }
         self.ticket = Some(ticket);
         self.counts.events += 1;
-        self.event(event)
+        self.event(event, isolated)
     }
 
     /// Judges what only the whole history shows.
@@ -88,7 +89,7 @@ impl Checker {
         Report { anomalies: self.found, counts: self.counts }
     }
 
-    fn event(&mut self, event: Event) -> Result<(), Malformed> {
+    fn event(&mut self, event: Event, isolated: Option<Isolated>) -> Result<(), Malformed> {
         match event {
             Event::Send { group, seq, result } => self.send(&group, seq, result),
             Event::Stored { partition, offset, group, seq } => {
@@ -116,7 +117,7 @@ impl Checker {
                 self.commit(
                     &sub,
                     partition,
-                    progress::Progress { next, done, line: self.line },
+                    progress::Progress { next, done, isolated, line: self.line },
                     owner.epoch,
                     result,
                 );

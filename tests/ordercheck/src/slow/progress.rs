@@ -1,23 +1,38 @@
 //! Progress: commits ahead (A5), commits that regress (A6), zombie commits (A7); resets, trims.
 
+use std::collections::BTreeSet;
+
 use super::{At, Checker};
 use crate::event::Committed;
+use crate::isolated::Isolated;
 
 /// What one commit covers, and its line.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) next: i64,
     pub(super) done: Vec<(i64, i64)>,
+    pub(super) isolated: Option<Isolated>,
     pub(super) line: u64,
 }
 
 impl Progress {
-    pub(super) fn covers(&self, offset: i64) -> bool {
-        offset < self.next || self.done.iter().any(|(from, to)| (*from..*to).contains(&offset))
+    pub(super) fn covers(&self, offset: i64, group: &[u8]) -> bool {
+        let within = |next: i64, done: &[(i64, i64)]| {
+            offset < next || done.iter().any(|(from, to)| (*from..*to).contains(&offset))
+        };
+        if within(self.next, &self.done) {
+            return true;
+        }
+        let Some(isolated) = &self.isolated else { return false };
+        match isolated.cursor(isolated.hash(group)) {
+            Some(next) => offset < next,
+            None => within(isolated.next, &isolated.done),
+        }
     }
 
     fn end(&self) -> i64 {
-        self.done.last().map_or(self.next, |(_, to)| *to)
+        let end = self.done.last().map_or(self.next, |(_, to)| *to);
+        self.isolated.as_ref().map_or(end, |isolated| isolated.end().max(end))
     }
 
     /// The offset it no longer covers although the one before it did.
@@ -63,20 +78,39 @@ impl Checker {
             let why = format!("committed with epoch {epoch} after epoch {top}");
             self.report(7, None, At::Sub(sub, partition, None), vec![since, line], why);
         }
-        let lost = before.and_then(|before| Some((progress.regress(&before)?, before.line)));
+        let lost = before.and_then(|before| {
+            let by_offset = progress.next < before.next
+                || (progress.isolated.is_none() && before.isolated.is_none());
+            let offset = if by_offset {
+                progress.regress(&before)
+            } else {
+                self.uncovered(partition, &before, &progress)
+            };
+            Some((offset?, before.line))
+        });
         if let Some((offset, since)) = lost {
             let why = "the commit before covered it and this one does not".to_owned();
             self.report(6, None, At::Sub(sub, partition, Some(offset)), vec![since, line], why);
         }
     }
 
+    /// The stored records that a commit covers, ascending.
+    fn covered(&self, partition: i64, progress: &Progress) -> BTreeSet<i64> {
+        let records =
+            self.log.partitions.get(&partition).into_iter().flat_map(|part| &part.records);
+        let name = |group: u32| &self.log.groups[group as usize].name;
+        let covered = records.filter(|(at, record)| progress.covers(**at, name(record.group)));
+        covered.map(|(at, _)| *at).collect()
+    }
+
+    /// The first stored record that `before` covers and `now` does not.
+    fn uncovered(&self, partition: i64, before: &Progress, now: &Progress) -> Option<i64> {
+        self.covered(partition, before).difference(&self.covered(partition, now)).next().copied()
+    }
+
     /// A record is named once, at the first commit that covers it too early.
     fn judge_ahead(&mut self, sub: usize, partition: i64, progress: &Progress) {
-        let part = self.subs[sub].part(partition);
-        let mut ahead: Vec<i64> = part.pending.range(..progress.next).copied().collect();
-        for (from, to) in &progress.done {
-            ahead.extend(part.pending.range(*from..*to));
-        }
+        let ahead = &self.covered(partition, progress) & &self.subs[sub].part(partition).pending;
         for offset in ahead {
             let part = self.subs[sub].part(partition);
             part.pending.remove(&offset);

@@ -7,6 +7,7 @@ use fastrand::Rng;
 use super::Checker as Slow;
 use crate::check::{Checker, Options};
 use crate::event::{Applied, Committed, Event, Owner, Parting, Place, Sent, Verdict};
+use crate::isolated::Isolated;
 use crate::record::Recorder;
 use crate::report::Report;
 
@@ -200,6 +201,38 @@ impl World {
         };
         self.events.push(event);
     }
+
+    /// Writes the events. In half of the histories, most commits have cursors.
+    fn record(&mut self) -> Recorder {
+        let (recorder, isolates) = (Recorder::in_memory(), self.rng.bool());
+        for event in std::mem::take(&mut self.events) {
+            match event {
+                Event::Commit { sub, partition, next, done, owner, result }
+                    if isolates && self.rng.u8(..4) > 0 =>
+                {
+                    let isolated = self.isolated(next, done.clone());
+                    // Mostly low, so that the cursors decide.
+                    let plain = if self.rng.u8(..4) == 0 { (next, done) } else { (0, vec![]) };
+                    let (member, claim) =
+                        (recorder.member(owner.member), (&*sub, partition, owner.epoch));
+                    member.commit_isolated(claim, plain, Some(&isolated), result, i64::MAX);
+                }
+                event => _ = recorder.write(&event),
+            }
+        }
+        recorder
+    }
+
+    fn isolated(&mut self, next: i64, done: Vec<(i64, i64)>) -> Isolated {
+        let mut isolated = Isolated { next, done, ..Isolated::default() };
+        for group in 0..self.groups {
+            if self.rng.bool() {
+                let cursor = (isolated.hash(&Self::name(group)), self.rng.i64(0..next + 4));
+                isolated.cursors.push(cursor);
+            }
+        }
+        isolated
+    }
 }
 
 /// In an order that does not hang on the maps that were walked.
@@ -221,8 +254,7 @@ fn no_verdict_is_changed_by_what_is_packed_or_forgotten() {
             world.events.push(Event::Finish);
         }
         let options = shuffled(&mut world.rng);
-        let recorder = Recorder::in_memory();
-        world.events.iter().for_each(|event| _ = recorder.write(event));
+        let recorder = world.record();
         let (mut quick, mut slow) = (Checker::new(options), Slow::new(options));
         for line in recorder.lines().lines() {
             let (a, b) = (quick.line(line), slow.line(line));
