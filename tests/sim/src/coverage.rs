@@ -94,6 +94,20 @@ coverage! {
     flips,
     /// Syncs that succeeded without making data durable.
     lost_syncs,
+    /// Groups isolated.
+    isolations,
+    /// Isolated groups that caught up and rejoined.
+    rejoins,
+    /// Claims whose progress had cursors.
+    claims_with_cursors,
+    /// Claims whose cursors the store had dropped.
+    cursors_dropped,
+    /// Failed reads of a consumer.
+    read_errors,
+    /// Times that a circuit breaker opened.
+    circuit_opens,
+    /// Pauses of a member, a partition or a group through the handle.
+    pauses,
     /// Steps of the scheduler.
     steps,
 }

@@ -31,6 +31,7 @@ mod ledger;
 mod node;
 mod plan;
 mod producer;
+mod reads;
 mod run;
 mod scheduler;
 mod shrink;

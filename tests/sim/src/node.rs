@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use procession_core::{
-    BoxFuture, Budget, Consumer, Error, Handle, Letters, Log, Partition, Policy, Position, Retry,
-    Stored, Want,
+    BoxFuture, Budget, CircuitBreaker, Consumer, ConsumerBuilder, Error, Handle, Letters,
+    LocalMembership, Log, Partition, Policy, Position, Retry, Stored, Want,
 };
 use procession_file::{Crew, FileLog, Steps};
 use procession_ordercheck::Member;
@@ -15,6 +15,7 @@ use crate::bug::Planted;
 use crate::coordinator::{Coordinator, Joining};
 use crate::plan::PolicyPlan;
 use crate::producer::send_all;
+use crate::reads::UnreliableReads;
 use crate::scheduler::{Life, SimRuntime};
 use crate::store::Troubled;
 use crate::work::{Stage, Work};
@@ -27,6 +28,8 @@ pub(crate) struct Node {
     /// Where records go that failed for good.
     pub(crate) letters: Option<(FileLog, Steps)>,
     pub(crate) coordinators: Vec<Coordinator>,
+    /// Replaces the log's own membership for consumers that read through a wrapper.
+    membership: LocalMembership,
     pub(crate) life: Life,
     /// Unlike that of any other run, so that runs beside each other have nothing to do with each other.
     process: u64,
@@ -101,7 +104,15 @@ impl Node {
         }
         static NODES: AtomicU64 = AtomicU64::new(1);
         let process = NODES.fetch_add(1, Ordering::Relaxed);
-        Ok(Self { log, steps, letters, coordinators, life, process })
+        Ok(Self {
+            log,
+            steps,
+            letters,
+            coordinators,
+            membership: LocalMembership::new(),
+            life,
+            process,
+        })
     }
 
     /// Who has work to do: of the log, and of that of the letters.
@@ -176,6 +187,12 @@ impl Node {
         Ok(Running { member, handle, life })
     }
 
+    fn subscribe(&self, world: &Arc<World>, name: Arc<str>) -> ConsumerBuilder {
+        let Some(plan) = world.plan.lag.reads else { return self.log.subscribe(name) };
+        let log = UnreliableReads { inner: self.log.clone(), plan, world: Arc::clone(world) };
+        ConsumerBuilder::new(name, log, self.log.store()).membership(self.membership.clone())
+    }
+
     fn consumer(
         &self,
         world: &Arc<World>,
@@ -187,9 +204,10 @@ impl Node {
         let (clock, scheduler) = (world.clock.clone(), world.scheduler.clone());
         let runtime = SimRuntime { clock, scheduler, life, process: self.process };
         let retry = Retry::exponential().attempts(plan.attempts).max(Duration::from_secs(1));
+        let warned = Arc::clone(world);
         let mut builder = self
-            .log
-            .subscribe(subscription(subscribed))
+            .subscribe(world, subscription(subscribed))
+            .on_warning(move |warning| warned.warned(warning))
             .store(Troubled { inner: self.log.store(), world: Arc::clone(world) })
             .runtime(runtime)
             .seed(world.plan.seed.wrapping_add(u64::from(life.0)))
@@ -207,6 +225,9 @@ impl Node {
                 .group_interval(Duration::from_millis(plan.interval_ms)),
         };
         let log = self.letters.as_ref().map(|(log, _)| log.clone());
+        if let Some(log) = log.clone().filter(|_| plan.parks_when_full) {
+            builder = builder.park_when_full(log);
+        }
         builder = match (world.plan.policy, log) {
             (PolicyPlan::Skip, _) => builder.on_exhausted(Policy::Skip),
             (PolicyPlan::Block, _) => builder.on_exhausted(Policy::Block),
@@ -220,6 +241,18 @@ impl Node {
         }
         if let Some(turns) = plan.turns_per_second {
             builder = builder.turns_per_second(turns);
+        }
+        if let Some(bytes) = plan.progress_bytes_max {
+            builder = builder.progress_bytes_max(bytes);
+        }
+        if let Some(groups) = plan.isolated_groups_max {
+            builder = builder.isolated_groups_max(groups);
+        }
+        if let Some(ms) = plan.turn_timeout_ms {
+            builder = builder.turn_timeout(Duration::from_millis(ms));
+        }
+        if plan.circuit_breaker {
+            builder = builder.circuit_breaker(CircuitBreaker::default());
         }
         if let Some(coordinator) = self.coordinators.get(subscribed) {
             let name = member.name().into();

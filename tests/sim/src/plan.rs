@@ -32,6 +32,42 @@ pub struct Plan {
     pub(crate) log: LogPlan,
     pub(crate) handler: HandlerPlan,
     pub(crate) policy: PolicyPlan,
+    pub(crate) lag: LagPlan,
+}
+
+/// What makes groups lag, and what disturbs their isolation. The default does neither.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LagPlan {
+    /// The behaviour of the first groups, which have the most records.
+    pub(crate) groups: Vec<Lag>,
+    /// The longest extra pause of a producer between bursts.
+    pub(crate) send_pause_ms: u64,
+    /// An isolation or a rejoin may bring the next fault forward.
+    pub(crate) attracts_faults: bool,
+    /// The store keeps only the offset and ranges of progress that has cursors.
+    pub(crate) drops_cursors: bool,
+    pub(crate) reads: Option<ReadPlan>,
+}
+
+/// Why a group lags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lag {
+    /// Every record takes this many milliseconds.
+    Slow(u64),
+    /// One record in eight takes up to this many milliseconds.
+    Hangs(u64),
+    /// Its records fail transiently during every other period of this many milliseconds.
+    BacksOff(u64),
+    /// One record in ten fails permanently, so the policy blocks or parks the group.
+    Poisoned,
+}
+
+/// How many reads in a thousand are affected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReadPlan {
+    pub(crate) fails: u32,
+    pub(crate) short: u32,
+    pub(crate) late: u32,
 }
 
 /// What happens to records that fail for good.
@@ -111,6 +147,14 @@ pub enum What {
     StoreTrouble(u8),
     /// Not a fault: an operator redrives every permanently failed record.
     Redrive,
+    /// The handler's dependency is down for this many milliseconds.
+    Outage(u32),
+    /// Not a fault: an operator pauses a member through its handle, for this many milliseconds.
+    PauseMember(u32),
+    /// The same for one partition of a member.
+    PausePartition(u32),
+    /// The same for one of the largest groups, in every member.
+    PauseGroup(u32),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +171,12 @@ pub(crate) struct ConsumerPlan {
     pub(crate) interval_ms: u64,
     pub(crate) attempts: u32,
     pub(crate) turns_per_second: Option<u32>,
+    pub(crate) progress_bytes_max: Option<usize>,
+    pub(crate) isolated_groups_max: Option<usize>,
+    pub(crate) turn_timeout_ms: Option<u64>,
+    /// Applies only if the policy has a log.
+    pub(crate) parks_when_full: bool,
+    pub(crate) circuit_breaker: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,9 +202,85 @@ pub(crate) struct HandlerPlan {
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// The plan of a seed. Three in eight have lagging groups and a small budget, and about one in six has
+    /// outages and a circuit breaker.
     #[must_use]
     pub fn of(seed: u64) -> Self {
+        let mut plan = Self::basic(seed);
+        let r = &mut fastrand::Rng::with_seed(seed ^ 0x1a66_1a66_1a66);
+        let lags = matches!(seed % 8, 3 | 5 | 7);
+        if lags {
+            plan.add_lag(r);
+        }
+        if seed % 16 == 9 || lags && r.u8(..4) == 0 {
+            plan.add_outages(r);
+        }
+        plan.faults.sort_by_key(|fault| fault.after);
+        plan
+    }
+
+    fn add_lag(&mut self, r: &mut fastrand::Rng) {
+        self.groups = r.u32(6..40);
+        self.partitions = pick(r, &[1, 1, 1, 2, 3]);
+        self.handler.slow_ms = 5;
+        let consumer = &mut self.consumer;
+        consumer.concurrency = pick(r, &[2, 4, 8, 32]);
+        (consumer.budget_records, consumer.budget_bytes) = match r.u8(..8) {
+            0 => (10_000, r.u64(1000..8000)),
+            1 => (10_000, 8 << 20),
+            _ => (r.u64(4..48), 8 << 20),
+        };
+        // With a large budget, only full progress triggers isolation.
+        let large = consumer.budget_records == 10_000 && consumer.budget_bytes == 8 << 20;
+        consumer.progress_bytes_max = (large || r.u8(..3) == 0).then(|| pick(r, &[120, 160, 400]));
+        consumer.isolated_groups_max = pick(r, &[None, None, None, Some(1)]);
+        consumer.turn_timeout_ms = (r.u8(..8) == 0).then_some(500);
+        consumer.parks_when_full = r.u8(..4) == 0;
+        let kinds = if self.policy == PolicyPlan::Stop { 4 } else { 6 };
+        let lag = |r: &mut fastrand::Rng| match r.u8(..kinds) {
+            0 | 1 => Lag::Slow(r.u64(10..80)),
+            2 => Lag::Hangs(r.u64(300..3000)),
+            3 => Lag::BacksOff(r.u64(200..900)),
+            _ => Lag::Poisoned,
+        };
+        self.lag = LagPlan {
+            groups: (0..r.u8(1..5)).map(|_| lag(r)).collect(),
+            send_pause_ms: pick(r, &[0, 0, 60, 200]),
+            attracts_faults: r.bool(),
+            drops_cursors: r.u8(..8) == 0,
+            reads: r.bool().then(|| ReadPlan {
+                fails: pick(r, &[0, 30, 150]),
+                short: pick(r, &[0, 500, 1000]),
+                late: pick(r, &[0, 100, 500]),
+            }),
+        };
+        self.add_faults(r, |r| match r.u8(..6) {
+            0 | 1 => What::PauseGroup(r.u32(200..3000)),
+            2 => What::PausePartition(r.u32(1..1500)),
+            3 => What::MemberLeaves,
+            4 => What::MemberCrash,
+            _ => What::MemberJoins,
+        });
+    }
+
+    fn add_outages(&mut self, r: &mut fastrand::Rng) {
+        self.consumer.circuit_breaker = true;
+        self.add_faults(r, |r| What::Outage(r.u32(100..6000)));
+        self.add_faults(r, |r| {
+            let ms = r.u32(1..2000);
+            pick(r, &[What::PauseMember(ms), What::PausePartition(ms), What::PauseGroup(ms)])
+        });
+    }
+
+    fn add_faults(&mut self, r: &mut fastrand::Rng, draw: impl Fn(&mut fastrand::Rng) -> What) {
+        let marks = self.records * (1 + self.subscriptions);
+        for _ in 0..r.u8(1..4) {
+            self.faults.push(Fault { after: r.u32(..marks), steps: r.u32(..60), what: draw(r) });
+        }
+    }
+
+    /// The plan of a seed without lagging groups, outages or pauses.
+    pub(crate) fn basic(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed ^ 0x5eed_0f0a_71a9);
         let r = &mut random;
         let records = r.u32(80..260);
@@ -200,6 +326,7 @@ impl Plan {
             log,
             handler,
             policy,
+            lag: LagPlan::default(),
         }
     }
 }
@@ -219,6 +346,11 @@ impl ConsumerPlan {
             interval_ms: if r.u8(..12) == 0 { 3 } else { 0 },
             attempts: pick(r, &[8, 8, 8, 3]),
             turns_per_second: (r.u8(..16) == 0).then_some(500),
+            progress_bytes_max: None,
+            isolated_groups_max: None,
+            turn_timeout_ms: None,
+            parks_when_full: false,
+            circuit_breaker: false,
         }
     }
 }

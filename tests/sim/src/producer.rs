@@ -97,7 +97,7 @@ pub(crate) async fn send_all(world: Arc<World>, log: FileLog, index: usize) {
             world.mark();
         }
         let pause = if refused.is_empty() {
-            Duration::from_millis(world.random().u64(..25))
+            Duration::from_millis(world.random().u64(..25 + world.plan.lag.send_pause_ms))
         } else {
             FULL_PAUSE
         };

@@ -62,6 +62,14 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
     add(&|p| p.partitions = (p.partitions - 1).max(1));
     add(&|p| p.groups = (p.groups / 2).max(1));
     add(&|p| p.handler = HandlerPlan::CALM);
+    add(&|p| _ = p.lag.groups.pop());
+    add(&|p| p.lag.reads = None);
+    add(&|p| p.lag.send_pause_ms = 0);
+    add(&|p| p.lag.drops_cursors = false);
+    add(&|p| p.consumer.progress_bytes_max = None);
+    add(&|p| p.consumer.turn_timeout_ms = None);
+    add(&|p| p.consumer.parks_when_full = false);
+    add(&|p| p.consumer.circuit_breaker = false);
     add(&|p| p.handler.slow = 0);
     add(&|p| p.handler.blocks = 0);
     add(&|p| p.handler.fails = 0);

@@ -190,7 +190,7 @@ impl<S: Send + Sync + 'static> Simulation<S> {
     }
 
     fn plan(&self, seed: u64) -> Plan {
-        let mut plan = Plan::of(seed);
+        let mut plan = Plan::basic(seed);
         (plan.records, plan.groups, plan.members) = (self.records, self.groups, self.members);
         (plan.subscriptions, plan.sends_again) = (1, false);
         plan.coordinated = self.zombies && seed % 2 == 1;

@@ -53,7 +53,17 @@ impl<S: OffsetStore> OffsetStore for Troubled<S> {
             Some(_) => self.delay().await,
             None => {}
         }
-        let claimed = self.inner.claim(key, floor, start).await?;
+        let mut claimed = self.inner.claim(key, floor, start).await?;
+        if let Some((_, progress)) = &mut claimed
+            && progress.isolated().is_some()
+        {
+            if self.world.plan.lag.drops_cursors {
+                self.world.counters.count(|c| c.cursors_dropped += 1);
+                *progress = Progress::with_done(progress.next, progress.done.clone());
+            } else {
+                self.world.counters.count(|c| c.claims_with_cursors += 1);
+            }
+        }
         Ok(claimed.map(|(epoch, progress)| match self.world.plan.planted {
             Some(bug) => (epoch, bug.claimed(progress)),
             None => (epoch, progress),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use procession_core::{BoxFuture, Failure, Partition, Stored, Turn};
 use procession_ordercheck::{Applied, Member};
 
-use crate::plan::HandlerPlan;
+use crate::plan::{HandlerPlan, Lag};
 use crate::scheduler::give_way;
 use crate::world::World;
 
@@ -98,11 +98,26 @@ enum Mood {
     Slow(u64),
     Blocks(u64),
     Fails,
+    Unavailable,
     Panics,
     Permanent,
 }
 
 impl Mood {
+    /// The mood of a lagging group, unless it behaves like the others in this turn.
+    fn of_lagging(turn: &Turn, world: &World) -> Option<Self> {
+        let name = std::str::from_utf8(turn.group()?.as_ref()).ok()?;
+        let lag = world.plan.lag.groups.get(name.strip_prefix('g')?.parse::<usize>().ok()?)?;
+        let now_ms = world.clock.elapsed().as_millis() as u64;
+        let mut random = world.random();
+        match *lag {
+            Lag::Slow(ms) => (random.u8(..16) > 0).then_some(Self::Slow(ms)),
+            Lag::Hangs(ms) => (random.u8(..8) == 0).then(|| Self::Slow(random.u64(ms / 2..=ms))),
+            Lag::BacksOff(ms) => (now_ms / ms).is_multiple_of(2).then_some(Self::Fails),
+            Lag::Poisoned => (random.u8(..10) == 0).then_some(Self::Permanent),
+        }
+    }
+
     fn draw(plan: &HandlerPlan, random: &mut fastrand::Rng) -> Self {
         let at = random.u32(..1000);
         let mut bound = 0;
@@ -141,6 +156,11 @@ async fn effect_of(turn: &Turn, at: usize, stage: &Stage) -> Result<(), Failure>
     let world = &stage.world;
     let mood = if world.is_calm() {
         Mood::Quick
+    } else if world.has_outage() {
+        // The breaker must detect an outage from plain transient failures too.
+        if world.plan.seed & 16 == 0 { Mood::Unavailable } else { Mood::Fails }
+    } else if let Some(mood) = Mood::of_lagging(turn, world) {
+        mood
     } else {
         Mood::draw(&world.plan.handler, &mut world.random())
     };
@@ -159,6 +179,7 @@ async fn effect_of(turn: &Turn, at: usize, stage: &Stage) -> Result<(), Failure>
             stage.step().await;
             return Err(Failure::transient("simulated: it may pass"));
         }
+        Mood::Unavailable => return Err(Failure::unavailable("simulated outage")),
         Mood::Panics => {
             world.counters.count(|c| c.panics += 1);
             // As a panic, but without the hook, which would print it.

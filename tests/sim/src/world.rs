@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use procession_core::{Error, Summary};
+use procession_core::{Error, Summary, Warning};
 use procession_file::disk::MemoryDisk;
 use procession_ordercheck::Recorder;
 
@@ -36,6 +37,10 @@ pub(crate) struct World {
     trouble: AtomicU32,
     /// The log said that it does nothing more.
     stopped: AtomicBool,
+    /// A group was isolated or rejoined, and the next fault should follow at once.
+    fault_wanted: AtomicBool,
+    /// When the outage of the handler's dependency ends.
+    outage_end: Mutex<Duration>,
     /// Producers that still have something to send, or to hear of.
     pub(crate) senders: AtomicU32,
     random: Mutex<fastrand::Rng>,
@@ -66,6 +71,8 @@ impl World {
             marks: AtomicU32::new(0),
             trouble: AtomicU32::new(0),
             stopped: AtomicBool::new(false),
+            fault_wanted: AtomicBool::new(false),
+            outage_end: Mutex::default(),
             senders: AtomicU32::new(0),
             random: Mutex::new(fastrand::Rng::with_seed(seed ^ 2)),
             work,
@@ -122,6 +129,35 @@ impl World {
             self.counters.count(|c| c.store_troubles += 1);
         }
         trouble
+    }
+
+    /// Counts the warnings that show coverage.
+    pub(crate) fn warned(&self, warning: &Warning) {
+        match warning {
+            Warning::GroupIsolated { .. } => self.counters.count(|c| c.isolations += 1),
+            Warning::GroupRejoined { .. } => self.counters.count(|c| c.rejoins += 1),
+            Warning::CircuitOpened { .. } => return self.counters.count(|c| c.circuit_opens += 1),
+            _ => return,
+        }
+        if self.plan.lag.attracts_faults && self.random().bool() {
+            self.fault_wanted.store(true, Ordering::SeqCst);
+        }
+    }
+
+    pub(crate) fn take_fault_wanted(&self) -> bool {
+        self.fault_wanted.swap(false, Ordering::SeqCst)
+    }
+
+    pub(crate) fn start_outage(&self, length: Duration) {
+        *self.lock_outage_end() = self.clock.elapsed() + length;
+    }
+
+    pub(crate) fn has_outage(&self) -> bool {
+        self.clock.elapsed() < *self.lock_outage_end()
+    }
+
+    fn lock_outage_end(&self) -> MutexGuard<'_, Duration> {
+        self.outage_end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn random(&self) -> MutexGuard<'_, fastrand::Rng> {

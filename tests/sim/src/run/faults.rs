@@ -7,6 +7,7 @@ use procession_file::disk::{Fault as DiskFault, FaultOp};
 
 use super::lives::State;
 use super::{Broken, Later, Run};
+use crate::node::Running;
 use crate::plan::What;
 
 impl Run {
@@ -26,7 +27,8 @@ impl Run {
                 Ok(())
             }
             None => {
-                if self.moved.1 >= fault.after || self.is_bored() {
+                if self.moved.1 >= fault.after || self.is_bored() || self.world.take_fault_wanted()
+                {
                     self.countdown = Some(fault.steps);
                 }
                 Ok(())
@@ -64,6 +66,21 @@ impl Run {
             Later::Unmute(name) => self.mute(name, false),
             Later::MakeRoom => self.world.disk.space_left(None),
             Later::Shuffle => self.shuffle(),
+            Later::ResumeMember(life) => {
+                for running in self.running().filter(|running| running.life == *life) {
+                    running.handle.resume();
+                }
+            }
+            Later::ResumePartition(life, partition) => {
+                for running in self.running().filter(|running| running.life == *life) {
+                    running.handle.resume_partition(*partition);
+                }
+            }
+            Later::ResumeGroup(group) => {
+                for running in self.running() {
+                    running.handle.resume_group(group.clone());
+                }
+            }
         }
     }
 
@@ -131,8 +148,46 @@ impl Run {
                 }
             }
             What::StoreTrouble(questions) => self.world.make_trouble(u32::from(questions)),
+            What::Outage(for_ms) => self.world.start_outage(ms(for_ms)),
+            What::PauseMember(for_ms) | What::PausePartition(for_ms) | What::PauseGroup(for_ms) => {
+                if let Some(resume) = self.pause(what) {
+                    self.world.counters.count(|c| c.pauses += 1);
+                    self.later.push((now + ms(for_ms), resume));
+                }
+            }
         }
         Ok(())
+    }
+
+    /// Pauses through the handle, and returns what ends the pause.
+    fn pause(&mut self, what: What) -> Option<Later> {
+        let at = self.some_member()?;
+        let State::Up(Running { handle, life, .. }) = &self.slots[at].state else { return None };
+        match what {
+            What::PauseMember(_) => {
+                handle.pause();
+                Some(Later::ResumeMember(*life))
+            }
+            What::PausePartition(_) => {
+                let partition = self.random.choice(handle.partitions())?;
+                handle.pause_partition(partition);
+                Some(Later::ResumePartition(*life, partition))
+            }
+            _ => {
+                let group = format!("g{}", self.random.u8(..3));
+                for running in self.running() {
+                    running.handle.pause_group(group.clone());
+                }
+                Some(Later::ResumeGroup(group))
+            }
+        }
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Running> {
+        self.slots.iter().filter_map(|slot| match &slot.state {
+            State::Up(running) => Some(running),
+            _ => None,
+        })
     }
 
     fn stall(&mut self, length: Duration) {

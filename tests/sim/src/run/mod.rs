@@ -16,6 +16,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use procession_core::PartitionId;
+
 use self::lives::Slot;
 use crate::coverage::Coverage;
 use crate::judge::{self, Failure};
@@ -74,6 +76,9 @@ enum Later {
     Unmute(String),
     MakeRoom,
     Shuffle,
+    ResumeMember(Life),
+    ResumePartition(Life, PartitionId),
+    ResumeGroup(String),
 }
 
 /// What is wrong with a run beside its history.
