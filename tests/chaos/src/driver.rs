@@ -150,7 +150,7 @@ impl Driver<'_> {
         let counts = [tally.handoffs, tally.retries, tally.panics, tally.released, tally.removed];
         // Retention removes nothing until the log has outgrown its limit by a segment or two.
         let records_min = self.args.retain_bytes.map_or(0, |bytes| bytes / 150);
-        !counts.contains(&0) && tally.records() >= records_min
+        !counts.contains(&0) && tally.isolations > 0 && tally.records() >= records_min
     }
 
     fn live(&mut self, fate: Fate) -> Result<(), BoxError> {
@@ -287,8 +287,11 @@ impl Driver<'_> {
             });
         // What retention gives back may do for all that is sent.
         let excused = !done.skipped.is_empty() || difference.trimmed > 0;
-        done.needed =
-            vec![("full disk", full_disks + u64::from(excused)), ("release", tally.released)];
+        done.needed = vec![
+            ("full disk", full_disks + u64::from(excused)),
+            ("release", tally.released),
+            ("isolated group", tally.isolations),
+        ];
         done.faults = vec![("full_disks", full_disks)];
         Ok(Verdict { done, judged: vec![Judged { report, tally, difference }] })
     }

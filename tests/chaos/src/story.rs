@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use procession_ordercheck::{Checker, Event, Malformed, Options, Report, parse};
+use procession_ordercheck::{Checker, Event, Malformed, Options, Report, parse_with_isolated};
 
 use crate::tally::Tally;
 use crate::worker::CASCADING;
@@ -119,7 +119,7 @@ impl Story {
         let odd = |e: Malformed| io::Error::new(io::ErrorKind::InvalidData, e.to_string());
         self.line += 1;
         writeln!(self.out, "{line}")?;
-        let (ticket, event) = parse(self.line, line).map_err(odd)?;
+        let (ticket, event, isolated) = parse_with_isolated(self.line, line).map_err(odd)?;
         self.checker.line(line).map_err(odd)?;
         let cascades = |name: &str| may_cascade && name.ends_with(CASCADING.name());
         if subscription(&event).is_none_or(cascades) {
@@ -130,6 +130,7 @@ impl Story {
             self.cascade.line(&nothing).map_err(odd)?;
         }
         self.ticket = ticket;
+        self.tally.note_cursors(&event, isolated.as_ref());
         Ok(self.tally.note(self.line, &event))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use procession_ordercheck::{Applied, Event, Parting, Place, Verdict};
+use procession_ordercheck::{Applied, Committed, Event, Isolated, Parting, Place, Verdict};
 
 use crate::proof::Held;
 
@@ -27,6 +27,14 @@ pub(crate) struct Tally {
     pub(crate) removed: u64,
     /// Times that one came back from there.
     pub(crate) redriven: u64,
+    /// Cursors that appeared in a successful commit.
+    pub(crate) isolations: u64,
+    /// Cursors that were gone from the next one.
+    pub(crate) rejoins: u64,
+    /// Claims of a partition whose last successful commit had cursors.
+    pub(crate) claims_with_cursors: u64,
+    /// The groups with a cursor in that commit.
+    cursors: HashMap<(String, i64), HashSet<u64>>,
     /// Those that are there and were not done since.
     away: HashSet<(String, i64, i64)>,
     /// Effects of a record after its first, of each subscription.
@@ -92,6 +100,25 @@ impl Tally {
             _ => {}
         }
         None
+    }
+
+    /// Counts isolations and rejoins from the commits, which outlive a killed process.
+    pub(crate) fn note_cursors(&mut self, event: &Event, isolated: Option<&Isolated>) {
+        match event {
+            Event::Commit { sub, partition, result: Committed::Ok, .. } => {
+                let now =
+                    isolated.iter().flat_map(|it| &it.cursors).map(|(group, _)| *group).collect();
+                let before = self.cursors.entry((sub.clone(), *partition)).or_default();
+                self.isolations += HashSet::difference(&now, before).count() as u64;
+                self.rejoins += before.difference(&now).count() as u64;
+                *before = now;
+            }
+            Event::Own { sub, partition, .. } => {
+                let cursors = self.cursors.get(&(sub.clone(), *partition));
+                self.claims_with_cursors += u64::from(cursors.is_some_and(|it| !it.is_empty()));
+            }
+            _ => {}
+        }
     }
 
     /// Whether a record was told of as stored there.

@@ -118,7 +118,8 @@ impl fmt::Display for Verdict {
         writeln!(
             f,
             " events={} groups={} turns={} handoffs={} retries={} panics={} released={} \
-             cancelled={} removed={} redriven={} trimmed={} missing={} unseen={} anomalies={} failures={}",
+             cancelled={} removed={} redriven={} trimmed={} missing={} unseen={} anomalies={} failures={} \
+             isolations={} rejoins={} claims_with_cursors={}",
             self.sum(|judged| judged.report.counts.events),
             self.sum(|judged| judged.report.counts.groups),
             self.sum(|judged| judged.report.counts.turns),
@@ -134,6 +135,9 @@ impl fmt::Display for Verdict {
             self.sum(|judged| judged.difference.unseen),
             self.sum(|judged| judged.report.anomalies.len() as u64),
             done.failures.len(),
+            self.sum(|judged| judged.tally.isolations),
+            self.sum(|judged| judged.tally.rejoins),
+            self.sum(|judged| judged.tally.claims_with_cursors),
         )?;
         write!(
             f,

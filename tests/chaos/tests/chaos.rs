@@ -60,7 +60,9 @@ impl Run {
 fn killed_stopped_and_starved_processes_keep_order_and_lose_nothing() {
     let run = Run::new(number("PROCESSION_SECONDS").unwrap_or(8), &[]);
     assert_eq!(run.output.status.code(), Some(0));
-    for name in ["kills", "stops", "handoffs", "retries", "panics", "released", "records"] {
+    for name in
+        ["kills", "stops", "handoffs", "retries", "panics", "released", "records", "isolations"]
+    {
         assert!(run.count(name) > 0, "not one of {name}: no evidence");
     }
     for name in ["removed", "redriven"] {

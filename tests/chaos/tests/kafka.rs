@@ -41,6 +41,7 @@ fn killed_and_stopped_members_keep_order_and_lose_nothing() {
         "removed",
         "redriven",
         "parked_when_full",
+        "isolations",
     ];
     for name in needed {
         assert!(counts[name] > 0, "not one of {name}: no evidence");

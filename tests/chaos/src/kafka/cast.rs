@@ -134,6 +134,12 @@ impl Role {
     pub(super) fn group(&self, run: &str) -> String {
         format!("{run}-{}", self.name)
     }
+
+    /// Whether its members have a small budget and a lagging group. Scarce metadata has no room for a
+    /// cursor, and the history cannot tell when compaction removed a record behind one.
+    pub(super) fn isolates(&self) -> bool {
+        self.metadata_max != METADATA_SCARCE && self.topic != Topic::Compacted
+    }
 }
 
 pub(super) const ROLES: [Role; 4] = [

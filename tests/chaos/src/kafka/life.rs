@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use fastrand::Rng;
 use futures::executor::block_on;
-use procession_core::{BoxError, ErrorKind, Producer, Record, Retry};
+use procession_core::{BoxError, Budget, ErrorKind, Producer, Record, Retry};
 use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_ordercheck::Recorder;
 
 use super::cast::{HEARTBEAT, Player, Role, SESSION, Topic, letters_of, member_name};
 use super::clock;
 use super::sink::Client;
-use crate::worker::{Ending, Hands, Kind, PolicyPlan, fail, get_ready, run, say, without_order};
+use crate::worker::{
+    Ending, Hands, Kind, LAGGING, PolicyPlan, fail, get_ready, run, say, without_order,
+};
 
 /// Bugs that a run is to find, each in the subscription "handlers".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -88,12 +90,15 @@ fn consume(
     let mut random = Rng::with_seed(life.seed);
     let subscription = role.group(&life.run);
     let sink = Client::connect(life.sink, life.number)?;
+    // One member in four is quick, so that the group also catches up and rejoins.
+    let lags = role.isolates() && !life.calm && random.u8(..4) > 0;
     let hands = Hands {
         sink: Arc::new(sink.clone()),
         subscription: subscription.clone(),
         random: Mutex::new(random.fork()),
         // So that there is a turn to outlive the claim wherever a member is stopped.
         slow: Duration::from_millis(25),
+        lagging: Duration::from_millis(if lags { 120 } else { 0 }),
         // There are fewer turns.
         bad: if life.calm { 0 } else { 3 * policy.share() },
         leaves_effects: None,
@@ -110,6 +115,9 @@ fn consume(
         .drain_within(ms([40, 5000][random.usize(..2)]))
         .out_of_range(role.out_of_range)
         .seed(random.u64(..));
+    if role.isolates() {
+        builder = builder.budget(Budget::new(random.u64(24..96), 1 << 20));
+    }
     if role.kind == Kind::Batches {
         builder = builder.batch(16, ms(2));
     }
@@ -174,6 +182,7 @@ fn produce(life: &Life, topic: Topic, recorder: &Recorder, ending: &Ending) {
 
 fn record(topic: Topic, random: &mut Rng) -> Record {
     let group = match random.u8(..3) {
+        _ if topic != Topic::Compacted && random.u8(..6) == 0 => LAGGING.to_owned(),
         0 => format!("hot-{}", random.u64(..HOT)),
         _ if topic == Topic::Compacted => format!("warm-{}", random.u64(..40)),
         _ => format!("cold-{}", random.u64(..COLD)),

@@ -69,6 +69,8 @@ pub(crate) struct Kafka {
 
 /// A run goes on for so long at the most beyond its time to meet a kill and some stops.
 const LEAST_WITHIN: Duration = Duration::from_secs(30);
+/// A run of this length must isolate a group.
+const ISOLATION_SECONDS: u64 = 20;
 /// For the calm at the end, in which all is handled that is left.
 const CALM_PATIENCE: Duration = Duration::from_secs(180);
 
@@ -255,6 +257,10 @@ impl<'a> Run<'a> {
             ("partition taken from a stopped member", seen.taken_from_stopped),
             ("group parked since the commit metadata was full", seen.parked_when_full),
         ]);
+        if self.args.seconds >= ISOLATION_SECONDS {
+            let isolations = judged.iter().map(|judged| judged.tally.isolations).sum();
+            done.needed.push(("isolated group", isolations));
+        }
         if self.broker.state.is_none() {
             done.skipped.push("outages: PROCESSION_KAFKA_STATE is not set".to_owned());
         }

@@ -28,6 +28,9 @@ pub(crate) enum Mood {
 /// Attempts above this always end well, so that no record ever uses up all of its attempts.
 const ATTEMPTS_BAD: u32 = 4;
 
+/// The group that gets records faster than most members handle them, so that it is isolated.
+pub(crate) const LAGGING: &str = "lagging";
+
 impl Mood {
     /// `slow` is the usual wait, and up to three times it; so many in ten thousand are `bad`.
     pub(crate) fn of(random: &mut Rng, attempt: u32, slow: Duration, bad: u32) -> Self {
@@ -68,6 +71,8 @@ pub(crate) struct Hands {
     pub(crate) random: Mutex<Rng>,
     /// See [`Mood::of`].
     pub(crate) slow: Duration,
+    /// How long a record of [`LAGGING`] takes.
+    pub(crate) lagging: Duration,
     /// So many turns in ten thousand fail for good.
     pub(crate) bad: u32,
     /// The planted bug: effects are left to tasks of this runtime.
@@ -79,7 +84,7 @@ impl Hands {
     pub(crate) async fn handle(&self, turn: Turn) -> Result<(), Failure> {
         for (done, stored) in turn.records().iter().enumerate() {
             let attempt = if done == 0 { turn.attempt() } else { 1 };
-            let mood = self.mood(attempt);
+            let mood = self.mood(stored, attempt);
             if let Mood::Waits(time) = mood {
                 wait(time).await;
             }
@@ -90,7 +95,7 @@ impl Hands {
 
     /// The same on a thread of its own.
     pub(crate) fn handle_blocking(&self, turn: &Turn) -> Result<(), Failure> {
-        match self.mood(turn.attempt()) {
+        match self.mood(turn.record(), turn.attempt()) {
             Mood::Waits(time) => self.end(turn, turn.record(), Mood::Blocks(time)),
             mood => self.end(turn, turn.record(), mood),
         }
@@ -141,8 +146,14 @@ impl Hands {
         }
     }
 
-    fn mood(&self, attempt: u32) -> Mood {
-        Mood::of(&mut self.random(), attempt, self.slow, self.bad)
+    fn mood(&self, stored: &Stored, attempt: u32) -> Mood {
+        let lags = stored.key().is_some_and(|key| key.as_bytes() == LAGGING.as_bytes());
+        let mood = Mood::of(&mut self.random(), attempt, self.slow, self.bad);
+        match mood {
+            Mood::Quick | Mood::Waits(_) if lags && self.lagging.is_zero() => Mood::Quick,
+            Mood::Quick | Mood::Waits(_) if lags => Mood::Waits(self.lagging),
+            mood => mood,
+        }
     }
 
     fn random(&self) -> std::sync::MutexGuard<'_, Rng> {

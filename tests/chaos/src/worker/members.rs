@@ -12,8 +12,8 @@ use futures::executor::block_on;
 use futures::future::{Either, select};
 use futures::{FutureExt, StreamExt};
 use procession_core::{
-    BoxError, BoxFuture, ConsumerBuilder, Deliveries, Delivery, Error, ErrorKind, Handle, Letters,
-    Retry, Turn,
+    BoxError, BoxFuture, Budget, ConsumerBuilder, Deliveries, Delivery, Error, ErrorKind, Handle,
+    Letters, Retry, Turn,
 };
 use procession_tokio::Tokio;
 
@@ -114,11 +114,14 @@ fn start(world: &Arc<World>, kind: Kind, random: &mut Rng) -> Running {
     let leaves_effects = (world.life.plant == Some(Plant::Reordered) && kind == Kind::Handlers)
         .then(|| world.tokio.handle().clone());
     let policy = PolicyPlan::of(world.life.number, kind);
+    // One member in four is quick, so that the group also catches up and rejoins.
+    let lags = !world.life.calm && random.u8(..4) > 0;
     let hands = Hands {
         sink: Arc::new(member.clone()),
         subscription: kind.name().to_owned(),
         random: Mutex::new(Rng::with_seed(random.u64(..))),
         slow: Duration::from_millis(1),
+        lagging: Duration::from_millis(if lags { 30 } else { 0 }),
         bad: if world.life.calm { 0 } else { policy.share() },
         leaves_effects,
     };
@@ -162,6 +165,10 @@ fn settings(
         // Some turns are slower than the shorter one: they are dropped at their await points.
         .drain_within(ms([40, 5000][random.usize(..2)]))
         .seed(random.u64(..));
+    if random.u8(..4) > 0 {
+        // The lagging group fills this within a fraction of a second.
+        builder = builder.budget(Budget::new(random.u64(24..96), 1 << 20));
+    }
     if kind == Kind::Batches {
         builder = builder.batch(16, ms(2));
     }

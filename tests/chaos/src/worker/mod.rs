@@ -29,7 +29,7 @@ pub(crate) use members::Kind;
 pub(crate) use plant::Plant;
 #[cfg(feature = "kafka")]
 pub(crate) use {
-    handle::{Hands, Sink},
+    handle::{Hands, LAGGING, Sink},
     letters::PolicyPlan,
     members::run,
     plant::without_order,

@@ -6,6 +6,7 @@ use fastrand::Rng;
 use futures::executor::block_on;
 use procession_core::{ErrorKind, Producer, Record};
 
+use super::handle::LAGGING;
 use super::{World, fail, lag};
 
 /// How many there are. No two send to the same group.
@@ -61,7 +62,9 @@ fn burst(world: &World, producer: &Producer, index: u64, records: u64, random: &
 }
 
 fn record(index: u64, random: &mut Rng) -> Record {
-    let group = if random.u8(..3) == 0 {
+    let group = if index == 0 && random.u8(..4) == 0 {
+        LAGGING.to_owned()
+    } else if random.u8(..3) == 0 {
         format!("hot-{index}-{}", random.u64(..HOT))
     } else {
         format!("cold-{index}-{}", random.u64(..COLD))
