@@ -46,7 +46,7 @@ fn every_case_gets_the_verdict_that_its_file_says() {
     let mut histories: Vec<PathBuf> =
         files.filter(|path| path.extension().is_some_and(|kind| kind == "jsonl")).collect();
     histories.sort();
-    assert!(histories.len() >= 66, "{} cases are not all", histories.len());
+    assert!(histories.len() >= 67, "{} cases are not all", histories.len());
     let mut wrong = Vec::new();
     for history in &histories {
         let (found, expected) = judge(history);

@@ -27,22 +27,29 @@ impl Progress {
             })
     }
 
-    /// Ranges that include every record that `before` covers and this does not.
-    fn suspects(&self, before: &Self) -> Vec<(i64, i64)> {
+    /// The hash of the group, if it has a cursor.
+    fn cursor_of(&self, group: &[u8]) -> Option<u64> {
+        let isolated = self.isolated.as_ref()?;
+        Some(isolated.hash(group)).filter(|hash| isolated.cursor(*hash).is_some())
+    }
+
+    /// Ranges that include every record that `before` covers and this does not, each for the group of one
+    /// cursor or for all groups without one.
+    fn suspects(&self, before: &Self) -> Vec<(Option<u64>, i64, i64)> {
         let isolated = self.isolated.as_ref();
         let (mut from, done) = isolated.map_or((self.next, &self.done), |it| (it.next, &it.done));
         let mut ranges = Vec::new();
         for (start, end) in done {
-            ranges.push((std::mem::replace(&mut from, *end), *start));
+            ranges.push((None, std::mem::replace(&mut from, *end), *start));
         }
-        ranges.push((from, before.end()));
+        ranges.push((None, from, before.end()));
         let Some(isolated) = isolated else { return ranges };
         // A cursor that both have bounds what was covered of its group, so its backlog is not scanned.
         let earlier = before.isolated.as_ref();
         let earlier = earlier.filter(|it| it.prefix == isolated.prefix && before.done.is_empty());
         for (group, next) in &isolated.cursors {
             let bound = earlier.and_then(|earlier| earlier.cursor(*group));
-            ranges.push((*next, bound.unwrap_or_else(|| before.end())));
+            ranges.push((Some(*group), *next, bound.unwrap_or_else(|| before.end())));
         }
         ranges
     }
@@ -111,15 +118,19 @@ impl Checker {
         }
     }
 
-    /// The first stored record that `before` covers and `now` does not.
+    /// The first stored record that `before` covers and `now` does not. A cursor cannot describe finished
+    /// records behind an unfinished one, so of its group only the first uncovered record counts.
     fn uncovered(&self, partition: i64, before: &Progress, now: &Progress) -> Option<i64> {
         let part = self.log.partitions.get(&partition)?;
-        let first_in = |(from, to): (i64, i64)| {
-            let mut records = part.records_from(from).take_while(|(offset, _)| *offset < to);
-            records.find_map(|(offset, record)| {
-                let group = || self.log.name(record.group);
-                (before.covers(offset, group) && !now.covers(offset, group)).then_some(offset)
-            })
+        let first_in = |(cursor, from, to): (Option<u64>, i64, i64)| {
+            let records = part.records_from(from).take_while(|(offset, _)| *offset < to);
+            records
+                .map(|(offset, record)| (offset, self.log.name(record.group)))
+                .filter(|(offset, group)| {
+                    now.cursor_of(group) == cursor && !now.covers(*offset, || group)
+                })
+                .take(if cursor.is_some() { 1 } else { usize::MAX })
+                .find_map(|(offset, group)| before.covers(offset, || group).then_some(offset))
         };
         now.suspects(before).into_iter().filter_map(first_in).min()
     }

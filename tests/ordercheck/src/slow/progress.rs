@@ -103,9 +103,22 @@ impl Checker {
         covered.map(|(at, _)| *at).collect()
     }
 
-    /// The first stored record that `before` covers and `now` does not.
+    /// The first stored record that `before` covers and `now` does not. Of a group with a cursor, only the
+    /// first uncovered record counts.
     fn uncovered(&self, partition: i64, before: &Progress, now: &Progress) -> Option<i64> {
-        self.covered(partition, before).difference(&self.covered(partition, now)).next().copied()
+        let mut passed = BTreeSet::new();
+        for (offset, record) in &self.log.partitions.get(&partition)?.records {
+            let group = &self.log.groups[record.group as usize].name;
+            let has_cursor =
+                now.isolated.as_ref().is_some_and(|it| it.cursor(it.hash(group)).is_some());
+            if now.covers(*offset, group) || has_cursor && !passed.insert(record.group) {
+                continue;
+            }
+            if before.covers(*offset, group) {
+                return Some(*offset);
+            }
+        }
+        None
     }
 
     /// A record is named once, at the first commit that covers it too early.
