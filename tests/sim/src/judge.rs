@@ -38,9 +38,9 @@ pub(crate) fn judge(world: &World, broken: Option<Broken>) -> Outcome {
             coverage.retries = counts.retries;
             coverage.replays = counts.replays;
             coverage.zombies = counts.zombies;
-            // The owner after a dropped cursor starts from less than was committed, as intended.
-            let may_regress = coverage.cursors_dropped > 0;
-            report.anomalies.iter().find(|anomaly| anomaly.code != 6 || !may_regress).map(
+            // Without the cursors, an owner commits less than before (A6) and repeats dead-lettered records too (A15).
+            let excused: &[usize] = if coverage.cursors_dropped > 0 { &[6, 15] } else { &[] };
+            report.anomalies.iter().find(|anomaly| !excused.contains(&anomaly.code)).map(
                 |anomaly| Failure { code: format!("A{}", anomaly.code), why: anomaly.to_string() },
             )
         }

@@ -44,7 +44,7 @@ pub(crate) struct LagPlan {
     pub(crate) send_pause_ms: u64,
     /// An isolation or a rejoin may bring the next fault forward.
     pub(crate) attracts_faults: bool,
-    /// The store keeps only the offset and ranges of progress that has cursors.
+    /// The store drops the cursors of isolated groups.
     pub(crate) drops_cursors: bool,
     pub(crate) reads: Option<ReadPlan>,
 }
@@ -228,11 +228,12 @@ impl Plan {
         (consumer.budget_records, consumer.budget_bytes) = match r.u8(..8) {
             0 => (10_000, r.u64(1000..8000)),
             1 => (10_000, 8 << 20),
-            _ => (r.u64(4..48), 8 << 20),
+            _ => (r.u64(4..32), 8 << 20),
         };
         // With a large budget, only full progress triggers isolation.
         let large = consumer.budget_records == 10_000 && consumer.budget_bytes == 8 << 20;
-        consumer.progress_bytes_max = (large || r.u8(..3) == 0).then(|| pick(r, &[120, 160, 400]));
+        consumer.progress_bytes_max =
+            if large { Some(120) } else { (r.u8(..3) == 0).then(|| pick(r, &[120, 160, 400])) };
         consumer.isolated_groups_max = pick(r, &[None, None, None, Some(1)]);
         consumer.turn_timeout_ms = (r.u8(..8) == 0).then_some(500);
         consumer.parks_when_full = r.u8(..4) == 0;

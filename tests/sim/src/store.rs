@@ -36,6 +36,16 @@ fn unknown(what: &'static str) -> Error {
     Error::new(ErrorKind::Unknown, what).with_hint("simulated: the answer was lost")
 }
 
+/// Removes the first mark, which has the cursors, or all marks.
+fn drop_cursors(progress: &mut Progress, all_marks: bool) {
+    // A tag, the length as a varint, and the value.
+    let digits = progress.marks[1..].iter().take_while(|byte| **byte >= 0x80).count() + 1;
+    let length =
+        progress.marks[1..=digits].iter().rfold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
+    let end = if all_marks { progress.marks.len() } else { 1 + digits + length };
+    progress.marks = progress.marks.slice(end..);
+}
+
 #[async_trait]
 impl<S: OffsetStore> OffsetStore for Troubled<S> {
     async fn claim(
@@ -59,7 +69,7 @@ impl<S: OffsetStore> OffsetStore for Troubled<S> {
         {
             if self.world.plan.lag.drops_cursors {
                 self.world.counters.count(|c| c.cursors_dropped += 1);
-                *progress = Progress::with_done(progress.next, progress.done.clone());
+                drop_cursors(progress, self.world.plan.seed & 8 == 0);
             } else {
                 self.world.counters.count(|c| c.claims_with_cursors += 1);
             }
