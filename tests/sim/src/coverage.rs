@@ -102,6 +102,8 @@ coverage! {
     claims_with_cursors,
     /// Claims whose cursors the store had dropped.
     cursors_dropped,
+    /// Runs in which all other groups were committed while one hung.
+    stuck_groups_passed,
     /// Failed reads of a consumer.
     read_errors,
     /// Times that a circuit breaker opened.

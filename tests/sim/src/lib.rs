@@ -38,6 +38,7 @@ mod shrink;
 mod simulation;
 mod sink;
 mod store;
+mod stuck;
 mod work;
 mod world;
 

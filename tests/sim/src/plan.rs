@@ -46,6 +46,8 @@ pub(crate) struct LagPlan {
     pub(crate) attracts_faults: bool,
     /// The store drops the cursors of isolated groups.
     pub(crate) drops_cursors: bool,
+    /// From this millisecond on, the largest group hangs until all others are committed.
+    pub(crate) stuck_from_ms: Option<u64>,
     pub(crate) reads: Option<ReadPlan>,
 }
 
@@ -254,7 +256,14 @@ impl Plan {
                 short: pick(r, &[0, 500, 1000]),
                 late: pick(r, &[0, 100, 500]),
             }),
+            stuck_from_ms: (r.u8(..3) == 0).then(|| r.u64(..600)),
         };
+        if self.lag.stuck_from_ms.is_some() {
+            self.consumer.turn_timeout_ms = None;
+            // With room for at most two cursors, the consumer may fall back to back-pressure.
+            let consumer = &mut self.consumer;
+            consumer.progress_bytes_max = consumer.progress_bytes_max.map(|bytes| bytes.max(1000));
+        }
         self.add_faults(r, |r| match r.u8(..6) {
             0 | 1 => What::PauseGroup(r.u32(200..3000)),
             2 => What::PausePartition(r.u32(1..1500)),

@@ -63,6 +63,7 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
     add(&|p| p.groups = (p.groups / 2).max(1));
     add(&|p| p.handler = HandlerPlan::CALM);
     add(&|p| _ = p.lag.groups.pop());
+    add(&|p| p.lag.stuck_from_ms = None);
     add(&|p| p.lag.reads = None);
     add(&|p| p.lag.send_pause_ms = 0);
     add(&|p| p.lag.drops_cursors = false);

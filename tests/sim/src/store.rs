@@ -74,6 +74,9 @@ impl<S: OffsetStore> OffsetStore for Troubled<S> {
                 self.world.counters.count(|c| c.claims_with_cursors += 1);
             }
         }
+        if let Some((_, progress)) = &claimed {
+            self.world.stuck.note_progress(key, progress);
+        }
         Ok(claimed.map(|(epoch, progress)| match self.world.plan.planted {
             Some(bug) => (epoch, bug.claimed(progress)),
             None => (epoch, progress),
@@ -88,6 +91,11 @@ impl<S: OffsetStore> OffsetStore for Troubled<S> {
             _ => {}
         }
         let answers = self.inner.commit(batch).await?;
+        for (commit, answer) in batch.iter().zip(&answers) {
+            if !matches!(answer, Committed::Fenced(_) | Committed::Unknown(_)) {
+                self.world.stuck.note_progress(commit.key, commit.progress);
+            }
+        }
         let fenced = answers.iter().filter(|a| matches!(a, Committed::Fenced(_))).count() as u64;
         self.world.counters.count(|c| c.fenced_commits += fenced);
         match trouble {

@@ -9,6 +9,7 @@ use procession_ordercheck::{Applied, Member};
 
 use crate::plan::{HandlerPlan, Lag};
 use crate::scheduler::give_way;
+use crate::stuck::Stuck;
 use crate::world::World;
 
 /// Handles turns. One for all members of a run.
@@ -154,6 +155,10 @@ impl Work for Mixed {
 
 async fn effect_of(turn: &Turn, at: usize, stage: &Stage) -> Result<(), Failure> {
     let world = &stage.world;
+    let is_stuck = |from_ms| stage.elapsed() >= Duration::from_millis(from_ms);
+    if world.plan.lag.stuck_from_ms.is_some_and(is_stuck) && Stuck::is_group(turn.group()) {
+        world.stuck.wait().await;
+    }
     let mood = if world.is_calm() {
         Mood::Quick
     } else if world.has_outage() {

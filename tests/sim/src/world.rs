@@ -15,6 +15,7 @@ use crate::plan::Plan;
 use crate::producer::Outbox;
 use crate::scheduler::{Life, Scheduler};
 use crate::sink::Sink;
+use crate::stuck::Stuck;
 use crate::work::Work;
 
 /// The world of one run. What survives a crash of the process is here; what does not is a
@@ -28,6 +29,7 @@ pub(crate) struct World {
     pub(crate) ledger: Ledger,
     pub(crate) counters: Counters,
     pub(crate) sink: Sink,
+    pub(crate) stuck: Stuck,
     pub(crate) outbox: Outbox,
     /// Set when the faults are over: everything that is asked for works from then on.
     calm: AtomicBool,
@@ -63,6 +65,7 @@ impl World {
             scheduler: Scheduler::new(seed ^ 1, plan.choice),
             disk: MemoryDisk::new(),
             sink: Sink::default(),
+            stuck: Stuck::default(),
             outbox: Outbox::new(&plan),
             recorder,
             ledger: Ledger::default(),

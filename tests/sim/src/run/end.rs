@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind, Letters, Log};
+use procession_core::{Error, ErrorKind, Handle, Letters, Log, PartitionExplain};
 use procession_file::disk::{Fault, FaultOp};
 use procession_file::{FileLog, Steps};
 
@@ -13,6 +14,9 @@ use super::{Broken, CALM_MAX, Run};
 use crate::ledger::payload_of;
 use crate::node::{drive, open, read_all, subscription};
 use crate::plan::PolicyPlan;
+
+/// The time in which the other groups must be committed while one hangs.
+const PASS_MAX: Duration = Duration::from_secs(60);
 
 impl Run {
     /// Nothing goes wrong any more: all that was sent is handled and committed, and nothing is left
@@ -34,7 +38,7 @@ impl Run {
         // A log that has met the last fault says so only now.
         let mut pardon = true;
         loop {
-            match self.until_drained(now + CALM_MAX) {
+            match self.pass_stuck_group().and_then(|()| self.until_drained(now + CALM_MAX)) {
                 Err(("disk", _)) if pardon => {
                     pardon = false;
                     self.world.storm();
@@ -44,6 +48,67 @@ impl Run {
                 result => return result,
             }
         }
+    }
+
+    /// Runs until only the stuck group is unfinished, and then releases it.
+    fn pass_stuck_group(&mut self) -> Result<(), Broken> {
+        let plan = &self.world.plan;
+        // A planted bug may replace the executor with one that does not isolate.
+        if plan.lag.stuck_from_ms.is_some()
+            && plan.planted.is_none()
+            && plan.consumer.concurrency > 1
+        {
+            let deadline = self.world.clock.elapsed() + PASS_MAX;
+            while let Some(delayed) = self.first_delayed()? {
+                let now = self.world.clock.elapsed();
+                if now > deadline {
+                    return Err((
+                        "delayed",
+                        format!("{delayed} while g0 hangs: {:?}", self.stalls()),
+                    ));
+                }
+                let clock = self.world.clock.clone();
+                let mut timer = Box::pin(clock.sleep(Duration::from_secs(1)));
+                // The timer keeps time from jumping past the next check.
+                let _ = timer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+                while self.world.clock.elapsed() < now + Duration::from_secs(1) {
+                    self.step()?;
+                }
+                self.release();
+            }
+            self.world.counters.count(|c| c.stuck_groups_passed += 1);
+        }
+        self.world.stuck.release();
+        Ok(())
+    }
+
+    /// Why the owned partitions are not read further.
+    fn stalls(&self) -> Vec<PartitionExplain> {
+        let explain = |handle: &Handle| {
+            let partitions = handle.partitions().into_iter();
+            partitions.filter_map(|it| handle.explain_partition(it)).collect::<Vec<_>>()
+        };
+        self.running().flat_map(|running| explain(&running.handle)).collect()
+    }
+
+    /// Describes the first thing that is unfinished outside the stuck group.
+    fn first_delayed(&mut self) -> Result<Option<String>, Broken> {
+        let is_sent = self.world.senders.load(Ordering::SeqCst) == 0;
+        let Some(node) = self.node.as_mut().filter(|_| is_sent) else {
+            return Ok(Some("the producers are not done".to_owned()));
+        };
+        let found =
+            read_all(&node.log, &mut node.steps).map_err(|e| (disk_or(&e), error_chain(&e)))?;
+        Ok((0..self.world.plan.subscriptions as usize).map(subscription).find_map(|name| {
+            let is_delayed = |(partition, stored): &&_| {
+                self.world.stuck.is_delayed(name.clone(), *partition, stored)
+            };
+            let (partition, stored) = found.iter().find(is_delayed)?;
+            Some(format!(
+                "\"{name}\" has not committed offset {} of partition {partition}",
+                stored.offset
+            ))
+        }))
     }
 
     fn until_drained(&mut self, deadline: Duration) -> Result<(), Broken> {

@@ -183,7 +183,7 @@ impl Run {
         }
     }
 
-    fn running(&self) -> impl Iterator<Item = &Running> {
+    pub(super) fn running(&self) -> impl Iterator<Item = &Running> {
         self.slots.iter().filter_map(|slot| match &slot.state {
             State::Up(running) => Some(running),
             _ => None,
