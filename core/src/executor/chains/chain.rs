@@ -193,7 +193,7 @@ impl ChainKey {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn is(&self, key: Option<&GroupKey>) -> bool {
         match (self, key) {
             (Self::Short { len, .. }, None) => *len == ABSENT,
@@ -248,7 +248,7 @@ impl ChainTable {
         (hash ^ hash >> 32) as u32
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, hash: u32, slot: u32, key: Option<&GroupKey>) -> Option<u32> {
         let mut index = self.buckets[self.bucket(hash)];
         while index != NIL {

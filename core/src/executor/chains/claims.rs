@@ -133,6 +133,7 @@ impl Claims {
     }
 
     /// Whether the claim holds less than half of its share of the bytes.
+    #[inline]
     pub(super) fn is_half_empty(&self, slot: u32) -> bool {
         let is_below = |share: Budget| {
             self.live(slot).is_some_and(|live| live.main_held().bytes < share.bytes / 2)
@@ -185,6 +186,7 @@ impl Claims {
         for slot in 0..self.len() {
             self.track_excess(slot, Excess::ShareChanged);
             if let Some(live) = &mut self.slots[slot as usize].live {
+                live.awaits_threshold = false;
                 live.update_allowance(&self.pool);
             }
             self.check_credit(slot);
@@ -218,7 +220,10 @@ impl Claims {
         if !self.batch_credit || live.is_worth_a_read(window) {
             it.queued = true;
             self.credit_queue.push_back(slot);
-        } else if !std::mem::replace(&mut it.deferred, true) {
+            return;
+        }
+        live.awaits_threshold = live.ready == 0;
+        if !std::mem::replace(&mut it.deferred, true) {
             self.deferred.push(slot);
         }
     }

@@ -63,6 +63,7 @@ impl Chains {
         }
         let Some(live) = self.claims.live_mut(slot) else { return };
         self.held = self.held.plus(live.held.minus(before));
+        live.awaits_threshold = false;
         if new {
             live.window.advance(chunk.next);
             self.claims.track_excess(slot, Excess::Admitted);

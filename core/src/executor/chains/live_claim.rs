@@ -54,6 +54,8 @@ pub(super) struct LiveClaim {
     announced: Budget,
     /// While the claim has ready chains, credit is announced only once this much has been returned.
     credit_threshold: Budget,
+    /// Credit was deferred while nothing was ready, so that condition need not cause another check.
+    pub(super) awaits_threshold: bool,
     /// The committed version of the window, and the last snapshots that were handed out.
     committed: u64,
     snapshots: [Option<(Extent, u64)>; 4],
@@ -112,6 +114,7 @@ impl LiveClaim {
             borrowed: 0,
             announced: Budget::ZERO,
             credit_threshold: Budget::ZERO,
+            awaits_threshold: false,
             committed: 0,
             snapshots: [None; 4],
         }
@@ -198,7 +201,8 @@ impl LiveClaim {
     /// Whether nothing is ready to run, or enough was returned for the window to move.
     #[inline]
     pub(super) const fn is_credit_due(&self) -> bool {
-        self.ready == 0 || self.credit_threshold.minus(self.returned()).is_spent()
+        (self.ready == 0 && !self.awaits_threshold)
+            || self.credit_threshold.minus(self.returned()).is_spent()
     }
 
     /// Returns the window to announce. The allowance may have shrunk, but a window never does.
@@ -211,6 +215,7 @@ impl LiveClaim {
     /// The total that may be delivered so far, if it has grown. It stops growing while the claim drains, is at its
     /// range limit or has chains set aside.
     pub(super) fn moved_window(&mut self, pool: &mut Pool, ranges_max: usize) -> Option<Budget> {
+        self.awaits_threshold = false;
         if self.draining {
             return None;
         }
