@@ -173,7 +173,7 @@ fn a_restart_repeats_nothing_and_new_records_do_not_wait_for_the_backlog() {
         let site = Site::new(records(true));
         site.isolate(site.builder().on_exhausted(policy.clone()));
         let progress = site.world.block_on(progress_of(&site.log, &site.store, 0));
-        assert!(progress.next.get() < 200 && progress.to_bytes().len() < 50, "{progress:?}");
+        assert!(progress.next.get() < 200 && progress.to_bytes().len() < 120, "{progress:?}");
         site.world.block_on(fill(site.log.clone(), [("healthy0".to_owned(), "1".to_owned())]));
         let script = async |_: &Handle| {
             site.world.sleep(ms(1)).await;

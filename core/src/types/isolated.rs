@@ -3,7 +3,7 @@
 //! It is the first of the [marks](super::Progress::marks), with tag 0:
 //!
 //! ```text
-//! 0: u8 | length: varint | checksum: u32 | ordering: u32 | next: varint | count: varint | count x cursor | others
+//! 0: u8 | length: varint | checksum: u32 | ordering: u32 | next: varint | count: varint | count x cursor | others | [covered: varint]
 //! cursor: group: u64 | offset - next: varint | witness: varint
 //! ```
 //!
@@ -11,15 +11,16 @@
 //! distance back from the cursor to a record of the group, or 0 if none is known. `others` is encoded like
 //! progress without marks.
 //!
-//! The enclosing progress has the same `next`, which is the lowest unfinished offset of any group, and no
-//! finished ranges. A reader that ignores this mark therefore repeats every record from there, in order. Such a
-//! reader preserves the mark, so it counts only while the enclosing progress is unchanged.
+//! The enclosing progress has the same `next`, which is the lowest unfinished offset of any group. Its finished
+//! ranges are none, or those from before the isolation; `covered` is their total length, if there are any. A reader
+//! that ignores this mark therefore repeats each group from some record on, in order. Such a reader preserves the
+//! mark, so it counts only while the enclosing progress is unchanged.
 
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
 use super::progress::{put_varint, take_varint};
-use super::{GroupKey, Offset, Progress};
+use super::{GroupKey, Offset, Progress, Ranges};
 
 const TAG: u8 = 0;
 /// A witness further back than this is not stored, so that it takes at most three bytes.
@@ -85,28 +86,33 @@ impl IsolatedProgress {
         self.cursors.iter().position(|cursor| cursor.group == group)
     }
 
-    /// Encodes it in front of the other `marks`.
-    pub(crate) fn into_progress(self, marks: &Bytes) -> Progress {
-        let next = self.cursors.iter().map(|it| it.next).fold(self.others.next, Offset::min);
+    /// Encodes it in front of the other `marks`. The enclosing progress keeps the finished ranges `kept`.
+    pub(crate) fn into_progress(self, kept: &Ranges, marks: &Bytes) -> Progress {
+        let lowest = self.cursors.iter().map(|it| it.next).fold(self.others.next, Offset::min);
+        let Progress { next, done, .. } = Progress::with_done(lowest, kept.clone()).and([]);
         let mut value = self.ordering.to_be_bytes().to_vec();
         put_varint(&mut value, next.get());
         put_varint(&mut value, self.cursors.len() as u64);
         for cursor in &self.cursors {
             value.extend_from_slice(&cursor.group.to_be_bytes());
-            put_varint(&mut value, cursor.next.get() - next.get());
-            let distance = cursor.witness.and_then(|at| cursor.next.get().checked_sub(at.get()));
+            let offset = cursor.next.max(next).get();
+            put_varint(&mut value, offset - next.get());
+            let distance = cursor.witness.and_then(|at| offset.checked_sub(at.get()));
             let distance = distance.filter(|distance| *distance <= WITNESS_DISTANCE_MAX);
             put_varint(&mut value, distance.map_or(0, |distance| distance + 1));
         }
         value.extend(Progress::with_done(self.others.next, self.others.done).to_bytes());
+        if !done.is_empty() {
+            put_varint(&mut value, done.covered());
+        }
         let mut out = vec![TAG];
         put_varint(&mut out, 4 + value.len() as u64);
         out.extend([&checksum(&value)[..], &value, marks].concat());
-        Progress { marks: out.into(), ..Progress::at(next) }
+        Progress { next, done, marks: out.into() }
     }
 
-    /// Returns it with the `next` of the progress that it was written for.
-    fn decode(value: &[u8]) -> Option<(Self, Offset)> {
+    /// Returns it with the `next` and `covered` of the progress that it was written for.
+    fn decode(value: &[u8]) -> Option<(Self, (Offset, u64))> {
         let (ordering, mut rest) = value.split_first_chunk()?;
         let next = take_varint(&mut rest)?;
         let mut cursors = Vec::new();
@@ -119,18 +125,22 @@ impl IsolatedProgress {
             let group = u64::from_be_bytes(*group);
             cursors.push(GroupCursor { group, next: Offset::new(offset), witness });
         }
-        let others = Progress::from_bytes(rest).ok()?;
-        Some((Self { others, cursors, ordering: u32::from_be_bytes(*ordering) }, Offset::new(next)))
+        let mut others = Progress::from_bytes(rest).ok()?;
+        let covered = take_varint(&mut &std::mem::take(&mut others.marks)[..]).unwrap_or(0);
+        Some((
+            Self { others, cursors, ordering: u32::from_be_bytes(*ordering) },
+            (Offset::new(next), covered),
+        ))
     }
 }
 
 impl Progress {
     /// The exact progress, if groups were isolated when it was committed. [`next`](Self::next) is then the lowest
-    /// unfinished offset of any group, and [`done`](Self::done) is empty.
+    /// unfinished offset of any group, and [`done`](Self::done) lacks what has finished since the isolation.
     #[must_use]
     pub fn isolated(&self) -> Option<IsolatedProgress> {
-        let (isolated, next) = IsolatedProgress::decode(self.split_marks()?.0)?;
-        (next == self.next && self.done.is_empty()).then_some(isolated)
+        let (isolated, enclosing) = IsolatedProgress::decode(self.split_marks()?.0)?;
+        (enclosing == (self.next, self.done.covered())).then_some(isolated)
     }
 
     /// Returns a test for whether a record that was once the first of its group is finished.
@@ -177,7 +187,7 @@ impl Progress {
             }
         }
         isolated.others = isolated.others.and(others);
-        isolated.into_progress(&self.other_marks())
+        isolated.into_progress(&self.done, &self.other_marks())
     }
 
     /// The value of the mark without its checksum, and the length of the whole mark.
@@ -196,7 +206,7 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Marks, Ranges};
+    use crate::types::Marks;
 
     const MARKS: Bytes = Bytes::from_static(&[1, 0]);
 
@@ -215,7 +225,7 @@ mod tests {
 
     #[test]
     fn the_encoding_is_stable_and_the_enclosing_progress_covers_no_unfinished_record() {
-        let progress = sample().into_progress(&MARKS);
+        let progress = sample().into_progress(&Ranges::default(), &MARKS);
         let hex: String = progress.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "010a000019039a14fd000000050a015f9c4872fea2c7a7000401640101630100");
         assert_eq!((progress.next, progress.done.len()), (Offset::new(10), 0));
@@ -236,7 +246,7 @@ mod tests {
 
     #[test]
     fn the_head_of_a_group_is_finished_unless_it_is_at_a_cursor_or_in_a_hole() {
-        let progress = sample().into_progress(&MARKS);
+        let progress = sample().into_progress(&Ranges::default(), &MARKS);
         assert_eq!(
             [9, 10, 50, 100].map(Offset::new).map(progress.covers_heads()),
             [true, false, true, false]
@@ -245,7 +255,7 @@ mod tests {
 
     #[test]
     fn the_mark_is_void_once_another_writer_has_changed_the_progress() {
-        let progress = sample().into_progress(&MARKS);
+        let progress = sample().into_progress(&Ranges::default(), &MARKS);
         for offset in [10, 12] {
             let changed = progress.and([Offset::new(offset)]);
             assert_eq!((changed.isolated(), changed.other_marks()), (None, MARKS));
@@ -258,11 +268,24 @@ mod tests {
     }
 
     #[test]
+    fn the_enclosing_progress_keeps_ranges_from_before_the_isolation() {
+        let mut kept = Ranges::default();
+        [(3, 5), (9, 12), (20, 30)]
+            .into_iter()
+            .for_each(|(from, to)| kept.push(Offset::new(from), Offset::new(to)));
+        let progress = sample().into_progress(&kept, &MARKS);
+        assert_eq!(format!("{} {:?}", progress.next, progress.done), "12 [20..30]");
+        let isolated = progress.isolated().unwrap();
+        assert_eq!((isolated.cursors[0].next, isolated.others), (Offset::new(12), sample().others));
+        assert_eq!(progress.and([Offset::new(30)]).isolated(), None);
+    }
+
+    #[test]
     fn a_finished_record_moves_its_cursor_or_joins_the_others() {
         let (hot, cold) = ("hot".into(), "cold".into());
         let records = [(30, &hot), (20, &hot), (100, &cold)];
         let records = records.map(|(offset, key)| (Offset::new(offset), Some(key)));
-        let progress = sample().into_progress(&MARKS).and_records(records);
+        let progress = sample().into_progress(&Ranges::default(), &MARKS).and_records(records);
         assert_eq!((progress.next, progress.other_marks()), (Offset::new(31), MARKS));
         assert_eq!(progress.isolated().unwrap().others, Progress::at(Offset::new(200)));
     }

@@ -47,6 +47,11 @@ impl Ranges {
         self.0.len()
     }
 
+    /// The number of offsets in the ranges.
+    pub(crate) fn covered(&self) -> u64 {
+        self.iter().map(|(from, to)| to.get() - from.get()).sum()
+    }
+
     /// Whether there are no ranges.
     #[must_use]
     pub const fn is_empty(&self) -> bool {

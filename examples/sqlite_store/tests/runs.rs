@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use futures::executor::block_on;
 use futures::future::{Either, select};
 use procession::{
-    Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Fence, Key, Log, Offset,
+    Budget, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Fence, Key, Log, Offset,
     OffsetStore, Progress, Retry, Turn,
 };
 use procession_memory::MemoryStore;
@@ -161,4 +161,34 @@ fn a_consumer_with_its_progress_elsewhere_claims_above_the_fence() {
     block_on(run).unwrap();
     assert_eq!(*seen.lock().unwrap(), Epoch::new(42));
     assert_eq!(bench.mark(known, &[0]).unwrap_err().kind(), ErrorKind::NotFound);
+}
+
+#[test]
+fn each_effect_is_applied_once_across_restarts_with_an_isolated_group() {
+    let bench = Bench::new();
+    let connection = Mutex::new(bench.connect());
+    let subscribe = || bench.store.subscribe("balances", &[Arc::clone(&bench.log)]).unwrap();
+    for run in 1..=2 {
+        bench.append(100, 2);
+        let (builder, marks) = subscribe();
+        let builder = builder.budget(Budget::new(20, 1 << 20)).drain_within(Duration::ZERO);
+        let consumer = builder.build().unwrap();
+        let handle = consumer.handle();
+        let summary = block_on(consumer.run_local(async |turn| {
+            if turn.offset() == Offset::ZERO {
+                std::future::pending::<()>().await;
+            }
+            if turn.offset().get() == 100 * run - 1 {
+                handle.request_shutdown();
+            }
+            transact(&connection, &marks, &turn)
+        }));
+        assert_eq!(summary.unwrap().isolations, 1);
+    }
+    let (builder, marks) = subscribe();
+    block_on(builder.until_end().run_local(async |turn| transact(&connection, &marks, &turn)))
+        .unwrap();
+    let mut effects = bench.effects();
+    effects.sort_unstable();
+    assert_eq!(effects, (0..200).collect::<Vec<_>>());
 }

@@ -147,8 +147,11 @@ fn check_cursors(engine: &Engine, partition: PartitionId, progress: &Progress) -
         "they were written under another rule for assigning records to groups"
     } else if isolated.cursors.len() > ISOLATED_GROUPS_MAX {
         "there are too many"
-    } else if options.progress_bytes_max.is_some_and(|max| isolated.bytes_max() > max / 2) {
-        "they take more than half of the size limit of the progress"
+    } else if options
+        .progress_bytes_max
+        .is_some_and(|max| isolated.bytes_max() > max / 2 || !progress.done.is_empty())
+    {
+        "they were written under a higher size limit of the progress"
     } else {
         return progress.clone();
     };

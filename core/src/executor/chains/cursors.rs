@@ -50,6 +50,8 @@ pub(super) struct Cursors {
     unresolved: usize,
     /// Finished before the claim, in groups that were not isolated then.
     finished_before: Ranges,
+    /// Finished in any group, before the first was isolated.
+    kept: Ranges,
     passes: u64,
     version: u64,
 }
@@ -79,7 +81,7 @@ struct Group {
 }
 
 impl Cursors {
-    pub(super) fn restore(cursors: &[GroupCursor], finished_before: Ranges) -> Self {
+    pub(super) fn restore(cursors: &[GroupCursor], finished_before: Ranges, kept: Ranges) -> Self {
         let group = |it: &GroupCursor| Group {
             restored: true,
             last: it.witness,
@@ -87,7 +89,7 @@ impl Cursors {
             ..Group::new(it.group, NIL, it.next)
         };
         let groups = cursors.iter().map(group).collect();
-        Self { groups, unresolved: cursors.len(), finished_before, ..Self::default() }
+        Self { groups, unresolved: cursors.len(), finished_before, kept, ..Self::default() }
     }
 
     #[inline]
@@ -115,6 +117,14 @@ impl Cursors {
             GroupCursor { group: it.hash, next: it.head(), witness }
         };
         self.groups.iter().map(cursor).collect()
+    }
+
+    pub(super) const fn kept(&self) -> &Ranges {
+        &self.kept
+    }
+
+    pub(super) fn keep(&mut self, ranges: Ranges) {
+        self.kept = ranges;
     }
 
     pub(super) fn chain(&self, index: u8) -> Option<u32> {
@@ -150,6 +160,9 @@ impl Cursors {
     /// Removes a group without records. The last group takes its index.
     pub(super) fn remove(&mut self, index: u8) {
         self.unresolved -= usize::from(self.groups.swap_remove(index.into()).chain == NIL);
+        if self.groups.is_empty() {
+            self.kept = Ranges::default();
+        }
         self.version += 1;
     }
 
@@ -212,7 +225,8 @@ impl Cursors {
         if !group.open || offset < group.cursor {
             return false;
         }
-        if !group.restored && self.finished_before.contains(offset) {
+        if self.kept.contains(offset) || (!group.restored && self.finished_before.contains(offset))
+        {
             return false;
         }
         group.misses = 0;
@@ -362,7 +376,11 @@ mod tests {
             next: Offset::new(*next),
             witness: None,
         };
-        Cursors::restore(&(0..).zip(cursors).map(cursor).collect::<Vec<_>>(), Ranges::default())
+        Cursors::restore(
+            &(0..).zip(cursors).map(cursor).collect::<Vec<_>>(),
+            Ranges::default(),
+            Ranges::default(),
+        )
     }
 
     /// Group 0 has the even offsets, and group 1 the odd ones. Returns the offsets that were taken.

@@ -51,6 +51,9 @@ impl Chains {
         if !limit.fits(ranges, live.window.span()) {
             return false;
         }
+        if let Some(live) = self.claims.live_mut(slot) {
+            live.keep_ranges();
+        }
         for &(chain, service_time) in &chains {
             self.detach(slot, chain, service_time, now);
         }

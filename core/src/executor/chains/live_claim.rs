@@ -73,7 +73,7 @@ struct Extent {
 
 impl Extent {
     fn of(progress: &Progress) -> Self {
-        let covered = progress.done.iter().map(|(from, to)| to.get() - from.get()).sum();
+        let covered = progress.done.covered();
         let cursors = progress.marks.len() - progress.other_marks().len();
         let marks = (cursors, progress.marks[..cursors].first_chunk().copied().unwrap_or_default());
         Self { next: progress.next.get(), ranges: progress.done.len(), covered, marks }
@@ -91,11 +91,12 @@ impl LiveClaim {
         let marks = progress.other_marks();
         let (others, cursors) =
             isolated.as_ref().map_or((progress, &[][..]), |it| (&it.others, &it.cursors));
+        let kept = isolated.as_ref().map(|_| progress.done.clone()).unwrap_or_default();
         Self {
             claim,
             window: OffsetWindow::new(others),
             entries: Entries::default(),
-            cursors: Cursors::restore(cursors, others.done.clone()),
+            cursors: Cursors::restore(cursors, others.done.clone(), kept),
             monitor: LagMonitor::default(),
             draining: false,
             open: 0,
@@ -258,6 +259,14 @@ impl LiveClaim {
                 || !self.aside.is_empty())
     }
 
+    /// Call this before groups are isolated. Without a size limit, the progress keeps its present ranges, because a
+    /// store may have deleted its own record of what they cover.
+    pub(super) fn keep_ranges(&mut self) {
+        if self.cursors.is_empty() && self.limit.is_unlimited() {
+            self.cursors.keep(self.window.snapshot().done);
+        }
+    }
+
     /// If this isolated group has caught up, makes the window cover its finished records and returns true.
     pub(super) fn cover_caught_up(&mut self, index: u8, ranges_max: usize) -> bool {
         let end = self.cursors.caught_up(index, self.window.fetch_position());
@@ -291,7 +300,7 @@ impl LiveClaim {
             Progress { marks: self.marks.clone(), ..others }
         } else {
             IsolatedProgress { others, cursors: self.cursors.snapshot(), ordering }
-                .into_progress(&self.marks)
+                .into_progress(self.cursors.kept(), &self.marks)
         };
         let extent = Extent::of(&progress);
         if let Some((_, seen)) =

@@ -46,12 +46,16 @@ impl ProgressLimit {
 
     /// The limit while this many groups are isolated.
     pub(super) const fn with_cursors(self, cursors: usize) -> Self {
-        if self.total == usize::MAX {
+        if self.is_unlimited() {
             return self;
         }
         let head = if cursors == 0 { 0 } else { IsolatedProgress::HEAD_BYTES_MAX };
         let bytes = self.total.saturating_sub(head + cursors * GroupCursor::BYTES_MAX);
         Self { bytes, ranges_safe: bytes.saturating_sub(HEAD_BYTES) / RANGE_BYTES, ..self }
+    }
+
+    pub(super) const fn is_unlimited(&self) -> bool {
+        self.total == usize::MAX
     }
 
     /// Cursors get half of the bytes.

@@ -207,6 +207,9 @@ impl World {
         if let Some(progress) = self.chains.progress(part.claim) {
             assert!(progress.to_bytes().len() <= self.bytes_max);
             assert!(progress.next >= part.committed.next);
+            let is_kept =
+                |it: &Stored| progress.covers(it.offset) || !part.committed.covers(it.offset);
+            assert!(self.bytes_max < usize::MAX || part.log.iter().all(is_kept));
             self.chains.committed(part.claim, &progress);
             part.committed = progress;
         }
