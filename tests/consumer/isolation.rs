@@ -357,7 +357,7 @@ fn dead_letters_above_a_cursor_are_not_taken_for_a_reset() {
         false => Err(Failure::permanent("closed")),
     };
     for _ in 0..3 {
-        run_during(&site.world, builder(), &handler, async |_| site.world.sleep(ms(1_000)).await);
+        run_during(&site.world, builder(), handler, async |_| site.world.sleep(ms(1_000)).await);
     }
     assert_eq!(site.world.block_on(Letters::new(dead.clone()).show_all()).unwrap().len(), HEALTHY);
     assert_eq!(site.warned(|it| matches!(it, Warning::DeadLettersRetired { .. })), [""; 0]);
@@ -553,6 +553,19 @@ fn a_blocked_group_is_parked_when_it_fills_what_an_isolated_one_has_left() {
     let summary =
         run_during(&site.world, builder, handler, async |_| site.world.sleep(ms(5_000)).await);
     assert_eq!((summary.isolations, summary.records_parked, site.healthy_done()), (1, 1_000, 1));
+}
+
+#[test]
+fn a_hung_group_that_fills_the_progress_is_isolated_although_it_is_no_longer_than_the_others() {
+    let site = Site::new(round_robin(3, 3_000));
+    let handler = async |turn: Turn| match is_hot(&turn) {
+        true => std::future::pending().await,
+        false => site.handle(turn).await,
+    };
+    let builder = site.builder().progress_bytes_max(160).isolated_groups_max(1);
+    let summary =
+        run_during(&site.world, builder, handler, async |_| site.world.sleep(ms(1_000)).await);
+    assert_eq!((summary.isolations, summary.records_done), (1, 2_000));
 }
 
 #[test]

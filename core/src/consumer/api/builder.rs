@@ -258,7 +258,8 @@ impl ConsumerBuilder {
     /// The cursors are committed, so a restart or handoff repeats no more than usual. The committed offset stays at
     /// the oldest unfinished record, so lag counts everything above it.
     ///
-    /// A cursor takes up to 17 bytes of at most half of the progress, which allows about 85 on Kafka. A member
+    /// A cursor takes up to 17 bytes of at most half of the progress after its other marks, which allows about 85 on
+    /// Kafka. A member
     /// isolates at most one group per 8 records, or 8 batches, of its budget. Beyond these limits it reports
     /// [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the default
     /// executor.

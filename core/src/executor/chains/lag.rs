@@ -163,6 +163,16 @@ impl LagMonitor {
         }
     }
 
+    /// All slow groups among the candidates, whatever their length.
+    pub(super) fn slow_groups(
+        &mut self,
+        is_candidate: impl Fn(u32) -> bool,
+    ) -> Vec<(u32, Option<Duration>)> {
+        let groups = || self.samples.iter().filter(|it| is_candidate(it.chain));
+        self.pending |= groups().any(Sample::is_undecided);
+        groups().filter(|it| it.slow >= STREAK).map(|it| (it.chain, it.service_time)).collect()
+    }
+
     /// The slow groups cannot be isolated. Returns true if that must be reported.
     pub(super) const fn limit_reached(&mut self) -> bool {
         self.pending = false;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::time::Instant;
 
 use super::Chains;
-use super::chain::UNCOUNTED;
-use super::lag::{LagCheck, Reading, SAMPLE_SOON};
+use super::chain::{State, UNCOUNTED};
+use super::lag::{Choice, LagCheck, Reading, SAMPLE_SOON};
 use super::timers::Nanos;
 use crate::executor::{LagEvent, Scope};
 use crate::types::{Budget, Claim};
@@ -99,7 +99,24 @@ impl Chains {
         let room = self.isolation_room(slot);
         let Some(live) = self.claims.live_mut(slot) else { return };
         let (mut monitor, held) = (std::mem::take(&mut live.monitor), live.main_held().records);
-        let choice = monitor.choose(held, room, |chain| may_isolate(&self.scope_of(chain)));
+        let may_isolate = |chain| may_isolate(&self.scope_of(chain));
+        let mut choice = monitor.choose(held, room, may_isolate);
+        if let Some(live) =
+            self.claims.live(slot).filter(|it| choice.chains.is_empty() && !it.aside.is_empty())
+        {
+            // A short group can fill the progress, and the groups that wait for that then look like lagging ones.
+            let slow = monitor.slow_groups(|chain| {
+                self.groups.get(chain).state != State::Aside && may_isolate(chain)
+            });
+            let is_slow =
+                |entry| slow.iter().any(|(chain, _)| *chain == live.entries.chain_of(entry));
+            let ranges = live.window.ranges();
+            if (1..=room).contains(&slow.len())
+                && live.window.ranges_without(is_slow) < ranges - ranges / 8
+            {
+                choice = Choice { chains: slow, too_many: false };
+            }
+        }
         let refused = !choice.chains.is_empty() && !self.isolate(slot, &choice.chains, now);
         let Some(live) = self.claims.live_mut(slot) else { return };
         if (choice.too_many || refused) && monitor.limit_reached() {

@@ -46,10 +46,8 @@ impl Chains {
         // The next records of a group that is behind the reader have arrived already.
         let is_behind =
             |live: &LiveClaim| live.cursors.cursor(it.isolated) < live.window.fetch_position();
-        it.len < self.turn_records_max
-            && !it.skip_linger
-            && !it.is_standalone()
-            && !(it.is_isolated() && self.claims.live(it.slot).is_some_and(is_behind))
+        let has_backlog = it.is_isolated() && self.claims.live(it.slot).is_some_and(is_behind);
+        it.len < self.turn_records_max && !it.skip_linger && !it.is_standalone() && !has_backlog
     }
 
     /// Ends the linger once the chain has a full batch.
