@@ -11,7 +11,7 @@
 
 use futures::executor::block_on;
 use futures::future::{join_all, join3};
-use procession::{Failure, FileLog, Producer, Record, Retry, SendError, Turn};
+use procession::{CircuitBreaker, Failure, FileLog, Producer, Record, Retry, SendError, Turn};
 use procession_tokio::Tokio;
 use std::error::Error;
 use std::fs::{self, OpenOptions};
@@ -37,7 +37,11 @@ async fn bank(dir: PathBuf, on_tokio: bool) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(&books)?; // the log creates its own folder, not the ones above
     let log = FileLog::open(dir.join("transfers.log")).await?;
 
-    let mut builder = log.subscribe("books").retry(Retry::exponential().attempts(20));
+    let mut builder = log
+        .subscribe("books")
+        .retry(Retry::exponential().attempts(20))
+        // If many accounts fail at once, as on a full disk, wait instead of spending their attempts.
+        .circuit_breaker(CircuitBreaker::default());
     if on_tokio {
         builder = builder.runtime(Tokio::current());
     }

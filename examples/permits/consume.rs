@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use indicatif::ProgressBar;
-use procession::{Consumer, ConsumerBuilder, Failure, FileLog, Handle, Runtime, Stored, Turn};
+use procession::{
+    CircuitBreaker, Consumer, ConsumerBuilder, Failure, FileLog, Handle, Runtime, Stored, Turn,
+    Warning,
+};
 
 use crate::BoxError;
 use crate::append::progress_bar;
@@ -79,6 +82,14 @@ fn member(args: &Args, log: &FileLog) -> ConsumerBuilder {
     let mut consumer = log
         .subscribe("permits")
         .concurrency(args.concurrency())
+        // If writes fail for many cases, as on a full disk, wait instead of spending their attempts.
+        .circuit_breaker(CircuitBreaker::default())
+        // Without this, the wait would be silent.
+        .on_warning(|warning| {
+            if matches!(warning, Warning::CircuitOpened { .. }) {
+                eprintln!("permits: {warning}");
+            }
+        })
         .commit_every(Duration::from_millis(args.commit_ms))
         .until_end();
     if args.api == Api::Batch {

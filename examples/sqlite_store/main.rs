@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use procession::{ErrorKind, Failure, FileLog, Handle, Turn};
+use procession::{CircuitBreaker, ErrorKind, Failure, FileLog, Handle, Turn};
 
 use args::Args;
 use check::Verdict;
@@ -104,7 +104,12 @@ async fn run(
     let (builder, marks) = store.subscribe("balances", &[Arc::new(log.clone())])?;
     // SQLite has one writer, and each of its transactions waits for the disk: several transfers of
     // an account share one.
-    let consumer = builder.batch(args.batch, LINGER).until_end().build()?;
+    let consumer = builder
+        .batch(args.batch, LINGER)
+        // While the database is locked or full, wait instead of spending attempts.
+        .circuit_breaker(CircuitBreaker::default())
+        .until_end()
+        .build()?;
     on_start(consumer.handle())?;
     let bar = progress_bar("apply", args.records);
     let teller = Arc::new(Teller {

@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use futures::future::{Either, select};
-use procession::{Consumer, Handle, Tokio};
+use procession::{CircuitBreaker, Consumer, Handle, Tokio};
 
 use args::Args;
 use output::Output;
@@ -59,6 +59,8 @@ async fn run(args: &Args) -> Result<(), BoxError> {
     let consumer = args
         .subscribe(&log)
         .runtime(Tokio::current())
+        // If writes fail for many keys, as on a full disk, wait instead of spending their attempts.
+        .circuit_breaker(CircuitBreaker::default())
         .on_warning(|warning| eprintln!("wrap_topic: {warning}"))
         .build()?;
     shut_down_on_ctrl_c(consumer.handle())?;
