@@ -1,5 +1,6 @@
 //! The workloads, and how each one grows with the size.
 
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
@@ -145,4 +146,11 @@ impl Name {
             _ => f64::INFINITY,
         }
     }
+}
+
+/// Parses a multiple of a case's base size.
+pub(crate) fn size(text: &str) -> Result<f64> {
+    let size = text.parse()?;
+    ensure!(size > 0.0 && size <= 1000.0, "a size must be above 0 and at most 1000");
+    Ok(size)
 }

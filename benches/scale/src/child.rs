@@ -3,7 +3,6 @@
 use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +10,8 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures::future::{Either, select};
 use procession::{
-    Budget, Consumer, ConsumerBuilder, Failure, FileLog, KafkaLog, Log, Policy, Producer, Turn,
+    Budget, Consumer, ConsumerBuilder, Failure, FileLog, KafkaLog, Log, Policy, Producer, Record,
+    Turn,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, interval, sleep, sleep_until};
@@ -19,6 +19,7 @@ use tokio::time::{Instant, interval, sleep, sleep_until};
 use crate::cases::Handler;
 use crate::meter::{Limits, Measurement, Meter};
 use crate::records::{CYCLE_PREFIX, Checker, Records};
+use crate::site::Location;
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Job {
@@ -26,12 +27,6 @@ pub(crate) struct Job {
     pub(crate) records: Records,
     pub(crate) step: Step,
     pub(crate) limits: Limits,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) enum Location {
-    File(PathBuf),
-    Kafka { brokers: String, topic: String, park_topic: Option<String> },
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -101,7 +96,8 @@ async fn step(
     match &job.step {
         Step::Idle => idle(build(builder)?, log.info().partitions.get() as usize, meter).await,
         Step::Append(numbers) => {
-            append(Producer::new(log), job.records, numbers.clone(), meter).await
+            let records = numbers.clone().map(|number| job.records.get(number));
+            append(Producer::new(log), records, job.records.payload_bytes, meter).await
         }
         Step::Consume(numbers, handler) => {
             let checker = Checker::new(job.records, numbers.clone());
@@ -128,14 +124,14 @@ async fn idle(consumer: Consumer, partitions: usize, meter: &Meter) -> Result<Me
     .await
 }
 
-async fn append(
+pub(crate) async fn append(
     producer: Producer,
-    records: Records,
-    numbers: Range<u64>,
+    records: impl Iterator<Item = Record>,
+    payload_bytes: usize,
     meter: &Meter,
 ) -> Result<Measurement> {
-    let in_flight = (IN_FLIGHT_BYTES / records.payload_bytes).clamp(1, IN_FLIGHT_RECORDS);
-    let mut sends = numbers.map(|number| producer.send(records.get(number)));
+    let in_flight = (IN_FLIGHT_BYTES / payload_bytes).clamp(1, IN_FLIGHT_RECORDS);
+    let mut sends = records.map(|record| producer.send(record));
     let mut pending: VecDeque<_> = sends.by_ref().take(in_flight).collect();
     while let Some(send) = pending.pop_front() {
         send.await?;
@@ -237,7 +233,7 @@ async fn run_during(
     }
 }
 
-async fn until(condition: impl Fn() -> bool) {
+pub(crate) async fn until(condition: impl Fn() -> bool) {
     while !condition() {
         sleep(Duration::from_millis(10)).await;
     }

@@ -2,6 +2,7 @@
 
 mod cases;
 mod child;
+mod isolation;
 mod meter;
 #[path = "../../src/process.rs"]
 #[allow(dead_code, reason = "shared with the other benchmarks, which use the rest")]
@@ -9,19 +10,22 @@ mod process;
 mod reads;
 mod records;
 mod runner;
+mod site;
 mod table;
 mod topic;
 
-use std::path::PathBuf;
-
 use anyhow::{Result, ensure};
-use clap::{Parser, ValueEnum};
+use clap::{Parser, Subcommand, ValueEnum};
 
-use crate::cases::{Case, Name};
+use crate::cases::{Case, Name, size};
+use crate::site::Environment;
 
 /// Runs each case in a fresh process and prints a Markdown table.
 #[derive(Debug, Parser)]
+#[command(args_conflicts_with_subcommands = true)]
 struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// The cases to run [default: all]
     cases: Vec<Name>,
     /// Multiples of each case's base size; use 0.01 for a quick check
@@ -30,29 +34,31 @@ struct Args {
     /// Handle the whole backlog of `slow-handler`, instead of its first 600,000 records
     #[arg(long)]
     full: bool,
-    /// Cut a measurement off after this time; each set-up step gets five times as long
-    #[arg(long, default_value_t = 120)]
-    seconds_max: u32,
-    /// Cut a process off when its RSS exceeds this
-    #[arg(long, default_value_t = 6144)]
-    rss_mib_max: u32,
     /// Skip cases that need more Kafka partitions than this
     #[arg(long, default_value_t = 4000)]
     partitions_max: u32,
-    /// Kafka bootstrap servers; without them, the Kafka cases are skipped
-    #[arg(long, env = "PROCESSION_KAFKA")]
-    brokers: Option<String>,
-    /// Where to create the file logs [default: benches/target/bench-data]
-    #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/bench-data"))]
-    #[arg(hide_default_value = true)]
-    dir: PathBuf,
+    #[command(flatten)]
+    environment: Environment,
     /// Run one step of a case, given as JSON
     #[arg(long, hide = true)]
     child: Option<String>,
 }
 
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Measure how lagging groups and an outage affect the other groups
+    Isolation(isolation::Args),
+    /// Print the healthy keys' delay behind a hot key on Kafka as CSV; see benches/kafka/hot_key.py
+    HotKey(isolation::hot_key::Args),
+}
+
 fn main() -> Result<()> {
     let args = Args::parse();
+    match &args.command {
+        Some(Command::Isolation(args)) => return isolation::run(args),
+        Some(Command::HotKey(args)) => return isolation::hot_key::run(args),
+        None => {}
+    }
     if let Some(job) = &args.child {
         return child::run(&serde_json::from_str(job)?);
     }
@@ -64,17 +70,11 @@ fn main() -> Result<()> {
         sizes.dedup();
         for size in sizes {
             let case = Case::new(name, size, args.full);
-            let outcome = runner::run(&case, &args);
+            let outcome = runner::run(&case, &args.environment, args.partitions_max);
             failed += usize::from(outcome.is_err());
             println!("{}", table::row(name, size, &case, &outcome));
         }
     }
     ensure!(failed == 0, "{failed} of the cases failed; see the messages above");
     Ok(())
-}
-
-fn size(text: &str) -> Result<f64> {
-    let size = text.parse()?;
-    ensure!(size > 0.0 && size <= 1000.0, "a size must be above 0 and at most 1000");
-    Ok(size)
 }

@@ -70,6 +70,11 @@ impl Checker {
     pub(crate) fn start(&self, payload: &[u8]) -> Result<u64> {
         let number = u64::from_le_bytes(*payload.first_chunk().context("a payload is truncated")?);
         ensure!(payload.len() == self.payload_bytes, "record {number} has the wrong length");
+        self.start_number(number)
+    }
+
+    /// As [`start`](Self::start), for a record whose number is stored in another way.
+    pub(crate) fn start_number(&self, number: u64) -> Result<u64> {
         ensure!(self.numbers.contains(&number), "record {number} is not in {:?}", self.numbers);
         let expected = self.next_of(number).replace(RUNNING);
         ensure!(expected != RUNNING, "record {number} started during another turn of its key");
@@ -80,6 +85,11 @@ impl Checker {
     pub(crate) fn end(&self, number: u64) {
         self.next_of(number).set(number + self.next.len() as u64);
         self.handled.set(self.handled.get() + 1);
+    }
+
+    /// Ends a turn that failed. The same record must be its key's next one.
+    pub(crate) fn fail(&self, number: u64) {
+        self.next_of(number).set(number);
     }
 
     pub(crate) fn handled(&self) -> u64 {
@@ -123,6 +133,15 @@ mod tests {
     fn gaps_repeats_and_records_outside_the_range_are_errors() {
         for numbers in [&[5][..], &[3, 3], &[2], &[3, 5, 7]] {
             assert!(missing_after(numbers).is_err(), "{numbers:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_record_must_run_again() {
+        for (next, allowed) in [(0, true), (2, false)] {
+            let checker = Checker::new(RECORDS, 0..7);
+            checker.fail(checker.start_number(0).unwrap());
+            assert_eq!(checker.start_number(next).is_ok(), allowed);
         }
     }
 
