@@ -1,6 +1,7 @@
 //! The faults are over: everything drains, and what was promised is looked for once more.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -101,7 +102,7 @@ impl Run {
             read_all(&node.log, &mut node.steps).map_err(|e| (disk_or(&e), error_chain(&e)))?;
         Ok((0..self.world.plan.subscriptions as usize).map(subscription).find_map(|name| {
             let is_delayed = |(partition, stored): &&_| {
-                self.world.stuck.is_delayed(name.clone(), *partition, stored)
+                self.world.stuck.is_delayed(Arc::clone(&name), *partition, stored)
             };
             let (partition, stored) = found.iter().find(is_delayed)?;
             Some(format!(
