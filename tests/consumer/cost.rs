@@ -7,7 +7,7 @@ use std::time::Instant;
 use futures::StreamExt;
 use procession::{
     Budget, Chains, Chunk, Claim, Completed, ConsumerBuilder, Explain, Failure, GroupExecutor,
-    Hold, Load, Next, Offset, Policy, Progress, Revoke, Scope, Turn, TurnId, Verdict,
+    Hold, Letters, Load, Next, Offset, Policy, Progress, Revoke, Scope, Turn, TurnId, Verdict,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
@@ -180,4 +180,30 @@ impl GroupExecutor for CountsLookups {
     fn load(&self) -> Load {
         self.0.load()
     }
+}
+
+#[test]
+fn a_redrive_that_waits_for_a_running_turn_lets_the_task_sleep() {
+    let (world, log, dead) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
+    world.block_on(fill(log.clone(), round_robin(1, 2)));
+    let builder = builder(&world, &log, &MemoryStore::new());
+    let handler = async |turn: Turn| match (turn.offset().get(), turn.is_redriven()) {
+        (0, false) => Err(Failure::permanent("closed")),
+        _ => {
+            world.sleep(ms(10_000)).await;
+            Ok(())
+        }
+    };
+    // The virtual clock advances only while every task sleeps.
+    let summary = run_during(
+        &world,
+        builder.on_exhausted(Policy::dead_letter(dead.clone())),
+        handler,
+        async |_| {
+            world.sleep(ms(1_000)).await;
+            Letters::new(dead).redrive("g0").await.unwrap();
+            world.sleep(ms(30_000)).await;
+        },
+    );
+    assert_eq!(summary.records_redriven, 1);
 }

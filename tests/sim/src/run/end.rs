@@ -62,6 +62,10 @@ impl Run {
             let deadline = self.world.clock.elapsed() + PASS_MAX;
             while let Some(delayed) = self.first_delayed()? {
                 let now = self.world.clock.elapsed();
+                if now > deadline && self.is_delay_documented() {
+                    self.world.stuck.release();
+                    return Ok(());
+                }
                 if now > deadline {
                     return Err((
                         "delayed",
@@ -81,6 +85,14 @@ impl Run {
         }
         self.world.stuck.release();
         Ok(())
+    }
+
+    /// Whether the stuck group may delay others: it has dead letters, so a redrive of all groups waits for its turn,
+    /// or its one record is all that its partition can hold.
+    fn is_delay_documented(&self) -> bool {
+        let is_single = |it: &PartitionExplain| it.stall.is_some() && it.held.records == 1;
+        let has_letters = self.node.as_ref().is_some_and(|node| node.letters.is_some());
+        (has_letters && self.world.stuck.has_failed()) || self.stalls().iter().any(is_single)
     }
 
     /// Why the owned partitions are not read further.

@@ -87,7 +87,7 @@ struct Waiting<T> {
 struct Marked {
     claim: Claim,
     offset: Offset,
-    /// It ran for longer than its isolation.
+    /// It ran for longer than its isolation, or than a suspect waited for it.
     overran: bool,
 }
 
@@ -270,6 +270,8 @@ impl<T> CrashGuard<T> {
                     if (open > kept + 1 || !self.waiting.is_empty()) && now < until {
                         return Step::Wait(Some(until));
                     }
+                    // The next suspect need not wait for those that are still running.
+                    self.running.values_mut().for_each(|marked| marked.overran = true);
                     if let Err(at) = enter() {
                         return Step::Wait(Some(at));
                     }

@@ -267,6 +267,24 @@ fn a_suspect_that_hangs_keeps_the_others_waiting_for_a_while_and_no_longer() {
 }
 
 #[test]
+fn only_one_suspect_waits_for_a_marked_turn_that_hangs() {
+    let (mut guard, claim) = suspicious(&[0, 1]);
+    let (now, none) = (Instant::now(), || Ok(()));
+    guard.running.insert(id(9), Marked { claim, offset: Offset::new(9), overran: false });
+    let over = now + ISOLATION_MAX;
+    guard.offer((id(0), claim, Offset::new(0)), 0, now);
+    assert_eq!(guard.step(now, 2, none), Step::Wait(Some(over)));
+    assert_eq!(guard.step(over, 2, none), Step::Commit);
+    commit(&mut guard, claim);
+    assert_eq!(guard.step(over, 2, none), Step::Start(0));
+    guard.ended(id(0), true);
+    commit(&mut guard, claim);
+    assert_eq!(guard.step(over, 1, none), Step::Take);
+    guard.offer((id(1), claim, Offset::new(1)), 1, over);
+    assert_eq!(guard.step(over, 2, none), Step::Commit);
+}
+
+#[test]
 fn that_a_suspect_has_passed_is_durable_before_the_next_one_runs() {
     let (mut guard, claim) = suspicious(&[0, 1]);
     let now = Instant::now();

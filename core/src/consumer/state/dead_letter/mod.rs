@@ -63,6 +63,8 @@ pub(crate) struct DeadLetterState {
     regrouped: HashMap<(PartitionId, Offset), Scope>,
     /// A redrive job waits for turns to end.
     awaits_turns: bool,
+    /// One has ended since, and the driver has not been woken yet.
+    turns_ended: bool,
     /// A redrive job waits for its read-ahead to shrink.
     awaits_room: bool,
 }
@@ -157,6 +159,7 @@ impl DeadLetterState {
             redrive_turns: HashMap::new(),
             regrouped: HashMap::new(),
             awaits_turns: false,
+            turns_ended: false,
             awaits_room: false,
         }
     }

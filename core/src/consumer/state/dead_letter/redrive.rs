@@ -119,7 +119,13 @@ impl DeadLetterState {
         // Waiting for half of the read-ahead avoids a wake-up per record.
         let room = self.awaits_room && self.has_room(2);
         self.awaits_room &= !room;
-        std::mem::take(&mut self.awaits_turns) || room
+        std::mem::take(&mut self.turns_ended) || room
+    }
+
+    /// A turn of either executor has ended, which a redrive job may be waiting for.
+    #[inline]
+    pub(crate) fn note_turn_ended(&mut self) {
+        self.turns_ended |= std::mem::take(&mut self.awaits_turns);
     }
 
     fn has_room(&self, divisor: u64) -> bool {
@@ -202,6 +208,7 @@ impl DeadLetterState {
                         owned.redriving.remove(&turn.offset());
                     }
                     self.redrive.complete(turn.id(), Verdict::done(1), now);
+                    self.note_turn_ended();
                     self.clear_hold_if_empty(turn.partition(), turn.group().cloned());
                     continue;
                 }
@@ -214,6 +221,7 @@ impl DeadLetterState {
             let Some(Origin { offset, sequence, letter, new_group }) = origin.cloned() else {
                 // The partition was released.
                 self.redrive.complete(turn.id(), Verdict::done(1), now);
+                self.note_turn_ended();
                 continue;
             };
             let mut stored = Stored { offset, sequence, ..turn.record().clone() };

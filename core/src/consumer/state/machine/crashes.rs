@@ -82,6 +82,7 @@ impl State {
         let Some(guard) = &mut self.crash_guard else { return };
         for id in guard.cancel_waiting(partition) {
             self.executor.complete(id, Verdict::again(now, false), now);
+            self.dead_letters.note_turn_ended();
         }
     }
 

@@ -172,6 +172,7 @@ impl State {
     }
 
     fn after_complete(&mut self, completed: Completed, effects: &mut Effects) {
+        self.dead_letters.note_turn_ended();
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
         self.holds.note_change();
         if completed.progressed {
