@@ -116,9 +116,11 @@ pub mod consumer {
     pub use procession_core::Json;
     pub use procession_core::{
         AbsentKey, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer, ConsumerBuilder,
-        Deliveries, Delivery, Drain, Explain, Failure, GroupState, Handle, Load, Order, OutOfRange,
-        PartitionExplain, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Summary, Turn, Typed,
-        TypedBatch, UNKEYED_GROUP, Warning, typed, typed_batch, typed_blocking,
+        Deliveries, Delivery, Drain, Explain, Failure, GroupCondition, GroupCounts, GroupState,
+        GroupStatus, Handle, HeadRecord, Health, HealthProblem, Load, Order, OutOfRange,
+        PartitionExplain, PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status,
+        Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage, Warning, typed,
+        typed_batch, typed_blocking,
     };
 }
 

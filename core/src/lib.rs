@@ -20,6 +20,7 @@ mod error;
 mod executor;
 mod failure;
 mod ids;
+mod inspect;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
 mod log;
@@ -37,8 +38,9 @@ mod types;
 pub use codec::Json;
 pub use codec::{Codec, SCHEMA_HEADER, Typed, TypedBatch, typed, typed_batch, typed_blocking};
 pub use consumer::{
-    CircuitBreaker, Consumer, ConsumerBuilder, Deliveries, Delivery, Handle, Policy, Retry, Start,
-    Summary, Warning,
+    CircuitBreaker, Consumer, ConsumerBuilder, Deliveries, Delivery, GroupCondition, GroupCounts,
+    GroupStatus, Handle, HeadRecord, Health, HealthProblem, PartitionStatus, Policy, Retry, Start,
+    Status, Summary, Usage, Warning,
 };
 pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};
@@ -47,6 +49,7 @@ pub use executor::{
     OffsetWindow, Order, PartitionExplain, Rest, Revoke, Scope, Stall, Turn, TurnId, Verdict,
 };
 pub use failure::{BoxError, Class, Failure};
+pub use inspect::Unfinished;
 pub use log::{
     Appending, Batch, Chunk, CleanupPolicy, Durability, Enlisted, Log, LogInfo, Outcome, Position,
     Receipt, Receipts, Stamp, Version, Want,

@@ -126,6 +126,19 @@ pub trait OffsetStore: Send + Sync {
     /// [`Committed::Unknown`].
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error>;
 
+    /// Returns the stored progress without claiming it, or `None` if the key has none. It may be out of date while
+    /// a member owns the partition.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
+    ///
+    /// # Errors
+    /// If the store cannot be read; [`Unsupported`](ErrorKind::Unsupported) by default.
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        Err(Error::new(ErrorKind::Unsupported, format!("read the progress of {key}"))
+            .with_hint("this store does not implement `OffsetStore::read`"))
+    }
+
     /// Lists every key that has progress, in any order.
     ///
     /// # Cancel safety
@@ -175,6 +188,7 @@ macro_rules! forward_store {
             async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
                 (**self).commit(batch).await
             }
+            async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> { (**self).read(key).await }
             async fn list(&self) -> Result<Vec<Key>, Error> { (**self).list().await }
             async fn list_of(
                 &self, subscription: &str, logs: &[Arc<LogInfo>],

@@ -27,6 +27,7 @@ mod record_ids;
 mod reporting;
 mod room;
 mod slots;
+mod status;
 mod stream;
 mod timeouts;
 mod turns;

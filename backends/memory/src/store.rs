@@ -75,6 +75,14 @@ impl OffsetStore for MemoryStore {
         Ok(batch.iter().map(answer).collect())
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        self.lock()
+            .get(key)
+            .and_then(|entry| entry.progress.as_deref())
+            .map(Progress::from_bytes)
+            .transpose()
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let entries = self.lock();
         let live = entries.iter().filter(|(_, entry)| entry.progress.is_some());

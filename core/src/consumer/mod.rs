@@ -26,4 +26,7 @@ mod worker;
 
 pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, Handle};
 pub use config::{CircuitBreaker, Policy, Retry, Start};
-pub use report::{Summary, Warning};
+pub use report::{
+    GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
+    Status, Summary, Usage, Warning,
+};

@@ -62,6 +62,8 @@ pub(crate) struct PartitionIndex {
     /// The number of groups in [`Phase::Requested`] and in [`Phase::Redriving`].
     requested: usize,
     redriving: usize,
+    /// The number of groups that are parked or cascading.
+    held: usize,
 }
 
 /// The offsets `from..to` of the dead-letter log that a redrive must read.
@@ -105,6 +107,7 @@ impl PartitionIndex {
             completed: Vec::new(),
             requested: 0,
             redriving: 0,
+            held: 0,
         }
     }
 
@@ -233,7 +236,10 @@ impl PartitionIndex {
                 // Copy the key: it shares a buffer with many letters, and a group may wait for
                 // weeks.
                 let own = group.map(|key| GroupKey::from(key.as_ref()));
-                self.groups.entry(own).or_insert_with(|| GroupEntry::new(kind, at))
+                self.groups.entry(own).or_insert_with(|| {
+                    self.held += usize::from(kind.holds());
+                    GroupEntry::new(kind, at, origin)
+                })
             }
         };
         if origin < entry.handled_below || self.by_source.contains_key(&origin) {
@@ -246,7 +252,9 @@ impl PartitionIndex {
         }
         entry.last = at;
         entry.letters += 1;
+        entry.source = entry.source.min(origin);
         if failed && kind.holds() {
+            self.held += usize::from(!entry.kind.holds());
             (entry.kind, entry.last_failure) = (entry.kind.max(kind), at);
         }
         self.bounds = self.bounds.map(|bounds| bounds.with(entry));
@@ -280,11 +288,12 @@ impl PartitionIndex {
             extended.map(|(group, last)| (last.after(), Target::Group(group), Command::Redrive));
         for (at, target, command) in resumed.chain(std::mem::take(&mut self.commands)) {
             self.bounds.take_if(|_| command == Command::Release);
-            let Self { groups, failed, requested, .. } = self;
+            let Self { groups, failed, requested, held, .. } = self;
             let mut execute = |group: &Group, entry: &mut GroupEntry| {
                 if command == Command::Release {
                     // A failure after the release keeps the group held.
                     if entry.last_failure < at {
+                        *held -= usize::from(entry.kind.holds());
                         entry.kind = LetterKind::Dead;
                         changed.push(group.clone());
                     }
@@ -328,6 +337,12 @@ impl PartitionIndex {
         self.groups.iter()
     }
 
+    /// The number of unfinished letters, and of groups that are parked or cascading.
+    pub(crate) fn counts(&self) -> (u64, usize) {
+        debug_assert_eq!(self.held, self.groups.values().filter(|it| it.kind.holds()).count());
+        (self.by_source.len() as u64, self.held)
+    }
+
     /// How the group's newer records are diverted; `None` if they run normally.
     pub(crate) fn holds(&self, group: &Group) -> Option<LetterKind> {
         self.groups.get(group).map(|entry| entry.kind).filter(|kind| kind.holds())
@@ -349,7 +364,7 @@ impl PartitionIndex {
 
     fn remove(&mut self, group: &Group) {
         self.bounds = None;
-        self.groups.remove(group);
+        self.held -= usize::from(self.groups.remove(group).is_some_and(|entry| entry.kind.holds()));
     }
 
     /// For a held group, the source offset below which every record has a letter or was finished
@@ -377,6 +392,7 @@ impl PartitionIndex {
     /// Removes the groups with a pending discard, for read-only views.
     pub(crate) fn drop_discarded(&mut self) {
         self.groups.retain(|_, entry| entry.phase != Phase::Requested(Command::Discard));
+        self.held = self.groups.values().filter(|entry| entry.kind.holds()).count();
     }
 
     pub(crate) fn is_finished(&self, at: Offset) -> bool {
@@ -517,6 +533,7 @@ impl PartitionIndex {
         self.by_source.remove(&origin);
         let Some(entry) = self.groups.get_mut(group) else { return };
         entry.letters = entry.letters.saturating_sub(1);
+        entry.source = entry.source.max(origin.after());
         if let Phase::Redriving { open, read, .. } = &mut entry.phase {
             *open = open.saturating_sub(1);
             if *open == 0 && *read {

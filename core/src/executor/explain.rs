@@ -153,6 +153,7 @@ pub struct PartitionExplain {
 
 /// Why a partition is not read further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Stall {
     /// Its unfinished records take all of the [budget](crate::ConsumerBuilder::budget) that it can get.

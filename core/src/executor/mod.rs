@@ -5,6 +5,7 @@ mod explain;
 mod hold;
 mod lag;
 mod order;
+mod overview;
 mod turn;
 mod window;
 
@@ -13,6 +14,7 @@ pub use explain::{Explain, GroupState, PartitionExplain, Stall};
 pub use hold::Hold;
 pub(crate) use lag::LagEvent;
 pub use order::Order;
+pub(crate) use overview::{ClaimOverview, Overview};
 pub(crate) use turn::Singly;
 pub use turn::{Scope, Turn, TurnId};
 pub use window::OffsetWindow;

@@ -5,6 +5,8 @@
 mod key;
 mod numbers;
 mod record_id;
+#[cfg(feature = "serde")]
+mod serialize;
 
 pub use key::GroupKey;
 pub use numbers::{

@@ -154,6 +154,17 @@ impl Progress {
         }
     }
 
+    /// The progress of one group, without marks.
+    pub(crate) fn of_group(&self, key: Option<&GroupKey>) -> Self {
+        let Some(isolated) = self.isolated() else {
+            return Self::with_done(self.next, self.done.clone());
+        };
+        match isolated.position(key) {
+            Some(index) => Self::at(isolated.cursors[index].next),
+            None => isolated.others,
+        }
+    }
+
     /// The marks other than that of the isolated groups.
     pub(crate) fn other_marks(&self) -> Bytes {
         self.marks.slice(self.split_marks().map_or(0, |(_, length)| length)..)

@@ -171,6 +171,14 @@ impl OffsetStore for SqliteStore {
         self.write(operation, move |tx| tables::commit(tx, &own)).await
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        let own = key.clone();
+        self.write(format!("read {key}"), move |tx| {
+            Ok(tables::find(tx, &own)?.and_then(|entry| entry.progress))
+        })
+        .await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let operation = "list the keys of an offset store".to_owned();
         self.write(operation, |tx| tables::list(tx, None)).await

@@ -79,6 +79,10 @@ impl OffsetStore for FileStore {
         self.request(|reply| ProgressRequest::Commit(items, reply)).await
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        self.request(|reply| ProgressRequest::Read(key.clone(), reply)).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         self.request(ProgressRequest::List).await
     }

@@ -85,6 +85,11 @@ impl ProgressWriter {
         let now = self.context.clock.wall().as_millis();
         for request in requests {
             match request {
+                ProgressRequest::Read(key, reply) => {
+                    let bytes =
+                        self.contents.entries.get(&key).and_then(|entry| entry.progress.as_deref());
+                    let _ = reply.send(bytes.map(Progress::from_bytes).transpose());
+                }
                 ProgressRequest::List(reply) => {
                     let entries = self.contents.entries.iter();
                     let keys = entries.filter(|(_, entry)| entry.progress.is_some());

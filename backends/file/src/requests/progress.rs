@@ -14,6 +14,7 @@ use crate::segment::trims::Trims;
 pub(crate) enum ProgressRequest {
     Claim(Key, Epoch, Option<Offset>, Reply<Option<(Epoch, Progress)>>),
     Commit(Vec<(Key, Epoch, Bytes)>, Reply<Vec<Committed>>),
+    Read(Key, Reply<Option<Progress>>),
     List(Reply<Vec<Key>>),
     Forget(Key, Reply<()>),
     /// Decide which of these segments to remove, store the decision, then call back.
@@ -39,6 +40,7 @@ impl ProgressRequest {
             Self::Claim(_, _, _, reply) => drop(reply.send(Err(error))),
             Self::Commit(_, reply) => drop(reply.send(Err(error))),
             Self::List(reply) => drop(reply.send(Err(error))),
+            Self::Read(_, reply) => drop(reply.send(Err(error))),
             Self::Forget(_, reply) => drop(reply.send(Err(error))),
             Self::Trim(_, then) => then(Err(error)),
             Self::Subscriptions(_, _, reply) => drop(reply.send(Err(error))),

@@ -9,7 +9,7 @@ use crate::consumer::engine::{Completion, Engine};
 use crate::consumer::report::Summary;
 use crate::consumer::state::StopReason;
 use crate::executor::{Explain, Load, PartitionExplain};
-use crate::types::{GroupKey, LogId, Partition, PartitionId};
+use crate::types::{GroupKey, PartitionId};
 
 /// Inspects and shuts down a consumer. Cheap to clone, and usable from any thread.
 ///
@@ -46,6 +46,16 @@ impl Handle {
         self.engine.upgrade()
     }
 
+    pub(super) fn completion(&self) -> &Completion {
+        &self.completion
+    }
+
+    /// The name of the subscription.
+    #[must_use]
+    pub fn subscription(&self) -> &str {
+        &self.subscription
+    }
+
     /// Starts a graceful shutdown and returns at once, so it suits signal handlers and `select!`
     /// arms.
     ///
@@ -75,8 +85,9 @@ impl Handle {
     }
 
     /// Describes a group: its first unfinished record, that record's state, the time in that state
-    /// and the attempts. Returns `None` if this member has no waiting or running record of the
-    /// group.
+    /// and the attempts. Returns `None` if this member has no waiting, running or parked record of the
+    /// group. It does no I/O, so it gives a parked group no attempts or age; [`explain_group`](Self::explain_group)
+    /// does, and answers for any group.
     ///
     /// All owned partitions are searched, whichever partitioner the producer used. If several have
     /// the key, one in which it has failed is preferred. Under
@@ -94,13 +105,8 @@ impl Handle {
     #[must_use]
     pub fn explain(&self, group: impl Into<GroupKey>) -> Option<Explain> {
         let (group, engine) = (group.into(), self.engine.upgrade()?);
-        let routed = engine.logs.iter().enumerate().map(|(log, l)| {
-            let info = l.info();
-            let partition = Partition::new(info.router.route(group.as_ref(), info.partitions));
-            PartitionId::new(LogId::new(log as u32), partition)
-        });
-        let routed: Vec<_> = routed.collect();
-        engine.locked(|state| state.explain(&group, &routed))
+        let (routed, now) = (engine.routed(&group), engine.runtime.now());
+        engine.locked(|state| state.explain(&group, &routed, now))
     }
 
     /// Describes a partition: how far it is read, which group keeps it from being read further, and which groups

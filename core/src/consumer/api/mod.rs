@@ -7,6 +7,7 @@ mod delivery;
 mod handle;
 #[cfg(feature = "tower")]
 mod service;
+mod status;
 mod stream;
 
 pub use builder::ConsumerBuilder;

@@ -80,6 +80,10 @@ impl Config {
         self.log_uuids[partition.log.get() as usize]
     }
 
+    pub(crate) fn name_of(&self, partition: PartitionId) -> &str {
+        &self.log_names[partition.log.get() as usize]
+    }
+
     /// The name of a partition's log, if the subscription has several logs.
     pub(crate) fn log_name(&self, partition: PartitionId) -> Option<&str> {
         let names = (self.log_names.len() > 1).then_some(&self.log_names)?;

@@ -76,6 +76,8 @@ pub(crate) async fn commit(engine: &Arc<Engine>) -> Result<(), Error> {
 }
 
 async fn run(engine: Arc<Engine>, snapshots: Vec<Snapshot>, urgent: bool) -> Result<(), Error> {
+    let now = engine.runtime.now();
+    engine.locked(|state| state.commits().note_request(now));
     let result = store(&engine, &snapshots).await;
     // Only the first failure of a series is reported, and the recovery.
     let report = engine.locked(|state| state.commits().record_result(result.is_err()));
@@ -127,7 +129,8 @@ async fn store(engine: &Engine, snapshots: &[Snapshot]) -> Result<(), Error> {
             Committed::Done => {
                 let limit = config.options.progress_bytes_max;
                 let bytes = limit.map_or(0, |_| snapshot.progress.to_bytes().len());
-                engine.update(|state, effects| state.committed(snapshot, bytes, effects));
+                let now = engine.runtime.now();
+                engine.update(|state, effects| state.committed(snapshot, bytes, now, effects));
             }
             Committed::Unknown(error) => {
                 failure = Some(config.in_partition(error, snapshot.claim.partition));

@@ -21,11 +21,11 @@ impl Inlet for EngineInlet {
         let engine = &self.0;
         match event {
             Event::Records(claim, chunk) => engine.admit(claim, chunk),
-            Event::Assigned(partitions) if partitions.is_empty() => {
-                engine.warn(&Warning::NothingAssigned);
-            }
             Event::Assigned(partitions) => {
                 engine.update(|state, effects| state.assign(&partitions, effects));
+                if partitions.is_empty() {
+                    engine.warn(&Warning::NothingAssigned);
+                }
             }
             Event::Lost(partitions) => engine.release(&partitions),
             Event::Skipped { claim, from, to } => {

@@ -7,6 +7,7 @@ mod claim;
 mod commit;
 mod dead_letter;
 mod inlet;
+mod inspect;
 mod reload;
 mod shutdown;
 mod starts;
@@ -15,6 +16,7 @@ mod wait;
 #[cfg(all(test, procession_shuttle))]
 pub(super) use commit::commit;
 pub(super) use inlet::EngineInlet;
+pub(super) use inspect::{explain_group, status};
 
 use std::pin::pin;
 use std::sync::Arc;

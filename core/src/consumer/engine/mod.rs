@@ -7,6 +7,7 @@ mod hooks;
 mod log_limiter;
 mod ownership;
 mod shutdown;
+mod status;
 mod turns;
 mod watchdog;
 
@@ -21,7 +22,7 @@ use self::hooks::HookQueue;
 use self::log_limiter::LogLimiter;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
-use super::state::{Effects, Executor, KeySampler, State};
+use super::state::{Effects, Executor, KeySampler, Rates, State};
 use crate::dead_letter::Loader;
 use crate::executor::Load;
 use crate::log::Log;
@@ -59,6 +60,7 @@ pub(crate) struct Engine {
     /// One for each kind of warning that can come in floods.
     log_limiters: Mutex<[LogLimiter; 5]>,
     key_sampler: Mutex<KeySampler>,
+    rates: Mutex<Rates>,
     watchdog: Watchdog,
 }
 
@@ -101,6 +103,7 @@ impl Engine {
             hooks: HookQueue::default(),
             log_limiters: Mutex::default(),
             key_sampler: Mutex::default(),
+            rates: Mutex::new(Rates::new()),
             watchdog: Watchdog::default(),
         }
     }

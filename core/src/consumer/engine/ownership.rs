@@ -32,6 +32,7 @@ impl Engine {
         let warnings = lock(&self.key_sampler).sample(&chunk);
         warnings.iter().flatten().for_each(|warning| self.warn(warning));
         let now = self.runtime.now();
+        lock(&self.rates).sample(claim.partition, &chunk, now);
         self.update(|state, effects| {
             state.assignment().add_rekeyed_bytes(claim, added);
             state.admit(claim, chunk, now, effects);

@@ -16,6 +16,7 @@ use crate::sync::{Mutex, lock};
 #[derive(Debug, Default)]
 pub(crate) struct Completion {
     summary: Mutex<Option<Summary>>,
+    error: Mutex<Option<String>>,
     signal: Signal,
 }
 
@@ -54,6 +55,7 @@ impl Engine {
         self.run_effects(effects);
         self.wake_all_workers();
         self.changed.notify();
+        *lock(&self.completion.error) = outcome.as_ref().err().map(|error| error_chain(error));
         *lock(&self.completion.summary) = Some(summary);
         self.completion.signal.notify();
         outcome
@@ -88,6 +90,11 @@ impl Engine {
 impl Completion {
     pub(crate) fn summary(&self) -> Option<Summary> {
         lock(&self.summary).clone()
+    }
+
+    /// The error with which the consumer stopped.
+    pub(crate) fn error(&self) -> Option<String> {
+        lock(&self.error).clone()
     }
 
     /// Resolves when the engine is closed.

@@ -68,12 +68,16 @@ impl Engine {
         if let Some(ended) = self.excuse(running, &failure, now) {
             return ended;
         }
+        let error = error_chain(&failure.0);
         let timed = |attempt, limit| self.locked(|state| state.timed_retry(attempt, limit, now));
         let (ended, warning) = running.failed(&self.config, failure, now, random, timed);
         if ended.exhausted.is_none() {
             let scope = Scope { partition: running.claim.partition, key: running.group.clone() };
+            let terminal = ended.verdict.terminal;
+            let attempts = if terminal == 0 { running.attempt } else { 1 };
+            let near_limit = attempts >= self.options().retry.alarm_at();
             self.locked(|state| {
-                state.add_waiting(scope, running.offset_of(ended.verdict.terminal));
+                state.add_failed(scope, running.offset_of(terminal), &error, near_limit);
             });
         }
         warning.iter().for_each(|warning| self.warn(warning));

@@ -1,7 +1,12 @@
 //! The values that a consumer reports.
 
+mod status;
 mod summary;
 mod warning;
 
+pub use status::{
+    GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
+    Status, Usage,
+};
 pub use summary::Summary;
 pub use warning::Warning;

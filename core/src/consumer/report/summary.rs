@@ -2,6 +2,7 @@
 
 /// The counters of one run of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct Summary {
     /// Turns that succeeded.

@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::store::Key;
 use crate::types::{Budget, Claim, LogId, Offset, Partition, PartitionId};
@@ -24,6 +25,8 @@ pub(crate) struct Assignment<F> {
     ends: Option<Vec<Vec<Offset>>>,
     /// A partition that had not reached its end at the last check. It is checked first.
     unfinished: Option<PartitionId>,
+    /// The membership has sent an assignment, which may have been empty.
+    was_assigned: bool,
 }
 
 struct Owned {
@@ -34,6 +37,8 @@ struct Owned {
     cancelled: bool,
     /// Every record below this offset was given to the executor.
     admitted: Offset,
+    /// The committed offset, and the time of that commit or of the claim.
+    committed: (Offset, Instant),
     /// By how much the key extractor has enlarged the records that the membership delivered.
     rekeyed_bytes: u64,
     end: Option<Offset>,
@@ -59,7 +64,14 @@ pub(super) enum Intent {
 impl<F: Clone> Assignment<F> {
     pub(super) fn new() -> Self {
         let (owned, pending) = (HashMap::new(), HashMap::new());
-        Self { owned, pending, starts: Vec::new(), ends: None, unfinished: None }
+        Self {
+            owned,
+            pending,
+            starts: Vec::new(),
+            ends: None,
+            unfinished: None,
+            was_assigned: false,
+        }
     }
 
     pub(super) fn assign(&mut self, partition: PartitionId) {
@@ -68,6 +80,23 @@ impl<F: Clone> Assignment<F> {
         if pending.intent == Intent::Discard {
             pending.intent = Intent::Restart;
         }
+    }
+
+    pub(super) const fn note_assignment(&mut self) {
+        self.was_assigned = true;
+    }
+
+    pub(super) const fn was_assigned(&self) -> bool {
+        self.was_assigned
+    }
+
+    /// Whether it has partitions, and owns none of them yet.
+    pub(super) fn is_only_claiming(&self) -> bool {
+        self.owned.is_empty() && !self.pending.is_empty()
+    }
+
+    pub(super) fn last_commit(&self, partition: PartitionId) -> Option<(Offset, Instant)> {
+        self.owned.get(&partition).map(|owned| owned.committed)
     }
 
     /// Starts a claim for each assigned partition that has none, and returns them in partition order.
@@ -121,7 +150,7 @@ impl<F: Clone> Assignment<F> {
     }
 
     /// Takes ownership of a partition whose first unfinished offset is `next`.
-    pub(super) fn own(&mut self, claim: Claim, key: Arc<Key>, next: Offset) {
+    pub(super) fn own(&mut self, claim: Claim, key: Arc<Key>, next: Offset, now: Instant) {
         let end = self.end_of(claim.partition);
         // Without new records there is no commit that would set this.
         let end_reached = end.is_some_and(|end| next >= end);
@@ -132,6 +161,7 @@ impl<F: Clone> Assignment<F> {
             draining,
             cancelled,
             admitted: next,
+            committed: (next, now),
             rekeyed_bytes: 0,
             end,
             end_reached,
@@ -188,7 +218,7 @@ impl<F: Clone> Assignment<F> {
         window.minus(Budget::new(0, owned.map_or(0, |owned| owned.rekeyed_bytes)))
     }
 
-    pub(super) fn admitted(&self, partition: PartitionId) -> Option<Offset> {
+    pub(crate) fn admitted(&self, partition: PartitionId) -> Option<Offset> {
         self.owned.get(&partition).map(|owned| owned.admitted)
     }
 
@@ -233,8 +263,9 @@ impl<F: Clone> Assignment<F> {
     }
 
     /// Progress up to `next` is durable. Returns false if the claim is stale.
-    pub(super) fn committed(&mut self, claim: Claim, next: Offset) -> bool {
+    pub(super) fn committed(&mut self, claim: Claim, next: Offset, now: Instant) -> bool {
         let Some(owned) = self.get_mut(claim) else { return false };
+        owned.committed = (next, now);
         owned.end_reached |= owned.end.is_some_and(|end| next >= end);
         true
     }
@@ -308,7 +339,7 @@ mod tests {
     #[test]
     fn stale_and_draining_claims_admit_nothing() {
         let mut assignment = Assignment::<()>::new();
-        assignment.own(next_claim(), key(), Offset::ZERO);
+        assignment.own(next_claim(), key(), Offset::ZERO, Instant::now());
         assert!(!assignment.admit(CLAIM, Offset::new(5)) && assignment.is_cancelled(CLAIM));
         assert!(assignment.admit(next_claim(), Offset::new(3)));
         assignment.start_drain(PARTITION);
@@ -320,13 +351,13 @@ mod tests {
     fn the_end_is_reached_by_a_commit_or_when_only_blocked_records_remain() {
         let (mut assignment, end) = (Assignment::<()>::new(), Offset::new(4));
         assignment.set_ends(vec![vec![end, Offset::ZERO, end]]);
-        assignment.own(CLAIM, key(), Offset::ZERO);
+        assignment.own(CLAIM, key(), Offset::ZERO, Instant::now());
         assert!(!assignment.is_at_end(|| true));
         assignment.admit(CLAIM, end);
         assert!(!assignment.is_at_end(|| false) && assignment.is_at_end(|| true));
         assignment.reopen(PARTITION);
         assert!(!assignment.is_at_end(|| false));
-        assert!(assignment.committed(CLAIM, end) && assignment.is_at_end(|| false));
+        assert!(assignment.committed(CLAIM, end, Instant::now()) && assignment.is_at_end(|| false));
         let third = PartitionId::new(PARTITION.log, Partition::new(2));
         assert_eq!(assignment.ends_of_others(), Some(vec![(third, end)]));
     }

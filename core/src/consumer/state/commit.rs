@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::mem::{replace, take};
+use std::time::{Duration, Instant};
 
 use crate::consumer::report::Warning;
 use crate::types::{Claim, Offset};
@@ -14,6 +15,10 @@ pub(crate) struct CommitSchedule {
     urgent: bool,
     /// The last commit failed.
     failing: bool,
+    /// The first request to the store since the last one that succeeded.
+    pending_since: Option<Instant>,
+    /// When a health check first saw that the next commit is due.
+    due_since: Option<Instant>,
     /// Claims whose progress was reported as large.
     large: HashSet<Claim>,
 }
@@ -45,7 +50,7 @@ impl CommitSchedule {
 
     /// Snapshots are being taken. Returns whether turns wait for them.
     pub(super) fn begin(&mut self) -> bool {
-        self.dirty = false;
+        (self.dirty, self.due_since) = (false, None);
         take(&mut self.urgent)
     }
 
@@ -57,7 +62,34 @@ impl CommitSchedule {
 
     /// Records the result of a commit. Returns true if it differs from the previous result.
     pub(crate) const fn record_result(&mut self, failed: bool) -> bool {
+        if !failed {
+            self.pending_since = None;
+        }
         replace(&mut self.failing, failed) != failed
+    }
+
+    /// A request to the store begins.
+    pub(crate) fn note_request(&mut self, now: Instant) {
+        self.pending_since.get_or_insert(now);
+    }
+
+    /// How long the store has not acknowledged a commit, although it was asked to.
+    pub(super) fn pending_for(&self, now: Instant) -> Duration {
+        self.pending_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
+    /// How long a commit has been due without being started, counted from the first call that saw it.
+    pub(super) fn not_started_for(&mut self, now: Instant) -> Duration {
+        if self.due() == CommitDue::No || self.pending_since.is_some() {
+            self.due_since = None;
+            return Duration::ZERO;
+        }
+        now.saturating_duration_since(*self.due_since.get_or_insert(now))
+    }
+
+    /// Nothing needs to be committed any more, so an earlier failure no longer matters.
+    pub(super) const fn cancel_pending(&mut self) {
+        self.pending_since = None;
     }
 
     /// Warns when progress exceeds half of the store's limit, and again only after it fell to a quarter.

@@ -75,6 +75,11 @@ impl Lifecycle {
         self.outcome.as_ref()
     }
 
+    /// The error with which it stops or has stopped.
+    pub(super) fn error(&self) -> Option<&Error> {
+        self.failure.as_ref().or_else(|| self.outcome.as_ref()?.as_ref().err())
+    }
+
     pub(super) const fn is_closed(&self) -> bool {
         self.outcome.is_some()
     }

@@ -16,7 +16,9 @@ pub(crate) struct GroupEntry {
     pub(crate) kind: LetterKind,
     /// A lower bound for the offset of its first unfinished letter.
     pub(crate) first: Offset,
-    pub(super) last: Offset,
+    pub(crate) last: Offset,
+    /// A lower bound for the source offset of its first unfinished letter.
+    pub(crate) source: Offset,
     pub(crate) letters: u64,
     /// All of its source records below this offset are handled. Only letters that hold the group
     /// raise it: they are written in source order, so a lower one is a duplicate.
@@ -53,11 +55,12 @@ pub(crate) enum Phase {
 
 impl GroupEntry {
     /// An entry without letters, for a group whose first letter is at `at`.
-    pub(super) const fn new(kind: LetterKind, at: Offset) -> Self {
+    pub(super) const fn new(kind: LetterKind, at: Offset, source: Offset) -> Self {
         Self {
             kind,
             first: at,
             last: at,
+            source,
             letters: 0,
             handled_below: Offset::ZERO,
             last_failure: at,

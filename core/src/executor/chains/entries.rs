@@ -64,6 +64,8 @@ impl Entries {
         entry.flags = 0;
         if keep {
             entry.fill(stored);
+        } else {
+            entry.log_time = stored.log_time;
         }
     }
 
@@ -205,6 +207,10 @@ impl Entry {
     pub(super) fn bytes(&self) -> u64 {
         let key = self.key.as_ref().map_or(0, |key| key.as_bytes().len());
         (key + self.payload.as_ref().map_or(0, Bytes::len) + self.headers.encoded().len()) as u64
+    }
+
+    pub(super) const fn log_time(&self) -> Timestamp {
+        self.log_time
     }
 
     pub(super) const fn has_body(&self) -> bool {

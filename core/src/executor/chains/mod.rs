@@ -16,6 +16,7 @@ mod live_claim;
 mod monitor;
 mod options;
 mod ordering_key;
+mod overview;
 mod pace;
 mod pool;
 mod progress_limit;

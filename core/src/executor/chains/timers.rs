@@ -79,6 +79,11 @@ impl TimerHeap {
         !self.heap.is_empty()
     }
 
+    /// The number of live timers.
+    pub(super) fn live(&self) -> usize {
+        self.heap.len().saturating_sub(self.stale)
+    }
+
     /// Counts one timer as stale. `live` identifies the current ones.
     pub(super) fn cancel_one(&mut self, live: impl Fn(&Timer) -> bool) {
         self.stale += 1;

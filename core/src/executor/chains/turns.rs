@@ -96,6 +96,11 @@ impl Turns {
         self.zombies.get(&index)
     }
 
+    /// The chains of the open turns.
+    pub(super) fn chains(&self) -> impl Iterator<Item = u32> {
+        self.slots.iter().filter(|slot| slot.records > 0).map(|slot| slot.link)
+    }
+
     pub(super) const fn len(&self) -> usize {
         self.open
     }

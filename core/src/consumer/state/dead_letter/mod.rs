@@ -10,6 +10,7 @@
 
 mod divert;
 mod indexes;
+mod queries;
 mod redrive;
 mod regrouped;
 #[cfg(test)]

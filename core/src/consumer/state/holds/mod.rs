@@ -5,6 +5,7 @@ mod waiting;
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::waiting::WaitingGroups;
@@ -16,6 +17,9 @@ use crate::types::{GroupKey, Offset, PartitionId};
 
 /// Changes within this time share one check.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// The most that is kept of the error of a waiting group.
+const ERROR_BYTES_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Holds {
@@ -30,6 +34,8 @@ pub(super) struct Holds {
     /// Waiting groups may have grown since the last check.
     changed: bool,
     next_check: Option<Instant>,
+    /// Groups that fail with the same text in a row share it.
+    last_error: Arc<str>,
 }
 
 /// Whether to check the partitions that have waiting groups.
@@ -117,6 +123,29 @@ impl Holds {
     pub(super) fn add_waiting(&mut self, scope: Scope, offset: Offset) {
         self.waiting.entry(scope.partition).or_default().insert(scope.key, offset);
         self.changed = true;
+    }
+
+    /// Notes why the record of a waiting group has failed.
+    pub(super) fn set_failure(&mut self, scope: &Scope, error: &str, near_retry_limit: bool) {
+        let end =
+            (0..=error.len().min(ERROR_BYTES_MAX)).rev().find(|end| error.is_char_boundary(*end));
+        let error = &error[..end.unwrap_or(0)];
+        if *self.last_error != *error {
+            self.last_error = error.into();
+        }
+        if let Some(groups) = self.waiting.get_mut(&scope.partition) {
+            groups.set_failure(&scope.key, Arc::clone(&self.last_error), near_retry_limit);
+        }
+    }
+
+    /// The last failure of the group's record at `head`.
+    pub(super) fn last_error(&self, scope: &Scope, head: Offset) -> Option<&str> {
+        self.waiting.get(&scope.partition)?.error(&scope.key, head)
+    }
+
+    /// The number of groups whose head has used three quarters of its attempts.
+    pub(super) fn near_retry_limit(&self) -> usize {
+        self.waiting.values().map(WaitingGroups::near_retry_limit).sum()
     }
 
     /// The group holds fewer records.

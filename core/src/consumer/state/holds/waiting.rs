@@ -1,6 +1,7 @@
 //! Counts the records that wait behind failed records, without rescanning their groups.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use crate::executor::{Explain, GroupState};
 use crate::log::Chunk;
@@ -21,6 +22,7 @@ pub(super) struct WaitingGroups {
     groups: HashMap<Key, Group>,
     stale: Vec<Key>,
     records: u64,
+    near_retry_limit: usize,
     held_back: bool,
     /// How many groups there were when the progress was reported as full.
     full_with: Option<usize>,
@@ -31,19 +33,44 @@ struct Group {
     failed: Offset,
     records: u32,
     stale: bool,
+    near_retry_limit: bool,
+    error: Option<Arc<str>>,
 }
 
 impl WaitingGroups {
     /// The record at `failed` has failed, and stays in its group.
     pub(super) fn insert(&mut self, key: Key, failed: Offset) {
-        let group = Group { failed, records: 0, stale: false };
+        let group =
+            Group { failed, records: 0, stale: false, near_retry_limit: false, error: None };
         // The key outlives the record until the next refresh, so it must not share its buffer.
-        self.groups.entry(key.as_ref().map(GroupKey::detached)).or_insert(group).failed = failed;
+        let group = self.groups.entry(key.as_ref().map(GroupKey::detached)).or_insert(group);
+        if std::mem::replace(&mut group.failed, failed) != failed {
+            self.near_retry_limit -= usize::from(std::mem::take(&mut group.near_retry_limit));
+            group.error = None;
+        }
         self.touch(&key);
     }
 
+    /// Notes why the record of a waiting group has failed.
+    pub(super) fn set_failure(&mut self, key: &Key, error: Arc<str>, near_retry_limit: bool) {
+        let Some(group) = self.groups.get_mut(key) else { return };
+        self.near_retry_limit += usize::from(near_retry_limit);
+        self.near_retry_limit -= usize::from(group.near_retry_limit);
+        (group.error, group.near_retry_limit) = (Some(error), near_retry_limit);
+    }
+
+    pub(super) fn error(&self, key: &Key, head: Offset) -> Option<&str> {
+        self.groups.get(key).filter(|group| group.failed == head)?.error.as_deref()
+    }
+
+    pub(super) const fn near_retry_limit(&self) -> usize {
+        self.near_retry_limit
+    }
+
     pub(super) fn remove(&mut self, key: &Key) {
-        self.records -= self.groups.remove(key).map_or(0, |group| u64::from(group.records));
+        let Some(group) = self.groups.remove(key) else { return };
+        self.records -= u64::from(group.records);
+        self.near_retry_limit -= usize::from(group.near_retry_limit);
     }
 
     /// Marks the group stale, if it is waiting.
@@ -67,11 +94,11 @@ impl WaitingGroups {
     pub(super) fn refresh(&mut self, mut explain: impl FnMut(&Key) -> Option<Explain>) {
         for key in std::mem::take(&mut self.stale) {
             let Some(group) = self.groups.get_mut(&key) else { continue };
-            self.records -= u64::from(group.records);
             let Some(now) = explain(&key).filter(|now| now.head <= group.failed) else {
-                self.groups.remove(&key);
+                self.remove(&key);
                 continue;
             };
+            self.records -= u64::from(group.records);
             group.records = now.records.try_into().unwrap_or(u32::MAX);
             self.records += u64::from(group.records);
             // The end of a turn does not touch its group.

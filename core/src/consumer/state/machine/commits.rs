@@ -49,6 +49,7 @@ impl State {
         let snapshots: Vec<_> = partitions.filter_map(|it| self.snapshot(it)).collect();
         effects.wake_workers |= self.crash_guard.as_mut().is_some_and(|it| it.take_disabled());
         if snapshots.is_empty() {
+            self.commits.cancel_pending();
             return None;
         }
         Some((self.commit_in_flight.insert(start(snapshots, urgent)).clone(), true))
@@ -85,13 +86,19 @@ impl State {
     }
 
     /// The store has acknowledged a snapshot of this many `bytes`.
-    pub(crate) fn committed(&mut self, snapshot: &Snapshot, bytes: usize, effects: &mut Effects) {
+    pub(crate) fn committed(
+        &mut self,
+        snapshot: &Snapshot,
+        bytes: usize,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
         let Snapshot { claim, progress, .. } = snapshot;
         let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
         self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));
         self.summary.commits += 1;
         effects.wake_workers = true;
-        if self.assignment.committed(*claim, progress.next)
+        if self.assignment.committed(*claim, progress.next, now)
             && let Some(bytes_max) = self.config.options.progress_bytes_max
         {
             effects.warnings.extend(self.commits.check_size(

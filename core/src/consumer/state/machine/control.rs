@@ -38,7 +38,7 @@ impl State {
                     self.retries.restart(|(of, _)| of.partition == *id, now);
                 }
                 PauseTarget::Group(key) => {
-                    if let Some(group) = self.explain(key, &[]) {
+                    if let Some(group) = self.explain(key, &[], now) {
                         self.retries.restart(|record| *record == (group.claim, group.head), now);
                     }
                 }

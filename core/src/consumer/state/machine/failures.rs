@@ -25,7 +25,7 @@ impl State {
         let (partition, owned) = (claim.partition, self.assignment.owns(claim));
         let scope = Scope { partition, key: group.clone() };
         if action == Action::Block {
-            self.add_waiting(scope.clone(), offset);
+            self.add_failed(scope.clone(), offset, &cause.error, false);
         }
         if !owned {
             // The new owner runs the record again.

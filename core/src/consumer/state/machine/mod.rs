@@ -11,12 +11,14 @@ mod ownership;
 mod parking;
 mod redrives;
 mod shutdown;
+mod status;
 #[cfg(test)]
 mod tests;
 mod turns;
 
 pub(crate) use commits::Snapshot;
 pub(crate) use ownership::{Accepted, ClaimFuture};
+pub(crate) use status::{Now, TOP_GROUPS};
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -36,10 +38,9 @@ use super::retries::Retries;
 use super::suspect_lease::SuspectLease;
 use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
-use crate::executor::{Explain, Load, Order, Scope, Turn};
+use crate::executor::{Load, Turn};
 use crate::membership::{DrainState, Seat};
 use crate::signal::Signal;
-use crate::types::{GroupKey, PartitionId};
 
 /// Everything behind the engine lock.
 ///
@@ -160,19 +161,6 @@ impl State {
         let mut load = self.executor.load();
         load.open -= self.admission.deferred_live();
         (load, self.seat.clone())
-    }
-
-    /// Searches every owned partition, because other producers may partition by other rules. `routed` are
-    /// the partitions that the logs' routers choose.
-    pub(crate) fn explain(&self, group: &GroupKey, routed: &[PartitionId]) -> Option<Explain> {
-        let scope = |partition: &PartitionId| Scope::new(*partition, group.clone());
-        let owned = self.assignment.partitions();
-        let failed = owned.iter().filter(|partition| self.holds.is_waiting(&scope(partition)));
-        // Under an order per partition, every partition would answer for every key.
-        let others = if self.config.options.order == Order::PerGroup { &owned[..] } else { &[] };
-        let mut scopes = failed.chain(routed).chain(others).map(scope);
-        scopes
-            .find_map(|scope| Some(self.admission.explain(&scope, self.executor.explain(&scope)?)))
     }
 
     fn wake_workers_at(&mut self, at: Instant, effects: &mut Effects) {

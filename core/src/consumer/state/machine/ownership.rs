@@ -40,6 +40,7 @@ impl State {
     }
 
     pub(crate) fn assign(&mut self, partitions: &[PartitionId], effects: &mut Effects) {
+        self.assignment.note_assignment();
         partitions.iter().for_each(|partition| self.assignment.assign(*partition));
         effects.wake_driver = true;
     }
@@ -93,7 +94,7 @@ impl State {
         self.update_holds(&held);
         // The backlog of isolated groups is read separately.
         let from = progress.isolated().map_or(progress.next, |isolated| isolated.others.next);
-        self.assignment.own(claim, key, progress.next);
+        self.assignment.own(claim, key, progress.next, now);
         self.assignment.admit(claim, from);
         effects.starts.push((claim, from));
         // A redrive may have been requested while the partition had no owner.

@@ -262,6 +262,18 @@ impl State {
         }
     }
 
+    /// The same, after a failure with this text.
+    pub(crate) fn add_failed(
+        &mut self,
+        scope: Scope,
+        offset: Offset,
+        error: &str,
+        near_retry_limit: bool,
+    ) {
+        self.add_waiting(scope.clone(), offset);
+        self.holds.set_failure(&scope, error, near_retry_limit);
+    }
+
     /// Takes a reload request, and returns how much to read for it; `None` if an earlier read answered it.
     pub(crate) fn begin_reload(&mut self, claim: Claim, offset: Offset) -> Option<Budget> {
         self.reloads.take(claim, offset).then(|| self.executor.reload_max(claim))

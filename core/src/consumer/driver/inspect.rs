@@ -1,0 +1,171 @@
+//! Completes the status and the explanation of a group with what only the logs and the store know.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, join_all, select};
+
+use super::wait::sleep;
+use crate::Error;
+use crate::consumer::engine::Engine;
+use crate::consumer::report::{GroupCondition, GroupStatus, HeadRecord, Status};
+use crate::dead_letter::Letter;
+use crate::executor::Scope;
+use crate::inspect::Unfinished;
+use crate::log::{Chunk, Position, Want};
+use crate::store::Key;
+use crate::types::{Budget, GroupKey, PartitionId, Progress};
+
+/// A status does not wait longer for the ends of a log.
+const ENDS_WITHIN: Duration = Duration::from_secs(2);
+/// The first dead letter of a group is usually the first record of the search.
+const LETTERS_READ: Budget = Budget::new(256, 1 << 20);
+
+pub(crate) async fn status(engine: &Engine) -> Status {
+    let ends = join_all(engine.logs.iter().map(async |log| {
+        match select(log.ends(Position::End), pin!(sleep(engine, ENDS_WITHIN))).await {
+            Either::Left((Ok(ends), _)) => ends,
+            _ => Vec::new(),
+        }
+    }))
+    .await;
+    let mut status = engine.status();
+    for it in &mut status.partitions {
+        let end = ends[it.partition.log.get() as usize].get(it.partition.number() as usize);
+        // Records may have been read since the ends were.
+        it.end = end.map(|end| it.position.max(*end));
+        it.lag = it.end.map(|end| end.get().saturating_sub(it.committed.get()));
+        it.unfinished += it.end.map_or(0, |end| end.get() - it.position.get());
+    }
+    status
+}
+
+/// One entry for each group of the key that this member knows, and for the routed partition of every other log.
+pub(crate) async fn explain_group(
+    engine: &Engine,
+    key: &GroupKey,
+) -> Result<Vec<GroupStatus>, Error> {
+    let (routed, now) = (engine.routed(key), engine.now());
+    let (mut groups, positions) = engine.locked(|state| {
+        let scopes = state.scopes_of(key, &routed);
+        let positions: Vec<_> = routed.iter().map(|it| state.assignment().admitted(*it)).collect();
+        (scopes.iter().map(|scope| state.group_status(scope, now)).collect::<Vec<_>>(), positions)
+    });
+    for group in &mut groups {
+        match group.state {
+            GroupCondition::Parked | GroupCondition::Cascading | GroupCondition::Redriving => {
+                read_first_letter(engine, group).await?;
+            }
+            // An unavailable log must not hide what is known.
+            _ => _ = select(pin!(read_head(engine, group)), pin!(sleep(engine, ENDS_WITHIN))).await,
+        }
+    }
+    for (partition, position) in routed.into_iter().zip(positions) {
+        let in_log = |it: &GroupStatus| it.partition.log == partition.log;
+        if groups.iter().any(|it| in_log(it) && it.state != GroupCondition::Idle) {
+            continue;
+        }
+        let found = search(engine, partition, key, position.map(Progress::at)).await?;
+        groups.retain(|it| it.partition != partition);
+        groups.push(found);
+    }
+    Ok(groups)
+}
+
+async fn read_head(engine: &Engine, group: &mut GroupStatus) -> Option<()> {
+    let (partition, from) = (group.partition, group.head.as_ref()?.offset);
+    let want = Want { partition: partition.partition, from, max: Budget::new(1, u64::MAX) };
+    let stored = engine.log(partition).read(&[want], want.max).await.ok()?.pop()?.records.pop()?;
+    // The cursor of an isolated group need not be one of its records.
+    if stored.offset == from && group.records > 0 {
+        group.head = Some(HeadRecord::of(stored, engine.now().1));
+    }
+    Some(())
+}
+
+async fn read_first_letter(engine: &Engine, group: &mut GroupStatus) -> Result<(), Error> {
+    let scope = Scope { partition: group.partition, key: group.key.clone() };
+    let Some(info) = engine.locked(|state| state.dead_letters().letters_of(&scope)) else {
+        return Ok(());
+    };
+    let (log, origin) =
+        (&engine.config.dead_letter_logs[info.log], store_key(engine, scope.partition));
+    let mut from = *info.span.start();
+    while info.span.contains(&from) {
+        let want = Want { partition: info.partition, from, max: LETTERS_READ };
+        let Some(chunk) = log.read(&[want], want.max).await?.pop().filter(|it| it.next > from)
+        else {
+            break;
+        };
+        from = chunk.next;
+        let letters =
+            chunk.records.iter().filter_map(|stored| Some((stored.offset, Letter::read(stored)?)));
+        for (at, letter) in
+            letters.filter(|(_, it)| *it.origin == origin && it.stored.key() == scope.key.as_ref())
+        {
+            let attempts = engine.locked(|state| {
+                state.dead_letters().redrive_attempts(info.log, scope.partition, at)
+            });
+            if let Some(attempts) = attempts {
+                let wall = engine.now().1;
+                (group.attempts, group.last_error) =
+                    (letter.attempts.saturating_add(attempts), letter.error);
+                group.state_age = Some(wall.since(letter.at));
+                group.head = Some(HeadRecord::of(letter.stored, wall));
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Searches the log for a group of which this member holds no record. `read` says how far it has read the
+/// partition, if it owns it.
+async fn search(
+    engine: &Engine,
+    partition: PartitionId,
+    key: &GroupKey,
+    read: Option<Progress>,
+) -> Result<GroupStatus, Error> {
+    let (scope, is_owned) = (Scope::new(partition, key.clone()), read.is_some());
+    let progress = match read {
+        Some(progress) => Some(progress),
+        None => engine
+            .store
+            .read(&store_key(engine, partition))
+            .await
+            .ok()
+            .map(Option::unwrap_or_default),
+    };
+    let mut found = Unfinished::default();
+    if let Some(progress) = &progress {
+        let rekey = |chunk: &mut Chunk| _ = engine.config.rekey(&mut chunk.records);
+        found =
+            Unfinished::find_with(engine.log(partition), partition.partition, progress, key, rekey)
+                .await?;
+    }
+    let now = engine.now();
+    let (mut status, cause) = engine.locked(|state| {
+        let cause = found.head.as_ref().and_then(|_| state.explain_partition(partition)?.cause);
+        (state.group_status(&scope, now), cause.map(|(scope, _)| state.group_status(&scope, now)))
+    });
+    if status.state != GroupCondition::Idle {
+        // Its record was read during the search.
+        return Ok(status);
+    }
+    status.state = match &found.head {
+        _ if !is_owned => GroupCondition::NotOwned,
+        Some(_) => GroupCondition::NotFetched,
+        None if found.is_complete => GroupCondition::Idle,
+        None => GroupCondition::Unknown,
+    };
+    let head = found.head.map(|stored| HeadRecord::of(stored, now.1));
+    Ok(GroupStatus { head, records: found.records, waits_for: cause.map(Box::new), ..status })
+}
+
+fn store_key(engine: &Engine, partition: PartitionId) -> Key {
+    let (subscription, log) =
+        (Arc::clone(&engine.config.subscription), engine.config.log_uuid(partition));
+    Key { subscription, log, partition: partition.partition }
+}

@@ -1,0 +1,32 @@
+//! The calls of a handle that describe the consumer.
+
+use super::Engine;
+use crate::consumer::report::Status;
+use crate::consumer::state::{Now, TOP_GROUPS};
+use crate::sync::lock;
+use crate::types::{GroupKey, LogId, Partition, PartitionId};
+
+impl Engine {
+    /// The status without the ends of the partitions.
+    pub(crate) fn status(&self) -> Status {
+        let now = self.now();
+        let hottest = lock(&self.rates).top(TOP_GROUPS, now.0);
+        self.locked(|state| state.status(hottest, now))
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        (self.runtime.now(), self.runtime.wall().into())
+    }
+
+    /// The partition that each log's router chooses for the key.
+    pub(crate) fn routed(&self, key: &GroupKey) -> Vec<PartitionId> {
+        let route = |(id, log): (u32, &std::sync::Arc<dyn crate::Log>)| {
+            let info = log.info();
+            PartitionId::new(
+                LogId::new(id),
+                Partition::new(info.router.route(key.as_ref(), info.partitions)),
+            )
+        };
+        (0..).zip(&self.logs).map(route).collect()
+    }
+}

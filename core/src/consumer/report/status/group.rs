@@ -1,0 +1,203 @@
+//! The state of one group.
+
+use std::fmt;
+use std::time::Duration;
+
+#[cfg(feature = "serde")]
+use super::serialize;
+use crate::executor::{GroupState, Hold};
+use crate::types::{GroupKey, Offset, PartitionId, Stored, Timestamp};
+
+/// What a group is doing; see [`Handle::explain_group`](crate::Handle::explain_group).
+#[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// The name of its log.
+    pub log: String,
+    /// Its partition, which serializes as the partition number.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::partition"))]
+    pub partition: PartitionId,
+    /// Its key; `None` for records without one.
+    pub key: Option<GroupKey>,
+    /// Its state.
+    pub state: GroupCondition,
+    /// The time in that state, if it is known.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
+    pub state_age: Option<Duration>,
+    /// Its first unfinished record, which the others wait for.
+    pub head: Option<HeadRecord>,
+    /// The attempts of that record, including a running one.
+    pub attempts: u32,
+    /// The last failure of that record, with its sources. It may be truncated.
+    pub last_error: Option<String>,
+    /// Its unfinished records in the source log, as far as they have been read.
+    pub records: u64,
+    /// Its records in dead-letter and park logs that have not been redriven or discarded.
+    pub dead_letters: u64,
+    /// Whether it is [isolated](crate::ConsumerBuilder::isolated_groups_max), and may have more records in the log.
+    pub isolated: bool,
+    /// The rate at which its records are read. Set only in [`Status::hottest`](crate::Status::hottest).
+    pub records_per_second: Option<f64>,
+    /// For a group that has not been read yet, the group that keeps its partition from being read further.
+    pub waits_for: Option<Box<Self>>,
+}
+
+/// The first unfinished record of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct HeadRecord {
+    /// Its offset in the source log.
+    pub offset: Offset,
+    /// The time since its log time, if that is known.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
+    pub age: Option<Duration>,
+    /// The record. Only [`Handle::explain_group`](crate::Handle::explain_group) sets it, and it is never
+    /// serialized.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub record: Option<Stored>,
+}
+
+/// The state of a group, including those in which a member holds none of its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum GroupCondition {
+    /// It has no unfinished record.
+    Idle,
+    /// Its first unfinished record has not been read from the log yet.
+    NotFetched,
+    /// This member does not own its partition. Its head is the first record that is not committed.
+    NotOwned,
+    /// It has no unfinished record as far as the log could be searched.
+    Unknown,
+    /// It waits for a concurrency slot.
+    Ready,
+    /// Its turn is running.
+    Running,
+    /// Its head has failed, and waits to be retried.
+    BackingOff,
+    /// It waits for a batch to fill, the group interval, a commit, or a turn of an earlier claim.
+    Waiting,
+    /// It waits because the progress of its partition is at the size limit.
+    ProgressFull,
+    /// The consumer, its partition or the group is paused.
+    Paused,
+    /// It waits for the circuit breaker.
+    CircuitOpen,
+    /// Its head has failed, and waits for [`Handle::release`](crate::Handle::release).
+    Blocked,
+    /// Its records go to a park log until it is redriven.
+    Parked,
+    /// Its records follow a failed one to the dead-letter log until it is redriven.
+    Cascading,
+    /// Its dead letters are being redriven.
+    Redriving,
+}
+
+impl GroupStatus {
+    pub(crate) const fn new(log: String, partition: PartitionId, key: Option<GroupKey>) -> Self {
+        Self {
+            log,
+            partition,
+            key,
+            state: GroupCondition::Idle,
+            state_age: None,
+            head: None,
+            attempts: 0,
+            last_error: None,
+            records: 0,
+            dead_letters: 0,
+            isolated: false,
+            records_per_second: None,
+            waits_for: None,
+        }
+    }
+}
+
+impl HeadRecord {
+    pub(crate) fn of(stored: Stored, now: Timestamp) -> Self {
+        Self { offset: stored.offset, age: Some(now.since(stored.log_time)), record: Some(stored) }
+    }
+}
+
+impl From<GroupState> for GroupCondition {
+    fn from(state: GroupState) -> Self {
+        match state {
+            GroupState::Ready => Self::Ready,
+            GroupState::Aside => Self::ProgressFull,
+            GroupState::Running => Self::Running,
+            GroupState::BackingOff { .. } => Self::BackingOff,
+            GroupState::Shut
+            | GroupState::Lingering { .. }
+            | GroupState::Paced { .. }
+            | GroupState::Committing => Self::Waiting,
+            GroupState::Loading => Self::NotFetched,
+            GroupState::Held(Hold::Blocked) => Self::Blocked,
+            GroupState::Held(Hold::Parked) => Self::Parked,
+            GroupState::Held(Hold::Cascading) => Self::Cascading,
+            GroupState::Paused => Self::Paused,
+            GroupState::CircuitOpen => Self::CircuitOpen,
+        }
+    }
+}
+
+/// The wording is not stable.
+impl fmt::Display for GroupCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Idle => "idle",
+            Self::NotFetched => "not fetched yet",
+            Self::NotOwned => "not owned by this member",
+            Self::Unknown => "not found in the searched part of the log",
+            Self::Ready => "waiting for a concurrency slot",
+            Self::Running => "running",
+            Self::BackingOff => "backing off",
+            Self::Waiting => "waiting",
+            Self::ProgressFull => "waiting for room in the progress",
+            Self::Paused => "paused",
+            Self::CircuitOpen => "waiting for the circuit breaker",
+            Self::Blocked => "blocked",
+            Self::Parked => "parked",
+            Self::Cascading => "cascading",
+            Self::Redriving => "being redriven",
+        })
+    }
+}
+
+/// Formats one line, such as `"case-7" in partition 3: blocked for 12s at offset 18, 5 unfinished, attempts: 8, last
+/// error: no such case`. Control characters are escaped. The wording is not stable.
+impl fmt::Display for GroupStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.key {
+            Some(key) => write!(f, "\"{key}\"")?,
+            None => f.write_str("(no key)")?,
+        }
+        write!(f, " in partition {}: {}", self.partition, self.state)?;
+        if let Some(age) = self.state_age {
+            write!(f, " for {age:.0?}")?;
+        }
+        if let Some(head) = &self.head {
+            write!(f, " at offset {}", head.offset)?;
+        }
+        for (count, what) in [(self.records, "unfinished"), (self.dead_letters, "to redrive")] {
+            if count > 0 {
+                write!(f, ", {count} {what}")?;
+            }
+        }
+        if self.isolated {
+            f.write_str(", isolated")?;
+        }
+        if self.attempts > 0 {
+            write!(f, ", attempts: {}", self.attempts)?;
+        }
+        if let Some(error) = &self.last_error {
+            write!(f, ", last error: {}", GroupKey::from(error.as_str()))?;
+        }
+        match &self.waits_for {
+            Some(other) => write!(f, "; behind {other}"),
+            None => Ok(()),
+        }
+    }
+}

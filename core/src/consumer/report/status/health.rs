@@ -1,0 +1,75 @@
+//! Liveness and readiness.
+
+use std::fmt;
+
+/// Whether a consumer works; see [`Handle::health`](crate::Handle::health).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct Health {
+    /// False if only a restart helps. An outage of a log, a store or a dependency does not change it.
+    pub live: bool,
+    /// Whether it processes records, or is on standby. A stuck group does not change it.
+    pub ready: bool,
+    /// The reasons why it is not ready.
+    pub problems: Vec<HealthProblem>,
+}
+
+/// A reason why a consumer is not ready. It serializes as `{"kind": "…"}`, with the variant's fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize),
+    serde(tag = "kind", rename_all = "snake_case")
+)]
+#[non_exhaustive]
+pub enum HealthProblem {
+    /// It has stopped, or is stopping after an error. It is not live.
+    #[non_exhaustive]
+    Stopped {
+        /// The error with its sources, if it failed.
+        error: Option<String>,
+    },
+    /// Its future has not been polled for 30 s, or its thread is blocked. It is not live.
+    NotPolled,
+    /// It has not been started, or has not received its first assignment.
+    Joining,
+    /// It has partitions, and none of them has been claimed yet.
+    Claiming,
+    /// It has lost contact with the coordinator.
+    SessionLost,
+    /// Commits have been failing or pending for ten seconds.
+    CommitsFailing,
+    /// The [circuit breaker](crate::CircuitBreaker) is open.
+    CircuitOpen,
+    /// It is [paused](crate::Handle::pause).
+    Paused,
+    /// It is draining for a shutdown.
+    ShuttingDown,
+}
+
+impl Health {
+    pub(crate) fn of(problems: Vec<HealthProblem>) -> Self {
+        let is_fatal =
+            |it| matches!(it, &HealthProblem::Stopped { .. } | &HealthProblem::NotPolled);
+        Self { live: !problems.iter().any(is_fatal), ready: problems.is_empty(), problems }
+    }
+}
+
+/// The wording is not stable.
+impl fmt::Display for HealthProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Stopped { error: Some(error) } => return write!(f, "stopped: {error}"),
+            Self::Stopped { error: None } => "stopped",
+            Self::NotPolled => "the consumer's future is not polled, or its thread is blocked",
+            Self::Joining => "waiting for the first assignment",
+            Self::Claiming => "waiting to claim its partitions",
+            Self::SessionLost => "no contact with the coordinator",
+            Self::CommitsFailing => "progress cannot be committed",
+            Self::CircuitOpen => "the circuit breaker is open",
+            Self::Paused => "paused",
+            Self::ShuttingDown => "shutting down",
+        })
+    }
+}

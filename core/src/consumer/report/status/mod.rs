@@ -1,0 +1,131 @@
+//! A snapshot of a consumer, for health checks, metrics and operators.
+//!
+//! With the `serde` feature these types serialize with their field names, enums in snake case, and durations as
+//! seconds. A key is a string if it is valid UTF-8, and `{"hex": "…"}` otherwise.
+
+mod group;
+mod health;
+#[cfg(feature = "serde")]
+mod serialize;
+
+pub use group::{GroupCondition, GroupStatus, HeadRecord};
+pub use health::{Health, HealthProblem};
+
+use std::time::Duration;
+
+use super::summary::Summary;
+use crate::executor::Stall;
+use crate::types::{Offset, PartitionId};
+
+/// The state of one member of a subscription; see [`Handle::status`](crate::Handle::status).
+#[derive(Clone, Debug, Default, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct Status {
+    /// The name of the subscription.
+    pub subscription: String,
+    /// Liveness and readiness.
+    pub health: Health,
+    /// The counters since the start.
+    pub counters: Summary,
+    /// What it holds, and its limits.
+    pub usage: Usage,
+    /// How many groups are in each state.
+    pub groups: GroupCounts,
+    /// The owned partitions, ascending.
+    pub partitions: Vec<PartitionStatus>,
+    /// Up to ten groups with the most records read in the last 10 to 20 seconds, estimated from a sample.
+    pub hottest: Vec<GroupStatus>,
+    /// Up to ten groups whose current turn has run longest.
+    pub slowest: Vec<GroupStatus>,
+    /// Up to ten groups with the longest backlog: isolated ones first, then by records in memory. Above 16,384
+    /// records in memory, they are found from a sample.
+    pub most_backlogged: Vec<GroupStatus>,
+    /// Up to ten groups with the oldest unfinished records. These hold back the committed offsets.
+    pub oldest: Vec<GroupStatus>,
+}
+
+/// A member's use of its limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct Usage {
+    /// Turns that are running.
+    pub turns: usize,
+    /// The current [`concurrency`](crate::ConsumerBuilder::concurrency).
+    pub turns_max: usize,
+    /// Unfinished records in memory.
+    pub records: u64,
+    /// The records of the [`budget`](crate::ConsumerBuilder::budget).
+    pub records_max: u64,
+    /// The bytes of their keys, payloads and headers.
+    pub bytes: u64,
+    /// The bytes of the budget.
+    pub bytes_max: u64,
+}
+
+/// The groups of the owned partitions, by state. A custom executor leaves `ready`, `waiting` and `isolated` at 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct GroupCounts {
+    /// With unfinished records in memory, in any state.
+    pub active: usize,
+    /// With a running turn.
+    pub running: usize,
+    /// Waiting for a concurrency slot, or for room in the progress.
+    pub ready: usize,
+    /// Waiting for a backoff, a linger or the group interval to end.
+    pub waiting: usize,
+    /// Waiting for a paused partition or group, or for the circuit breaker.
+    pub deferred: usize,
+    /// [Blocked](crate::Policy::Block) until they are released.
+    pub blocked: usize,
+    /// Parked or cascading until they are redriven.
+    pub parked: usize,
+    /// [Isolated](crate::ConsumerBuilder::isolated_groups_max). They also count in one of the other states.
+    pub isolated: usize,
+    /// Whose head has used three quarters of its attempts.
+    pub near_retry_limit: usize,
+}
+
+/// The state of an owned partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct PartitionStatus {
+    /// The name of its log.
+    pub log: String,
+    /// Its id, which serializes as the partition number.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::partition"))]
+    pub partition: PartitionId,
+    /// The epoch of the claim.
+    pub epoch: u64,
+    /// The committed offset.
+    pub committed: Offset,
+    /// The next offset to read.
+    pub position: Offset,
+    /// The end of the partition; `None` if the log did not answer in time.
+    pub end: Option<Offset>,
+    /// The offsets from `committed` to `end`, as Kafka's tools count lag. One stuck record makes it grow.
+    pub lag: Option<u64>,
+    /// The unfinished records in memory, plus the offsets from `position` to `end`. The backlog that isolated groups
+    /// have in the log is not counted.
+    pub unfinished: u64,
+    /// The age of the oldest unfinished record that has been read, by its log time.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
+    pub oldest_age: Option<Duration>,
+    /// The time since the last commit, or since the claim. Nothing is committed while nothing finishes.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
+    pub commit_age: Duration,
+    /// Its isolated groups.
+    pub isolated: usize,
+    /// Its dead letters and parked records that have not been redriven or discarded.
+    pub dead_letters: u64,
+    /// Why it is not read further. A partition whose groups all run is often at its budget, which is normal.
+    pub stall: Option<Stall>,
+    /// Whether it is [paused](crate::Handle::pause_partition).
+    pub paused: bool,
+    /// Whether it is being handed over.
+    pub draining: bool,
+}

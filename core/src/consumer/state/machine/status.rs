@@ -1,0 +1,223 @@
+//! Describes the consumer, its partitions and its groups. The time does not grow with the number of groups.
+
+use std::time::{Duration, Instant};
+
+use super::State;
+use crate::consumer::attempt::error_chain;
+use crate::consumer::report::{
+    GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
+    Status, Usage,
+};
+use crate::consumer::state::lifecycle::StopReason;
+use crate::executor::{Explain, GroupState, Hold, Order, Scope};
+use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
+
+/// The length of each list of groups.
+pub(crate) const TOP_GROUPS: usize = 10;
+/// A commit that is this much overdue, and was not started, shows that the driver does not run.
+const NOT_POLLED_AFTER: Duration = Duration::from_secs(30);
+const COMMITS_FAILING_AFTER: Duration = Duration::from_secs(10);
+
+/// The monotonic time and the wall time.
+pub(crate) type Now = (Instant, Timestamp);
+
+impl State {
+    pub(crate) fn health(&mut self, now: Instant) -> Health {
+        if self.lifecycle.is_closed() || self.lifecycle.stop_reason() == Some(StopReason::Failed) {
+            let error = self.lifecycle.error().map(|error| error_chain(error));
+            return Health::of(vec![HealthProblem::Stopped { error }]);
+        }
+        let not_started =
+            self.commits.not_started_for(now).saturating_sub(self.config.options.commit_every);
+        let wake_up_missed = self.admission.wake_at().map(|at| now.saturating_duration_since(at));
+        let problems = [
+            (
+                HealthProblem::NotPolled,
+                not_started.max(wake_up_missed.unwrap_or_default()) >= NOT_POLLED_AFTER,
+            ),
+            (HealthProblem::Joining, !self.assignment.was_assigned()),
+            (HealthProblem::Claiming, self.assignment.is_only_claiming()),
+            (
+                HealthProblem::SessionLost,
+                self.assignment.was_assigned()
+                    && self.seat.as_ref().is_some_and(|seat| !seat.live()),
+            ),
+            (HealthProblem::CommitsFailing, self.commits.pending_for(now) >= COMMITS_FAILING_AFTER),
+            (HealthProblem::CircuitOpen, self.admission.is_circuit_open()),
+            (HealthProblem::Paused, self.admission.is_paused()),
+            (HealthProblem::ShuttingDown, self.lifecycle.stop_reason().is_some()),
+        ];
+        Health::of(
+            problems
+                .into_iter()
+                .filter_map(|(problem, applies)| applies.then_some(problem))
+                .collect(),
+        )
+    }
+
+    /// The status without the ends of the partitions. `hottest` has the groups with the highest rates.
+    pub(crate) fn status(&mut self, hottest: Vec<(Scope, f64)>, now: Now) -> Status {
+        let overview =
+            self.executor.chains().map(|chains| chains.overview(TOP_GROUPS)).unwrap_or_default();
+        let owned = self.assignment.partitions();
+        let partitions: Vec<_> =
+            owned.iter().filter_map(|it| self.partition_status(*it, now)).collect();
+        let (load, budget) = (self.executor.load(), self.config.options.budget);
+        let groups = GroupCounts {
+            active: load.groups,
+            running: self.open_turns(),
+            ready: overview.ready,
+            waiting: overview.waiting,
+            deferred: self.admission.deferred(),
+            blocked: self.holds.blocked_count(),
+            parked: owned.iter().map(|partition| self.dead_letters.counts(*partition).1).sum(),
+            isolated: partitions.iter().map(|partition| partition.isolated).sum(),
+            near_retry_limit: self.holds.near_retry_limit(),
+        };
+        let usage = Usage {
+            turns: self.open_turns(),
+            turns_max: self.admission.concurrency(),
+            records: load.held.records,
+            records_max: budget.records,
+            bytes: load.held.bytes,
+            bytes_max: budget.bytes,
+        };
+        let health = self.health(now.0);
+        let describe = |scopes: Vec<Scope>| {
+            scopes.iter().map(|scope| self.group_status(scope, now)).collect::<Vec<_>>()
+        };
+        let with_rate = |(scope, rate)| GroupStatus {
+            records_per_second: Some(rate),
+            ..self.group_status(&scope, now)
+        };
+        let mut slowest = describe(overview.slowest);
+        // To the executor, a deferred turn is running.
+        slowest.retain(|group| group.state == GroupCondition::Running);
+        Status {
+            subscription: self.config.subscription.to_string(),
+            health,
+            counters: self.summary(),
+            usage,
+            groups,
+            partitions,
+            hottest: hottest
+                .into_iter()
+                .filter(|(it, _)| self.assignment.claim(it.partition).is_some())
+                .map(with_rate)
+                .collect(),
+            slowest,
+            most_backlogged: describe(overview.longest),
+            oldest: describe(overview.oldest),
+        }
+    }
+
+    fn partition_status(
+        &self,
+        partition: PartitionId,
+        (now, wall): Now,
+    ) -> Option<PartitionStatus> {
+        let claim = self.assignment.claim(partition)?;
+        let overview =
+            self.executor.chains().and_then(|it| it.claim_overview(claim)).unwrap_or_default();
+        let (committed, committed_at) = self.assignment.last_commit(partition)?;
+        Some(PartitionStatus {
+            log: self.config.name_of(partition).to_owned(),
+            partition,
+            epoch: claim.epoch.get(),
+            committed,
+            position: self.assignment.admitted(partition)?,
+            end: None,
+            lag: None,
+            unfinished: self.executor.held(claim).map_or(0, |held| held.records),
+            oldest_age: overview.oldest.map(|time| wall.since(time)),
+            commit_age: now.saturating_duration_since(committed_at),
+            isolated: overview.isolated,
+            dead_letters: self.dead_letters.counts(partition).0,
+            stall: overview.stall,
+            paused: self.admission.is_partition_paused(partition),
+            draining: self.assignment.is_draining(partition),
+        })
+    }
+
+    /// What is known about a group without reading a log. It is idle if this member has no record of it.
+    pub(crate) fn group_status(&self, scope: &Scope, (now, wall): Now) -> GroupStatus {
+        let log = self.config.name_of(scope.partition).to_owned();
+        let mut status = GroupStatus::new(log, scope.partition, scope.key.clone());
+        if let Some(explain) = self.executor.explain(scope) {
+            let explain = self.admission.explain(scope, explain);
+            let time = self.executor.chains().and_then(|chains| chains.head_time(scope));
+            status.state = explain.state.into();
+            status.state_age = Some(now.saturating_duration_since(explain.since));
+            status.head = Some(HeadRecord {
+                offset: explain.head,
+                age: time.map(|time| wall.since(time)),
+                record: None,
+            });
+            status.last_error = self.holds.last_error(scope, explain.head).map(str::to_owned);
+            (status.attempts, status.records) = (explain.attempts, explain.records as u64);
+            status.isolated = explain.cursor.is_some();
+        }
+        let Some(letters) = self.dead_letters.letters_of(scope) else { return status };
+        status.dead_letters = letters.letters;
+        status.state = match letters.kind {
+            _ if letters.is_redriving => GroupCondition::Redriving,
+            LetterKind::Parked => GroupCondition::Parked,
+            LetterKind::Cascaded => GroupCondition::Cascading,
+            LetterKind::Dead => return status,
+        };
+        // The group waits for its first dead letter, not for a record in memory.
+        let head = Some(HeadRecord { offset: letters.source, age: None, record: None });
+        GroupStatus { head, state_age: None, attempts: 0, last_error: None, ..status }
+    }
+
+    /// The groups of a key that have records here or in a dead-letter log, those that have failed first. Every owned
+    /// partition is searched, because other producers may partition by other rules. `routed` are the partitions that
+    /// the logs' routers choose.
+    pub(crate) fn scopes_of(&self, key: &GroupKey, routed: &[PartitionId]) -> Vec<Scope> {
+        let scope = |partition: &PartitionId| Scope::new(*partition, key.clone());
+        let owned = self.assignment.partitions();
+        let failed = owned.iter().filter(|partition| self.holds.is_waiting(&scope(partition)));
+        // Under an order per partition, every partition would answer for every key.
+        let others = if self.config.options.order == Order::PerGroup { &owned[..] } else { &[] };
+        let mut scopes = Vec::new();
+        for scope in failed.chain(routed).chain(others).map(scope) {
+            let is_known = self.executor.explain(&scope).is_some()
+                || self.dead_letters.letters_of(&scope).is_some();
+            if is_known && !scopes.contains(&scope) {
+                scopes.push(scope);
+            }
+        }
+        scopes
+    }
+
+    pub(crate) fn explain(
+        &self,
+        key: &GroupKey,
+        routed: &[PartitionId],
+        now: Instant,
+    ) -> Option<Explain> {
+        let scopes = self.scopes_of(key, routed);
+        let in_memory = |scope| Some(self.admission.explain(scope, self.executor.explain(scope)?));
+        scopes
+            .iter()
+            .find_map(in_memory)
+            .or_else(|| scopes.iter().find_map(|scope| self.explain_held(scope, now)))
+    }
+
+    fn explain_held(&self, scope: &Scope, now: Instant) -> Option<Explain> {
+        let letters = self.dead_letters.letters_of(scope)?;
+        let hold = match letters.kind {
+            LetterKind::Parked => Hold::Parked,
+            LetterKind::Cascaded => Hold::Cascading,
+            LetterKind::Dead => return None,
+        };
+        Some(Explain::new(
+            letters.claim,
+            letters.source,
+            GroupState::Held(hold),
+            now,
+            0,
+            letters.letters as usize,
+        ))
+    }
+}

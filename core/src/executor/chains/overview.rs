@@ -1,0 +1,104 @@
+//! Summarises all groups, in a time that does not grow with their number.
+
+use std::cmp::Reverse;
+
+use super::Chains;
+use super::chain::State;
+use super::entries::NIL;
+use super::live_claim::LiveClaim;
+use crate::executor::{ClaimOverview, Overview, Scope};
+use crate::types::{Claim, Timestamp};
+
+/// The most records or turns that one search looks at.
+const VISITS_MAX: usize = 16_384;
+
+impl Chains {
+    /// Each list has up to `count` groups.
+    pub(crate) fn overview(&self, count: usize) -> Overview {
+        let claims: Vec<_> =
+            (0..self.claims.len()).filter_map(|slot| self.claims.live(slot)).collect();
+        let isolated = self.isolating.iter().flat_map(|slot| self.isolated_chains(*slot));
+        let isolated: Vec<_> =
+            isolated.filter(|chain| self.groups.get(*chain).len > 0).take(VISITS_MAX).collect();
+        let head_time = |chain| self.head_time_of(chain);
+
+        let running = self
+            .turns
+            .chains()
+            .take(VISITS_MAX)
+            .filter(|chain| self.groups.get(*chain).state == State::Running);
+        let stride = claims
+            .iter()
+            .map(|live| live.window.capacity())
+            .sum::<usize>()
+            .div_ceil(VISITS_MAX)
+            .max(1);
+        let sampled = claims.iter().flat_map(|live| {
+            (0..live.window.capacity() as u32)
+                .step_by(stride)
+                .map(|entry| live.entries.chain_of(entry))
+        });
+        let long = sampled.filter(|chain| *chain != NIL && self.groups.get(*chain).len > 1);
+        let backlog = |chain| {
+            let it = self.groups.get(chain);
+            (!it.is_isolated(), it.is_isolated().then(|| head_time(chain)), Reverse(it.len))
+        };
+        let visits = (VISITS_MAX / 4 / claims.len().max(1)).max(1);
+        let first = claims.iter().flat_map(|live| {
+            live.window.slots().take(visits).map(|entry| live.entries.chain_of(entry))
+        });
+        let first = first.filter(|chain| *chain != NIL);
+        Overview {
+            ready: claims.iter().map(|live| live.ready).sum::<usize>() + self.aside,
+            waiting: self.timers.live(),
+            slowest: self.first_by(running, count, |chain| self.groups.get(chain).since),
+            longest: self.first_by(long.chain(isolated.iter().copied()), count, backlog),
+            oldest: self.first_by(first.chain(isolated.iter().copied()), count, head_time),
+        }
+    }
+
+    /// The distinct groups with the lowest keys. Records that are a group by themselves have no scope.
+    fn first_by<K: Ord>(
+        &self,
+        chains: impl Iterator<Item = u32>,
+        count: usize,
+        key: impl Fn(u32) -> K,
+    ) -> Vec<Scope> {
+        let mut first: Vec<(K, u32)> = Vec::with_capacity(count + 1);
+        for chain in chains.filter(|chain| !self.groups.get(*chain).is_standalone()) {
+            let item = (key(chain), chain);
+            if (first.len() < count || first.last().is_some_and(|last| item < *last))
+                && let Err(place) = first.binary_search(&item)
+            {
+                first.insert(place, item);
+                first.truncate(count);
+            }
+        }
+        first.into_iter().map(|(_, chain)| self.scope_of(chain)).collect()
+    }
+
+    pub(crate) fn claim_overview(&self, claim: Claim) -> Option<ClaimOverview> {
+        let live: &LiveClaim = self.claims.live(self.claims.find_live(claim)?)?;
+        let first = live.window.slots().next().map(|entry| live.entries.get(entry).log_time());
+        let isolated = live
+            .cursors
+            .indexes()
+            .filter_map(|index| self.head_time_of(live.cursors.chain(index)?));
+        Some(ClaimOverview {
+            oldest: isolated.chain(first).min(),
+            isolated: live.cursors.indexes().len(),
+            stall: live.stall(self.claims.ranges_max()),
+        })
+    }
+
+    /// The log time of the group's first record in memory.
+    pub(crate) fn head_time(&self, scope: &Scope) -> Option<Timestamp> {
+        self.head_time_of(self.find(scope)?)
+    }
+
+    fn head_time_of(&self, chain: u32) -> Option<Timestamp> {
+        let it = Some(self.groups.get(chain)).filter(|it| it.len > 0)?;
+        let entries = &self.claims.live(it.slot)?.entries;
+        Some(entries.get(entries.first(it.tail)).log_time())
+    }
+}

@@ -1,0 +1,299 @@
+//! Health, the status snapshot, and the explanation of any group.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use procession::{
+    Budget, CircuitBreaker, Failure, GroupCondition, GroupState, GroupStatus, Handle,
+    HealthProblem, Hold, Letters, Log, Offset, Policy, Retry, Turn,
+};
+use procession_memory::{MemoryLog, MemoryStore};
+
+use crate::common::{builder, long_back_off, ms, run_during};
+use crate::support::{Virtual, fill, poll_once, round_robin};
+
+/// A log whose time is that of the virtual clock.
+fn log_of(world: &Virtual, partitions: u32, keys: &[&str]) -> MemoryLog {
+    let clock = world.clone();
+    let log =
+        MemoryLog::builder().partitions(partitions).clock(move || UNIX_EPOCH + clock.elapsed());
+    let log = log.build().unwrap();
+    world.block_on(fill(
+        log.clone(),
+        keys.iter().map(|key| ((*key).to_owned(), format!("of {key}"))),
+    ));
+    log
+}
+
+async fn explain(handle: &Handle, key: &str) -> GroupStatus {
+    let [group] = &handle.explain_group(key).await.unwrap()[..] else {
+        panic!("one log, one entry")
+    };
+    group.clone()
+}
+
+fn keys(groups: &[GroupStatus]) -> Vec<String> {
+    groups.iter().map(|group| group.key.as_ref().unwrap().to_string()).collect()
+}
+
+/// The key says what happens: `hung`, `retried`, `blocked` and `parked`; others succeed.
+async fn by_key(turn: Turn) -> Result<(), Failure> {
+    match turn.group().unwrap().as_str().unwrap() {
+        "hung" => std::future::pending().await,
+        "retried" => Err(long_back_off()),
+        "blocked" => Err(Failure::permanent("account closed")),
+        "parked" => Err(Failure::corrupt("not JSON:\n<b>")),
+        _ => Ok(()),
+    }
+}
+
+fn failing(world: &Virtual, log: &MemoryLog) -> procession::ConsumerBuilder {
+    builder(world, log, &MemoryStore::new())
+        .drain_within(Duration::ZERO)
+        .on_exhausted(Policy::Block)
+        .on_exhausted_of(procession::Class::Corrupt, Policy::park(MemoryLog::new(1)))
+}
+
+const KEYS: [&str; 9] =
+    ["ok", "blocked", "hung", "parked", "retried", "hung", "parked", "hung", "ok"];
+
+#[test]
+fn the_status_counts_groups_by_state_and_lists_the_worst() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &KEYS);
+    run_during(&world, failing(&world, &log), by_key, async |handle| {
+        world.sleep(ms(5_000)).await;
+        let status = handle.status().await;
+        assert!(status.health.live && status.health.ready);
+        let groups = status.groups;
+        assert_eq!(
+            [groups.active, groups.running, groups.waiting, groups.blocked, groups.parked],
+            [3, 1, 1, 1, 1]
+        );
+        let [partition] = &status.partitions[..] else { panic!("{status:?}") };
+        assert_eq!(
+            (partition.committed.get(), partition.lag, partition.unfinished),
+            (1, Some(8), 5)
+        );
+        assert_eq!((partition.oldest_age, partition.dead_letters), (Some(ms(5_000)), 2));
+        assert_eq!(
+            (keys(&status.slowest), keys(&status.most_backlogged)),
+            (vec!["hung".into()], vec!["hung".into()])
+        );
+        assert_eq!(keys(&status.oldest), ["blocked", "hung", "retried"]);
+        assert_eq!(
+            status.oldest[0].last_error.as_deref(),
+            Some("permanent failure: account closed")
+        );
+        assert!(status.hottest[0].records_per_second > Some(0.0));
+        assert_eq!((status.usage.turns, status.usage.turns_max, status.usage.records), (1, 256, 5));
+    });
+}
+
+#[test]
+fn a_group_is_explained_with_its_head_record_attempts_and_last_error() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &KEYS);
+    run_during(&world, failing(&world, &log), by_key, async |handle| {
+        world.sleep(ms(5_000)).await;
+        for (key, state, offset, error) in [
+            ("blocked", GroupCondition::Blocked, 1, "account closed"),
+            ("hung", GroupCondition::Running, 2, ""),
+            ("parked", GroupCondition::Parked, 3, "not JSON"),
+            ("retried", GroupCondition::BackingOff, 4, "rate limited"),
+        ] {
+            let group = explain(handle, key).await;
+            let head = group.head.clone().unwrap();
+            assert_eq!(
+                (group.state, head.offset.get(), group.attempts),
+                (state, offset, 1),
+                "{group}"
+            );
+            assert_eq!((head.age, group.state_age), (Some(ms(5_000)), Some(ms(5_000))), "{group}");
+            assert_eq!(head.record.unwrap().payload(), format!("of {key}").as_bytes());
+            assert!(group.last_error.as_deref().unwrap_or_default().contains(error), "{group}");
+            assert!(!group.to_string().contains('\n'));
+        }
+        let parked = handle.explain("parked").unwrap();
+        assert_eq!(
+            (parked.state, parked.head.get(), parked.records),
+            (GroupState::Held(Hold::Parked), 3, 2)
+        );
+        for key in ["ok", "never sent"] {
+            assert_eq!(
+                (explain(handle, key).await.state, handle.explain(key)),
+                (GroupCondition::Idle, None)
+            );
+        }
+        let [letters]: [Letters; 1] = handle.letters().try_into().unwrap();
+        letters.discard("parked").await.unwrap();
+        world.sleep(ms(1_000)).await;
+        assert_eq!(
+            (explain(handle, "parked").await.state, handle.status().await.groups.parked),
+            (GroupCondition::Idle, 0)
+        );
+    });
+}
+
+#[test]
+fn a_group_that_is_not_fetched_names_the_group_in_front_of_it() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &[vec!["hung"; 1_000], vec!["late"; 2]].concat());
+    let builder = failing(&world, &log).budget(Budget::new(300, 1 << 20)).isolated_groups_max(0);
+    run_during(&world, builder, by_key, async |handle| {
+        world.sleep(ms(1_000)).await;
+        let group = explain(handle, "late").await;
+        assert_eq!((group.state, group.records), (GroupCondition::NotFetched, 2));
+        assert_eq!(group.head.as_ref().unwrap().offset, Offset::new(1_000));
+        assert!(group.to_string().contains("; behind \"hung\" in partition 0: running"), "{group}");
+        assert_eq!(handle.status().await.partitions[0].unfinished, 1_002);
+    });
+}
+
+#[test]
+fn a_member_explains_a_group_that_another_owns() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &KEYS);
+    let member = || {
+        log.subscribe("test")
+            .runtime(world.clone())
+            .drain_within(Duration::ZERO)
+            .on_exhausted(Policy::Block)
+    };
+    run_during(&world, member(), by_key, async |_| {
+        world.sleep(ms(1_000)).await;
+        let standby = member().build().unwrap();
+        let handle = standby.handle();
+        let script = async {
+            world.sleep(ms(1_000)).await;
+            let (hung, ok) = (explain(&handle, "hung").await, explain(&handle, "ok").await);
+            assert_eq!(
+                (hung.state, ok.state),
+                (GroupCondition::NotOwned, GroupCondition::NotOwned)
+            );
+            assert_eq!((hung.records, hung.head.unwrap().offset.get(), ok.head), (3, 2, None));
+            assert!(handle.health().ready, "a member on standby is ready");
+            handle.request_shutdown();
+        };
+        futures::join!(standby.run_local(by_key), script).0.unwrap();
+    });
+}
+
+#[test]
+fn groups_near_their_retry_limit_are_counted_until_they_recover() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &["a", "b"]);
+    let handler = async |turn: Turn| match turn.attempt() {
+        ..4 => Err(Failure::transient("busy").retry_after(ms(1_000))),
+        _ => Ok(()),
+    };
+    let builder =
+        builder(&world, &log, &MemoryStore::new()).retry(Retry::exponential().attempts(4));
+    run_during(&world, builder, handler, async |handle| {
+        world.sleep(ms(500)).await;
+        for expected in [0, 0, 2, 0] {
+            assert_eq!(handle.status().await.groups.near_retry_limit, expected);
+            world.sleep(ms(1_000)).await;
+        }
+    });
+}
+
+#[test]
+fn an_outage_or_a_pause_makes_a_consumer_unready_and_only_a_stop_makes_it_dead() {
+    let (world, log) = (Virtual::new(), MemoryLog::new(2));
+    let builder =
+        builder(&world, &log, &MemoryStore::new()).circuit_breaker(CircuitBreaker::default());
+    let consumer = builder.build().unwrap();
+    let handle = consumer.handle();
+    let health = || {
+        let health = handle.health();
+        assert_eq!(health.ready, health.problems.is_empty());
+        (health.live, health.problems)
+    };
+    assert_eq!(health(), (true, vec![HealthProblem::Joining]));
+    let run = consumer.run_local(async |_| match world.elapsed() < ms(5_000) {
+        true => Err::<(), _>(Failure::unavailable("database down")),
+        false => Err(Failure::permanent("no such table")),
+    });
+    let script = async {
+        world.sleep(ms(1_000)).await;
+        assert_eq!(health(), (true, vec![]));
+        fill(log.clone(), round_robin(20, 20)).await;
+        world.sleep(ms(1_000)).await;
+        handle.pause();
+        assert_eq!(health(), (true, vec![HealthProblem::CircuitOpen, HealthProblem::Paused]));
+        handle.resume();
+    };
+    world.block_on(futures::future::join(run, script)).0.unwrap_err();
+    let (live, problems) = health();
+    assert!(!live && problems[0].to_string().contains("no such table"), "{problems:?}");
+    assert!(world.block_on(handle.status()).counters.turns_failed > 0);
+}
+
+#[test]
+fn a_consumer_whose_future_is_not_polled_is_not_live() {
+    let world = Virtual::new();
+    let log = log_of(&world, 1, &["a"]);
+    let consumer = builder(&world, &log, &MemoryStore::new()).build().unwrap();
+    let handle = consumer.handle();
+    let mut run = std::pin::pin!(consumer.run_local(by_key));
+    while handle.counts().records_done == 0 {
+        assert!(poll_once(run.as_mut()).is_pending());
+    }
+    assert!(handle.health().live);
+    world.block(ms(31_000));
+    assert_eq!(
+        (handle.health().live, handle.health().problems),
+        (false, vec![HealthProblem::NotPolled])
+    );
+    assert!(poll_once(run.as_mut()).is_pending());
+    assert!(handle.health().live);
+}
+
+#[test]
+fn commits_that_fail_for_ten_seconds_make_a_consumer_unready_until_one_succeeds() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use procession::{Commit, Committed, Epoch, Error, ErrorKind, Key, OffsetStore, Progress};
+
+    struct Flaky(MemoryStore, Arc<AtomicBool>);
+
+    #[async_trait::async_trait]
+    impl OffsetStore for Flaky {
+        async fn claim(
+            &self,
+            key: &Key,
+            floor: Epoch,
+            start: Option<Offset>,
+        ) -> Result<Option<(Epoch, Progress)>, Error> {
+            self.0.claim(key, floor, start).await
+        }
+        async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+            if self.1.load(Ordering::SeqCst) {
+                return Err(Error::new(ErrorKind::Unavailable, "commit"));
+            }
+            self.0.commit(batch).await
+        }
+        async fn list(&self) -> Result<Vec<Key>, Error> {
+            self.0.list().await
+        }
+        async fn forget(&self, key: &Key) -> Result<(), Error> {
+            self.0.forget(key).await
+        }
+    }
+
+    let (world, is_down) = (Virtual::new(), Arc::new(AtomicBool::new(true)));
+    let log = log_of(&world, 1, &["a"]);
+    let builder = builder(&world, &log, &MemoryStore::new())
+        .store(Flaky(MemoryStore::new(), Arc::clone(&is_down)));
+    run_during(&world, builder, by_key, async |handle| {
+        for (wait, problems) in [(9_000, vec![]), (60_000, vec![HealthProblem::CommitsFailing])] {
+            world.sleep(ms(wait)).await;
+            assert_eq!((handle.health().live, handle.health().problems), (true, problems));
+        }
+        is_down.store(false, Ordering::SeqCst);
+        world.sleep(ms(1_000)).await;
+        assert!(handle.health().ready);
+        assert_eq!(log.info().name, handle.status().await.partitions[0].log);
+    });
+}
