@@ -1,24 +1,22 @@
-//! The `procession` CLI: inspects and redrives dead letters and parked groups in a file log.
+//! The `procession` CLI: sends, reads and consumes records, and manages dead letters, in a file log
+//! or a Kafka topic.
 //!
-//! `args` parses the command line, `commands` runs it, and `output` formats the result.
+//! `args` parses the command line, `commands` runs it, `location` opens the log, and `output`
+//! formats the result.
 
 mod args;
 mod commands;
+mod error;
+mod location;
 mod output;
 
-use std::io::{self, Write};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let (kind, command) = args::parse();
-    match futures::executor::block_on(commands::run(kind, command)) {
-        Ok(output) => {
-            // The command has succeeded, even if a reader such as `head` closes the pipe.
-            let _ = io::stdout().lock().write_all(output.as_bytes());
-            ExitCode::SUCCESS
-        }
-        Err(message) => {
-            eprintln!("procession: {message}");
+    match futures::executor::block_on(args::parse().run()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            output::note(&error);
             ExitCode::FAILURE
         }
     }

@@ -86,6 +86,6 @@ pub(crate) fn letter(entry: &GroupLetters, place: (Partition, Offset), letter: &
     })
 }
 
-fn line(value: &impl Serialize) -> String {
+pub(crate) fn line(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("all keys are strings") + "\n"
 }

@@ -1,39 +1,37 @@
 //! Opens a dead-letter log and selects groups in it.
 
-use std::path::Path;
+use std::sync::Arc;
 
 use procession::{
-    Budget, Error, ErrorKind, FileLog, FileReader, GroupLetters, LETTER_HEADER, Letters, Log,
-    Partition, Position, Want,
+    Budget, Error, GroupLetters, LETTER_HEADER, Letters, Log, Partition, Position, Want,
 };
 
-use crate::args::{Kind, Selection};
+use super::args::{Kind, LogDir, Selection};
+use crate::error::CliError;
+use crate::location::{IfMissing, Readable, Writable};
 use crate::output::names;
 
 /// Works while a consumer has the log open. Never creates files.
-pub(super) async fn read_only(dir: &Path) -> Result<FileReader, String> {
-    let log = FileLog::open(dir).read_only().await.map_err(|e| e.to_string())?;
-    if holds_letters(&log).await.map_err(|e| e.to_string())? {
+pub(super) async fn read_only(at: &LogDir) -> Result<Arc<dyn Log>, CliError> {
+    let log = Readable::open(&at.dir, &at.client).await?.log();
+    if holds_letters(&log).await? {
         return Ok(log);
     }
     Err(format!(
-        "{} is not a dead-letter or park log; set --dir to the folder of the log that the consumer \
+        "{} is not a dead-letter or park log; set --dir to the log that the consumer \
          passes to `Policy::Park`, `Policy::Cascade` or `Policy::DeadLetter`",
-        dir.display()
-    ))
+        at.dir
+    )
+    .into())
 }
 
-/// Takes the log's lock.
-pub(super) async fn for_writing(dir: &Path) -> Result<FileLog, String> {
-    // Check first: opening for writing would create a missing log.
-    drop(read_only(dir).await?);
-    FileLog::open(dir).await.map_err(|e| match e.kind() {
-        ErrorKind::Locked => format!(
-            "{e}\nIf that is a running consumer, stop it first, or call `Letters` on this log from \
-             inside it. `list` and `show` work without the lock."
-        ),
-        _ => e.to_string(),
-    })
+/// Takes the lock of a file log.
+pub(super) async fn for_writing(at: &LogDir) -> Result<Writable, CliError> {
+    // Check first: opening another log for writing would run its recovery.
+    drop(read_only(at).await?);
+    let if_locked = "If that is a running consumer, stop it first, or call `Letters` on this log \
+                     from inside it. `list` and `show` work without the lock.";
+    Writable::open(&at.dir, &at.client, IfMissing::Fail, if_locked).await
 }
 
 /// Every record in a dead-letter log has the header, so checking one per partition is enough.
@@ -53,8 +51,8 @@ pub(super) async fn select(
     letters: &Letters,
     kind: Kind,
     selection: &Selection,
-) -> Result<Vec<GroupLetters>, String> {
-    let mut list = letters.list().await.map_err(|e| e.to_string())?;
+) -> Result<Vec<GroupLetters>, CliError> {
+    let mut list = letters.list().await?;
     if let Selection::Group(group) = selection {
         list.retain(|entry| entry.group == *group);
     }
@@ -79,5 +77,5 @@ pub(super) async fn select(
         }
         (Selection::All, true) => {}
     }
-    Err(message)
+    Err(message.into())
 }

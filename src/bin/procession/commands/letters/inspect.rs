@@ -1,18 +1,18 @@
 //! The read-only commands: `list` and `show`.
 
-use std::path::Path;
 use std::time::SystemTime;
 
 use procession::{Letter, Letters, Timestamp};
 
+use super::args::{Kind, LogDir, Selection};
 use super::open;
-use crate::args::{Kind, Selection};
+use crate::error::CliError;
 use crate::output::table::Side::{Left, Right};
 use crate::output::table::{Table, width};
 use crate::output::{json, names, phrases};
 
 /// One line per group, then the totals.
-pub(super) async fn list(kind: Kind, dir: &Path, json: bool) -> Result<String, String> {
+pub(super) async fn list(kind: Kind, dir: &LogDir, json: bool) -> Result<String, CliError> {
     let letters = Letters::new(open::read_only(dir).await?);
     let list = open::select(&letters, kind, &Selection::All).await?;
     if json {
@@ -51,10 +51,10 @@ pub(super) async fn list(kind: Kind, dir: &Path, json: bool) -> Result<String, S
 /// A group's records in order, with payloads and errors.
 pub(super) async fn show(
     kind: Kind,
-    dir: &Path,
+    dir: &LogDir,
     selection: &Selection,
     json: bool,
-) -> Result<String, String> {
+) -> Result<String, CliError> {
     let letters = Letters::new(open::read_only(dir).await?);
     let list = open::select(&letters, kind, selection).await?;
     let (mut lines, mut count) = (String::new(), 0);
@@ -68,7 +68,7 @@ pub(super) async fn show(
         ("PAYLOAD", Left),
     ]);
     for entry in &list {
-        for (place, letter) in letters.show(entry).await.map_err(|e| e.to_string())? {
+        for (place, letter) in letters.show(entry).await? {
             count += 1;
             if json {
                 lines += &json::letter(entry, place, &letter);

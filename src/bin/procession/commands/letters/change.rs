@@ -2,121 +2,143 @@
 //! next runs.
 
 use std::io::{self, Write};
-use std::path::Path;
 
 use futures::future::try_join_all;
 use procession::{
-    Budget, Error, ErrorKind, FileLog, GroupLetters, Letter, Letters, Log, Offset, Partition, Want,
+    Budget, Error, ErrorKind, GroupLetters, Letter, Letters, Log, Offset, Partition, Want,
 };
+use serde::Serialize;
 
+use super::args::{Kind, LogDir, Selection};
 use super::open;
-use crate::args::{Kind, Selection};
+use crate::error::CliError;
+use crate::location::Writable;
 use crate::output::phrases::{count, groups, next_run, on_redrive, records, source};
+
+/// The groups and records that a command applied to. Field names are stable.
+#[derive(Debug, Serialize)]
+pub(super) struct Change {
+    groups: usize,
+    records: u64,
+    pub(super) message: String,
+}
+
+impl Change {
+    fn of(list: &[GroupLetters], message: String) -> Self {
+        Self { groups: list.len(), records: list.iter().map(|group| group.letters).sum(), message }
+    }
+
+    const fn of_one(message: String) -> Self {
+        Self { groups: 1, records: 1, message }
+    }
+}
 
 pub(super) async fn redrive(
     kind: Kind,
-    dir: &Path,
+    dir: &LogDir,
     selection: &Selection,
-) -> Result<String, String> {
+) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.clone());
+    let letters = Letters::new(log.log());
     let list = open::select(&letters, kind, selection).await?;
     finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, log).await?;
     let (total, group) = (records(&list), groups(&list));
-    Ok(format!("{total} of {group} will be redriven {}\n", next_run(&list)))
+    Ok(Change::of(&list, format!("{total} of {group} will be redriven {}", next_run(&list))))
 }
 
 /// Asks for confirmation unless `yes` is set.
 pub(super) async fn discard(
     kind: Kind,
-    dir: &Path,
+    dir: &LogDir,
     selection: &Selection,
     yes: bool,
-) -> Result<String, String> {
+) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.clone());
+    let letters = Letters::new(log.log());
     let list = open::select(&letters, kind, selection).await?;
     let (total, group) = (records(&list), groups(&list));
     // Ask while holding the lock, so that exactly the counted records are discarded.
     if !yes && !confirm(&format!("Permanently discard {total} of {group}?")) {
-        return Err("nothing was discarded; answer `y` or pass `--yes` to confirm".to_owned());
+        return Err("nothing was discarded; answer `y` or pass `--yes` to confirm".into());
     }
     finish(try_join_all(list.iter().map(|entry| letters.discard(entry))).await, log).await?;
-    let held: Vec<_> = list.into_iter().filter(|entry| entry.kind.holds()).collect();
+    let held: Vec<_> = list.iter().filter(|entry| entry.kind.holds()).cloned().collect();
     let newer = match held.is_empty() {
         true => String::new(),
         false => format!("; newer records of {} will run {}", groups(&held), next_run(&held)),
     };
-    Ok(format!("discarded {total} of {group}{newer}\n"))
+    Ok(Change::of(&list, format!("discarded {total} of {group}{newer}")))
 }
 
 pub(super) async fn release(
     kind: Kind,
-    dir: &Path,
+    dir: &LogDir,
     selection: &Selection,
-) -> Result<String, String> {
+) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.clone());
+    let letters = Letters::new(log.log());
     let mut list = open::select(&letters, kind, selection).await?;
     let group = groups(&list);
     list.retain(|entry| entry.kind.holds());
     if list.is_empty() {
         return Err(format!(
             "cannot release {group}: it is not held, so its newer records already run"
-        ));
+        )
+        .into());
     }
     finish(try_join_all(list.iter().map(|entry| letters.release(entry))).await, log).await?;
     let (total, next) = (records(&list), next_run(&list));
-    Ok(format!("newer records of {group} will run {next}; kept {total} as dead letters\n"))
+    let message = format!("newer records of {group} will run {next}; kept {total} as dead letters");
+    Ok(Change::of(&list, message))
 }
 
 pub(super) async fn skip(
     kind: Kind,
-    dir: &Path,
+    dir: &LogDir,
     place: (Partition, Offset),
-) -> Result<String, String> {
+) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.clone());
-    let (entry, letter) = find(&log, &letters, kind, place).await?;
+    let letters = Letters::new(log.log());
+    let (entry, letter) = find(&log.log(), &letters, kind, place).await?;
     finish(letters.skip(place).await, log).await?;
-    Ok(format!("{} will be skipped {}\n", source(&letter), on_redrive(entry)))
+    Ok(Change::of_one(format!("{} will be skipped {}", source(&letter), on_redrive(entry))))
 }
 
 /// A `payload` of `None` is a tombstone.
 pub(super) async fn supersede(
     kind: Kind,
-    dir: &Path,
+    dir: &LogDir,
     place: (Partition, Offset),
     payload: Option<Vec<u8>>,
-) -> Result<String, String> {
+) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.clone());
-    let (entry, letter) = find(&log, &letters, kind, place).await?;
+    let letters = Letters::new(log.log());
+    let (entry, letter) = find(&log.log(), &letters, kind, place).await?;
     let what = match &payload {
         Some(payload) => format!("a payload of {}", count(payload.len(), "byte")),
         None => "no payload (a tombstone)".to_owned(),
     };
     finish(letters.supersede(place, payload.map(Into::into)).await, log).await?;
-    Ok(format!("{} will have {what} {}\n", source(&letter), on_redrive(entry)))
+    Ok(Change::of_one(format!("{} will have {what} {}", source(&letter), on_redrive(entry))))
 }
 
 /// The letter at this position, and its group.
 async fn find(
-    log: &FileLog,
+    log: &impl Log,
     letters: &Letters,
     kind: Kind,
     place: (Partition, Offset),
-) -> Result<(GroupLetters, Letter), String> {
+) -> Result<(GroupLetters, Letter), CliError> {
     let ((partition, from), word) = (place, kind.word());
     let want = Want { partition, from, max: Budget::new(1, 1) };
     let chunks = match log.read(&[want], Budget::MAX).await {
         Ok(chunks) => chunks,
         Err(e) if is_missing(&e) => Vec::new(),
-        Err(e) => return Err(e.to_string()),
+        Err(e) => return Err(e.into()),
     };
     let here = chunks.iter().flat_map(|chunk| &chunk.records).find(|stored| stored.offset == from);
     if let Some(letter) = here.and_then(Letter::read) {
-        let list = letters.list().await.map_err(|e| e.to_string())?;
+        let list = letters.list().await?;
         let of = |entry: &GroupLetters| {
             entry.origin == letter.origin && entry.group.as_ref() == letter.stored.key()
         };
@@ -125,7 +147,7 @@ async fn find(
         }
     }
     let hint = format!("use a PLACE from `procession {word} show GROUP`");
-    Err(format!("no {word} record at {partition}:{from}; {hint}"))
+    Err(format!("no {word} record at {partition}:{from}; {hint}").into())
 }
 
 fn is_missing(error: &Error) -> bool {
@@ -133,9 +155,10 @@ fn is_missing(error: &Error) -> bool {
 }
 
 /// Closes the log, so that a consumer can open it as soon as the CLI reports success.
-async fn finish<T>(result: Result<T, Error>, log: FileLog) -> Result<(), String> {
-    let failed =
-        |e: Error| format!("{e}\nThe command may be partly recorded. It is safe to repeat.");
+async fn finish<T>(result: Result<T, Error>, log: Writable) -> Result<(), CliError> {
+    let failed = |e: Error| {
+        CliError::from(format!("{e}\nThe command may be partly recorded. It is safe to repeat."))
+    };
     result.map_err(failed)?;
     log.close().await.map_err(failed)
 }
@@ -146,7 +169,7 @@ fn confirm(question: &str) -> bool {
     let asked = write!(io::stderr(), "{question} [y/N] ");
     let read = asked.and_then(|()| io::stdin().read_line(&mut answer));
     if !answer.ends_with('\n') {
-        eprintln!();
+        let _ = writeln!(io::stderr());
     }
     read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }

@@ -1,0 +1,197 @@
+//! The arguments and help of `parked` and `dead`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use procession::{GroupKey, LetterKind, Offset, Partition};
+
+use crate::location::{ClientArgs, Location};
+use crate::output::names;
+
+/// Whether a command applies to parked records or to dead letters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Parked,
+    Dead,
+}
+
+impl Kind {
+    pub(crate) fn has(self, kind: LetterKind) -> bool {
+        (kind == LetterKind::Parked) == (self == Self::Parked)
+    }
+
+    pub(crate) const fn word(self) -> &'static str {
+        match self {
+            Self::Parked => "parked",
+            Self::Dead => "dead",
+        }
+    }
+
+    pub(crate) const fn plural(self) -> &'static str {
+        match self {
+            Self::Parked => "parked records",
+            Self::Dead => "dead letters",
+        }
+    }
+
+    pub(crate) const fn other(self) -> Self {
+        match self {
+            Self::Parked => Self::Dead,
+            Self::Dead => Self::Parked,
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// List the groups, each with its first error
+    #[command(after_help = "Examples:
+  procession parked list --dir letters/parked
+  procession parked list --dir letters/parked --json | jq -r .group")]
+    List {
+        #[command(flatten)]
+        log: LogDir,
+    },
+    /// Print a group's records in order, with payloads and errors
+    #[command(after_help = "Examples:
+  procession parked show --dir letters/parked case-7
+  procession parked show --dir letters/parked hex:00ff --json")]
+    Show {
+        #[command(flatten)]
+        log: LogDir,
+        #[command(flatten)]
+        group: OneGroup,
+    },
+    /// Process a group's records again, in order, before its pending records
+    #[command(after_help = "Examples:
+  procession parked redrive --dir letters/parked case-7
+  procession parked redrive --dir letters/parked --all")]
+    Redrive {
+        #[command(flatten)]
+        log: LogDir,
+        #[command(flatten)]
+        groups: Groups,
+    },
+    /// Drop a group's records permanently and let its newer records run
+    #[command(after_help = "Examples:
+  procession parked discard --dir letters/parked case-7
+  procession parked discard --dir letters/parked --all --yes")]
+    Discard {
+        #[command(flatten)]
+        log: LogDir,
+        #[command(flatten)]
+        groups: Groups,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Keep a group's records as dead letters and let its newer records run
+    #[command(after_help = "Example:
+  procession parked release --dir letters/parked case-7")]
+    Release {
+        #[command(flatten)]
+        log: LogDir,
+        #[command(flatten)]
+        group: OneGroup,
+    },
+    /// Omit one record from its group's redrive
+    #[command(after_help = "Example:
+  procession parked skip --dir letters/parked 0:5")]
+    Skip {
+        #[command(flatten)]
+        log: LogDir,
+        /// The record's position in this log: the PLACE column of `show`
+        #[arg(value_name = "PARTITION:OFFSET", value_parser = names::place)]
+        place: (Partition, Offset),
+    },
+    /// Replace one record's payload for its group's redrive
+    #[command(after_help = "Examples:
+  procession parked supersede --dir letters/parked 0:5 --payload '{\"state\":\"closed\"}'
+  procession parked supersede --dir letters/parked 0:5 --file fixed.json")]
+    Supersede {
+        #[command(flatten)]
+        log: LogDir,
+        /// The record's position in this log: the PLACE column of `show`
+        #[arg(value_name = "PARTITION:OFFSET", value_parser = names::place)]
+        place: (Partition, Offset),
+        #[command(flatten)]
+        new: Payload,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogDir {
+    /// The dead-letter or park log: a folder, or kafka://HOST:PORT/TOPIC
+    #[arg(long, visible_alias = "log", value_name = "LOG", value_parser = Location::parser())]
+    pub(super) dir: Location,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct OneGroup {
+    /// The group's key as `list` prints it: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "GROUP", value_parser = names::group)]
+    group: Option<GroupKey>,
+    /// Select the records without a key
+    #[arg(long)]
+    no_key: bool,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct Groups {
+    /// The group's key as `list` prints it: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "GROUP", value_parser = names::group)]
+    group: Option<GroupKey>,
+    /// Select the records without a key
+    #[arg(long)]
+    no_key: bool,
+    /// Select every group that `list` prints
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct Payload {
+    /// The new payload
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    payload: Option<String>,
+    /// Read the new payload from this file, unchanged
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Replace the record with a tombstone (no payload)
+    #[arg(long)]
+    tombstone: bool,
+}
+
+impl Payload {
+    /// `None` is a tombstone.
+    pub(crate) fn read(self) -> Result<Option<Vec<u8>>, String> {
+        let Some(file) = self.file else { return Ok(self.payload.map(String::into_bytes)) };
+        let read = std::fs::read(&file);
+        read.map(Some).map_err(|e| format!("cannot read the payload from {}: {e}", file.display()))
+    }
+}
+
+/// The groups that a command applies to.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Selection {
+    All,
+    /// `None` selects the records without a key.
+    Group(Option<GroupKey>),
+}
+
+impl From<OneGroup> for Selection {
+    fn from(one: OneGroup) -> Self {
+        Self::Group(one.group)
+    }
+}
+
+impl From<Groups> for Selection {
+    fn from(many: Groups) -> Self {
+        if many.all { Self::All } else { Self::Group(many.group) }
+    }
+}

@@ -1,0 +1,39 @@
+//! Names a log on the command line, and opens it for reading or writing.
+
+mod address;
+mod open;
+mod properties;
+
+use clap::Args;
+
+pub(crate) use self::address::Location;
+pub(crate) use self::open::{IfMissing, Readable, Writable};
+pub(crate) use self::properties::ClientArgs;
+use crate::error::CliError;
+
+/// The positional `LOG` and its client properties. Flatten it into a command's arguments.
+#[derive(Debug, Args)]
+#[command(about = None, long_about = None)]
+pub(crate) struct LogArgs {
+    /// The folder of a file log, or kafka://HOST:PORT/TOPIC
+    #[arg(value_name = "LOG", value_parser = Location::parser())]
+    pub(crate) location: Location,
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+}
+
+impl LogArgs {
+    /// See [`Readable::open`].
+    pub(crate) async fn read(&self) -> Result<Readable, CliError> {
+        Readable::open(&self.location, &self.client).await
+    }
+
+    /// See [`Writable::open`].
+    pub(crate) async fn write(
+        &self,
+        missing: IfMissing,
+        if_locked: &str,
+    ) -> Result<Writable, CliError> {
+        Writable::open(&self.location, &self.client, missing, if_locked).await
+    }
+}
