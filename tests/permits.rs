@@ -165,6 +165,17 @@ fn invalid_text_is_a_malformed_line() {
 }
 
 #[test]
+fn a_spreadsheet_export_gives_the_result_of_the_clean_file() {
+    let clean = rows(20, 3);
+    let stage = Stage::new(&clean);
+    stage.run(&["--work-ms", "0"]).holds(20);
+    let export = clean.replace(HEADER, &HEADER.to_uppercase()).replace(',', ";");
+    stage.data(&format!("\u{feff}Permits;;;\n;;;\n{export}  \n;;;\n").replace('\n', "\r\n"));
+    // Other rows would be refused, because the log holds those of the clean file.
+    stage.run(&["--work-ms", "0"]).holds(20);
+}
+
+#[test]
 fn an_empty_file_with_a_header_is_no_work() {
     let stage = Stage::new(HEADER);
     stage.run(&[]).holds(0);

@@ -1,7 +1,10 @@
 //! The events of the CSV file.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
+
+use procession_input::{Format, Options, Reader};
 
 use crate::BoxError;
 
@@ -56,32 +59,26 @@ pub(crate) fn shipped() -> PathBuf {
 /// Reads the whole file; a bad line ends it, with the line's number in `problem`.
 pub(crate) fn read(path: &Path, key: &str) -> Result<Data, BoxError> {
     let name = path.display();
-    let mut reader =
-        csv::Reader::from_path(path).map_err(|error| format!("cannot read {name}: {error}"))?;
-    let header = reader.headers().map_err(|error| format!("cannot read {name}: {error}"))?.clone();
-    let column = |wanted: &str| {
-        header.iter().position(|column| column == wanted).ok_or_else(|| {
-            format!("cannot read {name}: line 1: no column \"{wanted}\" in \"{}\"", line(&header))
-        })
-    };
-    let [case, activity, resource, timestamp] =
-        [column(key)?, column("activity")?, column("resource")?, column("timestamp")?];
+    let file = File::open(path).map_err(|error| format!("cannot read {name}: {error}"))?;
+    let reader = Reader::new(file, &[key, "activity", "resource", "timestamp"], Options::default())
+        .map_err(|error| format!("cannot read {name}: {error}"))?;
+    if reader.format() == Format::Empty {
+        return Err(
+            format!("cannot read {name}: line 1: the file is empty; expected a header").into()
+        );
+    }
     let mut data = Data { rows: Vec::new(), cases: HashMap::new(), problem: None };
-    for record in reader.records() {
+    for record in reader {
         let record = match record {
             Ok(record) => record,
             Err(error) => {
-                let at = error.position().map_or(0, csv::Position::line);
-                data.problem = Some(format!("cannot read {name}: line {at}: {error}"));
+                data.problem = Some(format!("cannot read {name}: {error}"));
                 break;
             }
         };
-        let row = Row {
-            case: record[case].to_owned(),
-            resource: record[resource].to_owned(),
-            activity: record[activity].to_owned(),
-            timestamp: record[timestamp].to_owned(),
-        };
+        let [case, activity, resource, timestamp] =
+            [0, 1, 2, 3].map(|at| record.field(at).to_owned());
+        let row = Row { case, resource, activity, timestamp };
         data.cases.entry(row.case.clone()).or_default().push(data.rows.len());
         data.rows.push(row);
     }

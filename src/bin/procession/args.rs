@@ -13,10 +13,12 @@ use crate::output::Output;
 #[derive(Debug, Parser)]
 #[command(name = "procession", version)]
 #[command(after_help = "Examples:
+  procession send data/orders --file orders.csv --key order
+  procession consume data/orders --subscription billing --exec ./bill.sh
   procession parked list --dir letters/parked
   procession parked redrive --dir letters/parked case-7
 
-Exit codes: 0 success, 1 failed, not found or refused, 2 bad usage.")]
+Exit codes: 0 success, 1 failed, not found or refused, 2 bad usage, 130 or 143 forced to exit by a signal.")]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -28,20 +30,30 @@ pub(crate) struct Cli {
 /// Each command's help is the doc comment of its `Args`.
 #[derive(Debug, Subcommand)]
 enum Command {
+    Send(commands::send::Args),
+    Cat(commands::cat::Args),
+    Consume(commands::consume::Args),
     /// Parked groups: a failed record and the later records with its key
     #[command(subcommand)]
     Parked(letters::Command),
     /// Dead letters: failed records, and the records cascaded after them
     #[command(subcommand)]
     Dead(letters::Command),
+    Plan(commands::plan::Args),
+    Completions(commands::completions::Args),
 }
 
 impl Cli {
     pub(crate) async fn run(self) -> Result<(), CliError> {
         let out = Output::new(self.json);
         match self.command {
-            Command::Parked(command) => commands::letters::run(Kind::Parked, command, out).await,
-            Command::Dead(command) => commands::letters::run(Kind::Dead, command, out).await,
+            Command::Send(args) => commands::send::run(args, out).await,
+            Command::Cat(args) => commands::cat::run(args, out).await,
+            Command::Consume(args) => commands::consume::run(args, out).await,
+            Command::Plan(args) => commands::plan::run(&args, out),
+            Command::Completions(args) => commands::completions::run(&args, definition(), out),
+            Command::Parked(command) => letters::run(Kind::Parked, command, out).await,
+            Command::Dead(command) => letters::run(Kind::Dead, command, out).await,
         }
     }
 }

@@ -9,6 +9,7 @@ mod commands;
 mod error;
 mod location;
 mod output;
+mod stop;
 
 use std::process::ExitCode;
 

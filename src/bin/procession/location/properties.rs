@@ -7,7 +7,6 @@ use clap::Args;
 /// Client properties. They apply to every Kafka location of the command, and not to file logs.
 #[derive(Clone, Debug, Args)]
 #[command(about = None, long_about = None)]
-#[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "only Kafka has properties"))]
 pub(crate) struct ClientArgs {
     /// Set a librdkafka property; repeatable, and overrides --properties
     #[arg(short = 'X', value_name = "NAME=VALUE", value_parser = property, display_order = 800)]

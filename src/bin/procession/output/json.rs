@@ -86,6 +86,12 @@ pub(crate) fn letter(entry: &GroupLetters, place: (Partition, Offset), letter: &
     })
 }
 
+/// A line of JSON without control characters.
 pub(crate) fn line(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("all keys are strings") + "\n"
+    let mut line = serde_json::to_string(value).expect("all keys are strings");
+    // JSON allows DEL and the C1 controls in strings, but terminals interpret them.
+    while let Some(control) = line.chars().find(|c| c.is_control()) {
+        line = line.replace(control, &format!("\\u{:04x}", u32::from(control)));
+    }
+    line + "\n"
 }

@@ -3,6 +3,7 @@
 pub(crate) mod json;
 pub(crate) mod names;
 pub(crate) mod phrases;
+pub(crate) mod record;
 pub(crate) mod table;
 
 use std::fmt::Display;

@@ -43,7 +43,8 @@ pub(crate) fn escaped(text: &str) -> String {
     line
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// `hex:` and two digits per byte.
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(HEX.to_owned(), |mut name, byte| {
         // Writing into a string never fails.
         let _ = write!(name, "{byte:02x}");

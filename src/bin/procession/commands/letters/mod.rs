@@ -6,6 +6,7 @@ mod inspect;
 mod open;
 
 pub(crate) use self::args::{Command, Kind};
+pub(crate) use self::open::holds_letters;
 use crate::error::CliError;
 use crate::output::Output;
 

@@ -35,7 +35,7 @@ pub(super) async fn for_writing(at: &LogDir) -> Result<Writable, CliError> {
 }
 
 /// Every record in a dead-letter log has the header, so checking one per partition is enough.
-async fn holds_letters(log: &impl Log) -> Result<bool, Error> {
+pub(crate) async fn holds_letters(log: &impl Log) -> Result<bool, Error> {
     let first = Budget::new(1, 1);
     let starts = log.ends(Position::Earliest).await?.into_iter().zip(0..);
     let wants: Vec<_> = starts

@@ -1,0 +1,201 @@
+//! Finds the header of a CSV file, and reads the rows below it.
+
+use std::collections::HashSet;
+use std::io::Read;
+use std::sync::Arc;
+
+use crate::error::{Error, ErrorKind, excerpt};
+use crate::lines::{Line, Lines};
+use crate::names;
+use crate::row::{Content, Row};
+use crate::split::Splitter;
+
+/// In ascending order of preference, for a header that several of them split equally well.
+const SEPARATORS: [u8; 4] = [b'|', b'\t', b';', b','];
+/// How many lines that are not blank are searched for the header.
+const HEADER_LINES_MAX: usize = 100;
+
+/// A header, and the state for reading its rows.
+pub(crate) struct Table {
+    splitter: Splitter,
+    header_line: u64,
+    /// Without unnamed columns at the end.
+    names: Arc<[String]>,
+    /// The positions of the required fields.
+    required: Vec<usize>,
+    /// The header's number of fields, with unnamed columns at the end.
+    header_width: usize,
+    /// The first row's number of fields.
+    row_width: Option<usize>,
+}
+
+impl Table {
+    /// Reads up to and including the header, starting with the line `first`.
+    pub(crate) fn find(
+        first: Line,
+        lines: &mut Lines<impl Read>,
+        required: &[String],
+    ) -> Result<Self, Error> {
+        let mut best = Candidate::of(first, required);
+        for _ in 1..HEADER_LINES_MAX {
+            if best.missing.is_empty() {
+                break;
+            }
+            let Some(line) = lines.next_filled()? else { break };
+            let candidate = Candidate::of(line, required);
+            if candidate.missing.len() < best.missing.len()
+                || candidate.missing.len() == best.missing.len()
+                    && best.width < 2
+                    && candidate.width > 1
+            {
+                best = candidate;
+            }
+        }
+        match best.missing.first() {
+            None => Self::new(&best, lines, required),
+            Some(name) => Err(no_column(name, &best.line)),
+        }
+    }
+
+    fn new(
+        header: &Candidate,
+        lines: &mut Lines<impl Read>,
+        required: &[String],
+    ) -> Result<Self, Error> {
+        let (mut splitter, line) = (Splitter::new(header.separator), &header.line);
+        let fields = splitter.split(line, || Ok(lines.next_line()?.map(|line| line.text)))?;
+        let mut names: Vec<_> = fields.iter().map(|name| name.trim().to_owned()).collect();
+        names.truncate(filled_width(&names));
+        let position = |name: &String| {
+            names::position(names.iter(), name).ok_or_else(|| no_column(name, line))
+        };
+        let positions = required.iter().map(position).collect::<Result<Vec<_>, _>>()?;
+        if let Some((name, at)) = required.first().zip(positions.first())
+            && names[*at] != *name
+            && name.to_lowercase() == *name
+        {
+            names = names.iter().map(|name| name.to_lowercase()).collect();
+        }
+        let mut seen = HashSet::new();
+        if let Some(name) = names.iter().find(|name| !name.is_empty() && !seen.insert(*name)) {
+            let cause = format!("two columns are named {}; rename one", excerpt(name));
+            return Err(Error::malformed(line.number, cause));
+        }
+        Ok(Self {
+            splitter,
+            header_line: line.number,
+            names: names.into(),
+            required: positions,
+            header_width: fields.len(),
+            row_width: None,
+        })
+    }
+
+    pub(crate) const fn header_line(&self) -> u64 {
+        self.header_line
+    }
+
+    pub(crate) fn next_row(
+        &mut self,
+        lines: &mut Lines<impl Read>,
+        required: &[String],
+    ) -> Result<Option<Row>, Error> {
+        while let Some(mut line) = lines.next_filled()? {
+            // A header with one column may have been a title that equals the required name.
+            if self.names.len() == 1 && self.row_width.is_none() {
+                let candidate = Candidate::of(line, required);
+                if candidate.missing.is_empty() && candidate.width > 1 {
+                    *self = Self::new(&candidate, lines, required)?;
+                    continue;
+                }
+                line = candidate.line;
+            }
+            let mut values =
+                self.splitter.split(&line, || Ok(lines.next_line()?.map(|line| line.text)))?;
+            if filled_width(&values) == 0 || self.is_header(&values) {
+                continue;
+            }
+            self.check_width(&values, &line)?;
+            values.truncate(self.names.len());
+            let fields = self.required.iter().map(|at| values[*at].clone()).collect();
+            let content = Content::Csv { names: Arc::clone(&self.names), values };
+            return Ok(Some(Row::new(line.number, fields, content)));
+        }
+        Ok(None)
+    }
+
+    /// With one column, a row that equals the header is more likely to be data.
+    fn is_header(&self, values: &[String]) -> bool {
+        let equal = |(name, value): (&String, &String)| {
+            let value = value.trim().chars().flat_map(char::to_lowercase);
+            name.chars().flat_map(char::to_lowercase).eq(value)
+        };
+        self.names.len() > 1
+            && filled_width(values) == self.names.len()
+            && self.names.iter().zip(values).all(equal)
+    }
+
+    /// Empty fields beyond the header are accepted only if the first row has them too. In a single
+    /// row, they are the sign of a separator inside an unquoted value.
+    fn check_width(&mut self, values: &[String], line: &Line) -> Result<(), Error> {
+        let (found, columns) = (values.len(), self.names.len());
+        let widths = [columns, self.header_width, *self.row_width.get_or_insert(found)];
+        let advice = if found < columns {
+            "add the missing fields, or remove the line"
+        } else if filled_width(values) > columns || !widths.contains(&found) {
+            "quote values that contain the separator, and name every column"
+        } else {
+            return Ok(());
+        };
+        let cause = format!(
+            "{found} field{} in {}, but the header on line {} has {columns}; {advice}",
+            if found == 1 { "" } else { "s" },
+            excerpt(&line.text),
+            self.header_line
+        );
+        Err(Error::malformed(line.number, cause))
+    }
+}
+
+/// A line that may be the header, with the separator that splits it best.
+struct Candidate<'a> {
+    line: Line,
+    separator: u8,
+    /// The number of fields that are not empty.
+    width: usize,
+    missing: Vec<&'a String>,
+}
+
+impl<'a> Candidate<'a> {
+    fn of(line: Line, required: &'a [String]) -> Self {
+        let mut best = Self { line, separator: b',', width: 0, missing: required.iter().collect() };
+        for separator in SEPARATORS {
+            // Close an open quote instead of reading on, because the line may be a title.
+            let mut quote = Some("\"".to_owned());
+            let fields = Splitter::new(separator).split(&best.line, || Ok(quote.take()));
+            let names: Vec<_> =
+                fields.iter().flatten().map(|name| name.trim().to_owned()).collect();
+            let is_missing = |name: &&String| names::position(names.iter(), name).is_none();
+            let missing: Vec<_> = required.iter().filter(is_missing).collect();
+            let width = names.iter().filter(|name| !name.is_empty()).count();
+            if (missing.len(), best.width) <= (best.missing.len(), width) {
+                best = Self { line: best.line, separator, width, missing };
+            }
+        }
+        best
+    }
+}
+
+/// The number of fields up to the last one that is not empty.
+fn filled_width(fields: &[String]) -> usize {
+    fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1)
+}
+
+fn no_column(name: &str, header: &Line) -> Error {
+    let cause = format!(
+        "no column {name:?} in {}; expected a header that is separated by commas, semicolons, tabs \
+         or |",
+        excerpt(&header.text)
+    );
+    Error::new(ErrorKind::MissingField, header.number, cause)
+}

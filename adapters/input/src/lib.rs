@@ -1,0 +1,43 @@
+//! Reads CSV and JSON Lines files as people and spreadsheets save them, in constant memory.
+//!
+//! ```
+//! use procession_input::{Options, Reader};
+//!
+//! let file = "Orders in May\r\n\r\nID;STATE\r\n17; paid\r\n;\r\n";
+//! let mut reader = Reader::new(file.as_bytes(), &["id"], Options::default())?;
+//! let row = reader.next().expect("one row")?;
+//! assert_eq!((row.line(), row.field(0)), (4, "17"));
+//! assert_eq!(row.into_json(), r#"{"id":"17","state":"paid"}"#);
+//! assert!(reader.next().is_none());
+//! # Ok::<_, procession_input::Error>(())
+//! ```
+//!
+//! # Both formats
+//! - The input is JSON Lines if its first character other than white space is `{`, and CSV otherwise.
+//! - UTF-8 and UTF-16 are detected, with or without a byte order mark. Other encodings cannot be
+//!   told apart reliably, so they need [`Options::encoding`].
+//! - Lines end with LF, CRLF or CR, all read as LF. Blank lines are skipped.
+//! - A field name matches in any letter case, unless another one matches exactly.
+//!
+//! # CSV
+//! - The header is the first of the first 100 lines that has all required fields. It determines the
+//!   separator: comma, semicolon, tab or `|`. Titles above it are skipped.
+//! - Rows without values, and repetitions of the header, are skipped.
+//! - White space around a value is removed, unless it is inside quotes. Values are otherwise unchanged.
+//! - If the first required field is given in lower case and the header spells it differently, all
+//!   column names are converted to lower case.
+//! - A column without a name is called `column N`, and is omitted where it is empty.
+//! - A row with too few or too many fields, or with a misplaced quote, is an error.
+
+mod csv;
+mod error;
+mod json;
+mod lines;
+mod names;
+mod reader;
+mod row;
+mod split;
+
+pub use self::error::{Error, ErrorKind};
+pub use self::reader::{Format, Options, Reader};
+pub use self::row::Row;

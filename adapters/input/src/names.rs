@@ -1,0 +1,14 @@
+//! Finds a required field by name.
+
+/// The position of `wanted` in `names`: an exact match, or else the only one that differs just in
+/// letter case.
+pub(crate) fn position<'a>(
+    names: impl Iterator<Item = &'a String> + Clone,
+    wanted: &str,
+) -> Option<usize> {
+    names.clone().position(|name| name == wanted).or_else(|| {
+        let wanted = wanted.to_lowercase();
+        let mut similar = names.enumerate().filter(|(_, name)| name.to_lowercase() == wanted);
+        similar.next().filter(|_| similar.next().is_none()).map(|(position, _)| position)
+    })
+}

@@ -1,0 +1,78 @@
+//! Splits a CSV row into values.
+
+use csv_core::{ReadFieldResult, ReaderBuilder, Terminator};
+
+use crate::error::{Error, ErrorKind, excerpt};
+use crate::lines::{Line, ROW_BYTES_MAX};
+
+/// Adds to `csv_core`, which accepts any input, the checks that keep a stray quote from merging rows.
+pub(crate) struct Splitter {
+    separator: u8,
+    parser: csv_core::Reader,
+    unquoted: Vec<u8>,
+}
+
+impl Splitter {
+    pub(crate) fn new(separator: u8) -> Self {
+        let parser =
+            ReaderBuilder::new().delimiter(separator).terminator(Terminator::Any(b'\n')).build();
+        Self { separator, parser, unquoted: Vec::new() }
+    }
+
+    /// Splits the row that starts with `first`, which is not blank. Calls `more` for the next line
+    /// while a quote is open.
+    pub(crate) fn split(
+        &mut self,
+        first: &Line,
+        mut more: impl FnMut() -> Result<Option<String>, Error>,
+    ) -> Result<Vec<String>, Error> {
+        self.parser.reset();
+        let (mut text, mut at, mut values) = (format!("{}\n", first.text), 0, Vec::new());
+        loop {
+            // A quote opens a field only as its first character.
+            let is_padding = |byte: &u8| matches!(byte, b' ' | b'\t') && *byte != self.separator;
+            at += text[at..].bytes().take_while(is_padding).count();
+            let (start, mut length) = (at, 0);
+            let is_last = loop {
+                // Longer than the text, so that the output is never full.
+                self.unquoted.resize(self.unquoted.len().max(text.len() + 1), 0);
+                let (result, read, written) =
+                    self.parser.read_field(&text.as_bytes()[at..], &mut self.unquoted[length..]);
+                (at, length) = (at + read, length + written);
+                if let ReadFieldResult::Field { record_end } = result {
+                    break record_end;
+                }
+                let Some(line) = more()? else {
+                    let cause = "a quote is never closed; close or remove it";
+                    return Err(Error::malformed(first.number, cause));
+                };
+                if text.len() + line.len() > ROW_BYTES_MAX {
+                    let limit = ROW_BYTES_MAX >> 20;
+                    let cause = format!("a quote is not closed within {limit} MiB");
+                    return Err(Error::new(ErrorKind::TooLarge, first.number, cause));
+                }
+                text.extend([&line, "\n"]);
+            };
+            // Without the separator or line end.
+            let raw = &text[start..at - 1];
+            values.push(value(raw, &self.unquoted[..length]).ok_or_else(|| {
+                let cause = format!(
+                    "text follows a closing quote in {}; write a quote inside a value as \"\"",
+                    excerpt(raw)
+                );
+                Error::malformed(first.number, cause)
+            })?);
+            if is_last {
+                return Ok(values);
+            }
+        }
+    }
+}
+
+/// `None` if anything but white space follows the closing quote.
+fn value(raw: &str, unquoted: &[u8]) -> Option<String> {
+    let Some(opened) = raw.strip_prefix('"') else { return Some(raw.trim().to_owned()) };
+    let value = opened.trim_end().strip_suffix('"')?.replace("\"\"", "\"");
+    let padding = &opened[opened.trim_end().len()..];
+    (unquoted.strip_suffix(padding.as_bytes())? == value.as_bytes()).then_some(value)
+}

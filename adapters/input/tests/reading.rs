@@ -1,0 +1,156 @@
+//! Files as people save them give the clean file's rows, or an error with the line and the cause.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+use std::io::{self, Read};
+
+use procession_input::{Error, ErrorKind, Format, Options, Reader};
+
+const CLEAN: &str = "id,item,note\n7,Käse,\"one\ntwo\"\n8,日本,\n";
+const ROWS: [&str; 2] =
+    [r#"7 {"id":"7","item":"Käse","note":"one\ntwo"}"#, r#"8 {"id":"8","item":"日本","note":""}"#];
+
+/// Returns one byte at a time, so that every character and line end is split across reads.
+struct Trickle<'a>(&'a [u8]);
+
+impl Read for Trickle<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&mut self.0).take(1).read(buffer)
+    }
+}
+
+fn read_with(input: impl Read, key: &str, options: Options) -> Result<Vec<String>, Error> {
+    let rows = Reader::new(input, &[key], options)?;
+    rows.map(|row| row.map(|row| format!("{} {}", row.field(0), row.clone().into_json()))).collect()
+}
+
+fn read(input: impl AsRef<[u8]>) -> Result<Vec<String>, Error> {
+    let whole = read_with(input.as_ref(), "id", Options::default());
+    assert_eq!(read_with(Trickle(input.as_ref()), "id", Options::default()), whole);
+    whole
+}
+
+#[test]
+fn common_variants_give_the_rows_of_the_clean_file() {
+    let variants = [
+        CLEAN.to_owned(),
+        CLEAN.replace(',', ";"),
+        CLEAN.replace(',', "\t"),
+        CLEAN.replace(',', "|"),
+        CLEAN.replace(',', " , "),
+        CLEAN.replace('\n', "\r\n"),
+        CLEAN.replace('\n', "\r"),
+        CLEAN.trim_end().to_owned(),
+        CLEAN.replace("id,item,note", "ID,Item,NOTE"),
+        CLEAN.replace("id,item,note", "\"id\" ,\"item \",note,,"),
+        CLEAN.replace("\n8", "\n\n  \n,,\n,\n8"),
+        CLEAN.replace("\n8", "\n\u{feff}id,item,note\n8"),
+        CLEAN.replace("\"\n8,日本,", "\",\n8,日本,,"),
+        format!("\u{feff}{CLEAN}\u{1a}"),
+        format!("\"Orders, \"May\n,,\nExported by,Ann,\n{CLEAN}"),
+        format!("sep=;\n{}", CLEAN.replace(',', ";")),
+        format!("Id\n{}", CLEAN.replace(',', ";")),
+    ];
+    for text in variants {
+        assert_eq!(read(&text).unwrap(), ROWS, "{text:?}");
+    }
+}
+
+#[test]
+fn utf_16_is_detected_and_other_encodings_are_named() {
+    for text in [CLEAN.to_owned(), format!("\u{feff}{CLEAN}")] {
+        for bytes_of in [u16::to_le_bytes, u16::to_be_bytes] {
+            let bytes: Vec<_> = text.encode_utf16().flat_map(bytes_of).collect();
+            assert_eq!(read(bytes).unwrap(), ROWS);
+        }
+    }
+    let latin = b"id\nBrot\nK\xe4se\n";
+    let error = read(latin).unwrap_err();
+    assert_eq!((error.kind(), error.line()), (ErrorKind::Encoding, 3));
+    let options = Options::default().encoding("windows-1252").unwrap();
+    assert_eq!(read_with(&latin[..], "id", options).unwrap()[1], r#"Käse {"id":"Käse"}"#);
+    assert!(Options::default().encoding("klingon").is_none());
+}
+
+#[test]
+fn values_and_exact_names_are_kept() {
+    let rows = read("id;Price, net\n007;1,50\n\" a \";\"x;\"\"y\"\"\"\n5\" pipe;\0\n").unwrap();
+    let expected = [
+        r#"007 {"id":"007","Price, net":"1,50"}"#,
+        r#" a  {"id":" a ","Price, net":"x;\"y\""}"#,
+        r#"5" pipe {"id":"5\" pipe","Price, net":"\u0000"}"#,
+    ];
+    assert_eq!(rows, expected);
+    assert_eq!(
+        read(",id\n0,a\n,b\n").unwrap(),
+        [r#"a {"column 1":"0","id":"a"}"#, r#"b {"id":"b"}"#]
+    );
+    assert_eq!(read("ID,id\n1,2\n").unwrap(), [r#"2 {"ID":"1","id":"2"}"#]);
+    assert_eq!(read("id,\"a\nb\"\n1,2\n").unwrap(), [r#"1 {"id":"1","a\nb":"2"}"#]);
+}
+
+#[test]
+fn a_line_of_json_is_unchanged_and_its_numbers_are_exact() {
+    let text =
+        "\u{feff}\r\n{\"b\": 1.10, \"id\": 12345678901234567890123}\r\n \n{\"ID\":\"\\u00e4\"}";
+    let expected = [
+        r#"12345678901234567890123 {"b": 1.10, "id": 12345678901234567890123}"#,
+        r#"ä {"ID":"\u00e4"}"#,
+    ];
+    assert_eq!(read(text).unwrap(), expected);
+}
+
+#[test]
+fn the_format_is_reported() {
+    let format =
+        |text: &str| Reader::new(text.as_bytes(), &["id"], Options::default()).unwrap().format();
+    assert_eq!(format(" \n"), Format::Empty);
+    assert_eq!(format("Title\n\nid,a\n"), Format::Csv { header_line: 3 });
+    assert_eq!(format("{}"), Format::JsonLines);
+}
+
+#[test]
+fn an_error_names_the_line_and_the_cause() {
+    let cases: [(&[u8], &str); 16] = [
+        (b"Title\nname,age\nAnn,7\n", "line 2: no column \"id\" in \"name,age\""),
+        (b"id,a,a\n", "line 1: two columns are named \"a\""),
+        (b"id,a\r1,\"x\ry\"\r\r2\r", "line 5: 1 field in \"2\", but the header on line 1 has 2"),
+        (b"id,a\n1,x,y\n", "line 2: 3 fields"),
+        (b"id,a,b\n1,x,\n2,Lee, Ann,\n", "line 3: 4 fields"),
+        (b"id,a\n1,\"x\n2,y\n", "line 2: a quote is never closed"),
+        (b"id,a\n1,\"x\n2,\"y\"\n", "line 2: text follows a closing quote"),
+        (b"id,a\n1,\xc3", "line 2: the text is not valid UTF-8"),
+        (b"PK\x03\x04", "line 1: the input is a spreadsheet"),
+        (b"\n[{\"id\":1}]", "line 2: the input is a JSON array"),
+        (b"{\n\"id\":1\n}", "line 1: invalid JSON"),
+        (b"{\"id\":1}\n{\"id\":2},\n", "line 2: invalid JSON: trailing characters at column 9"),
+        (b"{\"id\":1}\n7\n", "line 2: invalid JSON"),
+        (b"{\"id\":1}\n\n{\"a\":1}", "line 3: no field \"id\" in \"a\""),
+        (b"{\"id\": null}", "line 1: field \"id\" is null"),
+        (b"{\"id\":[1]}", "line 1: field \"id\" is an array"),
+    ];
+    for (input, expected) in cases {
+        let error = read(input).unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{error}");
+    }
+}
+
+#[test]
+fn an_endless_line_or_quote_is_refused() {
+    let endless = b"id\n1\n".chain(io::repeat(b'x'));
+    let error = read_with(endless, "id", Options::default()).unwrap_err();
+    assert_eq!((error.kind(), error.line()), (ErrorKind::TooLarge, 3));
+    let open = format!("id\n\"{}", format!("{}\n", "x".repeat(1 << 20)).repeat(17));
+    let error = read_with(open.as_bytes(), "id", Options::default()).unwrap_err();
+    assert_eq!((error.kind(), error.line()), (ErrorKind::TooLarge, 2));
+}
+
+#[test]
+fn every_short_input_ends_without_a_panic() {
+    let pieces = ["\"", ",", "\n", " ", "\u{feff}", "é"];
+    for number in 0..pieces.len().pow(4) {
+        let piece = |place| pieces[number / pieces.len().pow(place) % pieces.len()];
+        let text = format!("id,a\n{}", (0..4).map(piece).collect::<String>());
+        let _ = read_with(text.as_bytes(), "id", Options::default());
+    }
+}

@@ -1,0 +1,123 @@
+//! `cat`: prints the records of a log.
+
+use std::pin::pin;
+
+use futures::StreamExt;
+use futures::channel::mpsc;
+use futures::future::{Either, select};
+use procession::{Budget, ErrorKind, GroupKey, Log, Offset, Partition, Position, Version, Want};
+
+use crate::error::CliError;
+use crate::location::LogArgs;
+use crate::output::{Output, Pipe, names, note, record};
+use crate::stop;
+
+/// The limit of one read, and so of the memory in use.
+const READ: Budget = Budget::new(10_000, 4 << 20);
+
+/// Print the records of a log, in order per partition
+///
+/// Each line has PARTITION:OFFSET, the key and the payload. It changes nothing, and works while
+/// another process writes the log.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  procession cat data/orders --key order-17
+  procession cat kafka://localhost:9092/orders --follow --json")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    log: LogArgs,
+    /// Print only the records with this key: text, or bytes such as `hex:00ff`
+    #[arg(long, value_parser = names::group)]
+    key: Option<GroupKey>,
+    /// Wait for new records at the end
+    #[arg(long, short)]
+    follow: bool,
+}
+
+pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    let log = args.log.read().await?.log();
+    let (stopping, mut stopped) = mpsc::unbounded();
+    let closed = stopping.clone();
+    stop::on_stdout_closed(move || closed.unbounded_send(()).unwrap_or(()))?;
+    // Without `--follow`, a signal kills the process, so that a script notices the partial output.
+    if args.follow {
+        let signalled = stopping.clone();
+        stop::on_signal(move || signalled.unbounded_send(()).unwrap_or(()), || ())?;
+    }
+    let result = match select(stopped.next(), pin!(print(&log, &args, out))).await {
+        Either::Left(_) => Ok(()),
+        Either::Right((result, _)) => result,
+    };
+    // Kept until here, because a channel without senders would count as stopped.
+    drop(stopping);
+    result
+}
+
+async fn print(log: &impl Log, args: &Args, out: Output) -> Result<(), CliError> {
+    let mut next = log.ends(Position::Earliest).await?;
+    let ends = if args.follow { None } else { Some(log.ends(Position::End).await?) };
+    let end =
+        |index: usize| ends.as_ref().map(|ends| ends.get(index).copied().unwrap_or(Offset::new(0)));
+    let is_wanted = |index: usize, offset: Offset| end(index).is_none_or(|end| offset < end);
+    let (mut seen, mut round) = (Version::NEVER, 0);
+    loop {
+        if args.follow && log.info().partitions.get() as usize > next.len() {
+            next.extend(log.ends(Position::Earliest).await?.into_iter().skip(next.len()));
+        }
+        let mut wants: Vec<_> = (0..)
+            .zip(&next)
+            .filter(|(number, from)| is_wanted(*number as usize, **from))
+            .map(|(number, from)| Want {
+                partition: Partition::new(number),
+                from: *from,
+                max: READ,
+            })
+            .collect();
+        if wants.is_empty() {
+            return Ok(());
+        }
+        // Rotate, so that a busy partition cannot use the whole budget of every read.
+        round = (round + 1) % wants.len();
+        wants.rotate_right(round);
+        let chunks = match log.read(&wants, READ).await {
+            Err(e) if e.kind() == ErrorKind::Trimmed && skip_trimmed(log, &mut next).await? => {
+                continue;
+            }
+            chunks => chunks?,
+        };
+        let (mut lines, mut advanced) = (String::new(), false);
+        for chunk in &chunks {
+            let index = chunk.partition.get() as usize;
+            advanced |= chunk.next > next[index];
+            next[index] = chunk.next;
+            for stored in &chunk.records {
+                let matches = args.key.as_ref().is_none_or(|key| stored.key() == Some(key));
+                if matches && is_wanted(index, stored.offset) {
+                    lines += &record::line(chunk.partition, stored, out.is_json());
+                }
+            }
+        }
+        if out.stream(&lines)? == Pipe::Closed {
+            return Ok(());
+        }
+        if !advanced {
+            seen = log.changed(seen).await?;
+        }
+    }
+}
+
+/// Moves past records that retention has deleted. Returns whether there were any.
+async fn skip_trimmed(log: &impl Log, next: &mut [Offset]) -> Result<bool, CliError> {
+    let mut skipped = false;
+    for (number, (from, earliest)) in
+        next.iter_mut().zip(log.ends(Position::Earliest).await?).enumerate()
+    {
+        if *from < earliest {
+            note(&format!(
+                "partition {number}: retention has deleted offset {from}; continuing at {earliest}"
+            ));
+            (*from, skipped) = (earliest, true);
+        }
+    }
+    Ok(skipped)
+}

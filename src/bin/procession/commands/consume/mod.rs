@@ -1,0 +1,175 @@
+//! `consume`: runs a subscription that prints records or passes them to a command.
+
+mod exec;
+mod verdict;
+
+use std::num::{NonZeroU16, NonZeroU32};
+use std::sync::{Arc, OnceLock};
+
+use procession::{AbsentKey, Class, ErrorKind, Failure, Policy, Retry, Summary, Turn};
+
+use self::exec::Commands;
+use self::verdict::{Halt, Verdict};
+use super::letters;
+use crate::error::CliError;
+use crate::location::{IfMissing, Location, LogArgs, Writable};
+use crate::output::{Output, Pipe, note, record};
+use crate::stop;
+
+/// The default number of commands that run at once.
+const COMMANDS: u16 = 16;
+
+/// Print a subscription's records or run a command for each, in order per key
+///
+/// Progress is committed, so the next run continues where this one stopped. Ctrl-C or SIGTERM lets
+/// running commands finish for up to 30 s; a second one kills them.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  procession consume data/orders --subscription export --until-end --json
+  procession consume data/orders --subscription billing --park data/parked --exec ./bill.sh
+
+The command of --exec gets the payload on standard input and the key in PROCESSION_KEY.
+Its exit code is the verdict:
+  0         done
+  65        failed permanently
+  126, 127  the command cannot be run: the consumer stops, and the record is not parked
+  other     failed; retried with backoff, up to --attempts")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    log: LogArgs,
+    /// The subscription; on Kafka, the consumer group. A new one starts at the earliest record
+    #[arg(long, value_name = "NAME")]
+    subscription: String,
+    /// Stop after the records that the log has now
+    #[arg(long)]
+    until_end: bool,
+    /// Run this shell command for each record instead of printing it
+    #[arg(long, value_name = "CMD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    exec: Option<String>,
+    /// How many keys are handled at once [default: 16 with --exec, otherwise 1]
+    #[arg(long, value_name = "N")]
+    concurrency: Option<NonZeroU16>,
+    /// How often a failing command is run for one record
+    #[arg(long, value_name = "N", default_value = "8")]
+    attempts: NonZeroU32,
+    /// Move a failed record and the later ones of its key to this log, instead of stopping
+    #[arg(long, value_name = "LOG", value_parser = Location::parser())]
+    park: Option<Location>,
+}
+
+pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    let if_locked = "The consumers of a file log run in the process that writes it. Stop that \
+                     process first, or read with `procession cat`, which needs no lock.";
+    let log = args.log.write(IfMissing::Fail, if_locked).await?;
+    let park = match &args.park {
+        Some(location) => Some(open_park(location, &args.log).await?),
+        None => None,
+    };
+    let result = consume(&args, &log, park.as_ref(), out).await;
+    let mut closed = log.close().await;
+    if let Some(park) = park {
+        closed = closed.and(park.close().await);
+    }
+    result.and_then(|()| Ok(closed?))
+}
+
+async fn open_park(location: &Location, source: &LogArgs) -> Result<Writable, CliError> {
+    let if_locked = "Stop that process first, or pass another log to --park.";
+    if *location != source.location {
+        let park =
+            Writable::open(location, &source.client, IfMissing::Create(None), if_locked).await?;
+        if letters::holds_letters(&park.log()).await? {
+            return Ok(park);
+        }
+    }
+    Err(format!(
+        "cannot park in {location}: it is a log of other records; pass a new log to --park"
+    )
+    .into())
+}
+
+async fn consume(
+    args: &Args,
+    log: &Writable,
+    park: Option<&Writable>,
+    out: Output,
+) -> Result<(), CliError> {
+    let halt: Arc<OnceLock<Halt>> = Arc::default();
+    let halted = Arc::clone(&halt);
+    let mut builder = log
+        .subscribe(&args.subscription)
+        .absent_key(AbsentKey::Serial)
+        .retry(Retry::exponential().attempts(args.attempts.get()))
+        .on_exhausted(park.map_or(Policy::Stop, |park| Policy::park(park.log())))
+        // This class is reserved for a `Halt`, which must leave its record unfinished.
+        .on_exhausted_of(Class::Corrupt, Policy::Stop)
+        .on_warning(move |warning| {
+            if halted.get().is_none() {
+                note(warning);
+            }
+        });
+    if args.until_end {
+        builder = builder.until_end();
+    }
+    let consumer = builder.build()?;
+
+    let commands = args.exec.clone().map(|script| Arc::new(Commands::new(script)));
+    let (handle, running) = (consumer.handle(), commands.clone());
+    stop::on_signal(
+        move || handle.request_shutdown(),
+        move || running.iter().for_each(|all| all.kill()),
+    )?;
+    let handle = consumer.handle();
+    stop::on_stdout_closed(move || handle.request_shutdown())?;
+
+    let threads = args.concurrency.map_or(if commands.is_some() { COMMANDS } else { 1 }, u16::from);
+    let (running, halting) = (commands.clone(), Arc::clone(&halt));
+    let handler = move |turn: Turn| match running
+        .as_ref()
+        .map_or_else(|| print(&turn, out), |all| all.run(&turn))
+    {
+        Verdict::Done => Ok(()),
+        Verdict::Failed(failure) => Err(failure),
+        Verdict::Halt(reason) => {
+            halting.get_or_init(|| reason);
+            Err(Failure::corrupt("the consumer cannot continue"))
+        }
+    };
+    let result = consumer.run_blocking(threads.into(), handler).await;
+    // A command that outlived the drain would overlap the next run of its record.
+    commands.inspect(|all| all.kill());
+    match (result, halt.get()) {
+        (Err(e), _) if e.kind() != ErrorKind::Exhausted => Err(e.into()),
+        (_, Some(Halt::Error(message))) => Err(message.as_str().into()),
+        (_, Some(Halt::PipeClosed)) => Ok(()),
+        // The library's advice names its API.
+        (Err(e), None) => Err(e.to_string().replace("set `on_exhausted`", "pass --park").into()),
+        (Ok(summary), None) => report(&summary, args),
+    }
+}
+
+fn print(turn: &Turn, out: Output) -> Verdict {
+    match out.stream(&record::line(turn.partition().partition, turn.record(), out.is_json())) {
+        Ok(Pipe::Open) => Verdict::Done,
+        Ok(Pipe::Closed) => Verdict::Halt(Halt::PipeClosed),
+        Err(error) => Verdict::Halt(Halt::Error(error.to_string())),
+    }
+}
+
+/// Reports records that were not handled.
+fn report(summary: &Summary, args: &Args) -> Result<(), CliError> {
+    if let Some(park) = args.park.as_ref().filter(|_| summary.records_parked > 0) {
+        let parked = summary.records_parked;
+        note(&format!("records parked: {parked}; see `procession parked list --log {park}`"));
+    }
+    match (summary.turns_open, summary.groups_blocked) {
+        (0, 0) => Ok(()),
+        (0, blocked) => {
+            Err(format!("groups blocked by a record that cannot be parked: {blocked}").into())
+        }
+        (open, _) => Err(format!(
+            "records that did not finish within the shutdown timeout, and will run again: {open}"
+        )
+        .into()),
+    }
+}

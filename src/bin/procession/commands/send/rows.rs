@@ -1,0 +1,110 @@
+//! Turns the rows of the input into records.
+
+use std::io::Read;
+
+use procession::Record;
+use procession_input::{Error, ErrorKind, Format, Options, Reader, Row};
+
+use crate::output::note;
+
+/// An iterator over records with their line numbers. Errors name the input, the line and the cause.
+pub(super) struct Rows {
+    reader: Reader<Box<dyn Read + Send>>,
+    name: String,
+    key: String,
+    record_bytes_max: usize,
+}
+
+/// The largest record of a file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Largest {
+    line: u64,
+    bytes: usize,
+}
+
+impl Rows {
+    pub(super) fn new(
+        name: &str,
+        input: Box<dyn Read + Send>,
+        key: &str,
+        options: Options,
+    ) -> Result<Self, String> {
+        let reader = Reader::new(input, &[key], options).map_err(|e| unreadable(name, &e))?;
+        Ok(Self {
+            reader,
+            name: name.to_owned(),
+            key: key.to_owned(),
+            record_bytes_max: usize::MAX,
+        })
+    }
+
+    /// Reads all rows without sending them.
+    pub(super) fn check(self) -> Result<Option<Largest>, String> {
+        let mut largest: Option<Largest> = None;
+        for row in self {
+            let (line, record) = row?;
+            if largest.is_none_or(|largest| record.size_bytes() > largest.bytes) {
+                largest = Some(Largest { line, bytes: record.size_bytes() });
+            }
+        }
+        Ok(largest)
+    }
+
+    /// Applies the log's size limit to the result of [`check`](Self::check) and to the rows to come.
+    pub(super) fn limit(mut self, bytes: usize, largest: Option<Largest>) -> Result<Self, String> {
+        self.record_bytes_max = bytes;
+        largest.map_or(Ok(()), |largest| self.fits(largest.line, largest.bytes))?;
+        Ok(self)
+    }
+
+    /// Reports input that is not sent, although it is no error.
+    pub(super) fn note_skipped(&self) {
+        match self.reader.format() {
+            Format::Empty => note(&format!("{} is empty", self.name)),
+            Format::Csv { header_line: line @ 2.. } => {
+                note(&format!("{}: skipping the lines above the header on line {line}", self.name));
+            }
+            _ => {}
+        }
+    }
+
+    fn record(&self, row: Row) -> Result<(u64, Record), String> {
+        let (line, key) = (row.line(), row.field(0).to_owned());
+        if key.is_empty() {
+            return Err(format!(
+                "cannot send {}: line {line}: the key {:?} is empty; fill it in, or remove the line",
+                self.name, self.key
+            ));
+        }
+        let record = Record::new(key, row.into_json());
+        self.fits(line, record.size_bytes()).map(|()| (line, record))
+    }
+
+    fn fits(&self, line: u64, bytes: usize) -> Result<(), String> {
+        if bytes <= self.record_bytes_max {
+            return Ok(());
+        }
+        Err(format!(
+            "cannot send {}: line {line}: the record has {bytes} bytes, but the log's limit is {}; \
+             shorten or remove the line",
+            self.name, self.record_bytes_max
+        ))
+    }
+}
+
+impl Iterator for Rows {
+    type Item = Result<(u64, Record), String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let row = self.reader.next()?.map_err(|e| unreadable(&self.name, &e));
+        Some(row.and_then(|row| self.record(row)))
+    }
+}
+
+fn unreadable(name: &str, error: &Error) -> String {
+    let advice = match error.kind() {
+        ErrorKind::Encoding => ", or pass its encoding, such as `--encoding windows-1252`",
+        _ => "",
+    };
+    format!("cannot read {name}: {error}{advice}")
+}

@@ -1,0 +1,81 @@
+//! The events that stop a long-running command: a signal, or the reader of its output exiting.
+//!
+//! Both are detected only on Unix. Elsewhere Ctrl-C ends the process as a crash would, and a closed
+//! pipe is noticed at the next write.
+
+#[cfg(not(unix))]
+pub(crate) use self::other::{is_stdout_closed, on_signal, on_stdout_closed};
+#[cfg(unix)]
+pub(crate) use self::unix::{is_stdout_closed, on_signal, on_stdout_closed};
+
+#[cfg(unix)]
+mod unix {
+    use std::{io, process, thread};
+
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    use signal_hook::consts::{SIGINT, SIGTERM};
+    use signal_hook::iterator::Signals;
+
+    use crate::error::CliError;
+
+    /// Calls `first` at the first SIGINT or SIGTERM. At the second, calls `second` and exits with
+    /// 128 plus the signal's number.
+    pub(crate) fn on_signal(
+        first: impl FnOnce() + Send + 'static,
+        second: impl FnOnce() + Send + 'static,
+    ) -> Result<(), CliError> {
+        let signals = Signals::new([SIGINT, SIGTERM]);
+        let mut signals = signals.map_err(|e| format!("cannot handle signals: {e}"))?;
+        spawn(move || {
+            let mut signals = signals.forever();
+            signals.next();
+            first();
+            let signal = signals.next().unwrap_or(SIGINT);
+            second();
+            process::exit(128 + signal);
+        })
+    }
+
+    /// Calls `closed` when standard output has lost its reader, even if nothing is being written.
+    pub(crate) fn on_stdout_closed(closed: impl FnOnce() + Send + 'static) -> Result<(), CliError> {
+        spawn(move || {
+            if closes_within(None) {
+                closed();
+            }
+        })
+    }
+
+    pub(crate) fn is_stdout_closed() -> bool {
+        closes_within(Some(&Timespec::default()))
+    }
+
+    fn closes_within(timeout: Option<&Timespec>) -> bool {
+        let stdout = io::stdout();
+        // Errors and hang-ups are reported without being requested.
+        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
+        let polled = rustix::io::retry_on_intr(|| poll(&mut watched, timeout));
+        polled.is_ok() && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+    }
+
+    fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), CliError> {
+        let spawned = thread::Builder::new().spawn(work);
+        spawned.map(drop).map_err(|e| format!("cannot start a thread: {e}").into())
+    }
+}
+
+#[cfg(not(unix))]
+mod other {
+    use crate::error::CliError;
+
+    pub(crate) fn on_signal(_: impl FnOnce(), _: impl FnOnce()) -> Result<(), CliError> {
+        Ok(())
+    }
+
+    pub(crate) fn on_stdout_closed(_: impl FnOnce()) -> Result<(), CliError> {
+        Ok(())
+    }
+
+    pub(crate) const fn is_stdout_closed() -> bool {
+        false
+    }
+}
