@@ -19,7 +19,7 @@
 
 // Layers, lowest first. A module imports only from earlier layers:
 // `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
-// < `append`, `progress` < `recovery` < `read`, `maintenance` < `api`.
+// < `append`, `progress` < `recovery` < `read`, `maintenance`, `verify` < `api`.
 mod api;
 mod append;
 pub mod disk;
@@ -37,6 +37,7 @@ mod segment;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod worker;
 
 pub use api::backup::BackupReport;
@@ -46,6 +47,8 @@ pub use api::log::FileLog;
 pub use api::options::{Compression, OpenOptions, ReadOnlyOptions};
 pub use api::steps::{Crew, Steps};
 pub use api::store::FileStore;
+pub use api::store_snapshot::StoreSnapshot;
 pub use recovery::report::{ProgressAhead, Quarantined, RecoveryReport};
 pub use requests::read::HistoryEnd;
 pub use retention::report::{PartitionState, Pin, SubscriptionState, Trimmed};
+pub use verify::report::{Damage, VerifyReport};

@@ -15,6 +15,7 @@ use procession_core::{
 };
 
 use super::history::History;
+use super::store_snapshot::StoreSnapshot;
 use crate::append::appender::refuse_all;
 use crate::append::enlist::check_name;
 use crate::disk::Watch;
@@ -109,6 +110,18 @@ impl FileReader {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0.reads.stream().folder.path
+    }
+
+    /// Reads the progress of all subscriptions from the log's own store. This works beside a writer, and may include
+    /// a commit whose sync has not completed.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// [`Corrupt`](ErrorKind::Corrupt) if the progress files are missing or damaged, or an I/O error.
+    pub async fn store_snapshot(&self) -> Result<StoreSnapshot, Error> {
+        StoreSnapshot::read_from(Arc::clone(self.0.reads.stream())).await
     }
 
     /// Reads the records of one group, newest first; see

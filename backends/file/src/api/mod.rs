@@ -9,4 +9,5 @@ pub(crate) mod options;
 pub(crate) mod parts;
 pub(crate) mod steps;
 pub(crate) mod store;
+pub(crate) mod store_snapshot;
 mod subscribe;

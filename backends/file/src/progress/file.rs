@@ -379,7 +379,7 @@ fn encode_trims(out: &mut Vec<u8>, salt: Salt, start: usize, synced: usize, trim
 }
 
 /// Reads all frames; the position of proven bytes that are damaged is an error unless skipped.
-fn load(
+pub(super) fn load(
     file: &[u8],
     salt: Salt,
     version: u16,

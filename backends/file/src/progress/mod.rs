@@ -11,6 +11,7 @@
 mod context;
 mod file;
 mod format;
+mod snapshot;
 mod staged;
 #[cfg(test)]
 mod tests;
@@ -18,5 +19,5 @@ mod writer;
 
 pub(crate) use context::RetentionContext;
 pub(crate) use file::{FILE_BYTES, IMAGE_GENERATION, NAMES, exists, removed_segments, was_closed};
-
+pub(crate) use snapshot::Snapshot;
 pub(crate) use writer::ProgressWriter;

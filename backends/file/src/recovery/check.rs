@@ -1,6 +1,6 @@
-//! Verifies a segment for a backup.
+//! Verifies a segment for a backup, and finds the synced end of the newest one.
 
-use super::scan::{for_each, scan};
+use super::scan::{for_each, prove, scan, used};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, StreamPosition};
 use crate::format::segment::SegmentHeader;
 
@@ -41,5 +41,32 @@ impl VerifiedSegment {
         let next = BatchHeader { flags: CLOSED, ..self.next };
         next.encode(&mut mark, header.salt(), self.end as u64);
         mark
+    }
+}
+
+/// The end of a segment that has no successor to record it.
+pub(crate) struct Tail {
+    /// Everything before this byte was synced, so any damage there is corruption.
+    pub(crate) proven: u64,
+    /// The valid records after it.
+    pub(crate) records: u64,
+    /// The bytes after those: a write in progress, or one that a crash tore.
+    pub(crate) torn_bytes: u64,
+}
+
+/// Applies the rules of recovery to the bytes of a segment. The checkpoint says that `durable` bytes were synced.
+pub(crate) fn check_tail(bytes: &[u8], header: &SegmentHeader, durable: u64) -> Tail {
+    let (start, used) = (SegmentHeader::size(header.base.len()), used(bytes));
+    let scanned = scan(bytes, header, start, header.log_number);
+    // A header may end in zeros.
+    let readable = &bytes[..(used + BATCH_HEADER).min(bytes.len())];
+    let proven = prove(readable, header, &scanned, start).max(durable as usize);
+    // The scan stops at damage, but the batches after the proven bytes may be valid.
+    let scanned = if scanned.end < proven { scan(bytes, header, proven, 0) } else { scanned };
+    let unproven = scanned.batches.iter().filter(|batch| batch.at >= proven);
+    Tail {
+        proven: proven as u64,
+        records: unproven.map(|batch| u64::from(batch.records)).sum(),
+        torn_bytes: used.saturating_sub(scanned.end) as u64,
     }
 }

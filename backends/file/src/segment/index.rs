@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{Disk, DiskFile, read_full, write_all};
+use crate::disk::{Disk, DiskFile, read_full, read_whole, write_all};
 use crate::format::{VERSION, array, put, u16_at, u32_at, u64_at};
 use crate::segment::lookup::{GroupLast, Lookup};
 
@@ -318,6 +318,20 @@ fn is_intact(slot: &[u8]) -> bool {
 }
 
 impl GroupsFile {
+    /// The position of the first group whose entry or key is damaged. Changes nothing.
+    pub(crate) fn first_damage(&self) -> io::Result<Option<u64>> {
+        let bytes = read_whole(&*self.disk.open_read(&self.path)?)?;
+        let keys_at = self.slots_at + self.count * SLOT as u64;
+        let damage = |at: u64| {
+            let slot = bytes.get(at as usize..at as usize + SLOT).filter(|slot| is_intact(slot));
+            let Some(slot) = slot else { return Some(at) };
+            let key_at = keys_at as usize + u32_at(slot, 28) as usize;
+            let key = bytes.get(key_at..key_at + u32_at(slot, 32) as usize);
+            (key.map(crc32c::crc32c) != Some(u32_at(slot, 36))).then_some(key_at as u64)
+        };
+        Ok((self.slots_at..keys_at).step_by(SLOT).find_map(damage))
+    }
+
     fn slot(&self, file: &dyn DiskFile, at: u64) -> io::Result<[u8; SLOT]> {
         let mut slot = [0; SLOT];
         if read_full(file, &mut slot, self.slots_at + at * SLOT as u64)? < SLOT {

@@ -29,3 +29,4 @@ mod stepped;
 mod stepping;
 mod subscriptions;
 mod support;
+mod verify;

@@ -10,11 +10,14 @@ use procession_core::{Error, ErrorKind};
 
 use super::OpenOptions;
 use crate::api::file_reader::FileReader;
-use crate::disk::{Disk, Kind, ReadOnlyDisk, TimedWatch, Watch};
+use crate::disk::{Disk, Kind, ReadOnlyDisk, TimedWatch, Watch, read_whole};
 use crate::errors::system;
+use crate::format::meta::Meta;
 use crate::read::follow::Follower;
 use crate::requests::read::ReadClient;
 use crate::segment::folder::{Folder, META};
+use crate::verify::report::VerifyReport;
+use crate::verify::verify;
 
 /// Options for opening a [`FileReader`], created by [`OpenOptions::read_only`]. Await them, or call
 /// [`open_blocking`](Self::open_blocking).
@@ -52,8 +55,77 @@ impl ReadOnlyOptions {
         FileReader::start(reads, watch, follower)
     }
 
+    /// Checks the log's files instead of opening it; see [`verify_blocking`](Self::verify_blocking). Runs on a
+    /// background thread.
+    ///
+    /// ```
+    /// # use procession_file::FileLog;
+    /// # let folder = tempfile::tempdir().unwrap();
+    /// # let path = folder.path().join("permits");
+    /// # futures::executor::block_on(async {
+    /// # let log = FileLog::open(&path).segment_bytes(4 << 20).await?;
+    /// let report = FileLog::open(&path).read_only().verify().await?;
+    /// for damage in &report.damage {
+    ///     eprintln!("{damage}");
+    /// }
+    /// assert!(report.is_intact());
+    /// # Ok::<_, procession_core::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads. If the future is dropped, the thread still reads to the end.
+    ///
+    /// # Errors
+    /// Those of `verify_blocking`.
+    pub async fn verify(self) -> Result<VerifyReport, Error> {
+        procession_core::spawn_blocking("verify the log", move || self.verify_blocking(|_, _| {}))
+            .await
+    }
+
+    /// Checks the checksums of every record, index and progress file, and reports each damaged place. It changes
+    /// nothing and works beside a writer. Of the options, only `disk` applies.
+    ///
+    /// `on_progress` is called after each segment with the number of segments checked and their total. Memory holds
+    /// about one segment.
+    ///
+    /// # Errors
+    /// Damage is part of the report, and not an error.
+    /// - [`NotFound`](ErrorKind::NotFound), [`Mismatch`](ErrorKind::Mismatch): there is no log at the path
+    /// - [`Denied`](ErrorKind::Denied): no permission to read the folder
+    /// - [`Version`](ErrorKind::Version), [`Unsupported`](ErrorKind::Unsupported): this build cannot read the log
+    pub fn verify_blocking(
+        self,
+        mut on_progress: impl FnMut(u64, u64),
+    ) -> Result<VerifyReport, Error> {
+        let path = self.0.path.join(META);
+        let opened = self.open_folder().and_then(|(options, folder, names)| {
+            let bytes = folder.disk.open(&path, false).and_then(|file| read_whole(&*file));
+            let meta = match bytes.ok().and_then(|bytes| Meta::decode(&bytes).ok()) {
+                // Decoded here, because verifying needs no router.
+                Some(meta) => meta,
+                None => options.meta(&folder, &names)?.0,
+            };
+            Ok((folder, meta))
+        });
+        match opened {
+            Ok((folder, meta)) => verify(&folder, &meta, &mut on_progress),
+            Err(error) if error.kind() == ErrorKind::Corrupt => {
+                Ok(VerifyReport::without_meta(path))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Opens the log without starting its threads.
     pub(crate) fn open_parts(self) -> Result<(ReadClient, Follower), Error> {
+        let (options, folder, names) = self.open_folder()?;
+        let (meta, router) = options.meta(&folder, &names)?;
+        let stream = Arc::new(options.stream(folder, &meta, router, false));
+        Ok((ReadClient::new(Arc::clone(&stream)), Follower::open(stream)?))
+    }
+
+    /// The folder on a disk that refuses writes, and its file names. Fails unless it has the metadata of a log.
+    fn open_folder(self) -> Result<(OpenOptions, Folder, Vec<String>), Error> {
         let Self(mut options) = self;
         options.disk = Arc::new(ReadOnlyDisk(options.disk));
         let disk: Arc<dyn Disk> = Arc::clone(&options.disk);
@@ -80,9 +152,7 @@ impl ReadOnlyOptions {
         }
         let segment_bytes = options.segment_bytes;
         let folder = Folder::new(disk, options.path.clone(), segment_bytes);
-        let (meta, router) = options.meta(&folder, &names)?;
-        let stream = Arc::new(options.stream(folder, &meta, router, false));
-        Ok((ReadClient::new(Arc::clone(&stream)), Follower::open(stream)?))
+        Ok((options, folder, names))
     }
 }
 
