@@ -37,6 +37,7 @@
 //! | Use typed payloads | [`Codec`], [`typed`], `Json` |
 //! | Retry, dead-letter, park or redrive | [`Failure`], [`Retry`], [`Policy`], [`Letters`] |
 //! | Monitor or shut down a consumer | [`Handle`], [`Warning`], [`Summary`] |
+//! | Seek a subscription or skip a record | [`SubscriptionOffsets`] |
 //! | Commit progress to your own database | [`OffsetStore`], [`Fence`] |
 //! | Add a log or a runtime | [`backend`] |
 //!
@@ -106,7 +107,7 @@ pub use self::file::*;
 pub use self::kafka::*;
 #[cfg(feature = "record")]
 pub use self::observe::*;
-pub use self::{backend::*, consumer::*, dead_letter::*, executor::*, producer::*};
+pub use self::{backend::*, consumer::*, dead_letter::*, executor::*, offsets::*, producer::*};
 
 /// Handling records: consumers, their settings and reports, and typed payloads.
 ///
@@ -121,6 +122,15 @@ pub mod consumer {
         PartitionExplain, PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status,
         Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage, Warning, typed,
         typed_batch, typed_blocking,
+    };
+}
+
+/// Committed progress: reading it, seeking a subscription and skipping a record.
+///
+/// Start at [`SubscriptionOffsets`].
+pub mod offsets {
+    pub use procession_core::{
+        PartitionSeek, SeekRequest, SeekTo, SkipRequest, SkippedRecord, SubscriptionOffsets,
     };
 }
 
@@ -150,9 +160,9 @@ pub mod dead_letter {
 #[cfg(feature = "file")]
 pub mod file {
     pub use procession_file::{
-        BackupReport, Compression, FileLog, FileReader, FileStore, History, HistoryEnd,
+        BackupReport, Compression, Damage, FileLog, FileReader, FileStore, History, HistoryEnd,
         OpenOptions, PartitionState, Past, Pin, ProgressAhead, Quarantined, ReadOnlyOptions,
-        RecoveryReport, SubscriptionState, Trimmed, disk as file_disk,
+        RecoveryReport, StoreSnapshot, SubscriptionState, Trimmed, VerifyReport, disk as file_disk,
     };
 }
 
@@ -228,6 +238,9 @@ mod manual {
 
     #[doc = include_str!("../docs/keys.md")]
     struct Keys;
+
+    #[doc = include_str!("../docs/operations.md")]
+    struct Operations;
 
     #[cfg(feature = "kafka")]
     #[doc = include_str!("../docs/migrating.md")]

@@ -26,6 +26,7 @@ mod interleavings;
 mod log;
 mod membership;
 mod observe;
+mod offsets;
 mod producer;
 mod router;
 mod runtime;
@@ -59,6 +60,9 @@ pub use membership::{
 };
 pub use observe::{
     Asked, CommitEnd, Holding, NUMBER_HEADER, Observed, Observer, SendEnd, Spot, TurnEnd,
+};
+pub use offsets::{
+    PartitionSeek, SeekRequest, SeekTo, SkipRequest, SkippedRecord, SubscriptionOffsets,
 };
 pub use producer::{IdentityBuilder, Producer, ProducerBuilder, SendError, Sending};
 pub use router::{Router, RouterId, SipRouter, router};

@@ -85,6 +85,7 @@ pub enum Committed {
 /// - `the_start_of_a_new_key_is_kept`: later starts are ignored
 /// - `every_claim_raises_the_epoch`, and never below the floor
 /// - `a_claim_returns_what_was_committed`, done ranges and marks included
+/// - `a_read_returns_what_was_committed_and_claims_nothing`: unless `read` is unsupported
 /// - `an_older_epoch_is_fenced`, and changes nothing
 /// - `a_commit_without_a_claim_is_refused`: the result is `Unknown` with
 ///   [`NotFound`](crate::ErrorKind::NotFound)

@@ -26,6 +26,7 @@ mod queues;
 mod record_ids;
 mod reporting;
 mod room;
+mod seek;
 mod slots;
 mod status;
 mod stream;

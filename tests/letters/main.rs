@@ -17,4 +17,5 @@ mod orders;
 mod policies;
 mod resets;
 mod retention;
+mod seeks;
 mod trouble;

@@ -67,6 +67,11 @@ impl OffsetStore for Stores {
         Ok(answers)
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        let (store, key) = self.place(key).await?;
+        store.read(&key).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
         let topics = self.topics.lock().unwrap().clone();
         let mut keys = Vec::new();

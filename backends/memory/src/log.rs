@@ -12,7 +12,8 @@ use async_trait::async_trait;
 use procession_core::{
     Appending, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, GroupKey, LETTER_HEADER,
     LocalMembership, Log, LogId, LogInfo, Offset, OneOrMany, Outcome, Partition, PartitionId,
-    Position, Producer, Receipt, Record, Sequence, Stored, Timestamp, Version, Want,
+    Position, Producer, Receipt, Record, Sequence, Stored, SubscriptionOffsets, Timestamp, Version,
+    Want,
 };
 
 use crate::store::MemoryStore;
@@ -101,6 +102,13 @@ impl MemoryLog {
     /// commit. Consumers of one subscription that run at the same time share the partitions.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         ConsumerBuilder::new(name, self.clone(), self.store()).membership(self.membership())
+    }
+
+    /// Reads and changes the progress of the subscription `name` in this log's [`store`](Self::store): seek or
+    /// skip. Changes are refused while a consumer from [`subscribe`](Self::subscribe) runs.
+    #[must_use]
+    pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
+        SubscriptionOffsets::new(name, self.clone(), self.store()).membership(self.membership())
     }
 
     /// The offset store that [`subscribe`](Self::subscribe) uses, shared by all clones of this log.

@@ -81,6 +81,14 @@ impl IsolatedProgress {
         }
     }
 
+    /// Whether groups are the records' own keys. If not, a [key extractor](crate::ConsumerBuilder::ordering_key)
+    /// assigned them, and the cursors have the hashes of its keys.
+    #[must_use]
+    pub const fn uses_record_keys(&self) -> bool {
+        // The higher bits identify the extractor.
+        self.ordering <= 1
+    }
+
     fn position(&self, key: Option<&GroupKey>) -> Option<usize> {
         let group = GroupCursor::hash(key.map(AsRef::as_ref));
         self.cursors.iter().position(|cursor| cursor.group == group)

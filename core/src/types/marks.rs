@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::progress::{put_varint, take_varint};
-use super::{Checkpoint, LogName, Offset};
+use super::{Checkpoint, LogName, Offset, Progress};
 use crate::{Error, ErrorKind};
 
 const OPEN: u8 = 1;
@@ -119,6 +119,21 @@ impl Marks {
             }
         }
         Some(marks)
+    }
+}
+
+impl Progress {
+    /// The number of crashes during which the unfinished record at `offset` was running. A running member counts a
+    /// crash before it starts a suspect, and removes it afterwards. Always 0 if every policy is `Stop`.
+    #[must_use]
+    pub fn crashes(&self, offset: Offset) -> u32 {
+        Marks::read(&self.marks).and_then(|marks| marks.suspects.get(&offset).copied()).unwrap_or(0)
+    }
+
+    /// Whether a dead-letter log holds parked or cascaded groups of this partition. Their records count as finished.
+    #[must_use]
+    pub fn has_parked_groups(&self) -> bool {
+        Marks::read(&self.marks).is_some_and(|marks| !marks.letters.is_empty())
     }
 }
 

@@ -85,6 +85,7 @@ macro_rules! store_suite {
             the_start_of_a_new_key_is_kept
             every_claim_raises_the_epoch
             a_claim_returns_what_was_committed
+            a_read_returns_what_was_committed_and_claims_nothing
             an_older_epoch_is_fenced
             a_commit_without_a_claim_is_refused
             commits_of_a_batch_are_answered_one_by_one

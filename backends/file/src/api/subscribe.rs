@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::channel::oneshot;
-use procession_core::{ConsumerBuilder, Error, ErrorKind, Producer};
+use procession_core::{ConsumerBuilder, Error, ErrorKind, Producer, SubscriptionOffsets};
 
 use super::log::FileLog;
 use crate::append::enlist;
@@ -85,6 +85,14 @@ impl FileLog {
     /// [`LocalMembership`](procession_core::LocalMembership).
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         ConsumerBuilder::new(name, self.clone(), self.store())
+            .membership(self.handles().membership.clone())
+    }
+
+    /// Reads and changes the progress of the subscription `name` in the log's own store: seek or skip. Changes are
+    /// refused while a consumer from [`subscribe`](Self::subscribe) runs, and are synced when they return.
+    #[must_use]
+    pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
+        SubscriptionOffsets::new(name, self.clone(), self.store())
             .membership(self.handles().membership.clone())
     }
 

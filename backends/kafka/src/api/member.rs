@@ -10,11 +10,11 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use procession_core::{
     Claim, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Inlet, Key, LogId,
-    LogInfo, LogUuid, Membership, Offset, OffsetStore, PartitionId, Progress, Seat, Subscription,
+    LogInfo, Membership, Offset, OffsetStore, PartitionId, Progress, Seat, Subscription,
 };
 
 use super::log::KafkaLog;
-use super::offset_client::{adopt_copies, keys_of};
+use super::offset_client::{adopt_copies, keys_of, progress_of};
 use super::seat::KafkaSeat;
 use crate::group::{
     ClaimRequest, CommitRequest, JoinConfig, LoopConfig, Mailbox, PollLoop, job_channel,
@@ -67,7 +67,7 @@ struct Inner {
     log: KafkaLog,
     mailbox: Arc<Mailbox>,
     /// The subscription's logs, indexed by [`LogId`]. Set when joining.
-    logs: OnceLock<Vec<LogUuid>>,
+    logs: OnceLock<Vec<Arc<LogInfo>>>,
     /// Progress is stored in Kafka, and not in a user's store.
     keeps_progress: Arc<AtomicBool>,
 }
@@ -80,7 +80,7 @@ impl Member {
 
     fn partition(&self, key: &Key) -> Result<PartitionId, Error> {
         let logs = self.0.logs.get().map_or(&[][..], Vec::as_slice);
-        let log = logs.iter().position(|log| *log == key.log);
+        let log = logs.iter().position(|log| log.uuid == key.log);
         let Some(log) = log else {
             let hint = "this member stores progress only for the logs that it subscribes to";
             return Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint));
@@ -113,7 +113,7 @@ impl Membership for Member {
             );
             return refused(hint);
         }
-        if logs.set(infos.iter().map(|info| info.uuid).collect()).is_err() {
+        if logs.set(infos.clone()).is_err() {
             let hint = "this member has already joined; call `subscribe` once for each consumer";
             return refused(hint.to_owned());
         }
@@ -199,6 +199,14 @@ impl OffsetStore for Member {
         let request = CommitRequest { commits, reply };
         self.0.mailbox.send(|commands| commands.commits.push(request));
         response.await.map_err(|_| Self::closed("commit to Kafka"))
+    }
+
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        let topic = self.0.logs.get().and_then(|logs| logs.iter().find(|log| log.uuid == key.log));
+        match topic {
+            Some(topic) => progress_of(&self.0.log, key, Arc::clone(topic)).await,
+            None => self.0.log.store().read(key).await,
+        }
     }
 
     async fn list(&self) -> Result<Vec<Key>, Error> {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind, Key, Log, LogId, LogInfo, Offset, Partition, PartitionId};
+use procession_core::{
+    Error, ErrorKind, Key, Log, LogId, LogInfo, Offset, Partition, PartitionId, Progress,
+};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
@@ -40,6 +42,20 @@ pub(super) async fn keys_of(
             }));
         }
         Ok(keys)
+    })
+    .await
+}
+
+/// The progress of `key`, whose log is `topic`.
+pub(super) async fn progress_of(
+    log: &KafkaLog,
+    key: &Key,
+    topic: Arc<LogInfo>,
+) -> Result<Option<Progress>, Error> {
+    let (log, key, operation) = (log.clone(), key.clone(), "read progress");
+    spawn_blocking(operation, move || {
+        let client = OffsetClient::new(log, &key.subscription, operation)?;
+        Ok(client.read_in(&topic, key.partition)?.metadata.progress)
     })
     .await
 }
@@ -140,16 +156,25 @@ impl OffsetClient {
         Ok(Self { consumer, log, group: group.to_owned(), operation })
     }
 
+    /// Reuses the client under another name in errors.
+    pub(super) fn for_operation(self, operation: &'static str) -> Self {
+        Self { operation, ..self }
+    }
+
     pub(super) fn error(&self, kind: ErrorKind, partition: Partition) -> Error {
         Error::new(kind, format!("{} of subscription \"{}\"", self.operation, self.group))
             .in_partition(PartitionId::new(LogId::new(0), partition))
     }
 
     pub(super) fn read(&self, partition: Partition) -> Result<DecodedCommit, Error> {
+        self.read_in(&self.log.info(), partition)
+    }
+
+    fn read_in(&self, topic: &LogInfo, partition: Partition) -> Result<DecodedCommit, Error> {
         let mut list = TopicPartitionList::new();
-        list.add_partition(self.log.topic(), partition.get().cast_signed());
+        list.add_partition(&topic.name, partition.get().cast_signed());
         let found = self.committed(list)?.pop().map(|(_, found)| found).unwrap_or_default();
-        Ok(self.in_topic(&self.log.info(), vec![(partition, found)])?.remove(0).1)
+        Ok(self.in_topic(topic, vec![(partition, found)])?.remove(0).1)
     }
 
     pub(super) fn read_all(&self) -> Result<Vec<(Partition, DecodedCommit)>, Error> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use procession_core::{
     Commit, Committed, Epoch, Error, ErrorKind, Key, Log, LogInfo, Offset, OffsetStore, Partition,
-    Progress,
+    Progress, SubscriptionOffsets,
 };
 
 use super::log::KafkaLog;
@@ -14,7 +14,7 @@ use super::offset_client::{
     OffsetClient, REQUEST_TIMEOUT, all_partitions, decode_commits, keys_of,
 };
 use crate::native::{Consumer, committed_by};
-use crate::offsets::{CommitMetadata, DecodedCommit, next_claim};
+use crate::offsets::{CommitMetadata, DecodedCommit, next_claim, progress_bytes_max};
 use crate::support::errors::{error, from_code};
 use crate::support::{lock, spawn_blocking};
 
@@ -36,7 +36,11 @@ use crate::support::{lock, spawn_blocking};
 /// Requests run on a background thread, so a write may still take effect after its future is
 /// dropped.
 #[derive(Clone)]
-pub struct KafkaStore(KafkaLog);
+pub struct KafkaStore {
+    log: KafkaLog,
+    /// Keeps the client between requests, in a store that serves only one subscription.
+    client: Option<Arc<Mutex<Option<OffsetClient>>>>,
+}
 
 /// Serializes store operations, because a claim or commit reads and then writes.
 static STORE_LOCK: Mutex<()> = Mutex::new(());
@@ -46,7 +50,18 @@ impl KafkaLog {
     /// joining them.
     #[must_use]
     pub fn store(&self) -> KafkaStore {
-        KafkaStore(self.clone())
+        KafkaStore { log: self.clone(), client: None }
+    }
+
+    /// Reads and changes the committed progress of the subscription `name` in this topic: seek or skip. The broker
+    /// refuses changes while the consumer group has members, including crashed ones until their sessions time out.
+    ///
+    /// The handle keeps a connection to the group's coordinator once it has been used.
+    #[must_use]
+    pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
+        let store = KafkaStore { log: self.clone(), client: Some(Arc::default()) };
+        SubscriptionOffsets::new(name, self.clone(), store)
+            .progress_bytes_max(progress_bytes_max(self.options().progress_bytes_max))
     }
 }
 
@@ -58,10 +73,19 @@ impl KafkaStore {
         operation: &'static str,
         request: impl FnOnce(&OffsetClient) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (log, group) = (self.0.clone(), subscription.to_owned());
+        let (log, group) = (self.log.clone(), subscription.to_owned());
+        let kept = self.client.clone().unwrap_or_default();
         spawn_blocking(operation, move || {
             let _one = lock(&STORE_LOCK);
-            request(&OffsetClient::new(log, &group, operation)?)
+            let mut kept = lock(&kept);
+            let client = match kept.take() {
+                Some(client) => client.for_operation(operation),
+                None => OffsetClient::new(log, &group, operation)?,
+            };
+            // After a failure the client is dropped: it may only know brokers that are gone.
+            let response = request(&client)?;
+            *kept = Some(client);
+            Ok(response)
         })
         .await
     }
@@ -83,10 +107,10 @@ impl KafkaStore {
     }
 
     fn partition(&self, key: &Key) -> Result<Partition, Error> {
-        if key.log == self.0.info().uuid {
+        if key.log == self.log.info().uuid {
             return Ok(key.partition);
         }
-        let hint = format!("this store holds only the progress of topic \"{}\"", self.0.topic());
+        let hint = format!("this store holds only the progress of topic \"{}\"", self.log.topic());
         Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint))
     }
 }
@@ -144,8 +168,14 @@ impl OffsetStore for KafkaStore {
         Ok(answers)
     }
 
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        let partition = self.partition(key)?;
+        let read = move |client: &OffsetClient| Ok(client.read(partition)?.metadata.progress);
+        self.request(&key.subscription, "read progress", read).await
+    }
+
     async fn list(&self) -> Result<Vec<Key>, Error> {
-        let log = self.0.clone();
+        let log = self.log.clone();
         spawn_blocking("list subscriptions", move || {
             let failed = |cause| error("list subscriptions", cause);
             let groups =
@@ -173,9 +203,9 @@ impl OffsetStore for KafkaStore {
     }
 
     async fn list_of(&self, subscription: &str, logs: &[Arc<LogInfo>]) -> Result<Vec<Key>, Error> {
-        let own = |info: &&Arc<LogInfo>| info.uuid == self.0.info().uuid;
+        let own = |info: &&Arc<LogInfo>| info.uuid == self.log.info().uuid;
         let own: Vec<_> = logs.iter().filter(own).cloned().collect();
-        keys_of(&self.0, subscription, own).await
+        keys_of(&self.log, subscription, own).await
     }
 
     async fn forget(&self, key: &Key) -> Result<(), Error> {
@@ -193,6 +223,6 @@ impl OffsetStore for KafkaStore {
 
 impl fmt::Debug for KafkaStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("KafkaStore").field(&self.0).finish()
+        f.debug_tuple("KafkaStore").field(&self.log).finish()
     }
 }

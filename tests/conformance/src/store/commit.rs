@@ -28,6 +28,29 @@ pub async fn a_claim_returns_what_was_committed(factory: &dyn StoreFactory) {
     }
 }
 
+/// `read` returns the stored progress, and neither creates a key nor raises its epoch. A store whose `read` returns
+/// `Unsupported` passes.
+///
+/// # Panics
+/// If the store breaks the contract.
+pub async fn a_read_returns_what_was_committed_and_claims_nothing(factory: &dyn StoreFactory) {
+    let store = new_store(factory).await;
+    let (key, other) = (key("s", 1, 0), key("s", 1, 1));
+    let read = |key| soon(store.read(key), "a read did not complete");
+    match read(&key).await {
+        Err(error) if error.kind() == ErrorKind::Unsupported => return,
+        new => assert_eq!(expect(new, "read"), None, "a new key has no progress"),
+    }
+    assert_eq!(try_claim(&*store, &key, 1, None).await, None, "a read stores nothing");
+    let (epoch, _) = claim(&*store, &key, 3).await;
+    assert_eq!(expect(read(&key).await, "read"), Some(at(3)), "a claim stores its start");
+    done(&commit_one(&*store, &key, epoch, &rich(7)).await);
+    assert_eq!(expect(read(&key).await, "read"), Some(rich(7)), "with done ranges and marks");
+    assert_eq!(expect(read(&other).await, "read"), None, "another partition has no progress");
+    forget(&*store, &key).await;
+    assert_eq!(expect(read(&key).await, "read"), None, "a forgotten key has no progress");
+}
+
 /// After a newer claim, a commit under the older epoch returns `Fenced` with the newer epoch and
 /// changes nothing.
 ///

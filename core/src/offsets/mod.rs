@@ -1,0 +1,99 @@
+//! The operator API for committed progress: reads it, seeks, and skips records.
+//!
+//! - `access`: the log and store of one subscription.
+//! - `seek`, `skip`: one request each, with its change to the progress as a pure function.
+
+mod access;
+mod seek;
+mod skip;
+
+use std::fmt;
+use std::sync::Arc;
+
+use self::access::Access;
+pub use self::seek::{PartitionSeek, SeekRequest, SeekTo};
+pub use self::skip::{SkipRequest, SkippedRecord};
+use crate::Error;
+use crate::log::Log;
+use crate::membership::LocalMembership;
+use crate::store::OffsetStore;
+use crate::types::{Offset, Partition, Progress};
+
+/// Reads and changes the committed progress of one subscription in one log, without joining it.
+///
+/// The file, Kafka and memory logs return one from `offsets(name)`. Changes are refused while the subscription has
+/// members, and apply when it next runs. Reads and dry runs work at any time.
+///
+/// ```
+/// # use procession_core::*;
+/// # async fn f(offsets: SubscriptionOffsets) -> Result<(), Error> {
+/// let seek = offsets.seek(SeekTo::Earliest);
+/// for moved in seek.dry_run().await? {
+///     println!("partition {}: {:?} to {}", moved.partition, moved.from, moved.to);
+/// }
+/// seek.execute().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct SubscriptionOffsets(Access);
+
+impl SubscriptionOffsets {
+    /// Creates a handle for a subscription whose progress is in `store`. Performs no I/O.
+    ///
+    /// Members are detected only through [`membership`](Self::membership), or by a store that refuses writes from
+    /// outside, as Kafka's does. Stop any others first: a change fences their commits, but not their running turns.
+    pub fn new(
+        subscription: impl Into<Arc<str>>,
+        log: impl Log + 'static,
+        store: impl OffsetStore + 'static,
+    ) -> Self {
+        Self(Access {
+            subscription: subscription.into(),
+            log: Arc::new(log),
+            store: Arc::new(store),
+            membership: None,
+            progress_bytes_max: usize::MAX,
+        })
+    }
+
+    /// Refuses changes while the subscription has members in this membership.
+    #[must_use]
+    pub fn membership(mut self, membership: LocalMembership) -> Self {
+        self.0.membership = Some(membership);
+        self
+    }
+
+    /// The store's size limit for the progress of one partition, in bytes. By default there is none.
+    #[must_use]
+    pub const fn progress_bytes_max(mut self, bytes: usize) -> Self {
+        self.0.progress_bytes_max = bytes;
+        self
+    }
+
+    /// The committed progress of a partition, or `None` if it has none.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// Those of [`OffsetStore::read`].
+    pub async fn progress(&self, partition: Partition) -> Result<Option<Progress>, Error> {
+        self.0.read(partition).await
+    }
+
+    /// Returns a request to move the subscription to another position, in every partition.
+    pub fn seek(&self, to: SeekTo) -> SeekRequest {
+        SeekRequest::new(self.0.clone(), to)
+    }
+
+    /// Returns a request to mark one record as finished without running it.
+    pub fn skip(&self, partition: Partition, offset: Offset) -> SkipRequest {
+        SkipRequest::new(self.0.clone(), partition, offset)
+    }
+}
+
+impl fmt::Debug for SubscriptionOffsets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SubscriptionOffsets").field(&self.0).finish()
+    }
+}

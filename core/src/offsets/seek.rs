@@ -1,0 +1,174 @@
+//! Moves a subscription to another position.
+
+use futures::future::try_join_all;
+
+use super::access::{Access, Change};
+use crate::log::Position;
+use crate::types::{Epoch, Marks, Offset, Partition, Progress, Timestamp};
+use crate::{Error, ErrorKind};
+
+const ACTION: &str = "seek";
+/// Concurrent claims share a sync in the file store, but take a thread each on Kafka.
+const CLAIMS_MAX: usize = 32;
+
+/// The target of a [seek](crate::SubscriptionOffsets::seek).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SeekTo {
+    /// The oldest record in the log.
+    Earliest,
+    /// The end of the log: only records that are appended later are delivered.
+    Latest,
+    /// This offset, from the earliest one up to and including the end.
+    Offset(Offset),
+    /// The first record with a log time at or after this time, or the end if there is none.
+    Time(Timestamp),
+}
+
+/// A seek that has not run yet, created by [`SubscriptionOffsets::seek`](crate::SubscriptionOffsets::seek).
+///
+/// Afterwards, every record below the new position is finished and every other one is delivered, whether or not it
+/// ran before. Finished ranges, the cursors of isolated groups and crash counts are discarded.
+///
+/// # Dead letters and parked groups
+/// The next run retires the dead letters of records that it delivers again. The others stay, and their groups stay
+/// parked. A run without the park log, or with one that has lost parked records,
+/// still fails unless [`abandon_letters`](crate::ConsumerBuilder::abandon_letters) is set.
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens until `dry_run` or `execute` is awaited"]
+pub struct SeekRequest {
+    access: Access,
+    to: SeekTo,
+    partition: Option<Partition>,
+}
+
+/// The old and new position of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionSeek {
+    /// The partition.
+    pub partition: Partition,
+    /// The lowest unfinished offset before the seek, or `None` if there was no progress.
+    pub from: Option<Offset>,
+    /// The offset at which delivery resumes.
+    pub to: Offset,
+    /// The end of the partition.
+    pub end: Offset,
+}
+
+impl SeekRequest {
+    pub(super) const fn new(access: Access, to: SeekTo) -> Self {
+        Self { access, to, partition: None }
+    }
+
+    /// Moves only this partition. If the subscription is new, the others then start at their earliest offsets.
+    pub const fn partition(mut self, partition: Partition) -> Self {
+        self.partition = Some(partition);
+        self
+    }
+
+    /// Returns what [`execute`](Self::execute) would do now, and changes nothing. Works while members run.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// Those of `execute` other than `Locked`, and those of [`OffsetStore::read`](crate::OffsetStore::read).
+    pub async fn dry_run(&self) -> Result<Vec<PartitionSeek>, Error> {
+        let mut seeks = self.resolve().await?;
+        for seek in &mut seeks {
+            seek.from = self.access.read(seek.partition).await?.map(|progress| progress.next);
+        }
+        Ok(seeks)
+    }
+
+    /// Commits the new positions, and returns them in partition order. A subscription without progress is created.
+    ///
+    /// # Durability
+    /// The positions are as durable as a consumer's commits when this returns.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped or the store fails, some partitions may have moved. The call can be repeated.
+    ///
+    /// # Errors
+    /// - [`Locked`](ErrorKind::Locked): the subscription has members
+    /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten): the offset is outside one of
+    ///   the partitions; none has moved
+    /// - [`NotFound`](ErrorKind::NotFound): the partition does not exist
+    /// - The errors of the log and the store
+    pub async fn execute(&self) -> Result<Vec<PartitionSeek>, Error> {
+        let (mut seeks, mut changes) = (self.resolve().await?, Vec::new());
+        for seeks in seeks.chunks_mut(CLAIMS_MAX) {
+            changes.extend(try_join_all(seeks.iter_mut().map(|seek| self.claim(seek))).await?);
+        }
+        self.access.commit(ACTION, &changes).await?;
+        for PartitionSeek { partition, from, to, .. } in &seeks {
+            let (subscription, from) = (&*self.access.subscription, from.map(Offset::get));
+            tracing::info!(
+                subscription,
+                from,
+                "partition {partition}: moved to offset {to} by a seek"
+            );
+        }
+        Ok(seeks)
+    }
+
+    async fn resolve(&self) -> Result<Vec<PartitionSeek>, Error> {
+        let starts = self.offsets(Position::Earliest).await?;
+        let times = match self.to {
+            SeekTo::Time(time) => self.offsets(Position::Time(time)).await?,
+            _ => Vec::new(),
+        };
+        let ends = self.offsets(Position::End).await?;
+        let seek = |(index, (start, end)): (usize, (Offset, Offset))| {
+            let partition = self.partition.unwrap_or_else(|| Partition::new(index as u32));
+            let to = match self.to {
+                SeekTo::Earliest => start,
+                SeekTo::Latest => end,
+                SeekTo::Time(_) => times.get(index).copied().unwrap_or(start),
+                SeekTo::Offset(offset) => {
+                    self.access.check_offset(ACTION, (partition, offset), start..end.after())?;
+                    offset
+                }
+            };
+            Ok(PartitionSeek { partition, from: None, to, end })
+        };
+        starts.into_iter().zip(ends).enumerate().map(seek).collect()
+    }
+
+    /// The offset of `position` in each selected partition.
+    async fn offsets(&self, position: Position) -> Result<Vec<Offset>, Error> {
+        let Some(partition) = self.partition else { return self.access.log.ends(position).await };
+        let offset = self.access.log.end(partition, position).await?;
+        Ok(vec![offset.ok_or_else(|| self.access.no_partition(ACTION, partition))?])
+    }
+
+    async fn claim(&self, seek: &mut PartitionSeek) -> Result<Change, Error> {
+        let PartitionSeek { partition, to, .. } = *seek;
+        let mut claimed = self.access.claim(ACTION, partition, None).await?;
+        seek.from = claimed.as_ref().map(|(_, progress)| progress.next);
+        if claimed.is_none() {
+            claimed = self.access.claim(ACTION, partition, Some(to)).await?;
+        }
+        let (epoch, progress) = claimed.ok_or_else(|| {
+            let hint =
+                "`OffsetStore::claim` returned no progress although it was given a start offset";
+            self.access.error_in(ErrorKind::Unsupported, ACTION, partition).with_hint(hint)
+        })?;
+        Ok((partition, epoch, moved(&progress, to)))
+    }
+}
+
+/// The progress after a seek. It keeps only the marks that protect parked groups. It keeps them at any offset,
+/// because another seek may follow before the next run.
+fn moved(progress: &Progress, to: Offset) -> Progress {
+    // A seek is the remedy for malformed marks.
+    let Marks { letters, checkpoints, .. } =
+        Marks::from_bytes(&progress.other_marks()).unwrap_or_default();
+    // A claim skips the source records of dead letters from the checkpoint's epoch on, or of all dead letters if
+    // the list is absent. After a seek it must skip none, whatever epochs a restored store has issued.
+    let mut checkpoints = checkpoints.unwrap_or_default();
+    checkpoints.iter_mut().for_each(|checkpoint| checkpoint.epoch = Epoch::LAST);
+    let marks = Marks { letters, checkpoints: Some(checkpoints), ..Marks::default() };
+    Progress { marks: marks.to_bytes(), ..Progress::at(to) }
+}

@@ -1,0 +1,219 @@
+//! Marks one record as finished.
+
+use std::ops::Range;
+
+use super::access::Access;
+use crate::log::{Position, Want};
+use crate::types::{
+    Budget, GroupCursor, GroupKey, IsolatedProgress, Marks, Offset, Partition, Progress, Stored,
+};
+use crate::{Error, ErrorKind};
+
+const ACTION: &str = "skip a record in";
+const READ_MAX: Budget = Budget::new(4096, 2 << 20);
+
+/// A skip that has not run yet, created by [`SubscriptionOffsets::skip`](crate::SubscriptionOffsets::skip).
+///
+/// Use it for a record that stops the consumer or crashes its process. The record is never delivered, and its group
+/// continues after it. No other record is skipped or repeated. The record stays in the log, and gets no dead letter.
+#[derive(Clone, Debug)]
+#[must_use = "nothing happens until `dry_run` or `execute` is awaited"]
+pub struct SkipRequest {
+    access: Access,
+    partition: Partition,
+    offset: Offset,
+}
+
+/// The result of a [`SkipRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SkippedRecord {
+    /// The record.
+    pub stored: Stored,
+    /// It was already finished, dead-lettered or parked, so the skip has no effect.
+    pub was_finished: bool,
+    /// The lowest unfinished offset of the partition after the skip.
+    pub next: Offset,
+}
+
+impl SkipRequest {
+    pub(super) const fn new(access: Access, partition: Partition, offset: Offset) -> Self {
+        Self { access, partition, offset }
+    }
+
+    /// Returns what [`execute`](Self::execute) would do now, and changes nothing. Works while members run.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// Those of `execute` other than `Locked`, and those of [`OffsetStore::read`](crate::OffsetStore::read).
+    pub async fn dry_run(&self) -> Result<SkippedRecord, Error> {
+        let stored = self.record().await?;
+        let progress = self.access.read(self.partition).await?.ok_or_else(|| self.no_progress())?;
+        Ok(self.plan(stored, &progress).await?.0)
+    }
+
+    /// Commits the record as finished.
+    ///
+    /// # Durability
+    /// The change is as durable as a consumer's commits when this returns.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the record may have been skipped. The call can be repeated.
+    ///
+    /// # Errors
+    /// - [`Locked`](ErrorKind::Locked): the subscription has members
+    /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten),
+    ///   [`NotFound`](ErrorKind::NotFound): there is no such record, or the partition has no progress
+    /// - [`Unsupported`](ErrorKind::Unsupported): an earlier record of its isolated group is unfinished
+    /// - [`TooLarge`](ErrorKind::TooLarge): the progress would exceed the store's size limit
+    /// - The errors of the log and the store
+    pub async fn execute(&self) -> Result<SkippedRecord, Error> {
+        let Self { access, partition, offset } = self;
+        let stored = self.record().await?;
+        let claimed = access.claim(ACTION, *partition, None).await?;
+        let (epoch, progress) = claimed.ok_or_else(|| self.no_progress())?;
+        let (skipped, progress) = self.plan(stored, &progress).await?;
+        if !skipped.was_finished {
+            access.commit(ACTION, &[(*partition, epoch, progress)]).await?;
+            let subscription = &*access.subscription;
+            tracing::info!(
+                subscription,
+                "partition {partition}: skipped offset {offset} on request"
+            );
+        }
+        Ok(skipped)
+    }
+
+    async fn record(&self) -> Result<Stored, Error> {
+        let Self { access, partition, offset } = self;
+        let missing = || access.no_partition(ACTION, *partition);
+        let start = access.log.end(*partition, Position::Earliest).await?.ok_or_else(missing)?;
+        let end = access.log.end(*partition, Position::End).await?.ok_or_else(missing)?;
+        access.check_offset(ACTION, (*partition, *offset), start..end)?;
+        self.find(*offset..offset.after(), |_| true).await?.ok_or_else(|| {
+            self.error(ErrorKind::NotFound).with_hint("no record has this offset; check the offset")
+        })
+    }
+
+    /// The first record in `offsets` that matches.
+    async fn find(
+        &self,
+        Range { start: mut from, end }: Range<Offset>,
+        matches: impl Fn(&Stored) -> bool,
+    ) -> Result<Option<Stored>, Error> {
+        while from < end {
+            let max = Budget::new(READ_MAX.records.min(end.get() - from.get()), READ_MAX.bytes);
+            let chunks =
+                self.access.log.read(&[Want { partition: self.partition, from, max }], max).await?;
+            let Some(chunk) = chunks.into_iter().find(|chunk| chunk.next > from) else {
+                return Err(self.error(ErrorKind::Unavailable).with_hint(format!(
+                    "the log returned nothing at offset {from}, which is below its end; retry"
+                )));
+            };
+            from = chunk.next;
+            if let Some(stored) =
+                chunk.records.into_iter().find(|it| it.offset < end && matches(it))
+            {
+                return Ok(Some(stored));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The result, and the progress to commit.
+    async fn plan(
+        &self,
+        stored: Stored,
+        old: &Progress,
+    ) -> Result<(SkippedRecord, Progress), Error> {
+        let (offset, key) = (stored.offset, stored.key());
+        let was_finished = match old.isolated() {
+            _ if old.covers(offset) => true,
+            None => false,
+            Some(isolated) if isolated.uses_record_keys() => {
+                self.check_is_head(&isolated, key).await?;
+                isolated.covers(offset, key)
+            }
+            Some(isolated) => self.is_finished_under_extractor(&isolated)?,
+        };
+        let new = if was_finished { old.clone() } else { finished(old, offset, key)? };
+        let (bytes, bytes_max) = (new.to_bytes().len(), self.access.progress_bytes_max);
+        if bytes > bytes_max.max(old.to_bytes().len()) {
+            return Err(self.error(ErrorKind::TooLarge).with_hint(format!(
+                "the progress would take {bytes} bytes, but the store allows {bytes_max}; first finish or skip the \
+                 unfinished records from offset {}",
+                old.next
+            )));
+        }
+        Ok((SkippedRecord { stored, was_finished, next: new.next }, new))
+    }
+
+    /// A cursor cannot pass a record without finishing the earlier ones of its group.
+    async fn check_is_head(
+        &self,
+        isolated: &IsolatedProgress,
+        key: Option<&GroupKey>,
+    ) -> Result<(), Error> {
+        let group = GroupCursor::hash(key.map(AsRef::as_ref));
+        let Some(cursor) = isolated.cursors.iter().find(|it| it.group == group) else {
+            return Ok(());
+        };
+        let start = self.access.log.end(self.partition, Position::Earliest).await?;
+        let earlier = cursor.next.max(start.unwrap_or_default())..self.offset;
+        match self.find(earlier, |stored| stored.key() == key).await? {
+            None => Ok(()),
+            Some(head) => Err(self.error(ErrorKind::Unsupported).with_hint(format!(
+                "its group is isolated, so only the group's first unfinished record can be skipped; that is offset {}",
+                head.offset
+            ))),
+        }
+    }
+
+    /// The record's group is unknown here, so this can decide only for the first unfinished record of a group, and
+    /// for records below every cursor.
+    fn is_finished_under_extractor(&self, isolated: &IsolatedProgress) -> Result<bool, Error> {
+        let IsolatedProgress { others, cursors, .. } = isolated;
+        if !others.covers(self.offset) || cursors.iter().any(|cursor| cursor.next == self.offset) {
+            return Ok(false);
+        }
+        if cursors.iter().all(|cursor| cursor.next > self.offset) {
+            return Ok(true);
+        }
+        Err(self.error(ErrorKind::Unsupported).with_hint(
+            "the record is either finished or in the backlog of an isolated group; with an `ordering_key`, only \
+             the first unfinished record of a group can be skipped",
+        ))
+    }
+
+    fn no_progress(&self) -> Error {
+        self.error(ErrorKind::NotFound)
+            .with_hint("the subscription has no progress in this partition; check its name")
+    }
+
+    fn error(&self, kind: ErrorKind) -> Error {
+        self.access.error_in(kind, ACTION, self.partition).at_offset(self.offset)
+    }
+}
+
+/// The progress in which this record is finished too. In an isolated group, it must be the first unfinished one.
+fn finished(old: &Progress, offset: Offset, key: Option<&GroupKey>) -> Result<Progress, Error> {
+    // The other marks stay: the next claim needs them to tell a crash from a reset.
+    let mut marks = Marks::from_bytes(&old.other_marks())?;
+    marks.suspects.remove(&offset);
+    let marks = marks.to_bytes();
+    Ok(match old.isolated() {
+        None => Progress { marks, ..old.and([offset]) },
+        Some(isolated) if isolated.uses_record_keys() => {
+            old.and_records([(offset, key)]).with_other_marks(&marks)
+        }
+        Some(mut isolated) => {
+            // Each step covers only this offset, so it is harmless for the groups that do not have the record.
+            let at_record = isolated.cursors.iter_mut().filter(|cursor| cursor.next == offset);
+            at_record.for_each(|cursor| cursor.next = offset.after());
+            isolated.others = isolated.others.and([offset]);
+            isolated.into_progress(&old.done, &marks)
+        }
+    })
+}

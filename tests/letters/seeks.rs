@@ -1,0 +1,106 @@
+//! Seeks and skips beside dead letters and parked groups.
+
+use std::pin::pin;
+
+use futures::executor::block_on;
+use futures::future::select;
+use procession::{ErrorKind, Letters, Offset, Partition, Policy, SeekTo, SubscriptionOffsets};
+use procession_memory::MemoryLog;
+
+use crate::shop::{Shop, ms};
+use crate::support::Virtual;
+
+/// One partition in which group "a" has its records 0, 1 and 2 at offsets 0, 3 and 6.
+fn shop(bad: &[&str]) -> (Shop, MemoryLog) {
+    let shop = Shop { log: MemoryLog::new(1), ..Shop::new(bad) };
+    shop.send(0..3);
+    (shop, MemoryLog::new(2))
+}
+
+fn offsets(shop: &Shop) -> SubscriptionOffsets {
+    SubscriptionOffsets::new("test", shop.log.clone(), shop.store.clone())
+}
+
+fn seek(shop: &Shop, to: u64) {
+    block_on(offsets(shop).seek(SeekTo::Offset(Offset::new(to))).execute()).unwrap();
+    shop.mend();
+    shop.done.lock().unwrap().clear();
+}
+
+/// Parks records, and drops the consumer before it commits them.
+fn crash_after_parking(shop: &mut Shop, log: &MemoryLog) {
+    let (own, builder) = (shop.clone(), shop.builder(Policy::park(log.clone())));
+    let run = builder.commit_every(ms(1_000_000)).run(move |turn| own.clone().handle(turn));
+    let crash = shop.world.sleep(ms(1_000));
+    shop.world.block_on(async { drop(select(pin!(run), pin!(crash)).await) });
+    shop.world = Virtual::new();
+}
+
+#[test]
+fn dead_letters_at_or_above_the_new_position_run_again_and_are_retired() {
+    for policy in [Policy::park as fn(MemoryLog) -> Policy, Policy::cascade, Policy::dead_letter] {
+        for (to, done) in [(0, &["0", "1", "2"][..]), (3, &["1", "2"])] {
+            let (shop, log) = shop(&["a:1"]);
+            shop.run(policy(log.clone())).unwrap();
+            seek(&shop, to);
+            shop.run(policy(log.clone())).unwrap();
+            assert_eq!(shop.done_of("a"), done);
+            assert_eq!(shop.letters(&log), [""; 0]);
+            assert_eq!(shop.warnings_with("delivered again"), 1);
+        }
+    }
+}
+
+#[test]
+fn a_seek_after_a_crash_skips_no_record_that_has_a_dead_letter() {
+    let (mut shop, log) = shop(&["a:1"]);
+    crash_after_parking(&mut shop, &log);
+    seek(&shop, 1);
+    shop.run(Policy::park(log.clone())).unwrap();
+    assert_eq!(shop.done_of("a"), ["1", "2"]);
+    assert_eq!(shop.letters(&log), [""; 0]);
+}
+
+#[test]
+fn a_group_that_is_parked_below_the_new_position_is_never_overtaken() {
+    for seeks in [&[1][..], &[4], &[9], &[0, 9]] {
+        let (shop, log) = shop(&["a:0"]);
+        shop.run(Policy::park(log.clone())).unwrap();
+        seeks.iter().for_each(|to| seek(&shop, *to));
+        shop.send(3..4);
+        assert_eq!(shop.run(Policy::Stop).unwrap_err().kind(), ErrorKind::Config);
+        shop.run(Policy::park(log.clone())).unwrap();
+        assert_eq!(shop.done_of("a"), [""; 0]);
+        assert_eq!(shop.letters(&log), ["4 parked"]);
+        block_on(Letters::new(log.clone()).redrive("a")).unwrap();
+        shop.run(Policy::park(log)).unwrap();
+        assert_eq!(shop.done_of("a"), ["0", "1", "2", "3"]);
+    }
+}
+
+#[test]
+fn lost_parked_records_are_still_reported_after_a_seek_and_can_be_replayed() {
+    let (shop, log) = shop(&["a:0"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    let (partition, first) = block_on(Letters::new(log.clone()).show("a")).unwrap()[0].0;
+    log.trim(partition, first.after()).unwrap();
+    seek(&shop, 9);
+    assert_eq!(shop.run(Policy::park(log.clone())).unwrap_err().kind(), ErrorKind::Trimmed);
+    seek(&shop, 0);
+    shop.run_with(shop.builder(Policy::park(log)).abandon_letters()).unwrap();
+    assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
+}
+
+#[test]
+fn a_skip_after_a_crash_keeps_parked_groups_parked() {
+    let (mut shop, log) = shop(&["a:0"]);
+    crash_after_parking(&mut shop, &log);
+    shop.mend();
+    shop.done.lock().unwrap().clear();
+    let skip = offsets(&shop).skip(Partition::new(0), Offset::new(4));
+    assert!(!block_on(skip.execute()).unwrap().was_finished);
+    shop.run(Policy::park(log.clone())).unwrap();
+    assert_eq!(shop.done_of("a"), [""; 0]);
+    assert_eq!(shop.done_of("b"), ["0", "2"]);
+    assert_eq!(shop.letters(&log), ["3 parked"]);
+}
