@@ -33,6 +33,11 @@ enum Command {
     Send(commands::send::Args),
     Cat(commands::cat::Args),
     Consume(commands::consume::Args),
+    Status(commands::status::Args),
+    Explain(commands::explain::Args),
+    Seek(commands::seek::Args),
+    Skip(commands::skip::Args),
+    Verify(commands::verify::Args),
     /// Parked groups: a failed record and the later records with its key
     #[command(subcommand)]
     Parked(letters::Command),
@@ -52,6 +57,11 @@ impl Cli {
             Command::Consume(args) => commands::consume::run(args, out).await,
             Command::Plan(args) => commands::plan::run(&args, out),
             Command::Completions(args) => commands::completions::run(&args, definition(), out),
+            Command::Status(args) => commands::status::run(args, out).await,
+            Command::Explain(args) => commands::explain::run(args, out).await,
+            Command::Seek(args) => commands::seek::run(args, out).await,
+            Command::Skip(args) => commands::skip::run(args, out).await,
+            Command::Verify(args) => commands::verify::run(&args, out),
             Command::Parked(command) => letters::run(Kind::Parked, command, out).await,
             Command::Dead(command) => letters::run(Kind::Dead, command, out).await,
         }

@@ -3,6 +3,12 @@
 pub(crate) mod cat;
 pub(crate) mod completions;
 pub(crate) mod consume;
+pub(crate) mod explain;
 pub(crate) mod letters;
 pub(crate) mod plan;
+pub(crate) mod seek;
 pub(crate) mod send;
+pub(crate) mod skip;
+pub(crate) mod status;
+mod subscriptions;
+pub(crate) mod verify;

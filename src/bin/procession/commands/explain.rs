@@ -1,0 +1,279 @@
+//! `procession explain`: the state of one group, from committed progress and the park log.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use procession::{
+    GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Partition, Progress, Timestamp,
+    Unfinished,
+};
+use serde::Serialize;
+
+use super::subscriptions::Subscriptions;
+use crate::error::CliError;
+use crate::location::{Location, LogArgs, Readable};
+use crate::output::{Output, names, phrases};
+
+/// Say why a key is stuck, and what to do next
+///
+/// Reads the committed progress and the park log, so it works whether or not the application runs. It cannot see
+/// running turns, retries or pauses: those records are reported as unfinished.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  procession explain data/orders order-17 --park data/parked
+  procession explain kafka://localhost:9092/orders hex:00ff --subscription billing --json")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    log: LogArgs,
+    /// The key: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "KEY", value_parser = names::group)]
+    key: GroupKey,
+    /// Explain it only for this subscription
+    #[arg(long, value_name = "NAME")]
+    subscription: Option<String>,
+    /// A park or dead-letter log of the subscription; may be repeated
+    #[arg(long, value_name = "LOG", value_parser = Location::parser())]
+    park: Vec<Location>,
+    /// The key's partition, if its producer does not use the default partitioner
+    #[arg(long, value_name = "N")]
+    partition: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum State {
+    Idle,
+    Unfinished,
+    Isolated,
+    CrashSuspect,
+    Parked,
+    Cascaded,
+    Unknown,
+}
+
+/// A line of JSON: the group in one subscription.
+#[derive(Debug, Serialize)]
+struct Explanation<'a> {
+    subscription: &'a str,
+    key: String,
+    partition: u32,
+    state: State,
+    /// The first record that is not done: parked, cascaded or unfinished.
+    head: Option<Head>,
+    /// The number of unfinished records found in the log.
+    unfinished: u64,
+    /// If `false`, there may be more.
+    is_complete: bool,
+    crashes: u32,
+    /// The group's records in the park and dead-letter logs, and the last failure of the first.
+    letters: u64,
+    attempts: Option<u32>,
+    error: Option<&'a str>,
+    advice: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Head {
+    offset: u64,
+    age_ms: u64,
+}
+
+/// The group's entry in a park or dead-letter log.
+type Entry<'a> = (&'a Location, GroupLetters);
+
+pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    let subscriptions = Subscriptions::open(&args.log).await?;
+    let (log, names) =
+        (subscriptions.log(), subscriptions.names(args.subscription.as_deref()).await?);
+    let info = log.info();
+    if names.is_empty() {
+        let advice = "start a consumer, or use `Handle` if it keeps its progress in another store";
+        return Err(format!(
+            "no subscription has committed progress in log {:?}; {advice}",
+            info.name
+        )
+        .into());
+    }
+    if let Some(number) = args.partition.filter(|number| *number >= info.partitions.get()) {
+        let last = info.partitions.get() - 1;
+        return Err(format!("partition {number} does not exist; use one from 0 to {last}").into());
+    }
+    let mut entries = Vec::new();
+    for location in &args.park {
+        let park = Readable::open(location, &args.log.client).await?.log();
+        let groups = Letters::new(park).list().await?.into_iter();
+        entries.extend(groups.filter(|it| it.origin.log == info.uuid).map(|it| (location, it)));
+    }
+    // Groups that wait come before plain dead letters.
+    entries.sort_by_key(|(_, group)| group.kind == LetterKind::Dead);
+    let routed = info.router.route(args.key.as_ref(), info.partitions);
+    for name in &names {
+        let entries = entries.iter().filter(|(_, it)| it.origin.subscription == *name);
+        // A dead letter knows the partition better than the router.
+        let own = entries.clone().find(|(_, it)| it.group.as_ref() == Some(&args.key));
+        let known = args.partition.or_else(|| own.map(|(_, it)| it.origin.partition.get()));
+        let partition = Partition::new(known.unwrap_or(routed));
+        let entries: Vec<_> = entries.filter(|(_, it)| it.origin.partition == partition).collect();
+        let progress = subscriptions.offsets(name).progress(partition).await?.unwrap_or_default();
+        let explanation = explain(&args, &log, (name, partition), &progress, &entries).await?;
+        out.report(&explanation, &text(&args.key, &explanation))?;
+    }
+    Ok(())
+}
+
+/// `entries` are those of all groups in the partition.
+async fn explain<'a>(
+    args: &Args,
+    log: &Arc<dyn Log>,
+    (subscription, partition): (&'a str, Partition),
+    progress: &Progress,
+    entries: &[&'a Entry<'a>],
+) -> Result<Explanation<'a>, CliError> {
+    let isolated = progress.isolated();
+    let hash = GroupCursor::hash(Some(args.key.as_ref()));
+    let is_isolated = isolated.iter().flat_map(|it| &it.cursors).any(|it| it.group == hash);
+    let has_extractor = isolated.is_some_and(|it| !it.uses_record_keys());
+    let found = match has_extractor {
+        true => Unfinished::default(),
+        false => Unfinished::find(&**log, partition, progress, &args.key).await?,
+    };
+    let crashes = found.head.as_ref().map_or(0, |head| progress.crashes(head.offset));
+    let own: Vec<_> =
+        entries.iter().filter(|(_, it)| it.group.as_ref() == Some(&args.key)).collect();
+    let first = own.first().map(|(_, group)| group);
+    let held = own.first().filter(|(_, group)| group.kind != LetterKind::Dead);
+    let lacks_park_log =
+        progress.has_parked_groups() && entries.iter().all(|(_, it)| it.kind == LetterKind::Dead);
+    let state = match (held, &found.head) {
+        (Some((_, group)), _) if group.kind == LetterKind::Parked => State::Parked,
+        (Some(_), _) => State::Cascaded,
+        _ if crashes > 0 => State::CrashSuspect,
+        _ if is_isolated => State::Isolated,
+        (_, Some(_)) => State::Unfinished,
+        _ if lacks_park_log || !found.is_complete => State::Unknown,
+        _ => State::Idle,
+    };
+    let head = held.map(|(_, group)| &group.head.stored).or(found.head.as_ref());
+
+    let mut advice = Vec::new();
+    if let Some(head) = found.head.as_ref().filter(|_| held.is_none()) {
+        advice.push(match state {
+            State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
+            State::Isolated => "The group is slow or stuck, and delays no other group. The application's log or `Handle::explain` shows its current turn.",
+            _ => "Check that a member is running. The application's log or `Handle::explain` shows retries and pauses.",
+        }.to_owned());
+        let (log, name) = (quote(&args.log.location.to_string()), quote(subscription));
+        advice.push(format!(
+            "To drop the record, stop the members and run: procession skip {log} --subscription={name} \
+             --partition {partition} --offset {}",
+            head.offset
+        ));
+    }
+    advice.extend(own.iter().map(|entry| redrive_advice(entry)));
+    if lacks_park_log {
+        advice.push(format!(
+            "Partition {partition} has parked groups, and this may be one. Pass the subscription's park log as --park."
+        ));
+    }
+    if has_extractor {
+        advice.push(
+            "The subscription orders by an `ordering_key`, which only `Handle::explain` can apply."
+                .into(),
+        );
+    } else if state == State::Unknown && !found.is_complete {
+        advice.push(
+            "The backlog is too long to search. Check the lag with `procession status`.".into(),
+        );
+    }
+    if advice.is_empty() {
+        advice.push(format!(
+            "Nothing to do. If the key's producer does not send it to partition {partition}, pass --partition."
+        ));
+    }
+    let now = Timestamp::from(SystemTime::now()).as_millis();
+    Ok(Explanation {
+        subscription,
+        key: names::text(args.key.as_ref()),
+        partition: partition.get(),
+        state,
+        head: head.map(|head| Head {
+            offset: head.offset.get(),
+            age_ms: now.saturating_sub(head.log_time.as_millis()).max(0).unsigned_abs(),
+        }),
+        unfinished: found.records,
+        is_complete: found.is_complete,
+        crashes,
+        letters: own.iter().map(|(_, group)| group.letters).sum(),
+        attempts: first.map(|group| group.head.attempts),
+        error: first.and_then(|group| group.head.error.as_deref()),
+        advice: advice.join("\n"),
+    })
+}
+
+fn redrive_advice((location, group): &Entry<'_>) -> String {
+    if group.ordered {
+        return "A redrive has been requested. It proceeds while a member is running.".to_owned();
+    }
+    let kind = if group.kind == LetterKind::Parked { "parked" } else { "dead" };
+    let (log, key) = (quote(&location.to_string()), names::of_group(group.group.as_ref()));
+    let separator = if key.starts_with('-') { "-- " } else { "" };
+    format!(
+        "Fix the cause, then run: procession {kind} redrive --dir {log} {separator}{}",
+        quote(&key)
+    )
+}
+
+/// A word that is safe to print, and to paste into a POSIX shell.
+fn quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", names::escaped(word).replace('\'', "'\\''")),
+    }
+}
+
+fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
+    let count =
+        |number: u64, noun| phrases::count(usize::try_from(number).unwrap_or(usize::MAX), noun);
+    let state = match it.state {
+        State::Idle => "idle; it has no unfinished record".to_owned(),
+        State::Unfinished => "unfinished".to_owned(),
+        State::Isolated => "isolated; its backlog is read separately".to_owned(),
+        State::CrashSuspect => {
+            format!("crash suspect; crashes while its head record ran: {}", it.crashes)
+        }
+        State::Parked => "parked".to_owned(),
+        State::Cascaded => "cascaded; its newer records become dead letters".to_owned(),
+        State::Unknown => "unknown".to_owned(),
+    };
+    let (group, Explanation { subscription, partition, .. }) = (names::quoted(Some(key)), it);
+    let mut lines = Vec::new();
+    if let Some(Head { offset, age_ms }) = it.head {
+        lines.push(format!("head record: offset {offset}, {} old", duration(age_ms / 1_000)));
+    }
+    if it.unfinished > 0 {
+        let bound = if it.is_complete { "" } else { "at least " };
+        lines.push(format!("unfinished: {bound}{}", count(it.unfinished, "record")));
+    }
+    if let Some(attempts) = it.attempts {
+        let (records, attempts) = (count(it.letters, "record"), count(attempts.into(), "attempt"));
+        lines.push(format!("parked or dead-lettered: {records}, the first after {attempts}"));
+    }
+    lines.extend(it.error.map(|error| format!("last error: {}", names::escaped(error))));
+    lines.extend(it.advice.lines().map(str::to_owned));
+    let title =
+        format!("{group} in subscription {subscription:?}, partition {partition}: {state}\n");
+    lines.iter().fold(title, |mut text, line| {
+        // Writing into a string never fails.
+        let _ = writeln!(text, "  {line}");
+        text
+    })
+}
+
+fn duration(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3_600, "h"), (60, "min")];
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
+    format!("{} {unit}", seconds / length)
+}

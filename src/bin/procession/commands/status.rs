@@ -1,0 +1,146 @@
+//! `procession status`: the offsets of a log, and the progress of its subscriptions.
+
+use procession::{Budget, Error, GroupCursor, Log, Offset, Partition, Position, Progress, Want};
+use serde::Serialize;
+
+use super::subscriptions::Subscriptions;
+use crate::error::CliError;
+use crate::location::LogArgs;
+use crate::output::table::{Side, Table};
+use crate::output::{Output, json, names, phrases};
+
+/// Show each partition's offsets, and each subscription's committed offset, lag and isolated groups
+///
+/// Works while the application runs. Lag is the number of offsets that the committed progress does not cover.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  procession status data/orders
+  procession status kafka://localhost:9092/orders --subscription billing --json")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    log: LogArgs,
+    /// Show only this subscription
+    #[arg(long, value_name = "NAME")]
+    subscription: Option<String>,
+}
+
+/// A line of JSON. `subscription` and `lag` are `null` if the log has no subscriptions.
+#[derive(Debug, Serialize)]
+struct Row<'a> {
+    subscription: Option<&'a str>,
+    partition: u32,
+    earliest: u64,
+    end: u64,
+    committed: Option<u64>,
+    lag: Option<u64>,
+    has_parked_groups: bool,
+    isolated: Vec<Isolated>,
+}
+
+#[derive(Debug, Serialize)]
+struct Isolated {
+    /// `null` if its key was not found near the cursor.
+    key: Option<String>,
+    cursor: u64,
+    #[serde(skip)]
+    name: String,
+}
+
+pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    let subscriptions = Subscriptions::open(&args.log).await?;
+    let (log, names) =
+        (subscriptions.log(), subscriptions.names(args.subscription.as_deref()).await?);
+    // Progress first: concurrent commits then overstate the lag, and never understate it.
+    let mut all = Vec::new();
+    for name in &names {
+        let (offsets, mut progress) = (subscriptions.offsets(name), Vec::new());
+        for partition in (0..log.info().partitions.get()).map(Partition::new) {
+            progress.push(offsets.progress(partition).await?);
+        }
+        all.push((Some(&**name), progress));
+    }
+    all.extend(names.is_empty().then_some((None, Vec::new())));
+    let (starts, ends) = (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
+    let mut texts = Vec::new();
+    for (subscription, progress) in all {
+        let mut rows = Vec::new();
+        for (partition, (earliest, end)) in (0..).zip(starts.iter().zip(&ends)) {
+            let progress = progress.get(partition as usize).and_then(Option::as_ref);
+            let mut isolated = Vec::new();
+            for cursor in progress.and_then(Progress::isolated).map_or(Vec::new(), |it| it.cursors)
+            {
+                let offsets = cursor.next.max(*earliest)..*end;
+                isolated.push(describe(&*log, Partition::new(partition), offsets, cursor).await?);
+            }
+            rows.push(Row {
+                subscription,
+                partition,
+                earliest: earliest.get(),
+                end: end.get(),
+                committed: progress.map(|progress| progress.next.get()),
+                lag: subscription.map(|_| lag(progress, *earliest, *end)),
+                has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
+                isolated,
+            });
+        }
+        texts.push(if out.is_json() {
+            rows.iter().map(json::line).collect()
+        } else {
+            text(subscription, &rows)
+        });
+    }
+    out.print(&texts.join(if out.is_json() { "" } else { "\n" }))
+}
+
+/// The number of offsets from `earliest` to `end` that are not in the committed offset or its finished ranges.
+fn lag(progress: Option<&Progress>, earliest: Offset, end: Offset) -> u64 {
+    let from = progress.map_or(earliest, |progress| progress.next.max(earliest));
+    let between = |from: Offset, to: Offset| to.min(end).get().saturating_sub(from.get());
+    let done = progress.iter().flat_map(|progress| progress.done.iter());
+    between(from, end) - done.map(|(start, to)| between(start.max(from), to)).sum::<u64>()
+}
+
+/// Progress stores only the hash of an isolated group's key, so the key comes from the records at its cursor.
+async fn describe(
+    log: &dyn Log,
+    partition: Partition,
+    offsets: std::ops::Range<Offset>,
+    cursor: GroupCursor,
+) -> Result<Isolated, Error> {
+    let max = Budget::new(256, 1 << 20);
+    let chunks = match offsets.is_empty() {
+        true => Vec::new(),
+        false => log.read(&[Want { partition, from: offsets.start, max }], max).await?,
+    };
+    let mut keys = chunks.iter().flat_map(|chunk| &chunk.records).map(|stored| stored.key());
+    let key = keys.find(|key| GroupCursor::hash(key.map(AsRef::as_ref)) == cursor.group);
+    Ok(Isolated {
+        key: key.flatten().map(|key| names::text(key.as_ref())),
+        cursor: cursor.next.get(),
+        name: key.map_or_else(|| "a group".to_owned(), names::quoted),
+    })
+}
+
+fn text(subscription: Option<&str>, rows: &[Row<'_>]) -> String {
+    let heads = ["PARTITION", "EARLIEST", "END", "COMMITTED", "LAG"];
+    let [a, b, c, d, e] = heads.map(|head| (head, Side::Right));
+    let mut table = Table::new([a, b, c, d, e, ("", Side::Left)]);
+    for row in rows {
+        let numbers =
+            [Some(row.partition.into()), Some(row.earliest), Some(row.end), row.committed, row.lag];
+        let [a, b, c, d, e] =
+            numbers.map(|number| number.map_or_else(|| "-".to_owned(), |it| it.to_string()));
+        let parked = if row.has_parked_groups { "has parked groups" } else { "" };
+        let isolated = |it: &Isolated| format!("{} is isolated at offset {}", it.name, it.cursor);
+        table.row([a, b, c, d, e, parked.to_owned()], row.isolated.iter().map(isolated).collect());
+    }
+    let lag: u64 = rows.iter().filter_map(|row| row.lag).sum();
+    let title = match subscription {
+        Some(name) => format!(
+            "subscription {name:?}: lag {lag} in {}",
+            phrases::count(rows.len(), "partition")
+        ),
+        None => "no subscription has committed progress".to_owned(),
+    };
+    format!("{title}\n{}", table.print(None))
+}
