@@ -37,7 +37,10 @@ impl Commands {
         };
         let status = match self.wait_for(turn) {
             Ok(Some(status)) => status,
-            Ok(None) => return halt("it was killed at shutdown".to_owned()),
+            // The process is exiting. A killed command has no verdict, so its turn stays open.
+            Ok(None) => loop {
+                std::thread::park();
+            },
             Err(e) if e.kind() == io::ErrorKind::ArgumentListTooLong => {
                 let cause = "the key is too long for the variable PROCESSION_KEY";
                 return Verdict::Failed(Failure::permanent(cause));

@@ -3,6 +3,7 @@
 mod exec;
 mod verdict;
 
+use std::error::Error as _;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::{Arc, OnceLock};
 
@@ -142,8 +143,11 @@ async fn consume(
         (Err(e), _) if e.kind() != ErrorKind::Exhausted => Err(e.into()),
         (_, Some(Halt::Error(message))) => Err(message.as_str().into()),
         (_, Some(Halt::PipeClosed)) => Ok(()),
-        // The library's advice names its API.
-        (Err(e), None) => Err(e.to_string().replace("set `on_exhausted`", "pass --park").into()),
+        (Err(e), None) => {
+            let cause = e.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+            // The library's advice names its API.
+            Err((e.to_string().replace("set `on_exhausted`", "pass --park") + &cause).into())
+        }
         (Ok(summary), None) => report(&summary, args),
     }
 }

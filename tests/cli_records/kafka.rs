@@ -1,0 +1,65 @@
+//! The commands on Kafka.
+
+use std::net::TcpListener;
+use std::num::NonZeroU32;
+
+use procession::KafkaLog;
+
+use crate::support::Folder;
+
+fn variable(name: &str) -> String {
+    std::env::var(name).expect("run under `scripts/kafka run --`")
+}
+
+/// Creates a topic and returns its name.
+fn topic(prefix: &str) -> String {
+    let name = format!("{prefix}-{:016x}", fastrand::u64(..));
+    let options = KafkaLog::connect(variable("PROCESSION_KAFKA"), &name);
+    let options = options.create(NonZeroU32::new(2).unwrap(), 1).topic_config("retention.ms", "-1");
+    options.connect_blocking().unwrap();
+    name
+}
+
+#[test]
+fn a_silent_broker_and_bad_properties_are_reported() {
+    let folder = Folder::new();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    let cat = format!("cat kafka://{address}/orders");
+    folder.run(&format!("{cat} -X no.such=1")).fails(&["no.such"]);
+    folder.write("client.properties", "# comment\n\nsecret\n");
+    let ended = folder.run(&format!("{cat} --properties client.properties"));
+    ended.fails(&["client.properties: line 3"]);
+    assert!(!ended.err.contains("secret"), "{ended:?}");
+    folder.run(&cat).fails(&["no broker responded", &address]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_topic_is_filled_printed_consumed_and_redriven() {
+    let (folder, brokers) = (Folder::new(), variable("PROCESSION_KAFKA"));
+    let [log, park] =
+        ["cli", "cli-parked"].map(|name| format!("kafka://{brokers}/{}", topic(name)));
+    folder.run(&format!("cat {log}-absent")).fails(&["does not exist"]);
+    assert_eq!(folder.run(&format!("cat {log}")).ok(), "");
+    folder.write("client.properties", "# comment\nacks = 0\n");
+    let send = format!("send {log} --key k --properties client.properties");
+    folder.pipe("k\na\n", &send).fails(&["acks"]);
+    folder.pipe("k,n\na,1\nb,2\na,3\n", &format!("{send} -X acks=all")).ok();
+    let of_a = [r#"{"k":"a","n":"1"}"#, r#"{"k":"a","n":"3"}"#];
+    assert_eq!(folder.run(&format!("cat {log} --key a --json")).column("payload"), of_a);
+
+    let consume =
+        format!("consume {log} --subscription {} --until-end --park {park}", fastrand::u64(..));
+    let first = folder.run(&format!("{consume} --exec grep -v 1 || exit 65"));
+    assert_eq!(first.ok(), "{\"k\":\"b\",\"n\":\"2\"}\n");
+    assert_eq!(folder.run(&format!("parked list --log {park} --json")).column("group"), ["a"]);
+    folder.run(&format!("parked redrive --log {park} a")).ok();
+    assert_eq!(folder.run(&format!("{consume} --json")).column("payload"), of_a);
+
+    let mut follow = folder.start(&format!("cat {log} --follow --key c"));
+    folder.pipe("k\nc\n", &format!("send {log} --key k")).ok();
+    assert!(follow.line().ends_with("\tc\t{\"k\":\"c\"}"));
+    follow.close_output();
+    follow.wait().ok();
+}
