@@ -194,7 +194,7 @@ fn filled_width(fields: &[String]) -> usize {
 fn no_column(name: &str, header: &Line) -> Error {
     let cause = format!(
         "no column {name:?} in {}; expected a header that is separated by commas, semicolons, tabs \
-         or |",
+         or |, or JSON Lines with nothing above the first object",
         excerpt(&header.text)
     );
     Error::new(ErrorKind::MissingField, header.number, cause)
