@@ -123,7 +123,8 @@ async fn consume(
     let handle = consumer.handle();
     stop::on_stdout_closed(move || handle.request_shutdown())?;
 
-    let threads = args.concurrency.map_or(if commands.is_some() { COMMANDS } else { 1 }, u16::from);
+    let default = if commands.is_some() { COMMANDS } else { 1 };
+    let threads = args.concurrency.map_or(default, u16::from);
     let (running, halting) = (commands.clone(), Arc::clone(&halt));
     let handler = move |turn: Turn| match running
         .as_ref()
