@@ -64,9 +64,10 @@
 //! | `tokio`, `smol` | `Tokio`, `Smol`: a [`Runtime`] that spawns handlers on that runtime |
 //! | `tower` | `run_service`: a tower service as the handler |
 //! | `json` | `Json`: a serde codec with schema upgrades |
+//! | `serde` | `Status` and the types in it implement `Serialize` |
 //! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |
 //! | `record` | `Recorder`: writes a history of a run for the `ordercheck` checker |
-//! | `cli` | The `procession` CLI, which manages dead letters and parked groups in file logs |
+//! | `cli` | The `procession` CLI, which sends, prints and consumes records, inspects and moves subscriptions, and manages dead letters |
 //! | `full` | All of the above except `kafka-*` |
 //!
 //! Features are additive. Without a [`Runtime`], handlers run inside the future that you poll, on any
