@@ -14,8 +14,12 @@ const READ_MAX: Budget = Budget::new(4096, 2 << 20);
 
 /// A skip that has not run yet, created by [`SubscriptionOffsets::skip`](crate::SubscriptionOffsets::skip).
 ///
-/// Use it for a record that stops the consumer or crashes its process. The record is never delivered, and its group
-/// continues after it. No other record is skipped or repeated. The record stays in the log, and gets no dead letter.
+/// Use it for a record that stops the consumer or crashes its process. The record is never delivered, and
+/// its group continues after it. No other record is skipped or repeated. The record stays in the log, and
+/// gets no dead letter.
+///
+/// This holds for the first unfinished record of a group. A later one may still be delivered if its group is
+/// [isolated](crate::ConsumerBuilder::isolated_groups_max).
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until `dry_run` or `execute` is awaited"]
 pub struct SkipRequest {

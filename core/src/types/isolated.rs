@@ -168,7 +168,7 @@ impl Progress {
             return Self::with_done(self.next, self.done.clone());
         };
         match isolated.position(key) {
-            Some(index) => Self::at(isolated.cursors[index].next),
+            Some(index) => Self::with_done(isolated.cursors[index].next, self.done.clone()).and([]),
             None => isolated.others,
         }
     }

@@ -27,7 +27,7 @@ fn state(policy: Policy, now: Instant) -> State {
     assert!(claim.now_or_never().is_some());
     state.finish_claims(&[PARTITION], now, effects);
     if let Some(snapshot) = state.final_snapshot(PARTITION, now) {
-        state.committed(&snapshot, 0, effects);
+        state.committed(&snapshot, 0, now, effects);
     }
     state.admit(CLAIM, chunk(0, ["a", "b", "a"]), now, effects);
     state
