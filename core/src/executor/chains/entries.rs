@@ -142,6 +142,9 @@ impl Entries {
         mut moved_in_chain: impl FnMut(u32, u32, u32),
     ) {
         let Self { links, entries } = std::mem::take(self);
+        let used = moved.iter().flatten().count();
+        self.links.reserve_exact(used);
+        self.entries.reserve_exact(used);
         for (old, (link, entry)) in (0..).zip(links.into_iter().zip(entries)) {
             let Some(new) = moved[old as usize] else { continue };
             self.links.push(Link { next: moved[link.next as usize].unwrap_or(NIL), ..link });

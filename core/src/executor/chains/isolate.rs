@@ -136,6 +136,7 @@ impl Chains {
             entry = live.entries.next_of(entry);
         }
         (it.tail, it.len) = (tail, keep);
+        live.truncated = true;
         live.cursors.truncate(it.isolated, keep as usize, dropped.bytes);
         (live.held, self.held) = (live.held.minus(dropped), self.held.minus(dropped));
         if was_ready {

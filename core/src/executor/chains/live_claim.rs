@@ -27,6 +27,8 @@ pub(super) struct LiveClaim {
     /// The marks of the progress, other than the cursors.
     marks: Bytes,
     pub(super) draining: bool,
+    /// Isolation has freed slots since the last compaction.
+    pub(super) truncated: bool,
     /// Open turns.
     pub(super) open: usize,
     /// Records in open turns of groups that are not isolated.
@@ -99,6 +101,7 @@ impl LiveClaim {
             cursors: Cursors::restore(cursors, others.done.clone(), kept),
             monitor: LagMonitor::default(),
             draining: false,
+            truncated: false,
             open: 0,
             running: 0,
             limit: ProgressLimit::new(progress_bytes_max, marks.len()).with_cursors(cursors.len()),
@@ -278,10 +281,12 @@ impl LiveClaim {
         self.window.cover_gaps(end, fit)
     }
 
-    /// Frees the storage of a claim that has held more than its `share`, and now uses little of it.
+    /// Frees the storage of a claim that has held more than its `share` and now uses little of it, or whose records
+    /// isolation has left in the log.
     pub(super) fn compact(&mut self, share: Budget, groups: &mut ChainTable) {
         let capacity_max = share.records.saturating_mul(2).max(self.held.records * 4);
-        if self.draining || self.window.capacity() as u64 <= capacity_max {
+        let truncated = std::mem::take(&mut self.truncated);
+        if self.draining || (!truncated && self.window.capacity() as u64 <= capacity_max) {
             return;
         }
         self.entries.compact(&self.window.compact(), |chain, old, new| {
