@@ -250,6 +250,15 @@ pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
         .unwrap_or("(no message)")
 }
 
+/// The start of an error's text, in at most `bytes_max` bytes.
+pub(crate) fn truncate(error: &str, bytes_max: usize) -> &str {
+    let mut end = error.len().min(bytes_max);
+    while !error.is_char_boundary(end) {
+        end -= 1;
+    }
+    &error[..end]
+}
+
 /// The user's function that classifies handler errors.
 pub(crate) type Classify = dyn Fn(&(dyn StdError + 'static)) -> Class + Send + Sync;
 

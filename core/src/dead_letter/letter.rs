@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::failure::Class;
+use crate::failure::truncate;
 use crate::store::Key;
 use crate::types::{
     Epoch, LetterKind, LogUuid, Offset, Partition, Record, RoutingEpoch, Sequence, Stored,
@@ -195,7 +196,7 @@ impl Letter {
             .with(LETTER_HEADER, Some(text.as_bytes()))
             .with(SUBSCRIPTION_HEADER, Some(origin.subscription.as_bytes()));
         if let Some(Cause { error, .. }) = cause {
-            headers = headers.with(ERROR_HEADER, Some(truncate(error).as_bytes()));
+            headers = headers.with(ERROR_HEADER, Some(truncate(error, ERROR_BYTES_MAX).as_bytes()));
         }
         let (key, payload) = (record.key().cloned(), record.payload().cloned());
         // The log assigns the current time: Kafka's retention counts from the record's timestamp.
@@ -223,14 +224,6 @@ impl Letter {
 
 fn log_of(word: &str) -> Option<LogUuid> {
     u128::from_str_radix(word, 16).ok().map(LogUuid::from_u128)
-}
-
-fn truncate(error: &str) -> &str {
-    let mut end = error.len().min(ERROR_BYTES_MAX);
-    while !error.is_char_boundary(end) {
-        end -= 1;
-    }
-    &error[..end]
 }
 
 pub(super) fn text_of<'a>(stored: &'a Stored, header: &str) -> Option<&'a str> {

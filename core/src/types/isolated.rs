@@ -178,6 +178,11 @@ impl Progress {
         self.marks.slice(self.split_marks().map_or(0, |(_, length)| length)..)
     }
 
+    /// A copy without the mark of the isolated groups.
+    pub(crate) fn without_cursors(&self) -> Self {
+        Self { marks: self.other_marks(), ..self.clone() }
+    }
+
     /// A copy with these [other marks](Self::other_marks).
     pub(crate) fn with_other_marks(&self, marks: &Bytes) -> Self {
         let marks = match self.split_marks() {

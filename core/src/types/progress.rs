@@ -66,6 +66,16 @@ impl Progress {
         offset < self.next || self.done.contains(offset)
     }
 
+    /// The number of offsets from `earliest` to `end` that it does not [cover](Self::covers). While groups are
+    /// [isolated](Self::isolated), this is an upper bound.
+    #[must_use]
+    pub fn lag(&self, earliest: Offset, end: Offset) -> u64 {
+        let from = self.next.max(earliest);
+        let between = |from: Offset, to: Offset| to.min(end).get().saturating_sub(from.get());
+        let done: u64 = self.done.iter().map(|(done, to)| between(done.max(from), to)).sum();
+        between(from, end) - done
+    }
+
     /// The offset after the highest finished one, or `next` if there is none above it. This includes
     /// what [`isolated`](Self::isolated) covers.
     #[must_use]

@@ -41,11 +41,7 @@ impl KafkaLog {
 
 /// The number of unfinished offsets from `earliest` to `end`.
 fn unfinished(progress: Option<&Progress>, earliest: Offset, end: Offset) -> u64 {
-    let Some(progress) = progress else { return end.get().saturating_sub(earliest.get()) };
-    let from = progress.next.max(earliest);
-    let between = |from: Offset, to: Offset| to.min(end).get().saturating_sub(from.get());
-    let done: u64 = progress.done.iter().map(|(done, to)| between(done.max(from), to)).sum();
-    between(from, end) - done
+    progress.map_or_else(|| Progress::default().lag(earliest, end), |it| it.lag(earliest, end))
 }
 
 #[cfg(test)]

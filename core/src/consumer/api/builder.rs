@@ -259,10 +259,9 @@ impl ConsumerBuilder {
     /// the oldest unfinished record, so lag counts everything above it.
     ///
     /// A cursor takes up to 17 bytes of at most half of the progress after its other marks, which allows about 85 on
-    /// Kafka. A member
-    /// isolates at most one group per 8 records, or 8 batches, of its budget. Beyond these limits it reports
-    /// [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the default
-    /// executor.
+    /// Kafka. A member isolates at most one group per 8 records, or 8 batches, of its budget. Beyond these limits it
+    /// reports [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the
+    /// default executor.
     pub const fn isolated_groups_max(mut self, groups: usize) -> Self {
         self.options.isolated_groups_max = groups;
         self

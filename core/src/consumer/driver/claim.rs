@@ -137,9 +137,8 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
 
 /// Removes the cursors of isolated groups from the progress if this consumer cannot use them.
 fn check_cursors(engine: &Engine, partition: PartitionId, progress: &Progress) -> Progress {
-    let plain = Progress { marks: progress.other_marks(), ..progress.clone() };
     // A writer that does not know the cursors has made them void, and has repeated the records.
-    let Some(isolated) = progress.isolated() else { return plain };
+    let Some(isolated) = progress.isolated() else { return progress.without_cursors() };
     let options = engine.options();
     let why = if options.isolated_groups_max == 0 {
         "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
@@ -165,7 +164,7 @@ fn discard_cursors(
     why: &'static str,
 ) -> Progress {
     engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
-    Progress { marks: progress.other_marks(), ..progress.clone() }
+    progress.without_cursors()
 }
 
 /// Whether the key extractor still assigns each cursor's witness to the cursor's group. Deleted records match.

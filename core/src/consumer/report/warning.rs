@@ -10,7 +10,8 @@ use crate::types::{GroupKey, Offset, PartitionId};
 /// match on the variant.
 ///
 /// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `GroupIsolated` and `IsolationFull` are each logged at `WARN`
-/// at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its `suppressed` field. `on_warning` gets them all.
+/// at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its
+/// `suppressed` field. `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {

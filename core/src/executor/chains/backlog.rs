@@ -41,13 +41,10 @@ impl Chains {
         if !needs.iter().any(|(_, need)| matches!(need, Need::Read(..))) {
             return needs.iter().any(|(_, need)| *need == Need::Waiting).then(Vec::new);
         }
-        let read = |(live, urgent)| match if urgent == Need::Nothing {
-            need(live, refill + 1)
-        } else {
-            urgent
-        } {
-            Need::Read(from, max) => Some((live.claim, from, max)),
-            Need::Nothing | Need::Waiting => None,
+        let read = |(live, urgent)| {
+            let need = if urgent == Need::Nothing { need(live, refill + 1) } else { urgent };
+            let Need::Read(from, max) = need else { return None };
+            Some((live.claim, from, max))
         };
         Some(needs.into_iter().filter_map(read).collect())
     }

@@ -13,7 +13,8 @@ use serde::Serialize;
 use super::subscriptions::Subscriptions;
 use crate::error::CliError;
 use crate::location::{Location, LogArgs, Readable};
-use crate::output::{Output, names, phrases};
+use crate::output::phrases::count;
+use crate::output::{Output, names};
 
 /// Say why a key is stuck, and what to do next
 ///
@@ -234,8 +235,6 @@ fn quote(word: &str) -> String {
 }
 
 fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
-    let count =
-        |number: u64, noun| phrases::count(usize::try_from(number).unwrap_or(usize::MAX), noun);
     let state = match it.state {
         State::Idle => "idle; it has no unfinished record".to_owned(),
         State::Unfinished => "unfinished".to_owned(),

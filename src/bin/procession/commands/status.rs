@@ -61,7 +61,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     }
     all.extend(names.is_empty().then_some((None, Vec::new())));
     let (starts, ends) = (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
-    let mut texts = Vec::new();
+    let (no_progress, mut texts) = (Progress::default(), Vec::new());
     for (subscription, progress) in all {
         let mut rows = Vec::new();
         for (partition, (earliest, end)) in (0..).zip(starts.iter().zip(&ends)) {
@@ -78,7 +78,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 earliest: earliest.get(),
                 end: end.get(),
                 committed: progress.map(|progress| progress.next.get()),
-                lag: subscription.map(|_| lag(progress, *earliest, *end)),
+                lag: subscription.map(|_| progress.unwrap_or(&no_progress).lag(*earliest, *end)),
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
                 isolated,
             });
@@ -90,14 +90,6 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         });
     }
     out.print(&texts.join(if out.is_json() { "" } else { "\n" }))
-}
-
-/// The number of offsets from `earliest` to `end` that are not in the committed offset or its finished ranges.
-fn lag(progress: Option<&Progress>, earliest: Offset, end: Offset) -> u64 {
-    let from = progress.map_or(earliest, |progress| progress.next.max(earliest));
-    let between = |from: Offset, to: Offset| to.min(end).get().saturating_sub(from.get());
-    let done = progress.iter().flat_map(|progress| progress.done.iter());
-    between(from, end) - done.map(|(start, to)| between(start.max(from), to)).sum::<u64>()
 }
 
 /// Progress stores only the hash of an isolated group's key, so the key comes from the records at its cursor.
@@ -138,7 +130,7 @@ fn text(subscription: Option<&str>, rows: &[Row<'_>]) -> String {
     let title = match subscription {
         Some(name) => format!(
             "subscription {name:?}: lag {lag} in {}",
-            phrases::count(rows.len(), "partition")
+            phrases::count(rows.len() as u64, "partition")
         ),
         None => "no subscription has committed progress".to_owned(),
     };

@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::error::CliError;
 use crate::location::Location;
-use crate::output::{Output, names, phrases};
+use crate::output::phrases::count;
+use crate::output::{Output, names};
 
 /// Check the checksums of every record and file of a file log
 ///
@@ -118,8 +119,4 @@ fn text(report: &VerifyReport) -> String {
     let verdict = if report.is_intact() { "; no faults" } else { "" };
     lines.push(format!("{records} in {segments}{verdict}\n"));
     lines.join("\n")
-}
-
-fn count(number: u64, noun: &str) -> String {
-    phrases::count(usize::try_from(number).unwrap_or(usize::MAX), noun)
 }

@@ -7,14 +7,14 @@ use procession::{GroupLetters, Letter};
 use super::names;
 
 /// `1 record`, `4 records`
-pub(crate) fn count(number: usize, noun: &str) -> String {
+pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// The number of records in these groups: `4 records`.
 pub(crate) fn records(list: &[GroupLetters]) -> String {
     let letters = list.iter().map(|group| group.letters).sum::<u64>();
-    count(usize::try_from(letters).unwrap_or(usize::MAX), "record")
+    count(letters, "record")
 }
 
 /// `group "case-7"`, `2 groups`
@@ -23,7 +23,7 @@ pub(crate) fn groups(list: &[GroupLetters]) -> String {
         Some((first, rest)) if rest.iter().all(|other| other.group == first.group) => {
             names::quoted(first.group.as_ref())
         }
-        _ => count(list.len(), "group"),
+        _ => count(list.len() as u64, "group"),
     }
 }
 

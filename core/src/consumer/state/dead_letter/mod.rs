@@ -238,7 +238,7 @@ fn scopes(partition: PartitionId, groups: Vec<Group>) -> impl Iterator<Item = Sc
     groups.into_iter().map(move |key| Scope { partition, key })
 }
 
-const fn hold_of(kind: LetterKind) -> Option<Hold> {
+pub(super) const fn hold_of(kind: LetterKind) -> Option<Hold> {
     match kind {
         LetterKind::Dead => None,
         LetterKind::Cascaded => Some(Hold::Cascading),

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use self::waiting::WaitingGroups;
 use crate::consumer::report::Warning;
 use crate::executor::{Explain, GroupExecutor, GroupState, Scope, Turn};
+use crate::failure::truncate;
 use crate::log::Chunk;
 use crate::runtime::later;
 use crate::types::{GroupKey, Offset, PartitionId};
@@ -127,9 +128,7 @@ impl Holds {
 
     /// Notes why the record of a waiting group has failed.
     pub(super) fn set_failure(&mut self, scope: &Scope, error: &str, near_retry_limit: bool) {
-        let end =
-            (0..=error.len().min(ERROR_BYTES_MAX)).rev().find(|end| error.is_char_boundary(*end));
-        let error = &error[..end.unwrap_or(0)];
+        let error = truncate(error, ERROR_BYTES_MAX);
         if *self.last_error != *error {
             self.last_error = error.into();
         }

@@ -8,8 +8,9 @@ use crate::consumer::report::{
     GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
     Status, Usage,
 };
+use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
-use crate::executor::{Explain, GroupState, Hold, Order, Scope};
+use crate::executor::{Explain, GroupState, Order, Scope};
 use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 
 /// The length of each list of groups.
@@ -206,11 +207,7 @@ impl State {
 
     fn explain_held(&self, scope: &Scope, now: Instant) -> Option<Explain> {
         let letters = self.dead_letters.letters_of(scope)?;
-        let hold = match letters.kind {
-            LetterKind::Parked => Hold::Parked,
-            LetterKind::Cascaded => Hold::Cascading,
-            LetterKind::Dead => return None,
-        };
+        let hold = hold_of(letters.kind)?;
         Some(Explain::new(
             letters.claim,
             letters.source,

@@ -115,7 +115,7 @@ pub(super) async fn supersede(
     let letters = Letters::new(log.log());
     let (entry, letter) = find(&log.log(), &letters, kind, place).await?;
     let what = match &payload {
-        Some(payload) => format!("a payload of {}", count(payload.len(), "byte")),
+        Some(payload) => format!("a payload of {}", count(payload.len() as u64, "byte")),
         None => "no payload (a tombstone)".to_owned(),
     };
     finish(letters.supersede(place, payload.map(Into::into)).await, log).await?;

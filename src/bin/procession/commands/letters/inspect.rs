@@ -45,7 +45,11 @@ pub(super) async fn list(kind: Kind, dir: &LogDir, json: bool) -> Result<String,
         table.row(row, Vec::new());
     }
     let total = phrases::records(&list);
-    Ok(format!("{}{total} in {}\n", table.print(width()), phrases::count(list.len(), "group")))
+    Ok(format!(
+        "{}{total} in {}\n",
+        table.print(width()),
+        phrases::count(list.len() as u64, "group")
+    ))
 }
 
 /// A group's records in order, with payloads and errors.

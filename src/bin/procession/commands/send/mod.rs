@@ -57,14 +57,14 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let log = args.log.write(IfMissing::Create(args.partitions), if_locked).await?;
     let (info, location) = (log.log().info(), &args.log.location);
     if let Some(wanted) = args.partitions.filter(|wanted| *wanted != info.partitions) {
-        let found = count(info.partitions.get() as usize, "partition");
+        let found = count(info.partitions.get().into(), "partition");
         return Err(format!("{location} has {found}, not {wanted}; omit --partitions").into());
     }
     let rows = input.rows.limit(info.record_bytes_max, input.largest).map_err(nothing_sent)?;
     let outcome = window::send(rows, &Producer::new(log.log())).await?;
     input.progress.finish_and_clear();
     let closed = log.close().await;
-    let (report, total) = (Report { sent: outcome.sent }, count(outcome.sent, "record"));
+    let (report, total) = (Report { sent: outcome.sent }, count(outcome.sent as u64, "record"));
     let Some(error) = outcome.error.or_else(|| closed.err().map(|e| e.to_string())) else {
         return out.report(&report, &format!("sent {total} to {location}\n"));
     };
