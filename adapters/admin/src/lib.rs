@@ -1,0 +1,1 @@
+//! Health routes, metrics, a JSON API and a web page for procession consumers.
