@@ -84,6 +84,9 @@ fn the_status_counts_groups_by_state_and_lists_the_worst() {
             status.oldest[0].last_error.as_deref(),
             Some("permanent failure: account closed")
         );
+        assert_eq!(keys(&status.blocked), ["blocked"]);
+        handle.pause_group("no records");
+        assert_eq!(handle.status().await.paused_groups, ["no records"]);
         assert!(status.hottest[0].records_per_second > Some(0.0));
         assert_eq!((status.usage.turns, status.usage.turns_max, status.usage.records), (1, 256, 5));
     });

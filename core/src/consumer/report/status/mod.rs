@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use super::summary::Summary;
 use crate::executor::Stall;
-use crate::types::{Offset, PartitionId};
+use crate::types::{GroupKey, Offset, PartitionId};
 
 /// The state of one member of a subscription; see [`Handle::status`](crate::Handle::status).
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -43,6 +43,10 @@ pub struct Status {
     pub most_backlogged: Vec<GroupStatus>,
     /// Up to ten groups with the oldest unfinished records. These hold back the committed offsets.
     pub oldest: Vec<GroupStatus>,
+    /// Up to ten of the groups that wait for [`Handle::release`](crate::Handle::release).
+    pub blocked: Vec<GroupStatus>,
+    /// Up to 100 of the keys that are [paused](crate::Handle::pause_group), whether or not they have records.
+    pub paused_groups: Vec<GroupKey>,
 }
 
 /// A member's use of its limits.

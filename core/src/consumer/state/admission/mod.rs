@@ -87,6 +87,10 @@ impl Admission {
         self.pauses.has_partition(partition)
     }
 
+    pub(super) fn paused_groups(&self) -> impl Iterator<Item = &GroupKey> {
+        self.pauses.groups()
+    }
+
     pub(super) fn is_group_paused(&self, key: Option<&GroupKey>) -> bool {
         self.pauses.has_group(key)
     }

@@ -50,6 +50,10 @@ impl Pauses {
             || (!self.groups.is_empty() && turn.records().iter().any(|it| self.has_group(it.key())))
     }
 
+    pub(super) fn groups(&self) -> impl Iterator<Item = &GroupKey> {
+        self.groups.iter()
+    }
+
     pub(super) fn has_partition(&self, partition: PartitionId) -> bool {
         self.partitions.contains(&partition)
     }

@@ -92,6 +92,11 @@ impl Holds {
         self.blocked.extract_if(matches).chain(oversized).collect()
     }
 
+    /// The groups that need an operator.
+    pub(super) fn blocked(&self) -> impl Iterator<Item = &Scope> {
+        self.blocked.union(&self.oversized)
+    }
+
     /// The number of groups that need an operator.
     pub(super) fn blocked_count(&self) -> usize {
         self.blocked.len() + self.oversized.difference(&self.blocked).count()

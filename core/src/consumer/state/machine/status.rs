@@ -15,6 +15,7 @@ use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 
 /// The length of each list of groups.
 pub(crate) const TOP_GROUPS: usize = 10;
+const PAUSED_GROUPS_MAX: usize = 100;
 /// A commit that is this much overdue, and was not started, shows that the driver does not run.
 const NOT_POLLED_AFTER: Duration = Duration::from_secs(30);
 const COMMITS_FAILING_AFTER: Duration = Duration::from_secs(10);
@@ -109,6 +110,13 @@ impl State {
             slowest,
             most_backlogged: describe(overview.longest),
             oldest: describe(overview.oldest),
+            blocked: describe(self.holds.blocked().take(TOP_GROUPS).cloned().collect()),
+            paused_groups: self
+                .admission
+                .paused_groups()
+                .take(PAUSED_GROUPS_MAX)
+                .cloned()
+                .collect(),
         }
     }
 
