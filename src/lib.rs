@@ -65,6 +65,9 @@
 //! | `tower` | `run_service`: a tower service as the handler |
 //! | `json` | `Json`: a serde codec with schema upgrades |
 //! | `serde` | `Status` and the types in it implement `Serialize` |
+//! | `metrics` | Producers, consumers and file logs report to the recorder of the `metrics` crate |
+//! | `opentelemetry` | W3C trace context travels in record headers, from a send to its turn |
+//! | `admin` | `admin::Admin`: health routes, `/metrics`, a JSON API and a web page. Uses axum and tokio |
 //! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |
 //! | `record` | `Recorder`: writes a history of a run for the `ordercheck` checker |
 //! | `cli` | The `procession` CLI, which sends, prints and consumes records, inspects and moves subscriptions, and manages dead letters |
@@ -87,6 +90,8 @@ pub use consumer::{
 };
 #[doc(inline)]
 pub use dead_letter::{Letters, Policy};
+#[cfg(feature = "admin")]
+pub use procession_admin as admin;
 pub use procession_core::{Error, ErrorKind};
 #[cfg(feature = "file")]
 pub use procession_file::FileLog;
@@ -239,6 +244,9 @@ mod manual {
 
     #[doc = include_str!("../docs/keys.md")]
     struct Keys;
+
+    #[doc = include_str!("../docs/tracing.md")]
+    struct Tracing;
 
     #[doc = include_str!("../docs/operations.md")]
     struct Operations;

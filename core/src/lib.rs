@@ -33,6 +33,8 @@ mod runtime;
 mod signal;
 mod store;
 mod sync;
+#[cfg(feature = "opentelemetry")]
+mod trace_context;
 mod types;
 
 #[cfg(feature = "json")]

@@ -7,6 +7,9 @@ use std::error::Error as StdError;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use tracing::Span;
+use tracing::span::EnteredSpan;
+
 use super::config::{Action, Config};
 use super::report::Warning;
 use crate::dead_letter::Cause;
@@ -33,6 +36,8 @@ pub(crate) struct Running {
     pub(crate) group: Option<GroupKey>,
     /// The offsets after the first. Kept apart so that a turn of one record allocates nothing.
     pub(crate) rest: Vec<Offset>,
+    /// Boxed to keep a turn small when no subscriber wants its span.
+    pub(crate) span: Option<Box<Span>>,
 }
 
 /// The outcome of a turn.
@@ -83,7 +88,14 @@ impl Running {
             attempt: turn.attempt(),
             group: turn.group().cloned(),
             rest: turn.records().iter().skip(1).map(|stored| stored.offset).collect(),
+            span: None,
         }
+    }
+
+    /// Enters the turn's span, if it has one.
+    #[inline]
+    pub(crate) fn enter(&self) -> Option<EnteredSpan> {
+        self.span.as_deref().map(|span| span.clone().entered())
     }
 
     /// Every record succeeded.

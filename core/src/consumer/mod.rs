@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `report`, `config` | Reported values; settings |
 //! | `attempt` | Turns a handler's result into a verdict |
-//! | `observe` | Builds the observer's events |
+//! | `observe`, `span` | Build the observer's events; the span of a turn |
 //! | `state` | All decisions, without I/O or a clock |
 //! | `engine` | Locks the state and runs its effects |
 //! | `driver`, `worker` | I/O loops and timers; polls handlers |
@@ -21,6 +21,7 @@ mod engine;
 mod interleavings;
 mod observe;
 mod report;
+mod span;
 mod state;
 mod worker;
 

@@ -228,6 +228,16 @@ impl Producer {
     }
 
     fn send_numbered(&self, record: Record, base: Option<u64>) -> Sending {
+        #[cfg(feature = "opentelemetry")]
+        let (span, record) =
+            crate::trace_context::start_send(|| self.shared.log.info().name.clone(), record);
+        let sending = self.route_and_append(record, base);
+        #[cfg(feature = "opentelemetry")]
+        let sending = sending.in_span(span);
+        sending
+    }
+
+    fn route_and_append(&self, record: Record, base: Option<u64>) -> Sending {
         let record = match record.timestamp() {
             Some(_) => record,
             None => record.with_timestamp(Timestamp::from(SystemTime::now())),

@@ -27,6 +27,9 @@ pub struct Sending {
     /// Reports the outcome to the observer.
     #[cfg(feature = "record")]
     observed: Option<Box<ObservedSend>>,
+    /// Closes when the outcome is returned.
+    #[cfg(feature = "opentelemetry")]
+    span: Option<Box<tracing::Span>>,
 }
 
 enum State {
@@ -52,6 +55,8 @@ impl Sending {
             state,
             #[cfg(feature = "record")]
             observed: None,
+            #[cfg(feature = "opentelemetry")]
+            span: None,
         }
     }
 
@@ -60,14 +65,14 @@ impl Sending {
         self.observed = Some(Box::new(observed));
         self
     }
-}
 
-impl Future for Sending {
-    type Output = Result<Receipt, SendError>;
+    #[cfg(feature = "opentelemetry")]
+    pub(super) fn in_span(mut self, span: tracing::Span) -> Self {
+        self.span = (!span.is_disabled()).then(|| Box::new(span));
+        self
+    }
 
-    /// # Panics
-    /// If polled again after it was ready.
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+    fn poll_outcome(&mut self, cx: &mut Context<'_>) -> Poll<Result<Receipt, SendError>> {
         loop {
             match &mut self.state {
                 State::Appending(appending) => {
@@ -91,6 +96,25 @@ impl Future for Sending {
                 }
             }
         }
+    }
+}
+
+impl Future for Sending {
+    type Output = Result<Receipt, SendError>;
+
+    /// # Panics
+    /// If polled again after it was ready.
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = ready!(self.poll_outcome(cx));
+        #[cfg(feature = "opentelemetry")]
+        if let (Some(span), Err(error)) = (self.span.take(), &result) {
+            crate::trace_context::set_error(
+                &span,
+                &format!("{:?}", error.kind()),
+                &error.to_string(),
+            );
+        }
+        Poll::Ready(result)
     }
 }
 

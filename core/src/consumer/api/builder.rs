@@ -575,6 +575,13 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Adds each turn's key to its `tracing` span, as the field `group`. It is off by default, because keys may be
+    /// personal data and spans are often exported. Warnings always name their group.
+    pub const fn trace_keys(mut self) -> Self {
+        self.options.traces_keys = true;
+        self
+    }
+
     /// Seeds the hashing and the retry jitter, to make runs reproducible.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.options.seed = Some(seed);

@@ -5,12 +5,16 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Instant;
 
+use tracing::Span;
+
 use crate::Error;
 use crate::consumer::attempt::{Ended, Running, with_end};
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::observe;
+use crate::consumer::span;
 use crate::executor::Turn;
 use crate::failure::{BoxError, Class, Failure};
+use crate::observe::TurnEnd;
 
 /// An unfinished [`Turn`] from a [`Deliveries`](crate::Deliveries) stream.
 ///
@@ -44,7 +48,8 @@ pub struct Delivery {
 impl Delivery {
     /// The engine counts it already.
     pub(crate) fn new(turn: Turn, engine: Arc<Engine>) -> Self {
-        let running = Running::of(&turn);
+        let running =
+            Running { span: span::of_turn(&engine.config, &turn, None), ..Running::of(&turn) };
         observe(&engine.config, running.claim, |events| events.began(&running));
         let since = engine.watch(None, &running);
         Self { running, turn, engine, judged: false, since }
@@ -54,6 +59,13 @@ impl Delivery {
     #[must_use]
     pub const fn turn(&self) -> &Turn {
         &self.turn
+    }
+
+    /// The turn's `tracing` span, which closes with the delivery unless a clone is kept. Run the work in it with
+    /// `work.instrument(delivery.span())`. It is disabled if no subscriber wants it.
+    #[must_use]
+    pub fn span(&self) -> Span {
+        self.running.span.as_deref().map_or_else(Span::none, Span::clone)
     }
 
     /// Marks all records of the turn as done.
@@ -130,6 +142,9 @@ impl Drop for Delivery {
             self.engine.unwatch_delivery(&self.running, since);
         }
         if !self.judged {
+            if let Some(span) = &self.running.span {
+                span::record_failure(span, TurnEnd::Released, "the delivery was dropped");
+            }
             let now = self.engine.runtime.now();
             self.engine.update(|state, effects| state.abandon(&self.running, now, effects));
         }

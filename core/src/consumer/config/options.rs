@@ -75,6 +75,7 @@ pub(crate) struct Options {
     pub(crate) turns_per_second: Option<u32>,
     pub(crate) turn_timeout: Option<Duration>,
     pub(crate) until_end: bool,
+    pub(crate) traces_keys: bool,
     pub(crate) seed: Option<u64>,
     /// Accepts the loss of held groups; see `ConsumerBuilder::abandon_letters`.
     pub(crate) abandons_letters: bool,
@@ -111,6 +112,7 @@ impl Default for Options {
             turns_per_second: None,
             turn_timeout: None,
             until_end: false,
+            traces_keys: false,
             seed: None,
             abandons_letters: false,
             guarded: false,

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::Engine;
 use crate::ErrorKind;
-use crate::consumer::report::Warning;
+use crate::consumer::report::{Warning, WarningFields};
 use crate::consumer::state::HookCall;
 use crate::failure::panic_message;
 use crate::sync::{Mutex, lock};
@@ -38,12 +38,27 @@ impl Engine {
             Warning::IsolationFull { .. } => admit(4),
             _ => Some(0),
         };
-        match admitted.map(|count| (count > 0).then_some(count)) {
-            _ if matches!(warning, Warning::GroupRejoined { .. }) => {
-                tracing::info!(subscription, log, "{warning}");
-            }
-            Some(suppressed) => tracing::warn!(subscription, log, suppressed, "{warning}"),
-            None => tracing::debug!(subscription, log, "{warning}"),
+        let fields = WarningFields::of(warning);
+        // The level of an event must be a constant.
+        macro_rules! emit {
+            ($level:ident) => {
+                tracing::$level!(
+                    subscription,
+                    log,
+                    warning = fields.kind,
+                    partition = warning.partition().map(|id| id.number()),
+                    offset = fields.offset.map(|offset| offset.get()),
+                    group = fields.group.map(tracing::field::display),
+                    attempts = fields.attempts,
+                    suppressed = admitted.filter(|&count| count > 0),
+                    "{warning}"
+                )
+            };
+        }
+        match admitted {
+            _ if matches!(warning, Warning::GroupRejoined { .. }) => emit!(info),
+            Some(_) => emit!(warn),
+            None => emit!(debug),
         }
         if let Some(hook) = &self.options().hooks.warning {
             self.call_hook("warning", || hook(warning));

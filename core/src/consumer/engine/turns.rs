@@ -6,6 +6,7 @@ use std::time::Instant;
 use super::Engine;
 use crate::consumer::attempt::{Ended, Panic, Running, error_chain, failure_of};
 use crate::consumer::report::Warning;
+use crate::consumer::span;
 use crate::consumer::state::Blame;
 use crate::executor::{Scope, Turn};
 use crate::failure::{BoxError, Failure};
@@ -64,11 +65,14 @@ impl Engine {
         failure: (Failure, TurnEnd),
         random: &mut fastrand::Rng,
     ) -> Ended {
-        let now = self.runtime.now();
+        let (now, error) = (self.runtime.now(), error_chain(&failure.0));
+        let _entered = running.enter();
+        if let Some(span) = &running.span {
+            span::record_failure(span, failure.1, &error);
+        }
         if let Some(ended) = self.excuse(running, &failure, now) {
             return ended;
         }
-        let error = error_chain(&failure.0);
         let timed = |attempt, limit| self.locked(|state| state.timed_retry(attempt, limit, now));
         let (ended, warning) = running.failed(&self.config, failure, now, random, timed);
         if ended.exhausted.is_none() {

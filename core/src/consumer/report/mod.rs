@@ -1,9 +1,11 @@
 //! The values that a consumer reports.
 
+mod fields;
 mod status;
 mod summary;
 mod warning;
 
+pub(crate) use fields::WarningFields;
 pub use status::{
     GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
     Status, Usage,

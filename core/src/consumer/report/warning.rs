@@ -7,7 +7,8 @@ use crate::types::{GroupKey, Offset, PartitionId};
 
 /// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
-/// match on the variant.
+/// match on the variant. The event has the variant's name in snake case as its field `warning`, and `subscription`,
+/// `partition`, `offset`, `group` and `attempts` where they apply.
 ///
 /// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `GroupIsolated` and `IsolationFull` are each logged at `WARN`
 /// at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its

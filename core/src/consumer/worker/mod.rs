@@ -13,10 +13,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use tracing::Span;
+
 use self::timeout::Timeouts;
 use super::attempt::{Ended, Panic, Running};
 use super::engine::Engine;
 use super::observe::observe;
+use super::span;
 use crate::ErrorKind;
 use crate::executor::Turn;
 use crate::failure::BoxError;
@@ -48,6 +51,8 @@ pub(crate) struct Worker<H, F> {
     overdue: bool,
     timeouts: Option<Timeouts>,
     inline: bool,
+    /// The span in which the consumer runs. A spawned worker enters it, so that it is the parent of every turn.
+    parent: Span,
 }
 
 impl<H, F, E> Worker<H, F>
@@ -77,6 +82,7 @@ where
             take: 1,
             overdue: false,
             inline: false,
+            parent: Span::current(),
         }
     }
 
@@ -163,14 +169,17 @@ where
                 self.ended.push(Ended::cancelled(turn.id(), self.engine.runtime.now()));
                 continue;
             }
-            let running = Running::of(&turn);
+            let span = span::of_turn(&self.engine.config, &turn, Some(self.index));
+            let running = Running { span, ..Running::of(&turn) };
             observe(&self.engine.config, running.claim, |events| events.began(&running));
             let begun = self.before_first_poll(&running);
+            let entered = running.enter();
             let made = catch_unwind(AssertUnwindSafe(|| (self.handler)(turn)));
             let ended = match made {
                 Ok(future) => self.slab.start(future, running),
                 Err(panic) => Some((running, Err(panic))),
             };
+            drop(entered);
             self.after_first_poll(begun, ended.is_none());
             if let Some((running, output)) = ended {
                 self.judge(&running, output);
@@ -210,6 +219,9 @@ impl<H, F> Worker<H, F> {
         let Self { engine, slab, ended, .. } = self;
         slab.evict(which, |running| {
             let end = Ended::cancelled(running.id, engine.runtime.now());
+            if let Some(span) = &running.span {
+                span::record_failure(span, end.end, "the turn was cancelled");
+            }
             observe(&engine.config, running.claim, |events| events.ended(&running, &end));
             ended.push(end);
         });
@@ -247,6 +259,7 @@ where
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let _entered = self.parent.clone().entered();
         self.get_mut().poll_run(cx)
     }
 }

@@ -96,7 +96,9 @@ where
         if watched && let Some(running) = self.slab.label(slot) {
             self.engine.watch(Some(self.index), running);
         }
+        let entered = self.slab.label(slot).and_then(Running::enter);
         let polled = self.slab.poll_slot(slot);
+        drop(entered);
         if watched {
             self.engine.unwatch_poll(self.index);
         }

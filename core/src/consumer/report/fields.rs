@@ -1,0 +1,62 @@
+//! The structured fields that a warning is logged with.
+
+use super::warning::Warning;
+use crate::types::{GroupKey, Offset};
+
+/// The values that log queries filter on. The message has the rest.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct WarningFields<'a> {
+    /// The variant's name in snake case.
+    pub(crate) kind: &'static str,
+    pub(crate) group: Option<&'a GroupKey>,
+    pub(crate) offset: Option<Offset>,
+    pub(crate) attempts: Option<u32>,
+}
+
+impl<'a> WarningFields<'a> {
+    pub(crate) fn of(warning: &'a Warning) -> Self {
+        let plain = |kind| Self { kind, ..Self::default() };
+        let of_group = |kind, group| Self { group, ..plain(kind) };
+        let at = |kind, offset: &Offset| Self { offset: Some(*offset), ..plain(kind) };
+        let of_record = |kind, group: &'a Option<GroupKey>, offset| Self {
+            group: group.as_ref(),
+            ..at(kind, offset)
+        };
+        match warning {
+            Warning::KeepsFailing { group, offset, attempts, .. } => {
+                Self { attempts: Some(*attempts), ..of_record("keeps_failing", group, offset) }
+            }
+            Warning::Failed { group, offset, .. } => of_record("failed", group, offset),
+            Warning::TurnStuck { group, offset, .. } => of_record("turn_stuck", group, offset),
+            Warning::GroupParked { group, offset, .. } => of_record("group_parked", group, offset),
+            Warning::GroupIsolated { group, offset, .. } => {
+                of_record("group_isolated", group, offset)
+            }
+            Warning::RetentionNear { group, offset, .. } => {
+                of_record("retention_near", group, offset)
+            }
+            Warning::GroupDominates { group, .. } => of_group("group_dominates", Some(group)),
+            Warning::GroupHot { group, .. } => of_group("group_hot", group.as_ref()),
+            Warning::GroupRejoined { group, .. } => of_group("group_rejoined", group.as_ref()),
+            Warning::IsolationDiscarded { next, .. } => at("isolation_discarded", next),
+            Warning::BacklogSkipped { from, .. } => at("backlog_skipped", from),
+            Warning::Skipped { from, .. } => at("skipped", from),
+            Warning::ProgressGrows { next, .. } => at("progress_grows", next),
+            Warning::DeadLettersRetired { first, .. } => at("dead_letters_retired", first),
+            Warning::KeysNearlyUnique { .. } => plain("keys_nearly_unique"),
+            Warning::CircuitOpened { .. } => plain("circuit_opened"),
+            Warning::IsolationFull { .. } => plain("isolation_full"),
+            Warning::CatchUpWaits { .. } => plain("catch_up_waits"),
+            Warning::ClaimWaits { .. } => plain("claim_waits"),
+            Warning::StartWaits { .. } => plain("start_waits"),
+            Warning::MemberWaits { .. } => plain("member_waits"),
+            Warning::NothingAssigned => plain("nothing_assigned"),
+            Warning::CommitFailed { .. } => plain("commit_failed"),
+            Warning::ProgressFull { .. } => plain("progress_full"),
+            Warning::HeldBack { .. } => plain("held_back"),
+            Warning::LettersRefused { .. } => plain("letters_refused"),
+            Warning::DeadLetterRetention { .. } => plain("dead_letter_retention"),
+            Warning::DeadLettersLost { .. } => plain("dead_letters_lost"),
+        }
+    }
+}

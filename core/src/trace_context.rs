@@ -1,0 +1,109 @@
+//! W3C trace context in record headers, and OpenTelemetry's attributes for `tracing` spans.
+
+use opentelemetry::Context;
+use opentelemetry::propagation::{Extractor, Injector, TextMapPropagator};
+use opentelemetry::trace::TraceContextExt;
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use tracing::Span;
+use tracing::level_filters::LevelFilter;
+use tracing_opentelemetry::OpenTelemetrySpanExt;
+
+use crate::types::{Headers, PartitionId, Record, Stored};
+
+const TRACE_PARENT: &str = "traceparent";
+
+/// Starts the span of a send, and adds its context to the record. A record that has a context keeps it, because it
+/// is being forwarded or sent again.
+pub(crate) fn start_send(log: impl FnOnce() -> String, record: Record) -> (Span, Record) {
+    if LevelFilter::current() < LevelFilter::INFO {
+        return (Span::none(), record);
+    }
+    let is_forwarded = record.headers().get(TRACE_PARENT).is_some();
+    let span = tracing::info_span!(
+        target: "procession::span",
+        "send",
+        otel.name = tracing::field::Empty,
+        otel.kind = if is_forwarded { "client" } else { "producer" },
+    );
+    if span.is_disabled() {
+        return (span, record);
+    }
+    describe(&span, "send", log());
+    if is_forwarded {
+        span.add_link(extract(record.headers()).span().span_context().clone());
+        return (span, record);
+    }
+    let mut headers = NewHeaders(Vec::new());
+    TraceContextPropagator::new().inject_context(&span.context(), &mut headers);
+    let add = |record: Record, (name, value): (String, String)| record.with_header(&name, value);
+    (span, headers.0.into_iter().fold(record, add))
+}
+
+/// Connects the span of a turn to the sends of its records. Call this before the span is entered.
+pub(crate) fn start_turn(
+    span: &Span,
+    subscription: &str,
+    log: &str,
+    partition: PartitionId,
+    records: &[Stored],
+) {
+    // A turn is never a child of the consumer's own span, which would make one endless trace.
+    let parent = match records {
+        [only] => extract(only.headers()),
+        _ => Context::new(),
+    };
+    if span.set_parent(parent).is_err() {
+        return; // The subscriber has no OpenTelemetry layer.
+    }
+    for stored in records {
+        span.add_link(extract(stored.headers()).span().span_context().clone());
+    }
+    span.record("otel.kind", "consumer");
+    describe(span, "process", log.to_owned());
+    span.set_attribute("messaging.consumer.group.name", subscription.to_owned());
+    span.set_attribute("messaging.destination.partition.id", partition.number().to_string());
+    if records.len() > 1 {
+        span.set_attribute("messaging.batch.message_count", records.len() as i64);
+    }
+}
+
+/// Marks the span as failed. `kind` must have few distinct values.
+pub(crate) fn set_error(span: &Span, kind: &str, description: &str) {
+    span.set_attribute("error.type", kind.to_owned());
+    span.set_status(opentelemetry::trace::Status::error(description.to_owned()));
+}
+
+fn describe(span: &Span, operation: &'static str, log: String) {
+    span.record("otel.name", format!("{operation} {log}"));
+    span.set_attribute("messaging.system", "procession");
+    span.set_attribute("messaging.operation.name", operation);
+    span.set_attribute("messaging.operation.type", operation);
+    span.set_attribute("messaging.destination.name", log);
+}
+
+/// An absent or malformed header gives an empty context.
+fn extract(headers: &Headers) -> Context {
+    TraceContextPropagator::new().extract_with_context(&Context::new(), &StoredHeaders(headers))
+}
+
+struct NewHeaders(Vec<(String, String)>);
+
+impl Injector for NewHeaders {
+    fn set(&mut self, key: &str, value: String) {
+        if !value.is_empty() {
+            self.0.push((key.to_owned(), value));
+        }
+    }
+}
+
+struct StoredHeaders<'a>(&'a Headers);
+
+impl Extractor for StoredHeaders<'_> {
+    fn get(&self, key: &str) -> Option<&str> {
+        std::str::from_utf8(self.0.get(key)?).ok()
+    }
+
+    fn keys(&self) -> Vec<&str> {
+        self.0.iter().map(|(name, _)| name).collect()
+    }
+}
