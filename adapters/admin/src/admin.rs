@@ -1,0 +1,178 @@
+//! The builder of the routes.
+
+use std::fmt;
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::sync::Arc;
+
+use axum::Router;
+use procession_core::{Error, ErrorKind, Handle};
+
+use crate::access::Access;
+use crate::consumers::Consumers;
+use crate::prometheus::{self, Render};
+use crate::routes::{self, OnAction};
+use crate::server::AdminServer;
+
+/// Configures the admin routes of one or more consumers.
+///
+/// # Access
+///
+/// | | [`serve`](Self::serve) on loopback | `serve` on another address, and [`router`](Self::router) |
+/// |---|---|---|
+/// | Health routes | Open | Open, without error messages |
+/// | Page, metrics, status, keys and errors | Open | Need the [token](Self::token) |
+/// | Actions and payloads | Need the token | Need the token |
+///
+/// Actions from another origin are refused, and so is any request whose `Host` is not an IP address,
+/// `localhost` or an [allowed name](Self::allow_host). There is no TLS: on an untrusted network, use a proxy.
+#[derive(Clone)]
+#[must_use = "nothing is served until `serve` or `router` is called"]
+pub struct Admin {
+    consumers: Consumers,
+    token: Option<String>,
+    hosts: Vec<String>,
+    open_reads: bool,
+    render: Option<Render>,
+    on_action: Option<OnAction>,
+}
+
+impl Admin {
+    /// Creates read-only routes for a consumer.
+    pub fn new(handle: Handle) -> Self {
+        let (consumers, hosts) = (Consumers::default(), Vec::new());
+        Self { consumers, token: None, hosts, open_reads: false, render: None, on_action: None }
+            .consumer(handle)
+    }
+
+    /// Adds another consumer of this process. The health routes succeed only if all consumers are healthy.
+    ///
+    /// Requests select a consumer by its subscription. Further members of one subscription are named
+    /// `billing.2`, `billing.3` and so on.
+    pub fn consumer(mut self, handle: Handle) -> Self {
+        self.consumers.add(handle);
+        self
+    }
+
+    /// Enables actions and payloads for requests with the header `Authorization: Bearer TOKEN`.
+    ///
+    /// Use a long random value, such as the output of `openssl rand -hex 32`: wrong tokens are not rate-limited.
+    /// Surrounding whitespace is ignored, and the rest must be visible ASCII.
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.token = Some(token.into());
+        self
+    }
+
+    /// Accepts this name in the `Host` header, with any port. Call it once for each name.
+    ///
+    /// IP addresses and `localhost` are always accepted. Other names are refused by default, so that a web
+    /// site cannot reach the routes by DNS rebinding.
+    pub fn allow_host(mut self, name: impl Into<String>) -> Self {
+        self.hosts.push(name.into());
+        self
+    }
+
+    /// Lets the [`router`](Self::router) serve reads without the token. Use it if your application listens
+    /// only on loopback, or authenticates these requests itself. It has no effect on [`serve`](Self::serve).
+    pub const fn open_reads(mut self) -> Self {
+        self.open_reads = true;
+        self
+    }
+
+    /// Serves the output of `render` at `/metrics`, for an application that installs its own recorder.
+    /// By default, `serve` and `router` call [`install_recorder`](crate::install_recorder).
+    ///
+    /// ```
+    /// # use metrics_exporter_prometheus::PrometheusHandle;
+    /// # fn f(admin: procession_admin::Admin, prometheus: PrometheusHandle) {
+    /// let admin = admin.metrics(move || prometheus.render());
+    /// # }
+    /// ```
+    pub fn metrics(mut self, render: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        self.render = Some(Arc::new(render));
+        self
+    }
+
+    /// Calls `hook` with one line for each action that passes the access checks, before the action runs. The
+    /// line is ASCII, and its wording is not stable. The hook must not block.
+    ///
+    /// Actions are also logged with `tracing`: at `INFO` with their result, or at `WARN` if access is denied.
+    pub fn on_action(mut self, hook: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.on_action = Some(Arc::new(hook));
+        self
+    }
+
+    /// Returns the routes, to mount under any prefix of an axum application.
+    ///
+    /// A router cannot know its address, so only the health routes are open. The others need the
+    /// [token](Self::token), or [`open_reads`](Self::open_reads). Limits on connections and on slow or large
+    /// request headers are left to your server, whose tokio runtime needs the time driver.
+    ///
+    /// ```
+    /// # fn f(admin: procession_admin::Admin) -> Result<(), procession_core::Error> {
+    /// // Unlike `nest`, `nest_service` matches both `/admin` and `/admin/`.
+    /// let app: axum::Router = axum::Router::new().nest_service("/admin", admin.router()?);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Config`](ErrorKind::Config) if the token or an allowed host is invalid.
+    pub fn router(self) -> Result<Router, Error> {
+        let access = Access::new(self.token.as_deref(), &self.hosts, self.open_reads)?;
+        Ok(self.routes(access))
+    }
+
+    /// Serves the routes on a new thread until the returned server is dropped. It needs no async runtime,
+    /// and answers even while the application's runtime is blocked. Port 0 selects a free port.
+    ///
+    /// A host name is resolved on the calling thread.
+    ///
+    /// # Errors
+    /// [`Config`](ErrorKind::Config) if the address, the token or an allowed host is invalid, or if the address
+    /// is not loopback and there is no token. [`Unavailable`](ErrorKind::Unavailable) if it cannot be bound.
+    pub fn serve(self, address: impl ToSocketAddrs) -> Result<AdminServer, Error> {
+        let addresses = resolve(address)?;
+        let remote = addresses.iter().find(|it| !it.ip().to_canonical().is_loopback());
+        if let (Some(remote), None) = (remote, &self.token) {
+            return Err(Error::new(
+                ErrorKind::Config,
+                format!("serve the admin routes on {remote}"),
+            )
+            .with_hint("other hosts can reach this address; set a token, or use 127.0.0.1"));
+        }
+        let access = Access::new(self.token.as_deref(), &self.hosts, remote.is_none())?;
+        TcpListener::bind(&addresses[..])
+            .and_then(|listener| AdminServer::start(listener, self.routes(access)))
+            .map_err(|cause| {
+                let operation = format!("serve the admin routes on {}", addresses[0]);
+                Error::new(ErrorKind::Unavailable, operation)
+                    .with_hint(format!("{cause}; use another address, or port 0 for a free port"))
+            })
+    }
+
+    fn routes(self, access: Access) -> Router {
+        let render = self.render.or_else(prometheus::default_render);
+        routes::router(self.consumers, access, render, self.on_action)
+    }
+}
+
+/// Returns at least one address.
+fn resolve(address: impl ToSocketAddrs) -> Result<Vec<SocketAddr>, Error> {
+    let cause = match address.to_socket_addrs().map(Vec::from_iter) {
+        Ok(addresses) if !addresses.is_empty() => return Ok(addresses),
+        Ok(_) => "no address found".to_owned(),
+        Err(cause) => cause.to_string(),
+    };
+    Err(Error::new(ErrorKind::Config, "resolve the admin address")
+        .with_hint(format!("{cause}; use HOST:PORT, such as 127.0.0.1:9464")))
+}
+
+/// Omits the token.
+impl fmt::Debug for Admin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admin")
+            .field("consumers", &self.consumers)
+            .field("hosts", &self.hosts)
+            .field("open_reads", &self.open_reads)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,187 @@
+//! The routes that change a consumer or its dead letters. Each is safe to repeat.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use procession_core::{GroupKey, GroupLetters, Handle, Letters, PartitionId};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::letters::{self, require_running};
+use super::params::{Params, optional_key, required_key};
+use crate::consumers::Consumers;
+use crate::refusal::Refusal;
+
+type Answer = Result<Json<Value>, Refusal>;
+
+/// Selects a key, a partition or, with neither, the whole consumer.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PauseParams {
+    consumer: Option<String>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    partition: Option<u32>,
+    log: Option<String>,
+}
+
+pub(crate) async fn pause(
+    State(consumers): State<Arc<Consumers>>,
+    Params(params): Params<PauseParams>,
+) -> Answer {
+    let handle = consumers.select(params.consumer.as_deref())?;
+    let changed = match pause_target(handle, &params).await? {
+        PauseTarget::Consumer => handle.pause(),
+        PauseTarget::Partition(id) => handle.pause_partition(id),
+        PauseTarget::Group(key) => handle.pause_group(key),
+    };
+    Ok(Json(json!({"changed": changed})))
+}
+
+pub(crate) async fn resume(
+    State(consumers): State<Arc<Consumers>>,
+    Params(params): Params<PauseParams>,
+) -> Answer {
+    let handle = consumers.select(params.consumer.as_deref())?;
+    let changed = match pause_target(handle, &params).await? {
+        PauseTarget::Consumer => handle.resume(),
+        PauseTarget::Partition(id) => handle.resume_partition(id),
+        PauseTarget::Group(key) => handle.resume_group(key),
+    };
+    Ok(Json(json!({"changed": changed})))
+}
+
+enum PauseTarget {
+    Consumer,
+    Partition(PartitionId),
+    Group(GroupKey),
+}
+
+async fn pause_target(handle: &Handle, params: &PauseParams) -> Result<PauseTarget, Refusal> {
+    require_running(handle)?;
+    let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    match (key, params.partition, params.log.as_deref()) {
+        (None, None, None) => Ok(PauseTarget::Consumer),
+        (Some(key), None, None) => Ok(PauseTarget::Group(key)),
+        (None, Some(number), log) => {
+            owned_partition(handle, number, log).await.map(PauseTarget::Partition)
+        }
+        _ => Err(Refusal::bad_request("set either a key, or `partition` with an optional `log`")),
+    }
+}
+
+async fn owned_partition(
+    handle: &Handle,
+    number: u32,
+    log: Option<&str>,
+) -> Result<PartitionId, Refusal> {
+    let mut owned = handle.status().await.partitions;
+    owned.retain(|it| it.partition.number() == number && log.is_none_or(|log| it.log == log));
+    match &owned[..] {
+        [only] => Ok(only.partition),
+        [] => Err(Refusal::new(
+            StatusCode::NOT_FOUND,
+            format!(
+                "this member does not own partition {number}; /api/status lists its partitions"
+            ),
+        )),
+        _ => {
+            Err(Refusal::bad_request(format!("several logs have a partition {number}; set `log`")))
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReleaseParams {
+    consumer: Option<String>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    /// Accepts that newer records overtake the parked or cascaded ones.
+    #[serde(default)]
+    reorder: bool,
+}
+
+/// Retries a blocked group, or lets the newer records of a parked or cascading one run.
+pub(crate) async fn release(
+    State(consumers): State<Arc<Consumers>>,
+    Params(params): Params<ReleaseParams>,
+) -> Answer {
+    let handle = consumers.select(params.consumer.as_deref())?;
+    let key = required_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    if handle.release(key.clone()) {
+        return Ok(Json(json!({"changed": true})));
+    }
+    let mut held = letters::list(handle).await?;
+    held.retain(|(_, it)| it.kind.holds() && it.group.as_ref() == Some(&key));
+    if !held.is_empty() && !params.reorder {
+        let message = "the group is parked or cascading, so a release would run its newer records \
+                       first; redrive it, or set `reorder=true`";
+        return Err(Refusal::new(StatusCode::CONFLICT, message));
+    }
+    for (log, entry) in &held {
+        log.release(entry).await?;
+    }
+    Ok(Json(json!({"changed": !held.is_empty()})))
+}
+
+/// Selects the dead letters of a key, of the records without a key, or of all groups.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LettersParams {
+    consumer: Option<String>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    #[serde(default)]
+    keyless: bool,
+    #[serde(default)]
+    all: bool,
+    partition: Option<u32>,
+}
+
+pub(crate) async fn redrive(
+    State(consumers): State<Arc<Consumers>>,
+    Params(params): Params<LettersParams>,
+) -> Answer {
+    let (selected, mut count) = (select_letters(&consumers, &params).await?, 0);
+    for (log, entry) in &selected {
+        count += log.redrive(entry).await?;
+    }
+    Ok(Json(json!({"groups": selected.len(), "dead_letters": count})))
+}
+
+pub(crate) async fn discard(
+    State(consumers): State<Arc<Consumers>>,
+    Params(params): Params<LettersParams>,
+) -> Answer {
+    let (selected, mut count) = (select_letters(&consumers, &params).await?, 0);
+    for (log, entry) in &selected {
+        count += log.discard(entry).await?;
+    }
+    Ok(Json(json!({"groups": selected.len(), "dead_letters": count})))
+}
+
+async fn select_letters(
+    consumers: &Consumers,
+    params: &LettersParams,
+) -> Result<Vec<(Letters, GroupLetters)>, Refusal> {
+    let handle = consumers.select(params.consumer.as_deref())?;
+    let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    if [key.is_some(), params.keyless, params.all].into_iter().filter(|set| *set).count() != 1 {
+        let message = "set one of `key`, `key_hex`, `keyless=true` and `all=true`";
+        return Err(Refusal::bad_request(message));
+    }
+    let mut groups = letters::list(handle).await?;
+    groups.retain(|(_, it)| {
+        (params.all || it.group == key)
+            && params.partition.is_none_or(|number| it.origin.partition.get() == number)
+    });
+    if groups.is_empty() && !params.all {
+        let message =
+            "the group has no unfinished dead letters; /api/dead-letters lists those that do";
+        return Err(Refusal::new(StatusCode::NOT_FOUND, message));
+    }
+    Ok(groups)
+}

@@ -1,0 +1,54 @@
+//! Parses query strings.
+
+use axum::extract::{FromRequestParts, Query};
+use axum::http::request::Parts;
+use procession_core::GroupKey;
+use serde::de::DeserializeOwned;
+
+use crate::refusal::Refusal;
+
+/// Like [`Query`], but its rejection is JSON. `T` must deny unknown fields: with a misspelled `key`, a pause
+/// would apply to the whole consumer.
+#[derive(Debug)]
+pub(crate) struct Params<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refusal> {
+        match Query::try_from_uri(&parts.uri) {
+            Ok(Query(params)) => Ok(Self(params)),
+            Err(rejection) => Err(Refusal::bad_request(rejection.body_text())),
+        }
+    }
+}
+
+/// The key from the parameters `key` and `key_hex`.
+pub(super) fn optional_key(
+    text: Option<&str>,
+    hex: Option<&str>,
+) -> Result<Option<GroupKey>, Refusal> {
+    match (text, hex) {
+        (None, None) => Ok(None),
+        // The query parser replaces invalid UTF-8, which would select another key.
+        (Some(text), None) if text.contains(char::REPLACEMENT_CHARACTER) => {
+            Err(Refusal::bad_request("`key` is not UTF-8 or contains U+FFFD; use `key_hex`"))
+        }
+        (Some(text), None) => Ok(Some(text.into())),
+        (None, Some(hex)) => match decode_hex(hex) {
+            Some(bytes) => Ok(Some(bytes.into())),
+            None => Err(Refusal::bad_request("`key_hex` must be pairs of hexadecimal digits")),
+        },
+        (Some(_), Some(_)) => Err(Refusal::bad_request("set only one of `key` and `key_hex`")),
+    }
+}
+
+pub(super) fn required_key(text: Option<&str>, hex: Option<&str>) -> Result<GroupKey, Refusal> {
+    optional_key(text, hex)?.ok_or_else(|| Refusal::bad_request("set `key` or `key_hex`"))
+}
+
+fn decode_hex(hex: &str) -> Option<Vec<u8>> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?).ok();
+    hex.as_bytes().chunks(2).map(byte).collect()
+}

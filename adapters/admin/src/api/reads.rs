@@ -1,0 +1,129 @@
+//! The routes that change nothing.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::extract::State;
+use axum::{Extension, Json};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use procession_core::{GroupLetters, Stored, Timestamp};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::letters;
+use super::params::{Params, required_key};
+use crate::access::Grant;
+use crate::consumers::Consumers;
+use crate::refusal::Refusal;
+
+/// Longer payloads are truncated.
+const PAYLOAD_BYTES_MAX: usize = 64 << 10;
+const LIMIT_DEFAULT: usize = 100;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StatusParams {
+    consumer: Option<String>,
+}
+
+/// The fields of `Status`, plus the names of all consumers and whether the request could run actions.
+pub(crate) async fn status(
+    State(consumers): State<Arc<Consumers>>,
+    Extension(grant): Extension<Grant>,
+    Params(params): Params<StatusParams>,
+) -> Result<Json<Value>, Refusal> {
+    let names = consumers.names();
+    // A client learns the names from this route, so it defaults to the first consumer.
+    let name = params.consumer.as_deref().unwrap_or(names[0]);
+    let mut status = json!(consumers.select(Some(name))?.status().await);
+    status["consumer"] = json!(name);
+    status["consumers"] = json!(names);
+    status["actions"] = json!(grant.actions());
+    Ok(Json(status))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ExplainParams {
+    consumer: Option<String>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    #[serde(default)]
+    payload: bool,
+}
+
+pub(crate) async fn explain(
+    State(consumers): State<Arc<Consumers>>,
+    Extension(grant): Extension<Grant>,
+    Params(params): Params<ExplainParams>,
+) -> Result<Json<Value>, Refusal> {
+    if params.payload {
+        grant.token()?;
+    }
+    let key = required_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    let found = consumers.select(params.consumer.as_deref())?.explain_group(key).await?;
+    let groups = found.iter().map(|group| {
+        let mut value = json!(group);
+        value["summary"] = json!(group.to_string());
+        let head = group.head.as_ref().and_then(|head| head.record.as_ref());
+        if let Some(record) = head.filter(|_| params.payload) {
+            value["head"]["record"] = payload(record);
+        }
+        value
+    });
+    Ok(Json(json!({"groups": Vec::from_iter(groups)})))
+}
+
+fn payload(stored: &Stored) -> Value {
+    let all = stored.payload();
+    let (text, encoding) = match std::str::from_utf8(all) {
+        Ok(text) => {
+            let end =
+                (0..=PAYLOAD_BYTES_MAX.min(text.len())).rfind(|at| text.is_char_boundary(*at));
+            (text[..end.unwrap_or_default()].to_owned(), "utf-8")
+        }
+        Err(_) => (STANDARD.encode(&all[..all.len().min(PAYLOAD_BYTES_MAX)]), "base64"),
+    };
+    json!({
+        "payload": stored.record.payload().map(|_| text),
+        "payload_encoding": encoding,
+        "payload_bytes": all.len(),
+        "truncated": all.len() > PAYLOAD_BYTES_MAX,
+    })
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeadLettersParams {
+    consumer: Option<String>,
+    limit: Option<usize>,
+}
+
+/// Lists parked and cascading groups first, and then the oldest.
+pub(crate) async fn dead_letters(
+    State(consumers): State<Arc<Consumers>>,
+    Params(params): Params<DeadLettersParams>,
+) -> Result<Json<Value>, Refusal> {
+    let mut all = letters::list(consumers.select(params.consumer.as_deref())?).await?;
+    all.sort_by_key(|(_, it)| (!it.kind.holds(), it.head.at));
+    let now = Timestamp::from(SystemTime::now());
+    let listed = all.iter().take(params.limit.unwrap_or(LIMIT_DEFAULT));
+    let groups: Vec<_> = listed.map(|(_, entry)| describe(entry, now)).collect();
+    Ok(Json(json!({"total": all.len(), "groups": groups})))
+}
+
+fn describe(entry: &GroupLetters, now: Timestamp) -> Value {
+    let age_ms = now.as_millis().saturating_sub(entry.head.at.as_millis()).max(0);
+    json!({
+        "key": entry.group,
+        "partition": entry.origin.partition.get(),
+        "offset": entry.head.stored.offset,
+        "kind": entry.kind.to_string(),
+        "dead_letters": entry.letters,
+        "attempts": entry.head.attempts,
+        "last_error": entry.head.error,
+        "age": age_ms as f64 / 1000.0,
+        "redrive_requested": entry.ordered,
+    })
+}

@@ -1,0 +1,48 @@
+//! The liveness and readiness routes.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use procession_core::{Health, HealthProblem};
+use serde_json::{Value, json};
+
+use crate::access::Grant;
+use crate::consumers::Consumers;
+
+pub(crate) async fn live(
+    State(consumers): State<Arc<Consumers>>,
+    Extension(grant): Extension<Grant>,
+) -> (StatusCode, Json<Value>) {
+    probe(&consumers, grant, |health| health.live)
+}
+
+pub(crate) async fn ready(
+    State(consumers): State<Arc<Consumers>>,
+    Extension(grant): Extension<Grant>,
+) -> (StatusCode, Json<Value>) {
+    probe(&consumers, grant, |health| health.ready)
+}
+
+fn probe(
+    consumers: &Consumers,
+    grant: Grant,
+    passes: fn(&Health) -> bool,
+) -> (StatusCode, Json<Value>) {
+    let (mut ok, mut problems) = (true, Vec::new());
+    for (name, handle) in consumers.iter() {
+        let health = handle.health();
+        ok &= passes(&health);
+        for mut problem in health.problems {
+            // The error can contain a key.
+            if let (HealthProblem::Stopped { error, .. }, Err(_)) = (&mut problem, grant.read()) {
+                *error = None;
+            }
+            let (kind, reason) = (&json!(problem)["kind"], problem.to_string());
+            problems.push(json!({"consumer": name, "kind": kind, "reason": reason}));
+        }
+    }
+    let status = if ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(json!({"ok": ok, "problems": problems})))
+}

@@ -1,0 +1,53 @@
+// What each state means, and what an operator can do about it.
+
+// A turn or a record that is older than this is highlighted.
+const SLOW_SECONDS = 10;
+
+// By the `state` of a group: [label, tone, advice].
+const STATES = {
+  idle: ["Idle", "good", "It has no unfinished record. If you expected one, check the key and the producer's partitioner."],
+  not_fetched: ["Not fetched", "warn", "Its next record has not been read from the log yet."],
+  not_owned: ["Not owned", "", "This member does not own its partition. Open the page of the member that does."],
+  unknown: ["Not found", "", "It has no unfinished record in the part of the log that could be searched."],
+  ready: ["Ready", "accent", "It waits for a concurrency slot. If that lasts, raise the concurrency or add members."],
+  running: ["Running", "accent", "Its handler is running."],
+  backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
+  waiting: ["Waiting", "", "It waits for a batch to fill, the group interval, a commit, or a turn of an earlier owner."],
+  progress_full: ["Progress full", "warn", "The progress of its partition is at the size limit. Fix the oldest groups of that partition."],
+  paused: ["Paused", "warn", "The consumer, the partition or this key is paused. Each pause needs its own resume."],
+  circuit_open: ["Circuit open", "warn", "It waits for the circuit breaker. Fix the dependency; it then continues by itself."],
+  blocked: ["Blocked", "bad", "Its first record failed, and its newer records wait. Fix the cause, then release it to retry that record."],
+  parked: ["Parked", "bad", "A record failed, and the newer records of this key are parked behind it. Fix the cause, then redrive to run them in order."],
+  cascading: ["Cascading", "bad", "A record failed, and the newer records of this key follow it to the dead-letter log. Fix the cause, then redrive to run them in order."],
+  dead: ["Dead letters", "warn", "Its failed records are in the dead-letter log, and its newer records run. Fix the cause, then redrive."],
+  redriving: ["Redriving", "accent", "Its dead letters are running in order. Its newer records wait for them."],
+};
+
+// By the `kind` of a health problem.
+const PROBLEMS = {
+  stopped: "The consumer has stopped.",
+  not_polled: "The consumer's future has not been polled for 30 s. Look for code that blocks its thread.",
+  joining: "The consumer waits for its first assignment.",
+  claiming: "The consumer waits to claim its partitions. Check the offset store.",
+  session_lost: "The consumer has no contact with the coordinator.",
+  commits_failing: "Progress cannot be committed. Check the offset store and the free disk space.",
+  circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
+  paused: "The consumer is paused.",
+  shutting_down: "The consumer is shutting down.",
+};
+
+const isHanging = (group) => group.state === "running" && group.state_age >= SLOW_SECONDS;
+const isBehind = (group) =>
+  ["running", "ready", "not_fetched"].includes(group.state) && (group.isolated || group.head?.age >= SLOW_SECONDS);
+
+// Returns [label, tone, advice].
+function describeGroup(group) {
+  if (isHanging(group)) {
+    return ["Slow turn", "bad", `Its handler has run for ${duration(group.state_age)} and may hang. Set turn_timeout to cancel such turns.`];
+  }
+  if (isBehind(group) && !group.waits_for) {
+    return ["Behind", "warn", "It has a backlog, and the records of one key run one at a time. Slow its producer, make the handler faster or use batches; more concurrency does not help."];
+  }
+  const state = group.state === "idle" && group.dead_letters > 0 ? "dead" : group.state;
+  return STATES[state] ?? [state, "", ""];
+}

@@ -1,0 +1,383 @@
+// Polls the API, renders the state and runs the actions.
+
+const POLL_MS = 1000;
+// Listing dead letters reads their whole log, so it is repeated only this often, or when groups are parked or released.
+const LETTERS_MS = 10000;
+const LETTERS_LIMIT = 50;
+// The page is served with or without a trailing slash, under any prefix.
+const API = `${location.origin}${location.pathname.replace(/\/?$/, "/")}api/`;
+
+let token = sessionStorage.getItem(API);
+let consumer = new URLSearchParams(location.hash.slice(1)).get("consumer") ?? undefined;
+let status = null;
+let samples = [];
+let tab = "attention";
+let letters = { total: 0, groups: [] };
+// The searched key and its groups, or null.
+let explained = null;
+
+// Requests
+
+async function request(method, route, params = {}) {
+  const query = new URLSearchParams(Object.entries({ consumer, ...params }).filter(([, value]) => value !== undefined));
+  const headers = token ? { Authorization: `Bearer ${token}` } : {};
+  const signal = AbortSignal.timeout(route === "status" ? 10000 : 35000);
+  const response = await fetch(`${API}${route}?${query}`, { method, headers, signal });
+  const body = await response.json().catch(() => ({}));
+  if (response.ok) return body;
+  throw Object.assign(new Error(body.error ?? `HTTP status ${response.status}`), { status: response.status });
+}
+
+function setToken(value) {
+  token = value;
+  if (token) sessionStorage.setItem(API, token);
+  else sessionStorage.removeItem(API);
+}
+
+// Resolves to whether the dialog was confirmed.
+function ask(dialog) {
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise((resolve) => dialog.addEventListener("close", () => resolve(dialog.returnValue === "yes"), { once: true }));
+}
+
+// Asks until the server accepts the token. Resolves to false if the operator cancels.
+async function askForToken(reason) {
+  for (;;) {
+    byId("token-reason").textContent = reason;
+    byId("token").value = "";
+    if (!(await ask(byId("token-dialog")))) return false;
+    setToken(byId("token").value.trim());
+    if (await request("GET", "status").then(() => true, (error) => error.status !== 401)) return true;
+    setToken(null);
+    reason = "The token is wrong. Try again.";
+  }
+}
+
+let toastTimer;
+function toast(text, tone = "") {
+  Object.assign(byId("toast"), { textContent: visible(text), className: tone, hidden: false });
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => (byId("toast").hidden = true), tone ? 12000 : 5000);
+}
+
+// Actions
+
+async function act(label, route, params, warning) {
+  if (!token && !(await askForToken("Actions need the token. It is kept until you close this tab."))) return;
+  if (warning) {
+    byId("confirm-title").textContent = `${label}?`;
+    byId("confirm-text").textContent = warning;
+    byId("confirm").textContent = label;
+    if (!(await ask(byId("confirm-dialog")))) return;
+  }
+  try {
+    const answer = await request("POST", route, params);
+    if ("changed" in answer) toast(`${label}: ${answer.changed ? "done" : "nothing changed"}.`);
+    else toast(`${label}: requested for ${plural(answer.dead_letters, "record")}.`);
+  } catch (error) {
+    toast(`${label} failed: ${error.message}`, "bad");
+  }
+  letters.signature = null;
+}
+
+function actionButton(label, route, params, { warning, style } = {}) {
+  const disabled = status.actions === "disabled";
+  const title = disabled && "The server has no token, so it is read-only";
+  const target = { consumer: status.consumer, ...params };
+  const run = () => act(label, route, target, warning);
+  return button(label, [route, target], run, { class: style, disabled, title, "data-action": route });
+}
+
+const pauseButton = (isPaused, what, params) =>
+  isPaused ? actionButton(`Resume${what}`, "resume", params) : actionButton(`Pause${what}`, "pause", params);
+
+const isPausedKey = (key) => status.paused_groups.some((it) => keyHex(it) === keyHex(key));
+
+// The table offers only the usual remedy; the explanation offers all.
+function groupActions(group, all) {
+  const [key, name] = [keyParams(group.key), keyText(group.key)];
+  const [style, buttons] = [all && "primary", []];
+  if (group.state === "blocked" && group.key !== null) buttons.push(actionButton("Release", "release", key, { style }));
+  if (group.dead_letters > 0) {
+    const params = { ...key, partition: group.partition };
+    const warning = `The parked and dead-lettered records of ${name} will never be processed. This cannot be undone.`;
+    buttons.push(actionButton("Redrive", "redrive", params, { style }));
+    buttons.push(actionButton("Discard", "discard", params, { warning, style: "destructive" }));
+  }
+  if (group.key === null) return buttons;
+  if (all && ["parked", "cascading"].includes(group.state)) {
+    const warning = `The newer records of ${name} will run before its dead letters, which stay in their log. This breaks the order of this key.`;
+    buttons.push(actionButton("Release out of order", "release", { ...key, reorder: true }, { warning }));
+  }
+  if (all || isPausedKey(group.key)) buttons.push(pauseButton(isPausedKey(group.key), " key", key));
+  return buttons;
+}
+
+// Rendering
+
+function keyLink(key) {
+  if (key === null) return html("span", { class: "muted" }, keyText(key));
+  return button(keyText(key), key, () => search(key), { class: "key", title: "Explain this key" });
+}
+
+function renderHeader() {
+  const { live, ready, problems } = status.health;
+  const [text, tone] = ready ? ["Ready", "good"] : live ? ["Not ready", "warn"] : ["Not live", "bad"];
+  Object.assign(byId("health"), { textContent: text, className: `badge ${tone}` });
+  document.title = `${status.consumer}: ${text.toLowerCase()} · procession`;
+  show(byId("consumer"), status.consumers.map((name) => html("option", { value: name, selected: name === status.consumer }, name)));
+  byId("consumer").disabled = status.consumers.length === 1;
+  byId("unlock").hidden = status.actions !== "need_token";
+  const isPaused = problems.some((problem) => problem.kind === "paused");
+  show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, " consumer", {}));
+  const failing = status.oldest.find((group) => group.state !== "blocked" && group.last_error);
+  show(byId("problems"), problems.map(({ kind, error }) => {
+    const cause = kind === "circuit_open" ? failing?.last_error : error;
+    return html("p", { class: `problem ${tone}` }, PROBLEMS[kind] ?? kind, cause && ` Last error: ${visible(cause)}`);
+  }));
+}
+
+function renderTiles() {
+  const { groups, usage, counters, partitions } = status;
+  const [sample, stuck] = [samples.at(-1), groups.parked + groups.blocked];
+  const oldest = Math.max(0, ...partitions.map((it) => it.oldest_age ?? 0));
+  const budget = Math.max(usage.records / usage.records_max, usage.bytes / usage.bytes_max) || 0;
+  const tile = (label, value, note, tone) =>
+    html("div", { class: "card" }, html("small", {}, label), html("strong", { class: tone }, value), html("small", {}, note));
+  show(
+    byId("tiles"),
+    tile("Records per second", count(sample.done), `${count(counters.records_done)} since the start`),
+    tile("Unfinished records", count(sample.unfinished), `${Math.round(budget * 100)} % of the budget in use`),
+    tile("Oldest unfinished", duration(oldest), `in ${plural(partitions.length, "partition")}`, oldest >= SLOW_SECONDS && "warn"),
+    tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${count(groups.active)} active groups, ${count(groups.isolated)} isolated`),
+    tile("Stuck groups", count(stuck), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked`, stuck > 0 && "bad"),
+    tile("Dead letters", count(sum(partitions, "dead_letters")), `${count(counters.records_redriven)} redriven since the start`),
+  );
+}
+
+function renderCharts() {
+  drawChart("throughput", [["done", "Records finished", "accent"], ["failed", "Turns failed", "bad"]], samples);
+  drawChart("lag", [["unfinished", "Unfinished", "accent"], ["lag", "Committed lag", "warn"]], samples);
+}
+
+// Parked and blocked groups first, then those that are paused, failing, slow or behind.
+function groupsNeedingAttention() {
+  const states = { parked: "parked", cascaded: "cascading", dead: "dead" };
+  const withLetters = letters.groups.map((it) => ({
+    ...it,
+    state: it.redrive_requested ? "redriving" : states[it.kind],
+    head: { offset: it.offset, age: it.age + (Date.now() - letters.at) / 1000 },
+  }));
+  const isFailing = (group) => group.last_error || isHanging(group) || isBehind(group) || group.isolated;
+  const others = [...status.slowest, ...status.oldest, ...status.most_backlogged].filter(isFailing);
+  const id = (group) => `${group.partition} ${keyHex(group.key)}`;
+  const all = [...withLetters.filter((it) => it.kind !== "dead"), ...status.blocked, ...others, ...withLetters];
+  const groups = all.filter((group, at) => all.findIndex((it) => id(it) === id(group)) === at);
+  const paused = status.paused_groups.filter((key) => !groups.some((group) => keyHex(group.key) === keyHex(key)));
+  return [...groups, ...paused.map((key) => ({ key, state: "paused" }))];
+}
+
+function renderGroups() {
+  const attention = groupsNeedingAttention();
+  const tabs = { attention: `Need attention (${attention.length})`, hottest: "Hottest", most_backlogged: "Most backlogged", slowest: "Slowest", oldest: "Oldest" };
+  const select = (name) => () => {
+    tab = name;
+    renderGroups();
+  };
+  show(byId("tabs"), Object.entries(tabs).map(([name, label]) => button(label, name, select(name), { "aria-pressed": `${name === tab}` })));
+  show(byId("group-actions"), letters.total > 1 && actionButton("Redrive all", "redrive", { all: true }));
+  const rows = tab === "attention" ? attention : status[tab];
+  const rate = (group) => status.hottest.find((it) => it.partition === group.partition && keyHex(it.key) === keyHex(group.key))?.records_per_second;
+  showTable(byId("groups"), [
+    ["Key", "", (it) => keyLink(it.key)],
+    ["State", "", (it) => [badge(...describeGroup(it)), it.isolated && badge("Isolated")]],
+    ["Partition", "number", (it) => count(it.partition)],
+    tab === "slowest"
+      ? ["Running for", "number", (it) => duration(it.state_age)]
+      : ["Waiting for", "number", (it) => duration(it.head?.age), "The age of its first unfinished record"],
+    ["Records", "number", (it) => count((it.records ?? 0) + (it.dead_letters ?? 0)) + (it.isolated ? "+" : ""), "Unfinished records that have been read, and dead letters"],
+    ["Rate", "number", (it) => (rate(it) ? `${compact(rate(it))}/s` : UNKNOWN), "Estimated records per second, for the hottest groups"],
+    ["Attempts", "number", (it) => count(it.attempts)],
+    ["Last error", "wide", (it) => it.last_error && html("span", { title: visible(it.last_error) }, visible(it.last_error))],
+    ["", "", (it) => groupActions(it, false)],
+  ], rows);
+  const notes = [
+    rows.length === 0 && (tab === "attention" ? "No group is parked, blocked, failing or behind." : "No groups."),
+    letters.error && `Cannot list the dead letters: ${letters.error}.`,
+    tab === "attention" && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} groups with dead letters.`,
+    tab === "attention" && status.groups.blocked > status.blocked.length && `Showing ${status.blocked.length} of ${count(status.groups.blocked)} blocked groups.`,
+  ];
+  byId("groups-note").textContent = notes.filter(Boolean).join(" ");
+}
+
+function renderPartitions() {
+  const age = (it) => html("span", { class: it.oldest_age >= SLOW_SECONDS && "toned warn" }, duration(it.oldest_age));
+  const flags = (it) => [
+    it.paused && badge("Paused", "warn"),
+    it.draining && badge("Draining"),
+    it.stall && badge(it.stall === "budget" ? "Budget full" : "Progress full", "warn"),
+    it.isolated > 0 && badge(`${it.isolated} isolated`),
+    it.dead_letters > 0 && badge(plural(it.dead_letters, "dead letter"), "bad"),
+  ];
+  showTable(byId("partitions"), [
+    ["Log", "", (it) => it.log],
+    ["Partition", "number", (it) => count(it.partition)],
+    ["Committed", "number", (it) => count(it.committed)],
+    ["End", "number", (it) => count(it.end)],
+    ["Committed lag", "number", (it) => count(it.lag), "From the committed offset to the end. One stuck record makes it grow"],
+    ["Unfinished", "number", (it) => count(it.unfinished), "Records that have not finished, without the backlog of isolated groups"],
+    ["Oldest unfinished", "number", age],
+    ["Last commit", "number", (it) => `${duration(it.commit_age)} ago`],
+    ["", "wide", flags],
+    ["", "", (it) => pauseButton(it.paused, "", { log: it.log, partition: it.partition })],
+  ], status.partitions);
+  byId("partitions-note").textContent = status.partitions.length ? "" : "This member owns no partitions.";
+}
+
+function renderExplained() {
+  byId("explained").hidden = !explained;
+  if (!explained || !status) return;
+  const { key, groups, error } = explained;
+  const message = html("p", { class: error ? "toned bad" : "muted" }, error ? `Cannot explain ${keyText(key)}: ${visible(error)}` : "Searching…");
+  show(byId("explanation"), groups?.map(explanation) ?? message);
+}
+
+function explanation(group) {
+  const [label, tone, advice] = describeGroup(group);
+  const item = ([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value));
+  const facts = [
+    ["Log", group.log],
+    ["Partition", count(group.partition)],
+    group.head && ["First unfinished offset", count(group.head.offset)],
+    group.head && ["Age of that record", duration(group.head.age)],
+    group.state_age != null && ["In this state for", duration(group.state_age)],
+    group.head && ["Attempts", count(group.attempts)],
+    ["Unfinished records", count(group.records) + (group.isolated ? "+ (isolated)" : "")],
+    ["Dead letters", count(group.dead_letters)],
+    group.waits_for && ["Waits for the group", keyLink(group.waits_for.key)],
+  ];
+  const record = group.head?.record;
+  const form = record && [plural(record.payload_bytes, "byte"), record.payload_encoding === "base64" && "Base64", record.truncated && "truncated"];
+  const details = [
+    group.last_error && ["Last error", html("pre", { class: "bad" }, visible(group.last_error))],
+    record && [`Payload (${form.filter(Boolean).join(", ")})`, html("pre", {}, visible(record.payload ?? "(tombstone)"))],
+  ].filter(Boolean);
+  return html(
+    "div",
+    { class: "group", "data-state": group.state },
+    html("h2", {}, html("span", { class: "key" }, keyText(group.key)), badge(label, tone)),
+    html("p", {}, advice),
+    html("dl", { class: "facts" }, facts.filter(Boolean).map(item)),
+    details.length > 0 && html("dl", { class: "details" }, details.map(item)),
+    html("div", { class: "buttons" }, groupActions(group, true)),
+  );
+}
+
+// Polling
+
+function addSample(previous) {
+  const [at, last] = [Date.now() / 1000, samples.at(-1)];
+  const rate = (field) => {
+    const growth = last && status.counters[field] - previous.counters[field];
+    // A counter decreases when the process restarts.
+    return growth >= 0 && at > last.at ? growth / (at - last.at) : null;
+  };
+  const lag = status.partitions.some((it) => it.lag === null) ? null : sum(status.partitions, "lag");
+  const sample = { at, done: rate("records_done"), failed: rate("turns_failed"), lag, unfinished: sum(status.partitions, "unfinished") };
+  samples = [...samples.filter((it) => at - it.at <= HISTORY_SECONDS), sample];
+}
+
+async function refreshLetters() {
+  const [mine, total] = [letters, sum(status.partitions, "dead_letters")];
+  const signature = `${status.groups.parked} ${total > 0} ${status.counters.records_redriven}`;
+  const isCurrent = mine.signature === signature && (Date.now() - mine.at < LETTERS_MS || (mine.count === total && !mine.error));
+  if (mine.loading || isCurrent || document.hidden) return;
+  Object.assign(mine, { loading: true, signature, count: total, error: null });
+  const empty = { total: 0, groups: [] };
+  const answer = total === 0 ? empty : await request("GET", "dead-letters", { limit: LETTERS_LIMIT }).catch((error) => ({ error: error.message }));
+  Object.assign(mine, answer, { loading: false, at: Date.now() });
+  if (mine === letters) renderGroups();
+}
+
+// A search can read the log, so it is repeated at most a tenth of the time.
+async function refreshExplained() {
+  const mine = explained;
+  if (!mine || mine.loading || Date.now() < mine.next || document.hidden) return;
+  mine.loading = true;
+  const [started, params] = [Date.now(), { ...keyParams(mine.key), payload: token ? true : undefined }];
+  const { groups, error } = await request("GET", "explain", params).catch((error) => ({ error: error.message }));
+  Object.assign(mine, { groups, error, loading: false, next: started + Math.min(10 * (Date.now() - started), 30000) });
+  renderExplained();
+}
+
+// The fragment makes a search a link: #key=case-7 or #key_hex=ff00.
+function search(key) {
+  explained = key === null ? null : { key };
+  byId("key").value = key?.hex ?? key ?? "";
+  byId("hex").checked = key?.hex !== undefined;
+  const fragment = new URLSearchParams({ ...(consumer && { consumer }), ...(explained && keyParams(key)) });
+  history.replaceState(null, "", `#${fragment}`);
+  renderExplained();
+  if (explained) byId("explained").scrollIntoView({ block: "nearest" });
+  refreshExplained();
+}
+
+function searchFromFragment() {
+  const fragment = new URLSearchParams(location.hash.slice(1));
+  const key = fragment.has("key_hex") ? { hex: fragment.get("key_hex") } : fragment.get("key");
+  if (key !== null) search(key);
+}
+
+async function refresh() {
+  const [asked, previous] = [consumer, status];
+  const answer = await request("GET", "status");
+  if (asked !== consumer) return;
+  status = answer;
+  addSample(previous);
+  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderPartitions, renderExplained]) render();
+  refreshLetters();
+  refreshExplained();
+}
+
+async function poll() {
+  try {
+    await refresh();
+    document.body.classList.remove("stale");
+  } catch (error) {
+    const isLocked = error.status === 401;
+    document.body.classList.add("stale");
+    Object.assign(byId("health"), { textContent: isLocked ? "Locked" : "Unreachable", className: "badge bad" });
+    show(byId("problems"), html("p", { class: "problem bad" }, isLocked ? "This page needs the admin token." : `Cannot get the status; retrying. ${error.message}`));
+    // The consumer in the link does not exist.
+    if (error.status === 404) consumer = undefined;
+    if (isLocked) {
+      setToken(null);
+      byId("unlock").hidden = false;
+    }
+  }
+  setTimeout(poll, POLL_MS);
+}
+
+byId("search").onsubmit = (event) => {
+  event.preventDefault();
+  const text = byId("key").value;
+  search(text === "" ? null : byId("hex").checked ? { hex: text.trim().replace(/^0x/, "") } : text);
+};
+byId("close-explained").onclick = () => search(null);
+byId("consumer").onchange = (event) => {
+  [consumer, samples, letters] = [event.target.value, [], { total: 0, groups: [] }];
+  search(explained?.key ?? null);
+};
+byId("unlock").onclick = () => askForToken("It is kept until you close this tab.");
+byId("token-form").onsubmit = (event) => {
+  event.preventDefault();
+  byId("token-dialog").close("yes");
+};
+byId("token-cancel").onclick = () => byId("token-dialog").close();
+byId("confirm").onclick = () => byId("confirm-dialog").close("yes");
+byId("confirm-cancel").onclick = () => byId("confirm-dialog").close();
+addEventListener("resize", renderCharts);
+addEventListener("hashchange", searchFromFragment);
+searchFromFragment();
+poll();

@@ -1,0 +1,46 @@
+// Builds elements. Strings become text nodes and are never parsed as HTML.
+
+const byId = (id) => document.getElementById(id);
+
+function fill(node, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) {
+    if (name === "onclick") node.onclick = value;
+    else if (value != null && value !== false) node.setAttribute(name, value);
+  }
+  node.append(...children.flat().filter(Boolean));
+  return node;
+}
+
+const html = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
+const svg = (tag, attributes, ...children) =>
+  fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+// Makes the children of `parent` equal to `children`. It keeps unchanged nodes, so that a refresh does not
+// clear the focus or the selection. It replaces a changed button, so that a click that began on one group's
+// button cannot act on another group.
+function show(parent, ...children) {
+  const wanted = [...html("div", {}, ...children).childNodes];
+  const present = [...parent.childNodes];
+  wanted.forEach((node, at) => {
+    const old = present[at];
+    if (!old) parent.append(node);
+    else if (old.isEqualNode(node)) return;
+    else if (node.nodeName === "BUTTON" || !old.cloneNode().isEqualNode(node.cloneNode())) old.replaceWith(node);
+    else show(old, [...node.childNodes]);
+  });
+  present.slice(wanted.length).forEach((node) => node.remove());
+}
+
+// `id` must determine what the click does, because `show` keeps an equal button with its handler.
+const button = (label, id, onclick, attributes = {}) =>
+  html("button", { type: "button", "data-id": JSON.stringify(id), onclick, ...attributes }, label);
+
+const badge = (text, tone = "") => html("span", { class: `badge ${tone}` }, text);
+
+// Each column is [heading, class, function from a row to its content, tooltip].
+function showTable(table, columns, rows) {
+  const heading = ([text, style, , title]) => html("th", { class: style, scope: "col", title }, text);
+  const line = (row) => html("tr", {}, columns.map(([, style, cell]) => html("td", { class: style }, cell(row))));
+  table.hidden = rows.length === 0;
+  show(table, html("thead", {}, html("tr", {}, columns.map(heading))), html("tbody", {}, rows.map(line)));
+}

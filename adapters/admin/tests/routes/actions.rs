@@ -1,0 +1,162 @@
+//! Pause, resume, release, redrive and discard.
+
+use std::sync::mpsc;
+
+use procession_core::{Headers, Policy, Record};
+use procession_memory::MemoryLog;
+use serde_json::json;
+
+use crate::support::{App, Client, TOKEN, wait_until};
+
+#[test]
+fn a_pause_holds_records_until_its_resume() {
+    for (selector, paused) in [
+        ("", "/health/problems/0/kind"),
+        ("?partition=0", "/partitions/0/paused"),
+        ("?key=a", "/paused_groups/0"),
+        ("?key_hex=61", "/paused_groups/0"),
+    ] {
+        let app = App::parking();
+        let client = app.serve();
+        for changed in [true, false] {
+            assert_eq!(client.post(&format!("/api/pause{selector}")).ok()["changed"], changed);
+        }
+        assert!(client.get("/api/status").ok().pointer(paused).is_some_and(|it| it != false));
+        assert_eq!(app.handle.is_paused(), selector.is_empty());
+        app.send("a", "1");
+        wait_until(|| client.get("/api/explain?key=a").ok()["groups"][0]["state"] == "paused");
+        app.wait_for_handled(&[]);
+        assert_eq!(client.post(&format!("/api/resume{selector}")).ok()["changed"], true);
+        app.wait_for_handled(&["1"]);
+    }
+}
+
+#[test]
+fn a_partition_of_one_of_several_logs_needs_the_name_of_its_log() {
+    let [orders, refunds] = ["orders", "refunds"]
+        .map(|name| MemoryLog::builder().name(name).partitions(1).build().unwrap());
+    let app = App::start(&orders, orders.subscribe("billing").log(refunds));
+    wait_until(|| app.handle.partitions().len() == 2);
+    let client = app.serve();
+    client.post("/api/pause?partition=0").refused(400, "set `log`");
+    client.post("/api/pause?partition=0&log=refunds").ok();
+    let partitions = &client.get("/api/status").ok()["partitions"];
+    assert_eq!([&partitions[0]["paused"], &partitions[1]["paused"]], [false, true]);
+}
+
+#[test]
+fn an_unclear_selection_changes_nothing() {
+    let app = App::parking();
+    let client = app.serve();
+    app.send("a", "bad");
+    app.wait_for_dead_letters(1);
+    for (target, status, error) in [
+        ("pause?kye=a", 400, "unknown field `kye`"),
+        ("pause?key=a&partition=0", 400, "either a key"),
+        ("pause?log=orders", 400, "either a key"),
+        ("pause?partition=-1", 400, "partition"),
+        ("pause?partition=7", 404, "does not own partition 7"),
+        ("release", 400, "set `key`"),
+        ("redrive?key=b", 404, "no unfinished dead letters"),
+        ("discard", 400, "set one of"),
+        ("discard?key=a&all=true", 400, "set one of"),
+        ("discard?key=a&partition=1", 404, "no unfinished dead letters"),
+    ] {
+        client.post(&format!("/api/{target}")).refused(status, error);
+    }
+    assert!(!app.handle.is_paused());
+    assert_eq!(client.get("/api/dead-letters").ok()["total"], 1);
+}
+
+#[test]
+fn a_release_retries_a_blocked_group() {
+    let app = App::with(Policy::Block);
+    let client = app.serve();
+    app.send("a", "bad");
+    app.send("a", "2");
+    wait_until(|| app.handle.counts().groups_blocked == 1);
+    app.fix();
+    assert_eq!(client.post("/api/release?key=a").ok()["changed"], true);
+    app.wait_for_handled(&["bad", "2"]);
+    assert_eq!(client.post("/api/release?key=a").ok()["changed"], false);
+}
+
+#[test]
+fn a_release_reorders_a_held_group_only_on_request() {
+    for policy in [Policy::park, Policy::cascade] {
+        let app = App::with(policy(MemoryLog::new(1)));
+        let client = app.serve();
+        app.send("a", "bad");
+        app.wait_for_dead_letters(1);
+        client.post("/api/release?key=a").refused(409, "reorder=true");
+        assert_eq!(client.post("/api/release?key=a&reorder=true").ok()["changed"], true);
+        wait_until(|| client.get("/api/status").ok()["groups"]["parked"] == 0);
+        app.send("a", "2");
+        app.wait_for_handled(&["2"]);
+        assert_eq!(client.get("/api/dead-letters").ok()["groups"][0]["kind"], "dead");
+    }
+}
+
+#[test]
+fn a_redrive_runs_the_parked_records_in_order() {
+    let app = App::parking();
+    let client = app.serve();
+    for (key, payload) in [(&[0xff][..], "bad"), (&[0xff], "2"), (b"other", "bad too")] {
+        app.send(key, payload);
+    }
+    app.wait_for_dead_letters(3);
+    app.fix();
+    assert_eq!(
+        client.post("/api/redrive?key_hex=ff").ok(),
+        json!({"groups": 1, "dead_letters": 2})
+    );
+    app.wait_for_handled(&["bad", "2"]);
+    app.wait_for_dead_letters(1);
+    assert_eq!(client.post("/api/redrive?all=true").ok(), json!({"groups": 1, "dead_letters": 1}));
+    app.wait_for_handled(&["bad", "2", "bad too"]);
+    app.wait_for_dead_letters(0);
+    assert_eq!(client.post("/api/redrive?all=true").ok()["groups"], 0);
+}
+
+#[test]
+fn records_without_a_key_can_be_redriven() {
+    let app = App::parking();
+    let client = app.serve();
+    app.send_record(Record::from_parts(None, Some("bad".into()), Headers::default(), None));
+    app.wait_for_dead_letters(1);
+    app.fix();
+    client.post("/api/redrive?keyless=true").ok();
+    app.wait_for_handled(&["bad"]);
+}
+
+#[test]
+fn a_discard_spares_another_subscription_in_the_same_park_log() {
+    let (log, parked) = (MemoryLog::new(1), MemoryLog::new(1));
+    let [billing, audit] = ["billing", "audit"].map(|name| {
+        App::start(&log, log.subscribe(name).on_exhausted(Policy::park(parked.clone())))
+    });
+    billing.send("a", "bad");
+    billing.wait_for_dead_letters(1);
+    audit.wait_for_dead_letters(1);
+    assert_eq!(
+        billing.serve().post("/api/discard?key=a").ok(),
+        json!({"groups": 1, "dead_letters": 1})
+    );
+    billing.wait_for_dead_letters(0);
+    assert_eq!(audit.serve().get("/api/dead-letters").ok()["total"], 1);
+    billing.send("a", "2");
+    billing.wait_for_handled(&["2"]);
+    audit.wait_for_dead_letters(2);
+}
+
+#[test]
+fn an_action_is_reported_without_the_token() {
+    let (app, (report, reported)) = (App::parking(), mpsc::channel());
+    let admin =
+        app.admin().token(TOKEN).on_action(move |line| report.send(line.to_owned()).unwrap());
+    assert!(!format!("{admin:?}").contains(TOKEN));
+    let client = Client::serve(admin);
+    client.request("POST", "/api/pause", &[]).refused(401, "needs the token");
+    client.post("/api/pause?key=a%1B").ok();
+    assert_eq!(Vec::from_iter(reported.try_iter()), ["admin action: pause key=a%1B"]);
+}

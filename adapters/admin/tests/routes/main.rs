@@ -1,0 +1,10 @@
+//! Every route and guard, against real consumers on loopback ports.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+mod actions;
+mod guards;
+mod mounted;
+mod reads;
+mod server;
+mod support;
