@@ -1,0 +1,125 @@
+//! A consumer with three incidents to diagnose and fix, and the admin page to do it with.
+//!
+//! ```sh
+//! cargo run --release --features admin --example incidents
+//! ```
+//!
+//! It sends the permit events in a loop and archives them. Files in `--dir` stand in for the state of a
+//! database, so each cause can be removed without a restart:
+//!
+//! | Incident | Cause | Fix |
+//! |---|---|---|
+//! | `case-891` is parked | Its applicant is not registered | Create the file that the error names, then redrive |
+//! | `bulk-import` is a hot key and falls behind | An import runs while `DIR/bulk-import` exists | Delete the file |
+//! | The circuit breaker opens | The database is down while `DIR/outage` exists: for 10 s of each minute | Delete the file, or wait |
+
+mod archive;
+mod causes;
+mod check;
+mod logs;
+mod traffic;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Parser;
+use procession::admin::{self, Admin};
+use procession::{BoxError, CircuitBreaker, Policy, Producer};
+
+use crate::causes::Causes;
+use crate::check::OrderCheck;
+
+const SUBSCRIPTION: &str = "archive";
+
+/// Runs a consumer with a hot key, a poison record and an outage, and serves the admin page
+#[derive(Debug, Parser)]
+#[command(name = "incidents")]
+struct Args {
+    /// The folder for the logs and the causes of the incidents [default: a temporary one]
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// A folder or kafka://HOST:PORT/TOPIC; created if it does not exist [default: DIR/permits]
+    #[arg(long)]
+    log: Option<String>,
+    /// The partitions of a new log
+    #[arg(long, value_name = "N", default_value = "8")]
+    partitions: std::num::NonZeroU32,
+    /// The address of the page. Its token is random, unless PROCESSION_ADMIN_TOKEN is set
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9464")]
+    admin: String,
+    /// Add a key whose handler never returns
+    #[arg(long)]
+    hang: bool,
+    /// Add a poison record with this key
+    #[arg(long, value_name = "KEY")]
+    poison: Vec<String>,
+    /// Stop after this many seconds instead of at Ctrl-C
+    #[arg(long, value_name = "N")]
+    seconds: Option<u64>,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    match run(Args::parse()).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("incidents: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(args: Args) -> Result<(), BoxError> {
+    admin::install_recorder()?;
+    let temporary = tempfile::Builder::new().prefix("incidents-").tempdir()?;
+    let dir = std::path::absolute(args.dir.as_deref().unwrap_or_else(|| temporary.path()))?;
+    let causes = Arc::new(Causes::create(&dir, &args.poison)?);
+    let logs = logs::open(&dir, args.log.as_deref(), args.partitions, SUBSCRIPTION).await?;
+
+    let consumer = logs
+        .subscription
+        .concurrency(32)
+        .circuit_breaker(CircuitBreaker::default())
+        .on_exhausted(Policy::park(logs.parked))
+        .drain_within(Duration::from_secs(2))
+        .build()?;
+    let token = std::env::var("PROCESSION_ADMIN_TOKEN").unwrap_or_else(|_| random_token());
+    let server = Admin::new(consumer.handle()).token(&token).serve(&args.admin)?;
+    println!("admin: {}\ntoken: {token}\nsubscription: {SUBSCRIPTION}", server.url());
+    println!("dir: {}\nlog: {}\npark log: {}", dir.display(), logs.names.0, logs.names.1);
+
+    let handle = consumer.handle();
+    ctrlc::set_handler(move || handle.request_shutdown())?;
+    let check = Arc::new(OrderCheck::default());
+    let producer = Producer::new(logs.source);
+    let sending = tokio::spawn({
+        let (causes, handle) = (Arc::clone(&causes), consumer.handle());
+        let duration = args.seconds.map_or(Duration::MAX, Duration::from_secs);
+        async move {
+            let sending = traffic::send(&producer, &causes, args.hang);
+            let sent = tokio::time::timeout(duration, sending).await;
+            handle.request_shutdown();
+            sent.unwrap_or(Ok(()))
+        }
+    });
+    let checking = Arc::clone(&check);
+    let handler = move |turn| archive::handle(turn, Arc::clone(&causes), Arc::clone(&checking));
+    let summary = consumer.run(handler).await?;
+    sending.abort();
+    sending.await.unwrap_or(Ok(()))?;
+
+    let order = check.totals();
+    println!("{order} parked={} redriven={}", summary.records_parked, summary.records_redriven);
+    if order.reordered > 0 { Err("records were handled out of order".into()) } else { Ok(()) }
+}
+
+/// `RandomState` has a secret key from the operating system.
+fn random_token() -> String {
+    use std::hash::{BuildHasher, RandomState};
+
+    let random = RandomState::new();
+    format!("{:016x}{:016x}", random.hash_one(0), random.hash_one(1))
+}
