@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use procession::{Failure, Turn};
 
+use super::admin::TOKEN_VARIABLE;
 use super::verdict::{Halt, Verdict};
 use crate::output::names;
 use crate::stop;
@@ -89,6 +90,7 @@ impl Commands {
         command
             .args(["-c", &self.script])
             .stdin(Stdio::piped())
+            .env_remove(TOKEN_VARIABLE)
             .env("PROCESSION_PARTITION", turn.partition().partition.to_string())
             .env("PROCESSION_OFFSET", turn.offset().to_string())
             .env("PROCESSION_RECORD_ID", turn.record_id().to_string())

@@ -1,5 +1,6 @@
 //! `consume`: runs a subscription that prints records or passes them to a command.
 
+mod admin;
 mod exec;
 mod verdict;
 
@@ -9,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use procession::{AbsentKey, Class, ErrorKind, Failure, Policy, Retry, Summary, Turn};
 
+use self::admin::AdminArgs;
 use self::exec::Commands;
 use self::verdict::{Halt, Verdict};
 use super::letters;
@@ -56,11 +58,14 @@ pub(crate) struct Args {
     /// Move a failed record and the later ones of its key to this log, instead of stopping
     #[arg(long, value_name = "LOG", value_parser = Location::parser())]
     park: Option<Location>,
+    #[command(flatten)]
+    admin: AdminArgs,
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let if_locked = "The consumers of a file log run in the process that writes it. Stop that \
                      process first, or read with `procession cat`, which needs no lock.";
+    args.admin.record_metrics()?;
     let log = args.log.write(IfMissing::Fail, if_locked).await?;
     let park = match &args.park {
         Some(location) => Some(open_park(location, &args.log).await?),
@@ -113,6 +118,7 @@ async fn consume(
         builder = builder.until_end();
     }
     let consumer = builder.build()?;
+    let _server = args.admin.serve(consumer.handle())?;
 
     let commands = args.exec.clone().map(|script| Arc::new(Commands::new(script)));
     let (handle, running) = (consumer.handle(), commands.clone());

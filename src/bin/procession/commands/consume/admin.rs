@@ -1,0 +1,78 @@
+//! `--admin`: serves the health routes, the metrics and the web page of the consumer.
+
+use std::env::{self, VarError};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::PathBuf;
+
+use procession::Handle;
+use procession::admin::{Admin, AdminServer, install_recorder};
+
+use crate::error::CliError;
+use crate::output::note;
+
+/// The token is not an argument, because other users can read command lines.
+pub(super) const TOKEN_VARIABLE: &str = "PROCESSION_ADMIN_TOKEN";
+const TOKEN_BYTES_MAX: u64 = 4096;
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Admin page")]
+pub(super) struct AdminArgs {
+    /// Serve a web page, health routes and /metrics at this address, such as 127.0.0.1:9464
+    ///
+    /// Actions, payloads and any address but loopback need a token, from PROCESSION_ADMIN_TOKEN or
+    /// --admin-token-file. Port 0 selects a free port.
+    #[arg(long, value_name = "ADDR")]
+    admin: Option<String>,
+    /// Read the token from this file instead of PROCESSION_ADMIN_TOKEN
+    #[arg(long, value_name = "FILE", requires = "admin")]
+    admin_token_file: Option<PathBuf>,
+    /// Accept this host name in requests, besides IP addresses and localhost; can be repeated
+    #[arg(long, value_name = "NAME", requires = "admin")]
+    admin_host: Vec<String>,
+}
+
+impl AdminArgs {
+    /// Call it before the logs are opened, so that their metrics are recorded.
+    pub(super) fn record_metrics(&self) -> Result<(), CliError> {
+        if self.admin.is_some() {
+            install_recorder()?;
+        }
+        Ok(())
+    }
+
+    /// Serves until the result is dropped.
+    pub(super) fn serve(&self, handle: Handle) -> Result<Option<AdminServer>, CliError> {
+        let Some(address) = &self.admin else { return Ok(None) };
+        let admin = Admin::new(handle).on_action(|line| note(&line));
+        let mut admin = self.admin_host.iter().fold(admin, Admin::allow_host);
+        if let Some(token) = self.token()? {
+            admin = admin.token(token);
+        }
+        let server = admin.serve(address).map_err(|error| {
+            let set_token = format!("set {TOKEN_VARIABLE} or pass --admin-token-file");
+            format!("--admin {address}: cannot {error}").replace("set a token", &set_token)
+        })?;
+        note(&format!("admin: {}", server.url()));
+        Ok(Some(server))
+    }
+
+    fn token(&self) -> Result<Option<String>, CliError> {
+        let Some(path) = &self.admin_token_file else {
+            return match env::var(TOKEN_VARIABLE) {
+                Ok(token) => Ok(Some(token)),
+                Err(VarError::NotPresent) => Ok(None),
+                Err(VarError::NotUnicode(_)) => {
+                    Err(format!("{TOKEN_VARIABLE} is not ASCII").into())
+                }
+            };
+        };
+        let read = File::open(path).and_then(|it| io::read_to_string(it.take(TOKEN_BYTES_MAX + 1)));
+        let cause = match read {
+            Ok(token) if token.len() as u64 <= TOKEN_BYTES_MAX => return Ok(Some(token)),
+            Ok(_) => format!("it is longer than {TOKEN_BYTES_MAX} bytes"),
+            Err(error) => error.to_string(),
+        };
+        Err(format!("cannot read the admin token from {}: {cause}", path.display()).into())
+    }
+}
