@@ -245,6 +245,7 @@ mod manual {
     #[doc = include_str!("../docs/keys.md")]
     struct Keys;
 
+    #[cfg(feature = "opentelemetry")]
     #[doc = include_str!("../docs/tracing.md")]
     struct Tracing;
 

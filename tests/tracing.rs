@@ -10,7 +10,9 @@ use futures::StreamExt;
 use opentelemetry::trace::{SpanId, SpanKind, Status, TracerProvider};
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
-use procession::{ConsumerBuilder, Error, Failure, Policy, Record, Retry, Turn};
+use procession::{
+    ConsumerBuilder, Error, Failure, FileLog, Log, Policy, Producer, Record, Retry, Turn,
+};
 use procession_memory::MemoryLog;
 use procession_tokio::Tokio;
 use tracing::{Instrument, info, info_span};
@@ -184,6 +186,23 @@ async fn a_record_keeps_its_context_and_a_malformed_one_starts_a_new_trace() {
         parents,
         [SpanId::from_hex(&FOREIGN[36..52]).unwrap(), SpanId::INVALID, SpanId::INVALID]
     );
+}
+
+#[tokio::test]
+async fn an_idempotent_producer_resends_the_same_bytes_with_the_context_of_their_creation() {
+    LazyLock::force(&CAPTURED);
+    let dir = tempfile::tempdir().unwrap();
+    let log = FileLog::open(dir.path().join("resent")).partitions(1).await.unwrap();
+    let producer = Producer::builder(log.clone()).id("outbox").build().await.unwrap();
+    let traced = info_span!("creation").in_scope(|| Record::new("a", "1").with_trace_context());
+    for (number, record) in (0..).zip([traced, Record::new("a", "2")]) {
+        let first = producer.send_as(number, record.clone()).await.unwrap();
+        assert_eq!(producer.send_as(number, record).await.unwrap().offset, first.offset);
+    }
+    log.subscribe("billing").until_end().run(succeed).await.unwrap();
+    let turns = spans(&format!("process {}", log.info().name));
+    let parents: Vec<_> = turns.iter().map(|turn| turn.parent_span_id).collect();
+    assert_eq!(parents, [spans("creation")[0].span_context.span_id(), SpanId::INVALID]);
 }
 
 #[tokio::test]

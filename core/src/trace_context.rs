@@ -12,31 +12,45 @@ use crate::types::{Headers, PartitionId, Record, Stored};
 
 const TRACE_PARENT: &str = "traceparent";
 
-/// Starts the span of a send, and adds its context to the record. A record that has a context keeps it, because it
-/// is being forwarded or sent again.
-pub(crate) fn start_send(log: impl FnOnce() -> String, record: Record) -> (Span, Record) {
+impl Record {
+    /// Adds the W3C trace context of the current `tracing` span, unless the record has one or there is none.
+    ///
+    /// [`Producer::send`](crate::Producer::send) does this by itself. Call it for a record that is stored before it
+    /// is sent, or that an [idempotent producer](crate::ProducerBuilder::id) sends: that producer adds no header,
+    /// because a record that is sent again must have the same bytes.
+    #[must_use]
+    pub fn with_trace_context(self) -> Self {
+        match self.headers().get(TRACE_PARENT) {
+            Some(_) => self,
+            None => inject(&Span::current(), self),
+        }
+    }
+}
+
+/// Starts the span of a send, and adds its context to the record if `may_change` it. A record that has a context
+/// keeps it, because it is being forwarded or sent again.
+pub(crate) fn start_send(
+    log: impl FnOnce() -> String,
+    record: Record,
+    may_change: bool,
+) -> (Span, Record) {
     if LevelFilter::current() < LevelFilter::INFO {
         return (Span::none(), record);
     }
-    let is_forwarded = record.headers().get(TRACE_PARENT).is_some();
+    let injects = may_change && record.headers().get(TRACE_PARENT).is_none();
     let span = tracing::info_span!(
         target: "procession::span",
         "send",
         otel.name = tracing::field::Empty,
-        otel.kind = if is_forwarded { "client" } else { "producer" },
+        otel.kind = if injects { "producer" } else { "client" },
     );
     if span.is_disabled() {
         return (span, record);
     }
     describe(&span, "send", log());
-    if is_forwarded {
-        span.add_link(extract(record.headers()).span().span_context().clone());
-        return (span, record);
-    }
-    let mut headers = NewHeaders(Vec::new());
-    TraceContextPropagator::new().inject_context(&span.context(), &mut headers);
-    let add = |record: Record, (name, value): (String, String)| record.with_header(&name, value);
-    (span, headers.0.into_iter().fold(record, add))
+    span.add_link(extract(record.headers()).span().span_context().clone());
+    let record = if injects { inject(&span, record) } else { record };
+    (span, record)
 }
 
 /// Connects the span of a turn to the sends of its records. Call this before the span is entered.
@@ -79,6 +93,12 @@ fn describe(span: &Span, operation: &'static str, log: String) {
     span.set_attribute("messaging.operation.name", operation);
     span.set_attribute("messaging.operation.type", operation);
     span.set_attribute("messaging.destination.name", log);
+}
+
+fn inject(span: &Span, record: Record) -> Record {
+    let mut headers = NewHeaders(Vec::new());
+    TraceContextPropagator::new().inject_context(&span.context(), &mut headers);
+    headers.0.into_iter().fold(record, |record, (name, value)| record.with_header(&name, value))
 }
 
 /// An absent or malformed header gives an empty context.

@@ -229,8 +229,11 @@ impl Producer {
 
     fn send_numbered(&self, record: Record, base: Option<u64>) -> Sending {
         #[cfg(feature = "opentelemetry")]
-        let (span, record) =
-            crate::trace_context::start_send(|| self.shared.log.info().name.clone(), record);
+        let (span, record) = crate::trace_context::start_send(
+            || self.shared.log.info().name.clone(),
+            record,
+            self.shared.enlisted.is_none(),
+        );
         let sending = self.route_and_append(record, base);
         #[cfg(feature = "opentelemetry")]
         let sending = sending.in_span(span);
