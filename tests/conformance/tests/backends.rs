@@ -72,6 +72,7 @@ proofs! { store, BrokenStores, StoreBug;
     the_start_of_a_new_key_is_kept: TakesTheNewestStart;
     every_claim_raises_the_epoch: KeepsTheEpoch, IgnoresTheFloor;
     a_claim_returns_what_was_committed: ForgetsDoneRanges;
+    a_read_returns_what_was_committed_and_claims_nothing: ReadsOnlyTheOffset;
     an_older_epoch_is_fenced: FencesNobody, StoresWhatItFences;
     a_commit_without_a_claim_is_refused: CommitsWithoutAClaim;
     commits_of_a_batch_are_answered_one_by_one: AnswersAllLikeTheFirst;

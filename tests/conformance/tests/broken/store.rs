@@ -19,6 +19,7 @@ pub(crate) enum StoreBug {
     KeepsTheEpoch,
     IgnoresTheFloor,
     ForgetsDoneRanges,
+    ReadsOnlyTheOffset,
     FencesNobody,
     StoresWhatItFences,
     CommitsWithoutAClaim,
@@ -111,6 +112,13 @@ impl OffsetStore for BrokenStore {
             answers.fill(first);
         }
         Ok(answers)
+    }
+
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        let entries = self.entries.lock().expect("no panic here");
+        let progress = entries.get(&self.key(key)).and_then(|(_, progress)| progress.clone());
+        let is_partial = self.is(StoreBug::ReadsOnlyTheOffset);
+        Ok(progress.map(|it| if is_partial { Progress::at(it.next) } else { it }))
     }
 
     async fn list(&self) -> Result<Vec<Key>, Error> {
