@@ -13,7 +13,7 @@ pub(crate) fn mutate(rng: &mut Rng, input: &mut Vec<u8>, valid: &[Vec<u8>]) {
 fn mutate_once(rng: &mut Rng, input: &mut Vec<u8>, valid: &[Vec<u8>]) {
     let at = rng.usize(..=input.len());
     let rest = input.len() - at;
-    match rng.u8(..12) {
+    match rng.u8(..13) {
         0 | 1 if rest > 0 => input[at] ^= 1 << rng.u8(..8),
         2 if rest > 0 => input[at] = input[at].wrapping_add_signed(rng.i8(-4..=4)),
         3 if rest > 0 => input[at] = rng.u8(..),
@@ -38,6 +38,12 @@ fn mutate_once(rng: &mut Rng, input: &mut Vec<u8>, valid: &[Vec<u8>]) {
         10 => {
             let copy = input[at..at + span(rng, rest)].repeat(rng.usize(1..=3));
             input.splice(at..at, copy);
+        }
+        11 => {
+            let at = at + input[at..].iter().position(u8::is_ascii_digit).unwrap_or(0);
+            let old = input[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+            let bits = if rng.bool() { 32 } else { 64 };
+            input.splice(at..at + old, integer(rng, rest, bits).to_string().into_bytes());
         }
         _ => {
             let other = &valid[rng.usize(..valid.len())];
