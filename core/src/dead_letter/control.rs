@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
-use super::letter::{Fields, LETTER_HEADER, SUBSCRIPTION_HEADER, text_of};
+use super::letter::{Fields, LETTER_HEADER, SUBSCRIPTION_HEADER, offset_of, text_of};
 use crate::store::Key;
 use crate::types::{Epoch, GroupKey, Headers, LetterKind, Offset, Ranges, Record, Stored};
 
@@ -92,7 +92,7 @@ impl ControlRecord {
         }
         let origin = fields.origin(text_of(stored, SUBSCRIPTION_HEADER)?)?;
         let epoch = || Epoch::new(fields.number("epoch")?);
-        let letter = || fields.number("letter").map(Offset::new);
+        let letter = || offset_of(fields.get("letter")?);
         let group = || stored.key().cloned();
         let target = || match fields.get("all") {
             Some(_) => Target::All,

@@ -125,7 +125,7 @@ impl Letter {
                 "at" => at = value.parse().ok(),
                 "attempts" => attempts = value.parse().ok()?,
                 "class" => class = Class::read(value),
-                "offset" => offset = value.parse().ok(),
+                "offset" => offset = offset_of(value),
                 "sequence" => sequence = value.parse().ok(),
                 "time" => time = value.parse().ok()?,
                 "timestamp" => timestamp = value.parse().ok().map(Timestamp::from_millis),
@@ -149,7 +149,7 @@ impl Letter {
             ordering_key: extractor.map(str::to_owned),
             behind,
             stored: Stored {
-                offset: Offset::new(offset?),
+                offset: offset?,
                 sequence: sequence.map(Sequence::new),
                 log_time: Timestamp::from_millis(time),
                 routing: RoutingEpoch::new(routing),
@@ -224,6 +224,11 @@ impl Letter {
 
 fn log_of(word: &str) -> Option<LogUuid> {
     u128::from_str_radix(word, 16).ok().map(LogUuid::from_u128)
+}
+
+/// The offset of a record. No record has the highest offset, because nothing could follow it.
+pub(super) fn offset_of(word: &str) -> Option<Offset> {
+    word.parse().ok().filter(|offset| *offset < u64::MAX).map(Offset::new)
 }
 
 pub(super) fn text_of<'a>(stored: &'a Stored, header: &str) -> Option<&'a str> {

@@ -14,6 +14,8 @@
 mod admin;
 mod batcher;
 mod control;
+#[cfg(test)]
+mod fuzz;
 mod index;
 mod letter;
 mod load;

@@ -223,7 +223,7 @@ impl Progress {
     }
 }
 
-fn checksum(bytes: &[u8]) -> [u8; 4] {
+pub(super) fn checksum(bytes: &[u8]) -> [u8; 4] {
     (SipHasher13::new().hash(bytes) as u32).to_be_bytes()
 }
 

@@ -3,6 +3,8 @@
 mod budget;
 mod checkpoint;
 mod extractor;
+#[cfg(test)]
+mod fuzz;
 mod isolated;
 mod kinds;
 mod marks;

@@ -80,14 +80,9 @@ impl Progress {
     /// what [`isolated`](Self::isolated) covers.
     #[must_use]
     pub fn end(&self) -> Offset {
-        if let Some(isolated) = self.isolated() {
-            return isolated
-                .cursors
-                .iter()
-                .map(|it| it.next)
-                .fold(isolated.others.end(), Offset::max);
-        }
-        self.done.iter().last().map_or(self.next, |(_, to)| to)
+        let end = self.done.iter().last().map_or(self.next, |(_, to)| to);
+        let Some(isolated) = self.isolated() else { return end };
+        isolated.cursors.iter().map(|it| it.next).fold(end.max(isolated.others.end()), Offset::max)
     }
 
     /// Encodes the progress in the versioned format.
