@@ -24,7 +24,7 @@
 //! A stamp says that the records are those of one producer, numbered from the base sequence on.
 //! Version 1 of a segment has neither stamps nor tables nor compressed frames.
 
-use super::{Salt, put, u16_at, u32_at, u64_at};
+use super::{COUNTER_MAX, Salt, put, u16_at, u32_at, u64_at};
 
 pub(crate) const BATCH_HEADER: usize = 80;
 const MAGIC: [u8; 4] = *b"BTCH";
@@ -96,7 +96,9 @@ impl BatchHeader {
             return None;
         }
         let whole = &bytes[..BATCH_HEADER];
-        (checksum(whole, salt, at) == u32_at(whole, 0)).then(|| Self {
+        // The log number and the open count.
+        let is_plausible = u64_at(whole, 16).max(u64_at(whole, 24)) <= COUNTER_MAX;
+        (is_plausible && checksum(whole, salt, at) == u32_at(whole, 0)).then(|| Self {
             body: u32_at(whole, 8),
             records: u32_at(whole, 12),
             log_number: u64_at(whole, 16),

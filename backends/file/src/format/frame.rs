@@ -25,7 +25,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use procession_core::{GroupKey, Headers, Offset, Record, Sequence, Timestamp};
 
-use super::{Salt, put, u32_at, u64_at};
+use super::{COUNTER_MAX, Salt, put, u32_at, u64_at};
 
 pub(crate) const FRAME_HEADER: usize = 56;
 pub(crate) const NO_KEY: u32 = 1;
@@ -153,6 +153,9 @@ impl Frame {
             previous: u64_at(bytes, 40),
             restarted: flags & RESTARTED != 0,
         };
+        if place.offset > COUNTER_MAX || (place.sequence > COUNTER_MAX && flags & NO_KEY == 0) {
+            return None;
+        }
         let timestamp = u64_at(bytes, 48) as i64;
         Some(Self { length, place, key_len, headers_len, flags, timestamp })
     }

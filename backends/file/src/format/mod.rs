@@ -3,12 +3,18 @@
 pub(crate) mod batch;
 pub(crate) mod codec;
 pub(crate) mod frame;
+#[cfg(test)]
+mod fuzz;
 pub(crate) mod meta;
 pub(crate) mod producers;
 pub(crate) mod segment;
 
 /// The version of every file of a log, except its segments. A build refuses newer ones.
 pub(crate) const VERSION: u16 = 1;
+
+/// No log counts this far. A higher offset, sequence or id is damage even under a valid
+/// checksum, so that counting on from a stored number cannot overflow.
+pub(crate) const COUNTER_MAX: u64 = i64::MAX as u64;
 
 /// The start value of the checksums of one segment, so that bytes of another segment, or of the
 /// same file before it was used again, never decode.

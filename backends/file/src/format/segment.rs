@@ -18,7 +18,7 @@
 //! `previous end` says how many bytes of the segment before count. What lies after them is the rest
 //! of a crash, and is never read.
 
-use super::{Salt, array, put, u16_at, u32_at, u64_at};
+use super::{COUNTER_MAX, Salt, array, put, u16_at, u32_at, u64_at};
 
 const MAGIC: [u8; 8] = *b"PRCNSEGM";
 /// 2 since batches can have stamps and codecs, and there are tables of producers; a segment of
@@ -91,7 +91,10 @@ impl SegmentHeader {
         if version > VERSION {
             return Err(BadSegment::Newer(version));
         }
+        // The open count, the log number and the next offsets.
+        let mut counters = [40, 48].into_iter().chain((FIXED..end).step_by(8));
         let sound = u32_at(bytes, 12) as usize == partitions
+            && counters.all(|at| u64_at(bytes, at) <= COUNTER_MAX)
             && crc32c::crc32c(&bytes[..end]) == u32_at(bytes, end);
         if !sound {
             return Err(BadSegment::Damaged);

@@ -315,7 +315,11 @@ impl Files {
 
     /// Writes the live entries to the other file, and switches to it.
     fn compact(&mut self, contents: &Contents, room: usize) -> io::Result<()> {
-        let (other, generation) = (1 - self.active, self.generation + 1);
+        let other = 1 - self.active;
+        let generation = self.generation.checked_add(1).ok_or_else(|| {
+            let cause = "the generation in the header cannot be raised; restore it from a backup";
+            io::Error::new(io::ErrorKind::InvalidData, cause)
+        })?;
         let salt = Salt::of(self.log, generation, 0);
         let mut out = Vec::new();
         for (key, entry) in &contents.entries {
@@ -391,7 +395,11 @@ pub(super) fn load(
         while let Some(found) = format::decode(file, salt, at, version) {
             match found.kind {
                 FrameKind::Mark => {}
-                FrameKind::Trims(bytes) => contents.trims = Trims::decode(bytes).ok_or(at)?,
+                FrameKind::Trims(bytes) => match Trims::decode(bytes) {
+                    Some(trims) => contents.trims = trims,
+                    None if skip => {}
+                    None => return Err(at),
+                },
                 FrameKind::Entry(frame) => {
                     let key = Key {
                         subscription: frame.subscription.into(),

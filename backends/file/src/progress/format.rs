@@ -198,7 +198,7 @@ pub(super) fn search(file: &[u8], salt: Salt, from: usize, version: u16) -> Opti
     }
 }
 
-fn checksum(frame: &[u8], salt: Salt, at: usize) -> u32 {
+pub(super) fn checksum(frame: &[u8], salt: Salt, at: usize) -> u32 {
     let crc = crc32c::crc32c_append(salt.0, &(at as u64).to_le_bytes());
     crc32c::crc32c_append(crc, &frame[4..])
 }

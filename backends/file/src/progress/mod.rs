@@ -11,6 +11,8 @@
 mod context;
 mod file;
 mod format;
+#[cfg(test)]
+mod fuzz;
 mod snapshot;
 mod staged;
 #[cfg(test)]

@@ -201,6 +201,10 @@ impl<'a> Pass<'a> {
         if track.done || frame.place.offset < track.from {
             return Ok(false);
         }
+        // Consumers rely on ascending offsets.
+        if frame.place.offset < track.next {
+            return Err(ScanError::Damaged(at));
+        }
         let size = frame.body() as u64;
         let fits = |left: Budget| left.records > 0 && left.bytes >= size;
         if self.found && !fits(self.left) {

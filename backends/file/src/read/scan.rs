@@ -83,7 +83,7 @@ impl<'a> Scan<'a> {
 
     /// Where the next valid batch header after damage is.
     pub(super) fn after(&self, damage: u64) -> io::Result<Option<u64>> {
-        let mut bytes = vec![0; self.end as usize];
+        let mut bytes = vec![0; self.end.min(self.file.size()?) as usize];
         let n = read_full(self.file, &mut bytes, 0)?;
         let found = BatchHeader::search(&bytes[..n], self.segment.salt, damage as usize + 1);
         Ok(found.map(|(at, _)| at as u64))

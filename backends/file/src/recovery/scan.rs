@@ -138,16 +138,17 @@ pub(super) fn prove(
     start: usize,
 ) -> usize {
     let mut proven = start;
-    let mut learn = |header: &BatchHeader| {
-        if header.synced.segment == segment.id {
+    let mut learn = |header: &BatchHeader, at: usize| {
+        // A header cannot prove bytes after itself.
+        if header.synced.segment == segment.id && header.synced.byte <= at as u64 {
             proven = proven.max(header.synced.byte as usize);
         }
     };
-    scanned.batches.iter().for_each(|batch| learn(&batch.header));
+    scanned.batches.iter().for_each(|batch| learn(&batch.header, batch.at));
     // Also after the mark of a close: the log may have been opened again and continued there.
     let mut at = scanned.end;
     while let Some((found, header)) = BatchHeader::search(bytes, segment.salt(), at) {
-        learn(&header);
+        learn(&header, found);
         at = found + 1;
     }
     if scanned.closed { proven.max(scanned.end) } else { proven }

@@ -271,7 +271,7 @@ fn read_index(
     let (filter_len, entry_count) = (u32_at(&head, 40) as usize, u32_at(&head, 44) as usize);
     let spots_at = HEAD + filter_len + 4;
     let slots_at = (spots_at + entry_count * ENTRY + 4) as u64;
-    if file.size()? < slots_at {
+    if filter_len == 0 || file.size()? < slots_at {
         return Ok(None);
     }
     let Some(filter) = read_section(&*file, HEAD, filter_len)? else { return Ok(None) };
@@ -462,6 +462,70 @@ mod tests {
                 assert_eq!(found.unwrap(), None);
             }
         }
+    }
+
+    /// Recomputes the checksums of the head, both sections and the slots.
+    fn repair(bytes: &mut [u8]) -> Option<()> {
+        let head = bytes.get(..HEAD)?;
+        let [filter, entries, groups] = [40, 44, 48].map(|at| u32_at(head, at) as usize);
+        let slots = std::iter::repeat_n(SLOT - 4, groups);
+        let mut rest = bytes;
+        for length in [HEAD - 4, filter, entries * ENTRY].into_iter().chain(slots) {
+            let part;
+            (part, rest) = rest.split_at_mut_checked(length + 4)?;
+            put(part, length, &crc32c::crc32c(&part[..length]).to_le_bytes());
+        }
+        Some(())
+    }
+
+    fn groups(count: u64) -> Vec<GroupLast> {
+        let group = |n: u64| {
+            let key = format!("case-{n}").into_bytes().into_boxed_slice();
+            let hash = GroupHash::of(7).hash(0, &key);
+            GroupLast { hash, partition: 0, key, sequence: n, offset: 2 * n }
+        };
+        (0..count).map(group).collect()
+    }
+
+    fn encoded(sparse_index: &SparseIndex, groups: u64) -> Vec<u8> {
+        let (disk, path) = (MemoryDisk::new(), Path::new("/1.idx"));
+        write(&disk, path, 7, 1, 5000, sparse_index, &mut self::groups(groups)).unwrap();
+        disk.bytes(path)
+    }
+
+    fn decoded(bytes: &[u8]) -> Option<(SparseIndex, GroupsFile)> {
+        let (disk, path) = (MemoryDisk::new(), Path::new("/1.idx"));
+        disk.put(path, bytes);
+        read(&(Arc::new(disk) as Arc<dyn Disk>), path, 7, 1, 5000, 3).unwrap()
+    }
+
+    #[test]
+    fn fuzz_index() {
+        let mut sparse_index = SparseIndex::new(3);
+        for (partition, offset, batch) in [(0, 0, 4096), (2, 7, 4300), (0, 3, 4800)] {
+            sparse_index.add(partition, IndexEntry { offset, batch, frame: batch + 80 });
+        }
+        let valid = [encoded(&sparse_index, 4), encoded(&SparseIndex::new(3), 0)];
+        procession_fuzz::Fuzzer::new(valid).repair(|bytes| _ = repair(bytes)).run(|input| {
+            let Some((sparse_index, file)) = decoded(input) else { return false };
+            assert_eq!(decoded(&encoded(&sparse_index, 0)).unwrap().0, sparse_index);
+            // The size of the summary depends on the count.
+            assert!(file.count() <= (input.len() / SLOT) as u64);
+            let is_intact = file.first_damage().unwrap().is_none();
+            assert!(file.for_each_hash(&mut |_| {}).is_ok() || !is_intact);
+            for group in groups(5) {
+                assert!(file.find(group.hash, 0, &group.key).is_ok() || !is_intact);
+            }
+            true
+        });
+    }
+
+    #[test]
+    fn an_index_with_an_empty_filter_is_refused() {
+        let mut bytes = encoded(&SparseIndex::new(3), 0);
+        put(&mut bytes, 40, &0_u32.to_le_bytes());
+        repair(&mut bytes).unwrap();
+        assert!(decoded(&bytes).is_none());
     }
 
     #[test]

@@ -11,7 +11,7 @@
 //!  +----------+----------+--------------+
 //! ```
 
-use crate::format::u64_at;
+use crate::format::{COUNTER_MAX, u64_at};
 
 /// Runs of removed segments, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,8 +100,8 @@ impl Trims {
                 previous_end: u64_at(run, 16),
             })
             .collect();
-        let sound = runs.iter().all(|run| run.first <= run.last)
-            && runs.windows(2).all(|pair| pair[0].last.checked_add(1) < Some(pair[1].first));
+        let sound = runs.iter().all(|run| run.first <= run.last && run.last <= COUNTER_MAX)
+            && runs.windows(2).all(|pair| pair[0].last + 1 < pair[1].first);
         (whole && sound).then_some(Self(runs))
     }
 }
@@ -130,6 +130,29 @@ mod tests {
         assert!(!trims.add(2, 9));
         assert_eq!(trims, full);
         assert!(trims.add(4, 9) && trims.add(6, 9));
+    }
+
+    #[test]
+    fn fuzz_removed_segments() {
+        let mut trims = Trims::default();
+        assert!([3, 4, 9, 20].into_iter().all(|id| trims.add(id, 10 * id)));
+        procession_fuzz::Fuzzer::new([trims.encode()]).run(|input| {
+            let Some(trims) = Trims::decode(input) else { return false };
+            assert_eq!(trims.encode(), input);
+            assert!(
+                trims.0.iter().all(|run| trims.contains(run.first) && trims.contains(run.last))
+            );
+            assert!(trims.last().is_none_or(|last| !trims.contains(last + 1)));
+            true
+        });
+    }
+
+    #[test]
+    fn a_run_that_ends_at_the_highest_id_is_refused() {
+        let run = |first, last| Run { first, last, previous_end: 0 };
+        for runs in [vec![run(3, u64::MAX)], vec![run(3, u64::MAX), run(9, 9)]] {
+            assert_eq!(Trims::decode(&Trims(runs).encode()), None);
+        }
     }
 
     #[test]

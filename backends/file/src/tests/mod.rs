@@ -10,6 +10,7 @@ mod crash;
 mod damage;
 mod faults;
 mod fixture;
+mod fuzz;
 mod history;
 mod holes;
 mod kill;
