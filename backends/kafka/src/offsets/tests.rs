@@ -1,5 +1,6 @@
 use super::*;
 use procession_core::{LogId, Partition, PartitionId, Ranges};
+use procession_fuzz::Fuzzer;
 
 const HERE: Origin = Origin(0x0102_0304);
 
@@ -133,6 +134,68 @@ fn a_flipped_bit_is_never_taken_for_progress() {
         let metadata = decode(Offset::new(1000), &damaged);
         assert_eq!(metadata.progress, Some(Progress::at(Offset::new(1000))), "{at}");
     }
+}
+
+/// Commits at offset 1000 and, with isolated groups, at 10.
+fn valid_commits() -> Vec<String> {
+    let forgotten = CommitMetadata { progress: None, ..live(progress()) };
+    let named = CommitMetadata::new(epoch(), progress(), Some(TopicId(7)));
+    let all = [(forgotten, 1000), (named, 1000), (live(progress()), 1000), (live(isolated()), 10)];
+    let texts = |(metadata, at): &(CommitMetadata, u64)| {
+        [0, 4096].map(|characters_max| metadata.encode(Offset::new(*at), HERE, characters_max))
+    };
+    all.iter().flat_map(texts).collect()
+}
+
+fn repair(bytes: &mut [u8]) {
+    if let Some((sum, rest)) = bytes.split_first_chunk_mut() {
+        *sum = checksum(rest).to_le_bytes();
+    }
+}
+
+/// Takes `text` through the steps of a claim. Returns whether its progress was used.
+fn check_commit(text: &str) -> bool {
+    let check = |at: Offset| {
+        let found = DecodedCommit::new(at, text);
+        let (metadata, is_used) = (found.metadata.clone(), found.ignored.is_none());
+        assert_eq!(decode(at, &metadata.encode(at, HERE, 4096)), metadata);
+        assert!(is_used || metadata.progress == Some(Progress::at(at)));
+        let found = found.in_topic((HERE, Some(TopicId(7))), |_| true, |_| false).unwrap();
+        let end = Offset::new(1501);
+        let metadata = found.metadata.within(Ok::<_, ()>(end)).unwrap();
+        let before = metadata.epoch;
+        match next_claim(metadata, Epoch::FIRST, Some(at)) {
+            Ok(claim) => {
+                let (epoch, progress) = claim.unwrap();
+                assert!(Some(epoch) > before);
+                assert_eq!(progress.next, at, "metadata never moves the committed offset");
+                assert!(progress.done.iter().all(|(_, to)| to <= end) && progress.end() <= end);
+            }
+            Err(_) => assert_eq!(before.unwrap().next(), None),
+        }
+        is_used
+    };
+    [10, 1000].map(Offset::new).map(check).contains(&true)
+}
+
+#[test]
+fn fuzz_commit_metadata() {
+    let valid = valid_commits().into_iter();
+    Fuzzer::new(valid.map(|text| BASE64.decode(&text[VERSION.len()..]).unwrap()))
+        .repair(|bytes| repair(bytes))
+        .run(|input| check_commit(&format!("{VERSION}{}", BASE64.encode(input))));
+}
+
+#[test]
+fn fuzz_commit_metadata_as_text() {
+    Fuzzer::new(valid_commits())
+        .repair(|text| {
+            if let Some(Ok(mut bytes)) = text.get(VERSION.len()..).map(|it| BASE64.decode(it)) {
+                repair(&mut bytes);
+                text.splice(VERSION.len().., BASE64.encode(bytes).into_bytes());
+            }
+        })
+        .run(|input| check_commit(&String::from_utf8_lossy(input)));
 }
 
 #[test]
