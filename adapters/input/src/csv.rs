@@ -77,8 +77,9 @@ impl Table {
             names = names.iter().map(|name| name.to_lowercase()).collect();
         }
         let mut seen = HashSet::new();
-        if let Some(name) = names.iter().find(|name| !name.is_empty() && !seen.insert(*name)) {
-            let cause = format!("two columns are named {}; rename one", excerpt(name));
+        let mut columns = names.iter().zip(1..).map(|(name, number)| names::column(name, number));
+        if let Some(name) = columns.find(|name| !seen.insert(name.clone())) {
+            let cause = format!("two columns are named {}; rename one", excerpt(&name));
             return Err(Error::malformed(line.number, cause));
         }
         Ok(Self {

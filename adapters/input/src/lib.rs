@@ -31,6 +31,8 @@
 
 mod csv;
 mod error;
+#[cfg(test)]
+mod fuzz;
 mod json;
 mod lines;
 mod names;

@@ -72,12 +72,11 @@ impl<R: Read> Lines<R> {
         })
     }
 
-    /// The next line that is not blank, without the byte order mark that concatenating files leaves.
+    /// The next line that is not blank, without the byte order marks that concatenating files leaves.
     pub(crate) fn next_filled(&mut self) -> Result<Option<Line>, Error> {
         while let Some(mut line) = self.next_line()? {
-            if line.text.starts_with('\u{feff}') {
-                line.text.remove(0);
-            }
+            let marks = line.text.len() - line.text.trim_start_matches('\u{feff}').len();
+            line.text.drain(..marks);
             // Old Windows programs end a file with Ctrl-Z.
             if !line.text.chars().all(|c| c.is_whitespace() || c == '\u{1a}') {
                 return Ok(Some(line));

@@ -1,4 +1,11 @@
-//! Finds a required field by name.
+//! Names columns, and finds a required field by name.
+
+use std::borrow::Cow;
+
+/// The name of the column with this `number`, counted from 1, and this `name` in the header.
+pub(crate) fn column(name: &str, number: usize) -> Cow<'_, str> {
+    if name.is_empty() { format!("column {number}").into() } else { name.into() }
+}
 
 /// The position of `wanted` in `names`: an exact match, or else the only one that differs just in
 /// letter case.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::names;
+
 /// A CSV row or a line of JSON.
 #[derive(Clone, Debug)]
 pub struct Row {
@@ -52,10 +54,7 @@ impl Row {
             if json.len() > 1 {
                 json.push(b',');
             }
-            match name.as_str() {
-                "" => push_string(&mut json, &format!("column {number}")),
-                name => push_string(&mut json, name),
-            }
+            push_string(&mut json, &names::column(name, number));
             json.push(b':');
             push_string(&mut json, value);
         }

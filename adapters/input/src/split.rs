@@ -27,6 +27,8 @@ impl Splitter {
         mut more: impl FnMut() -> Result<Option<String>, Error>,
     ) -> Result<Vec<String>, Error> {
         self.parser.reset();
+        // The parser drops a byte order mark from its first input, and would then skip the line end.
+        self.parser.read_field(b"\n", &mut [0]);
         let (mut text, mut at, mut values) = (format!("{}\n", first.text), 0, Vec::new());
         loop {
             // A quote opens a field only as its first character.
