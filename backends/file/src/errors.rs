@@ -46,6 +46,13 @@ pub(crate) fn is_full(cause: &io::Error) -> bool {
     matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Whether an error from [`system`] means that the entry exists already.
+pub(crate) fn already_exists(error: &Error) -> bool {
+    let cause =
+        std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::AlreadyExists)
+}
+
 /// A thread could not be started.
 pub(crate) fn spawn_failed(operation: &str, path: &Path, cause: io::Error) -> Error {
     Error::new(ErrorKind::Unavailable, operation.to_owned())

@@ -9,8 +9,9 @@
 //!  claim, commit ──> progress writer: one fdatasync for all queued requests
 //!  retention ──> maintenance worker: deletes or recycles the segments that progress allows
 //!  read-only open ──> follower: publishes what the writer has synced ──> reader
+//!  connect ──> socket ──> the append queue and progress writer of the process that has the lock
 //!
-//!  folder:  meta   lock   00000000000000000001.seg (.idx)   …   spare.seg
+//!  folder:  meta   lock   .socket   00000000000000000001.seg (.idx)   …   spare.seg
 //!           progress.a   progress.b   checkpoint   quarantine/
 //! ```
 //!
@@ -19,7 +20,7 @@
 
 // Layers, lowest first. A module imports only from earlier layers:
 // `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
-// < `append`, `progress` < `recovery` < `read`, `maintenance`, `verify` < `api`.
+// < `append`, `progress` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`.
 mod api;
 mod append;
 pub mod disk;
@@ -34,6 +35,8 @@ mod recovery;
 mod requests;
 mod retention;
 mod segment;
+#[cfg_attr(not(unix), path = "socket/unsupported.rs")]
+mod socket;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -41,9 +44,13 @@ mod verify;
 mod worker;
 
 pub use api::backup::BackupReport;
+#[cfg(unix)]
+pub use api::client::FileClient;
 pub use api::file_reader::FileReader;
 pub use api::history::{History, Past};
 pub use api::log::FileLog;
+#[cfg(unix)]
+pub use api::options::ConnectOptions;
 pub use api::options::{Compression, OpenOptions, ReadOnlyOptions};
 pub use api::steps::{Crew, Steps};
 pub use api::store::FileStore;

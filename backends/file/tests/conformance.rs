@@ -125,3 +125,73 @@ impl LogFactory for Small {
 fn reading_below_the_earliest_of_a_trimmed_log_is_trimmed() {
     block_on(log::reading_below_the_earliest_is_trimmed(&Small::default()));
 }
+
+/// The same suite through the socket of a log that stays open.
+#[cfg(unix)]
+mod client {
+    use super::*;
+
+    struct Connected {
+        folder: Folder,
+        primary: Mutex<Option<FileLog>>,
+    }
+
+    impl LogFactory for Connected {
+        fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
+            Box::pin(async move {
+                let primary = self.folder.open(setup).await?;
+                let client = FileLog::open(primary.path()).connect().await?;
+                *self.primary.lock().expect("one thread") = Some(primary);
+                Ok(Arc::new(client) as Arc<dyn Log>)
+            })
+        }
+
+        fn reopen(&self, log: Arc<dyn Log>) -> Option<BoxFuture<'_, Result<Arc<dyn Log>, Error>>> {
+            let (info, mut setup) = (log.info(), LogSetup::default());
+            setup.partitions = info.partitions.get();
+            setup.record_bytes_max = info.record_bytes_max;
+            drop((log, self.primary.lock().expect("one thread").take()));
+            Some(self.create(setup))
+        }
+
+        fn trim(
+            &self,
+            _: &Arc<dyn Log>,
+            _: Partition,
+            _: Offset,
+        ) -> Option<BoxFuture<'_, Result<(), Error>>> {
+            None
+        }
+    }
+
+    log_suite!(Connected { folder: Folder::new(), primary: Mutex::default() });
+
+    struct SmallConnected(Small);
+
+    impl LogFactory for SmallConnected {
+        fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
+            Box::pin(async move {
+                let primary = self.0.create(setup).await?;
+                Ok(Arc::new(FileLog::open(&primary.info().name).connect().await?) as Arc<dyn Log>)
+            })
+        }
+
+        fn reopen(&self, _: Arc<dyn Log>) -> Option<BoxFuture<'_, Result<Arc<dyn Log>, Error>>> {
+            None
+        }
+
+        fn trim(
+            &self,
+            log: &Arc<dyn Log>,
+            partition: Partition,
+            below: Offset,
+        ) -> Option<BoxFuture<'_, Result<(), Error>>> {
+            self.0.trim(log, partition, below)
+        }
+    }
+
+    #[test]
+    fn reading_below_the_earliest_of_a_trimmed_log_is_trimmed() {
+        block_on(log::reading_below_the_earliest_is_trimmed(&SmallConnected(Small::default())));
+    }
+}

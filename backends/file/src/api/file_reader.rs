@@ -4,11 +4,11 @@ use std::fmt;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::channel::oneshot;
 use procession_core::{
     Appending, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, GroupKey, Log,
     LogInfo, Offset, Partition, Position, Version, Want,
@@ -22,7 +22,9 @@ use crate::disk::Watch;
 use crate::errors::spawn_failed;
 use crate::read::follow::Follower;
 use crate::read::reader::Reader;
+use crate::requests::mailbox::{Mailbox, Reply};
 use crate::requests::read::ReadClient;
+use crate::segment::checkpoint::Extent;
 use crate::segment::stream::SegmentStream;
 use crate::worker::{join_others, spawn};
 
@@ -70,9 +72,13 @@ pub struct FileReader(Arc<Inner>);
 struct Inner {
     reads: ReadClient,
     watch: Arc<dyn Watch>,
-    stop: Arc<AtomicBool>,
+    /// Closing it stops the follower.
+    catch_ups: Arc<CatchUps>,
     threads: Vec<JoinHandle<()>>,
 }
+
+/// Requests to publish up to a position that is known to be synced.
+type CatchUps = Mailbox<(Extent, Reply<()>)>;
 
 /// The delay before a retry after a transient I/O error.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,20 +90,36 @@ impl FileReader {
         watch: Arc<dyn Watch>,
         follower: Follower,
     ) -> Result<Self, Error> {
-        let (stream, stop) = (Arc::clone(reads.stream()), Arc::<AtomicBool>::default());
+        let (stream, catch_ups) = (Arc::clone(reads.stream()), Arc::<CatchUps>::default());
         // If a thread fails to start, dropping this stops the other one.
         let mut inner = Inner {
             reads,
             watch: Arc::clone(&watch),
-            stop: Arc::clone(&stop),
+            catch_ups: Arc::clone(&catch_ups),
             threads: Vec::new(),
         };
         let fail = |e| spawn_failed("open the log", &inner.reads.stream().folder.path, e);
         inner.threads.push(spawn("read", Reader::new(&inner.reads, None), ()).map_err(fail)?);
         let thread = thread::Builder::new().name("procession-follow".to_owned());
-        let following = thread.spawn(move || follow(&stream, &*watch, &stop, follower));
+        let following = thread.spawn(move || follow(&stream, &*watch, &catch_ups, follower));
         inner.threads.push(following.map_err(fail)?);
         Ok(Self(Arc::new(inner)))
+    }
+
+    pub(super) fn stream(&self) -> &SegmentStream {
+        self.0.reads.stream()
+    }
+
+    /// Waits until everything up to `synced`, which the writer has reported, is readable.
+    pub(super) async fn catch_up(&self, synced: Extent) -> Result<(), Error> {
+        let (reply, response) = oneshot::channel();
+        self.0.catch_ups.send((synced, reply));
+        self.0.watch.wake();
+        match response.await {
+            Ok(result) => result,
+            // The follower has stopped, and closed the stream with its error.
+            Err(oneshot::Canceled) => self.changed(Version(u64::MAX)).await.map(drop),
+        }
     }
 
     fn read_only_error(&self) -> Error {
@@ -132,10 +154,23 @@ impl FileReader {
     }
 }
 
-fn follow(stream: &SegmentStream, watch: &dyn Watch, stop: &AtomicBool, mut follower: Follower) {
+fn follow(stream: &SegmentStream, watch: &dyn Watch, catch_ups: &CatchUps, mut follower: Follower) {
     let (log, mut retry) = (&stream.info.name, None);
-    while !stop.load(Ordering::SeqCst) {
-        retry = match follower.poll() {
+    loop {
+        let mut replies = Vec::new();
+        loop {
+            match catch_ups.pop() {
+                (Some((synced, reply)), _) => {
+                    follower.trust(synced);
+                    replies.push(reply);
+                }
+                (None, true) => return,
+                (None, false) => break,
+            }
+        }
+        let polled = follower.poll();
+        replies.into_iter().for_each(|reply| drop(reply.send(polled.clone())));
+        retry = match polled {
             Ok(()) => None,
             Err(error) if error.is_retryable() => {
                 if retry.is_none() {
@@ -145,7 +180,9 @@ fn follow(stream: &SegmentStream, watch: &dyn Watch, stop: &AtomicBool, mut foll
             }
             Err(error) => {
                 tracing::error!(log, "{error}; no further records will be read");
-                return stream.close(error);
+                stream.close(error);
+                while catch_ups.pop_or_close().is_some() {}
+                return;
             }
         };
         watch.wait(retry);
@@ -154,7 +191,7 @@ fn follow(stream: &SegmentStream, watch: &dyn Watch, stop: &AtomicBool, mut foll
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::SeqCst);
+        self.catch_ups.close();
         self.watch.wake();
         self.reads.mailbox().close();
         let operation = format!("wait for log \"{}\"", self.reads.stream().info.name);

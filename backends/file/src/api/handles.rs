@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use procession_core::LocalMembership;
+use procession_core::{CleanupPolicy, LocalMembership};
 
 use crate::append::appender::Appender;
 use crate::disk::Clock;
@@ -40,6 +40,13 @@ impl Handles {
     pub(crate) fn maintenance_worker(&self) -> MaintenanceWorker {
         let Self { stream, appender, maintenance, progress, clock, .. } = self.clone();
         MaintenanceWorker::new(stream, appender, maintenance, progress, clock)
+    }
+
+    pub(super) fn cleanup_policy(&self) -> CleanupPolicy {
+        let (rules, mut policy) = (self.rules, CleanupPolicy::default());
+        (policy.retain_bytes, policy.retain_for) = (rules.bytes, rules.age);
+        policy.keeps_unfinished = rules.is_enabled() && !rules.unfinished;
+        policy
     }
 
     /// Makes every worker finish its queued work and stop.

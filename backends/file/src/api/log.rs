@@ -4,7 +4,7 @@ use std::fmt;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
+use std::thread::{self, JoinHandle};
 
 use async_trait::async_trait;
 use futures::channel::oneshot;
@@ -18,6 +18,7 @@ use super::handles::Handles;
 use crate::append::enlist::enlist;
 use crate::disk::DiskFile;
 use crate::recovery::report::RecoveryReport;
+use crate::socket::{Listener, Server};
 use crate::sync::IgnorePoison;
 use crate::worker::join_others;
 
@@ -55,8 +56,9 @@ use crate::worker::join_others;
 ///
 /// # Limits
 /// - One process at a time can open a log for writing; others can open it
-///   [read-only](crate::OpenOptions::read_only).
-/// - An open log runs four threads: writer, reader, progress writer and maintenance.
+///   [read-only](crate::OpenOptions::read_only), or [connect](crate::OpenOptions::connect) to that process.
+/// - An open log runs five threads: writer, reader, progress writer, maintenance and
+///   [socket](crate::OpenOptions::socket).
 /// - Records are kept forever unless [`retain_bytes`](crate::OpenOptions::retain_bytes) or
 ///   [`retain_for`](crate::OpenOptions::retain_for) is set.
 /// - Memory holds the progress of every subscription and up to
@@ -72,13 +74,14 @@ struct Inner {
     report: RecoveryReport,
     /// Joined on drop. Empty after `close`, and in a stepped log.
     threads: Mutex<Vec<JoinHandle<()>>>,
+    server: Mutex<Option<(Server, JoinHandle<()>)>>,
     /// Resolves when every worker has dropped its [`WorkerGuard`].
     stopped: future::Shared<oneshot::Receiver<()>>,
 }
 
-/// Shared by the workers until the last one stops. The fields drop in order: the folder lock is
-/// released before the callers of `close` are woken.
-pub(crate) type WorkerGuard = (Arc<dyn DiskFile>, oneshot::Sender<()>);
+/// Shared by the workers until the last one stops. The fields drop in order: the socket is removed while
+/// the folder is locked, and the lock is released before the callers of `close` are woken.
+pub(crate) type WorkerGuard = (Option<Arc<Listener>>, Arc<dyn DiskFile>, oneshot::Sender<()>);
 
 impl FileLog {
     /// The folder of the log.
@@ -95,6 +98,8 @@ impl FileLog {
 
     /// Writes and syncs the queued records, marks the log as cleanly closed, and stops its threads.
     /// Other clones and stores then fail with [`Closed`](procession_core::ErrorKind::Closed).
+    /// Clients of the socket get the outcomes of the appends that have started, and the others are refused. A client
+    /// that does not read delays this by at most 500 ms.
     ///
     /// Dropping the last clone also closes the log, but blocks the thread for the final sync and
     /// cannot return an error.
@@ -123,18 +128,26 @@ impl FileLog {
         handles: Handles,
         report: RecoveryReport,
         threads: Vec<JoinHandle<()>>,
+        server: Option<(Server, JoinHandle<()>)>,
         stopped: oneshot::Receiver<()>,
     ) -> Self {
         let (threads, stopped) = (Mutex::new(threads), stopped.shared());
-        Self(Arc::new(Inner { handles, report, threads, stopped }))
+        Self(Arc::new(Inner { handles, report, threads, server: Mutex::new(server), stopped }))
     }
 }
 
 impl Inner {
     /// Starts the shutdown and returns the threads that have not been joined or detached.
     fn close(&self) -> Vec<JoinHandle<()>> {
+        let server = self.server.lock().ignore_poison().take();
+        server.iter().for_each(|(server, _)| server.stop());
         self.handles.close();
-        std::mem::take(&mut *self.threads.lock().ignore_poison())
+        let mut threads = std::mem::take(&mut *self.threads.lock().ignore_poison());
+        // The socket thread waits for the workers, so a worker must not wait for it.
+        if threads.iter().all(|worker| worker.thread().id() != thread::current().id()) {
+            threads.extend(server.map(|(_, thread)| thread));
+        }
+        threads
     }
 }
 
@@ -161,10 +174,7 @@ impl Log for FileLog {
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        let (rules, mut policy) = (self.0.handles.rules, CleanupPolicy::default());
-        (policy.retain_bytes, policy.retain_for) = (rules.bytes, rules.age);
-        policy.keeps_unfinished = rules.is_enabled() && !rules.unfinished;
-        policy
+        self.0.handles.cleanup_policy()
     }
 
     fn append(&self, batch: Batch) -> Appending {

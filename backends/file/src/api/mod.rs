@@ -1,6 +1,8 @@
 //! The public handles, and the code that opens a log and wires its components together.
 
 pub(crate) mod backup;
+#[cfg(unix)]
+pub(crate) mod client;
 pub(crate) mod file_reader;
 pub(crate) mod handles;
 pub(crate) mod history;

@@ -12,12 +12,15 @@ use crate::disk::DiskFile;
 use crate::errors::spawn_failed;
 use crate::progress::ProgressWriter;
 use crate::recovery::report::RecoveryReport;
+use crate::socket::{Listener, Server, Service};
 use crate::worker::spawn;
 
 #[derive(Debug)]
 pub(crate) struct Parts {
     pub(crate) handles: Handles,
     pub(crate) report: RecoveryReport,
+    /// Dropped before the lock.
+    pub(crate) listener: Option<Arc<Listener>>,
     pub(crate) lock: Arc<dyn DiskFile>,
     pub(crate) writer: Writer,
     pub(crate) progress_writer: ProgressWriter,
@@ -25,9 +28,14 @@ pub(crate) struct Parts {
 
 impl Parts {
     pub(super) fn start(self) -> Result<FileLog, Error> {
-        let Self { handles, report, lock, writer, progress_writer } = self;
+        let Self { handles, report, listener, lock, writer, progress_writer } = self;
         let (on_stop, stopped) = oneshot::channel();
-        let guard: Arc<WorkerGuard> = Arc::new((lock, on_stop));
+        let guard: Arc<WorkerGuard> = Arc::new((listener.clone(), lock, on_stop));
+        let server = listener.and_then(|listener| {
+            let Handles { stream, appender, progress, .. } = handles.clone();
+            let service = Service::new(stream, appender, progress, handles.cleanup_policy());
+            Server::start(listener, service, Arc::clone(&guard))
+        });
         let spawned = [
             spawn("write", writer, Arc::clone(&guard)),
             spawn("read", handles.reader(), Arc::clone(&guard)),
@@ -36,7 +44,7 @@ impl Parts {
         ];
         let mut failed = None;
         let threads = spawned.into_iter().filter_map(|t| t.map_err(|e| failed = Some(e)).ok());
-        let log = FileLog::new(handles, report, threads.collect(), stopped);
+        let log = FileLog::new(handles, report, threads.collect(), server, stopped);
         match failed {
             // Dropping the log stops the threads that did start.
             Some(e) => Err(spawn_failed("open the log", log.path(), e)),

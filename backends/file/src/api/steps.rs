@@ -55,7 +55,7 @@ enum State {
 
 impl Steps {
     pub(crate) fn of(parts: Parts) -> (FileLog, Self) {
-        let Parts { handles, report, lock, writer, progress_writer } = parts;
+        let Parts { handles, report, lock, writer, progress_writer, .. } = parts;
         let slot = |name, worker| Slot { name, worker, state: State::Awake };
         let reader = handles.reader();
         let maintenance = handles.maintenance_worker();
@@ -67,8 +67,8 @@ impl Steps {
         ];
         let (on_stop, stopped) = oneshot::channel();
         let clock = Arc::clone(&handles.clock);
-        let log = FileLog::new(handles, report, Vec::new(), stopped);
-        (log, Self { clock, slots, guard: Some((lock, on_stop)) })
+        let log = FileLog::new(handles, report, Vec::new(), None, stopped);
+        (log, Self { clock, slots, guard: Some((None, lock, on_stop)) })
     }
 
     /// The workers that have work at the current time of the log's clock.

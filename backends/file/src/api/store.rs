@@ -26,13 +26,20 @@ use crate::requests::progress::ProgressRequest;
 #[derive(Clone)]
 pub struct FileStore {
     log: FileLog,
+    /// Whether claims and commits are refused while their subscription has members.
+    is_operator: bool,
 }
 
 impl FileLog {
     /// The progress store in the log's folder.
     #[must_use]
     pub fn store(&self) -> FileStore {
-        FileStore { log: self.clone() }
+        FileStore { log: self.clone(), is_operator: false }
+    }
+
+    /// The store for seeks and skips.
+    pub(super) fn operator_store(&self) -> FileStore {
+        FileStore { log: self.clone(), is_operator: true }
     }
 }
 
@@ -45,6 +52,10 @@ impl FileStore {
         let closed = || {
             let operation = format!("use the progress store of \"{}\"", self.log.path().display());
             Error::new(ErrorKind::Closed, operation)
+        };
+        let request = |reply| match self.is_operator {
+            true => request(reply).without_members(),
+            false => request(reply),
         };
         self.log.handles().progress.request(request, closed).await
     }

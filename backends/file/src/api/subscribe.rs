@@ -92,7 +92,7 @@ impl FileLog {
     /// refused while a consumer from [`subscribe`](Self::subscribe) runs, and are synced when they return.
     #[must_use]
     pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
-        SubscriptionOffsets::new(name, self.clone(), self.store())
+        SubscriptionOffsets::new(name, self.clone(), self.operator_store())
             .membership(self.handles().membership.clone())
     }
 

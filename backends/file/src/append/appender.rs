@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use procession_core::{Appending, Batch, Durability, Error, OneOrMany, Outcome};
+use procession_core::{Appending, Batch, Durability, Error, OneOrMany, Outcome, Receipts};
 
 use super::pending::{Admitted, Backlog, PendingBatch};
 use super::queue::{AppendQueue, PreparedRecord, State, WritePosition};
-use super::refusal::{bad_stamp, lookup_failed, validate};
+use super::refusal::{bad_stamp, follows_failure, lookup_failed, validate};
 use super::sealed::SealedWrite;
 use crate::disk::Clock;
 use crate::format::frame;
@@ -86,6 +86,14 @@ impl Appender {
         }
     }
 
+    /// Queues consecutive appends of one client as a single batch. They start at the record indexes `starts`. Once
+    /// a record is refused, so are all later appends of the run.
+    pub(crate) fn append_run(&self, batch: Batch, starts: Vec<usize>) -> Arc<dyn Receipts> {
+        let level = level_of(&batch, self.durability);
+        let batch = prepare(&self.stream, batch, level);
+        self.queue_pending(batch.into_run(starts, follows_failure(&self.stream)))
+    }
+
     /// Stops accepting appends. The writer drains the queue and stops.
     pub(crate) fn close(&self) {
         self.with_queue(AppendQueue::close);
@@ -157,13 +165,17 @@ impl Appender {
     }
 
     fn append_pending(&self, batch: PendingBatch, count: usize) -> Appending {
+        Appending::waiting(self.queue_pending(batch), 0, count as u32)
+    }
+
+    fn queue_pending(&self, batch: PendingBatch) -> Arc<PendingBatch> {
         let batch = Arc::new(batch);
         let mut guard = self.lock();
         let (queue, backlog) = &mut *guard;
         if let Some(error) = queue.state().refusal(&self.stream.info.name) {
             drop(guard);
             batch.refuse(&error);
-            return Appending::waiting(batch, 0, count as u32);
+            return batch;
         }
         let admitted = backlog.is_empty().then(|| self.admit(&batch, queue));
         if admitted.as_ref().is_none_or(|admitted| !admitted.all) {
@@ -173,7 +185,7 @@ impl Appender {
         if admitted.is_some_and(|admitted| admitted.pushed) {
             self.parker.unpark();
         }
-        Appending::waiting(batch, 0, count as u32)
+        batch
     }
 
     fn admit(&self, batch: &PendingBatch, queue: &mut AppendQueue) -> Admitted {

@@ -6,7 +6,7 @@ pub(crate) mod layout;
 mod pending;
 pub(crate) mod producers;
 pub(crate) mod queue;
-mod refusal;
+pub(crate) mod refusal;
 mod sealed;
 pub(crate) mod write_group;
 pub(crate) mod writer;

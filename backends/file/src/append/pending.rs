@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
 
-use procession_core::{Durability, Error, OneOrMany, Outcome, Permit, Receipts, Stamp, Timestamp};
+use procession_core::{
+    Durability, Error, ErrorKind, OneOrMany, Outcome, Permit, Receipts, Stamp, Timestamp,
+};
 
 use super::producers::StampCheck;
 use super::queue::{AppendQueue, PreparedRecord};
@@ -30,6 +32,8 @@ struct BatchState {
     stamp: Option<Stamp>,
     permit: Option<Permit>,
     waker: Option<Waker>,
+    /// Set if the batch joins several appends: their first record numbers, and the error for those after a refusal.
+    run: Option<Box<(Vec<usize>, Error)>>,
 }
 
 /// Consecutive entries of one write group, starting at `first`. `records` are their indexes in the
@@ -60,8 +64,19 @@ impl PendingBatch {
         stamp: Option<Stamp>,
         permit: Option<Permit>,
     ) -> Self {
-        let (queued, waker) = (Vec::new(), None);
-        Self(Mutex::new(BatchState { outcomes, waiting, queued, level, stamp, permit, waker }))
+        let (queued, waker, run) = (Vec::new(), None, None);
+        Self(Mutex::new(BatchState { outcomes, waiting, queued, level, stamp, permit, waker, run }))
+    }
+
+    /// Marks the batch as consecutive appends that start at the record numbers `starts`. The appends after one with
+    /// a refused record are refused with `error`.
+    pub(crate) fn into_run(self, starts: Vec<usize>, error: Error) -> Self {
+        let mut state = self.0.into_inner().ignore_poison();
+        state.run = Some(Box::new((starts, error)));
+        if let Some(invalid) = state.outcomes.iter().position(Option::is_some) {
+            state.end_run(invalid);
+        }
+        Self(Mutex::new(state))
     }
 
     /// Queues as many records as fit. Called under the append lock.
@@ -107,14 +122,14 @@ impl PendingBatch {
                 }
                 Some(other) => {
                     let error = bad_stamp(&other, &prepared);
-                    state.outcomes[number] = Some(Outcome::Refused(prepared.record, error));
+                    state.refuse_record(number, prepared, error);
                     continue;
                 }
             };
             let (write_group, at) = queue.current();
             let write_group = Arc::clone(write_group);
             if let Err(e) = queue.push(&prepared, stamp, &now) {
-                state.outcomes[number] = Some(Outcome::Refused(prepared.record, failed(e)));
+                state.refuse_record(number, prepared, failed(e));
                 continue;
             }
             pushed = true;
@@ -160,6 +175,26 @@ impl PendingBatch {
 }
 
 impl BatchState {
+    fn refuse_record(&mut self, number: usize, prepared: PreparedRecord, error: Error) {
+        // A repeated record is in the log already.
+        if error.kind() != ErrorKind::Repeated {
+            self.end_run(number);
+        }
+        self.outcomes[number] = Some(Outcome::Refused(prepared.record, error));
+    }
+
+    /// In a run, refuses the appends after the one that has record `number`.
+    fn end_run(&mut self, number: usize) {
+        let Some((starts, error)) = self.run.as_deref() else { return };
+        let Some(next) = starts.get(starts.partition_point(|start| *start <= number)) else {
+            return;
+        };
+        let kept = self.waiting.partition_point(|(number, _)| number < next);
+        for (number, prepared) in self.waiting.drain(kept..) {
+            self.outcomes[number] = Some(Outcome::Refused(prepared.record, error.clone()));
+        }
+    }
+
     /// Checks a record of a stamped batch. The first new record fixes the batch's base sequence.
     fn check_stamp(
         &mut self,

@@ -15,7 +15,7 @@ use crate::segment::stream::SegmentStream;
 /// the subscription's name and up to 4 KiB of error text.
 const LETTER_HEADROOM: usize = 16 << 10;
 
-pub(super) fn validate(
+pub(crate) fn validate(
     stream: &SegmentStream,
     partition: Partition,
     record: &Record,
@@ -53,6 +53,14 @@ fn fits_as_letter(stream: &SegmentStream, record: &Record) -> bool {
     record.size_bytes() <= stream.info.record_bytes_max.saturating_add(LETTER_HEADROOM)
         && frame::length(record) as u64 <= room
         && record.headers().get(LETTER_HEADER).is_some()
+}
+
+/// Why a client's record is refused although it is valid.
+pub(crate) fn follows_failure(stream: &SegmentStream) -> Error {
+    Error::new(ErrorKind::Unavailable, format!("append to log \"{}\"", stream.info.name)).with_hint(
+        "an earlier append on this connection failed, and this one would overtake it; send the records \
+         again in order",
+    )
 }
 
 pub(super) fn lookup_failed(stream: &SegmentStream, cause: std::io::Error) -> Error {

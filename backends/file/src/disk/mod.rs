@@ -55,6 +55,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
         None
     }
 
+    /// Whether paths name files of the operating system. Only then does a log serve its
+    /// [socket](crate::OpenOptions::socket), which bypasses this trait. Default: `false`.
+    fn is_real(&self) -> bool {
+        false
+    }
+
     /// The type of the entry at `path`.
     ///
     /// # Errors

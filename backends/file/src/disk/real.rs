@@ -44,6 +44,10 @@ impl Disk for RealDisk {
         Some(volume.f_bavail.saturating_mul(volume.f_frsize))
     }
 
+    fn is_real(&self) -> bool {
+        true
+    }
+
     fn kind(&self, path: &Path) -> io::Result<Kind> {
         match fs::metadata(path) {
             Ok(found) if found.is_dir() => Ok(Kind::Folder),

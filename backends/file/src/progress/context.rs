@@ -29,6 +29,16 @@ pub(crate) struct RetentionContext {
 }
 
 impl RetentionContext {
+    /// Fails if the subscription of one of `keys` has members.
+    pub(super) fn check_no_members(&self, keys: &[&Key]) -> Result<(), Error> {
+        let mut names = keys.iter().map(|key| &key.subscription);
+        let Some(name) = names.find(|name| self.membership.members(name) > 0) else {
+            return Ok(());
+        };
+        Err(Error::new(ErrorKind::Locked, format!("change the progress of subscription \"{name}\""))
+            .with_hint("the subscription has active members, which would overwrite the change; stop them first"))
+    }
+
     /// Raises a start offset to the earliest one: retention may have run since it was looked up.
     pub(super) fn raise(&self, key: &Key, start: Offset, earliest: &[u64]) -> Offset {
         match earliest.get(key.partition.get() as usize) {

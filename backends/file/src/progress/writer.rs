@@ -79,12 +79,18 @@ impl ProgressWriter {
         Ok(floors)
     }
 
-    fn serve(&mut self, requests: VecDeque<ProgressRequest>) {
+    fn serve(&mut self, mut requests: VecDeque<ProgressRequest>) {
         let mut staged = Staged::default();
         let mut replies = Vec::new();
         let now = self.context.clock.wall().as_millis();
-        for request in requests {
+        while let Some(request) = requests.pop_front() {
             match request {
+                ProgressRequest::WithoutMembers(request) => {
+                    match self.context.check_no_members(&request.keys()) {
+                        Ok(()) => requests.push_front(*request),
+                        Err(error) => request.fail(&error),
+                    }
+                }
                 ProgressRequest::Read(key, reply) => {
                     let bytes =
                         self.contents.entries.get(&key).and_then(|entry| entry.progress.as_deref());

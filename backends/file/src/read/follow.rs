@@ -24,6 +24,7 @@ use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::segment::SegmentHeader;
 use crate::progress::removed_segments;
 use crate::recovery::inspect::Inspector;
+use crate::segment::checkpoint::Extent;
 use crate::segment::file::{Cached, Segment};
 use crate::segment::folder::Folder;
 use crate::segment::index::{IndexEntry, SparseIndex};
@@ -42,6 +43,8 @@ pub(crate) struct Follower {
     /// The segment files at the last check, and its result. Reading the progress files costs
     /// megabytes, so the check is repeated only when the files change.
     checked: RefCell<Option<(Vec<u64>, Listing)>>,
+    /// What the writer reported as synced through its socket, before a header proves it.
+    synced: Extent,
 }
 
 /// How often a folder is listed again if it changes during the listing.
@@ -52,8 +55,8 @@ impl Follower {
     /// Reads the log of `stream`, which has no segments yet.
     pub(crate) fn open(stream: Arc<SegmentStream>) -> Result<Self, Error> {
         let sparse_index = SparseIndex::default();
-        let mut this =
-            Self { stream, at: 0, ends: Vec::new(), sparse_index, checked: RefCell::default() };
+        let (checked, synced) = (RefCell::default(), Extent::default());
+        let mut this = Self { stream, at: 0, ends: Vec::new(), sparse_index, checked, synced };
         // Before the segments are listed: a writer only adds to what these say.
         let reached = this.inspector().reached()?;
         let durable = this.inspector().checkpoint().read().unwrap_or_default();
@@ -86,6 +89,13 @@ impl Follower {
         Ok(this)
     }
 
+    /// Makes the next [`poll`](Self::poll) publish up to `synced`, which the writer has reported.
+    pub(crate) fn trust(&mut self, synced: Extent) {
+        if (synced.file, synced.bytes) > (self.synced.file, self.synced.bytes) {
+            self.synced = synced;
+        }
+    }
+
     /// Publishes what is proven by now.
     ///
     /// # Errors
@@ -99,6 +109,7 @@ impl Follower {
             let proven = match &next {
                 Some((_, end)) => *end,
                 None => match self.proven(last) {
+                    Ok(proven) if self.synced.file == last.id() => proven.max(self.synced.bytes),
                     Ok(proven) => proven,
                     Err(e) => return self.failed(last, system(OPERATION, &last.path, e)),
                 },

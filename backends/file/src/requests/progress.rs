@@ -14,6 +14,9 @@ use crate::segment::trims::Trims;
 pub(crate) enum ProgressRequest {
     Claim(Key, Epoch, Option<Offset>, Reply<Option<(Epoch, Progress)>>),
     Commit(Vec<(Key, Epoch, Bytes)>, Reply<Vec<Committed>>),
+    /// An operator's claim or commit, which is refused while its subscription has members. A member joins before it
+    /// claims, so it either causes the refusal or sees the change.
+    WithoutMembers(Box<Self>),
     Read(Key, Reply<Option<Progress>>),
     List(Reply<Vec<Key>>),
     Forget(Key, Reply<()>),
@@ -34,11 +37,25 @@ pub(crate) enum ProgressRequest {
 pub(crate) type OnDecision = Box<dyn FnOnce(Result<(Decision, Vec<Arc<str>>), Error>) + Send>;
 
 impl ProgressRequest {
+    pub(crate) fn without_members(self) -> Self {
+        Self::WithoutMembers(Box::new(self))
+    }
+
+    /// The keys of a claim or commit.
+    pub(crate) fn keys(&self) -> Vec<&Key> {
+        match self {
+            Self::Claim(key, ..) => vec![key],
+            Self::Commit(items, _) => items.iter().map(|(key, ..)| key).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     pub(crate) fn fail(self, error: &Error) {
         let error = error.clone();
         match self {
             Self::Claim(_, _, _, reply) => drop(reply.send(Err(error))),
             Self::Commit(_, reply) => drop(reply.send(Err(error))),
+            Self::WithoutMembers(request) => request.fail(&error),
             Self::List(reply) => drop(reply.send(Err(error))),
             Self::Read(_, reply) => drop(reply.send(Err(error))),
             Self::Forget(_, reply) => drop(reply.send(Err(error))),

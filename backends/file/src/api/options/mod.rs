@@ -1,6 +1,8 @@
 //! The options for opening a log.
 
 mod compression;
+#[cfg(unix)]
+mod connect;
 mod open;
 mod read_only;
 mod retain;
@@ -24,7 +26,8 @@ use crate::progress::FILE_BYTES;
 use crate::retention::policy::RetentionRules;
 
 pub use compression::Compression;
-
+#[cfg(unix)]
+pub use connect::ConnectOptions;
 pub use read_only::ReadOnlyOptions;
 
 /// Options for opening a [`FileLog`], created by [`FileLog::open`]. Await them, or call
@@ -47,6 +50,7 @@ pub struct OpenOptions {
     rules: RetentionRules,
     compression: Compression,
     progress_bytes: usize,
+    socket: bool,
     /// Seeds the UUID and router of a new log.
     entropy: Option<u64>,
     disk: Arc<dyn Disk>,
@@ -83,6 +87,7 @@ impl OpenOptions {
             rules: RetentionRules::default(),
             compression: Compression::None,
             progress_bytes: FILE_BYTES,
+            socket: true,
             entropy: None,
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::default()),
@@ -175,6 +180,17 @@ impl OpenOptions {
     /// writer thread, and budgets count uncompressed sizes.
     pub const fn compression(mut self, compression: Compression) -> Self {
         self.compression = compression;
+        self
+    }
+
+    /// Sets whether the log serves a Unix socket in its folder, through which other processes, such as the CLI,
+    /// append records and move subscriptions; see [`connect`](Self::connect). Default: `true`.
+    ///
+    /// Only users who may write the log can connect. The socket costs one sleeping thread and three file
+    /// descriptors. If it cannot be bound, the log opens without it and logs a warning. There is none on other
+    /// operating systems, or on a simulated [`disk`](Self::disk).
+    pub const fn socket(mut self, serve: bool) -> Self {
+        self.socket = serve;
         self
     }
 

@@ -15,8 +15,8 @@ use crate::api::parts::Parts;
 use crate::append::appender::Appender;
 use crate::append::queue::{AppendQueue, Limits, WritePosition};
 use crate::append::writer::{Writer, WriterConfig};
-use crate::disk::{DiskFile, Kind, read_whole, write_all};
-use crate::errors::{is_full, system};
+use crate::disk::{DiskFile, Kind, parent, read_whole, write_all};
+use crate::errors::{already_exists, is_full, system};
 use crate::format::batch::BATCH_HEADER;
 use crate::format::frame::FRAME_HEADER;
 use crate::format::meta::{BadMeta, Meta};
@@ -33,12 +33,15 @@ use crate::segment::folder::{
     Folder, LOCK, META, UNFINISHED_BACKUP, create_folder, is_system_entry,
 };
 use crate::segment::stream::SegmentStream;
+use crate::socket::bind;
 
 impl OpenOptions {
     /// Opens the log without starting its threads.
     pub(crate) fn open_parts(self) -> Result<Parts, Error> {
         self.check(self.partitions.unwrap_or(PARTITIONS))?;
         let lock = self.lock_folder()?;
+        // Bound before recovery, so that a client that finds the log locked can connect and wait.
+        let listener = (self.socket && self.disk.is_real()).then(|| bind(&self.path)).flatten();
         let mut report = RecoveryReport::default();
         let folder = Folder::new(Arc::clone(&self.disk), self.path.clone(), self.segment_bytes);
         let names =
@@ -164,7 +167,7 @@ impl OpenOptions {
         let reads = ReadClient::new(Arc::clone(&stream));
         let handles =
             Handles { stream, appender, reads, progress, maintenance, membership, rules, clock };
-        Ok(Parts { handles, report, lock, writer, progress_writer })
+        Ok(Parts { handles, report, listener, lock, writer, progress_writer })
     }
 
     /// The stream of the log, without segments yet.
@@ -256,7 +259,13 @@ impl OpenOptions {
                     .error(ErrorKind::Mismatch)
                     .with_hint("it is a file, but a log is a folder; choose another path"));
             }
-            Kind::Missing => create_folder(&*self.disk, &self.path, "open the log")?,
+            Kind::Missing => match create_folder(&*self.disk, &self.path, "open the log") {
+                // Another process created it first, and may not have synced its name yet.
+                Err(error) if already_exists(&error) => {
+                    self.disk.sync_dir(&parent(&self.path)).map_err(fail)?;
+                }
+                created => created?,
+            },
         }
         self.refuse_foreign_folder()?;
         let path = self.path.join(LOCK);
@@ -266,7 +275,7 @@ impl OpenOptions {
             let holder = String::from_utf8_lossy(&holder);
             let holder = holder.trim();
             return Err(self.error(ErrorKind::Locked).with_hint(format!(
-                "the log is locked by {}; close it there, or open it read-only",
+                "the log is locked by {}; close it there, open it read-only, or connect to that process",
                 if holder.is_empty() { "an unknown process" } else { holder }
             )));
         }

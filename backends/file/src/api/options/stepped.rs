@@ -49,6 +49,6 @@ impl OpenOptions {
     /// # Errors
     /// The same as [`open_blocking`](Self::open_blocking).
     pub fn open_stepped(self) -> Result<(FileLog, Steps), Error> {
-        Ok(Steps::of(self.open_parts()?))
+        Ok(Steps::of(self.socket(false).open_parts()?))
     }
 }

@@ -1,0 +1,20 @@
+//! The Unix socket through which other processes reach the *primary*, the process that holds a log's lock.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `protocol` | Messages and their frames; pure functions |
+//! | `address` | Binds and finds the socket file |
+//! | `wire` | Non-blocking framed I/O, and waiting for it |
+//! | `server` | The primary's thread |
+//! | `client` | A client's thread |
+
+pub(crate) mod address;
+pub(crate) mod client;
+pub(crate) mod protocol;
+pub(crate) mod server;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+pub(crate) use self::address::{Listener, bind};
+pub(crate) use self::server::{Server, Service};

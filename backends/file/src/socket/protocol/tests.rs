@@ -1,0 +1,145 @@
+//! Round trips and mutations of every message.
+
+use std::time::Duration;
+
+use procession_core::*;
+
+use super::*;
+
+const BYTES_MAX: usize = 1 << 16;
+
+fn frame(message: &impl Message) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode(&mut bytes, 7, message);
+    bytes
+}
+
+fn error() -> Error {
+    let error = Error::new(ErrorKind::Full, "append to log \"a: b\"").at_path("data/a: b");
+    let error = error.in_partition(PartitionId::new(LogId::new(0), Partition::new(3)));
+    error.in_group(b"k\xff".into()).at_offset(Offset::new(9)).with_hint("full: free some space")
+}
+
+fn progress() -> Progress {
+    let mut progress = Progress::at(Offset::new(4));
+    progress.done.push(Offset::new(6), Offset::new(8));
+    progress
+}
+
+fn requests() -> Vec<Vec<u8>> {
+    let (partition, epoch) = (Partition::new(1), Epoch::FIRST);
+    let key = Key { subscription: "billing".into(), log: LogUuid::from_u128(5), partition };
+    let full =
+        Record::new("k", "v").with_header("h", "1").with_timestamp(Timestamp::from_millis(1));
+    let records = [full, Record::from_parts(None, None, Headers::EMPTY, None)];
+    let append = Append {
+        generation: 2,
+        durability: Some(Durability::Flushed),
+        stamp: Some(Stamp { producer: ProducerId::new(1), epoch, base: Some(8) }),
+        records: records.map(|record| (partition, record)).into(),
+    };
+    let requests = [
+        Request::Hello { magic: MAGIC, version: VERSION, folder: (1, 2), timeout: Duration::MAX },
+        Request::Append { append },
+        Request::Synced,
+        Request::Enlist { name: "orders".to_owned() },
+        Request::Claim { key: key.clone(), floor: epoch, start: Some(Offset::ZERO) },
+        Request::Commit { commits: vec![(key.clone(), epoch, progress())] },
+        Request::Progress { key },
+    ];
+    requests.iter().map(frame).collect()
+}
+
+fn responses() -> Vec<Vec<u8>> {
+    let (log, epoch, cleanup) = (LogUuid::from_u128(5), Epoch::FIRST, CleanupPolicy::default());
+    let receipt = Receipt::new(Partition::new(1), Offset::new(2), None, Durability::Synced);
+    let results = vec![
+        AppendResult::Stored { receipt },
+        AppendResult::Refused { error: error() },
+        AppendResult::Unknown { error: Error::new(ErrorKind::Poisoned, "sync") },
+    ];
+    let commits = vec![Committed::Done, Committed::Fenced(epoch), Committed::Unknown(error())];
+    let responses = [
+        Response::Goodbye { error: error() },
+        Response::Welcome {
+            welcome: Welcome { log, record_bytes_max: 9, segment_bytes: 99, cleanup },
+        },
+        Response::Working,
+        Response::Failed { error: error() },
+        Response::Appended { base: Some(3), results },
+        Response::Synced { segment: 1, byte: 4096 },
+        Response::Enlisted { enlisted: Enlisted::new(ProducerId::new(1), epoch, 3) },
+        Response::Claimed { claim: Some((epoch, progress())) },
+        Response::Committed { results: commits },
+        Response::Progress { progress: Some(progress()) },
+    ];
+    responses.iter().map(frame).collect()
+}
+
+fn round_trip<M: Message>(frames: &[Vec<u8>]) {
+    for bytes in frames {
+        for length in 0..bytes.len() {
+            assert!(matches!(decode::<M>(&bytes[..length], BYTES_MAX), Ok(None)));
+        }
+        let decoded = decode::<M>(&bytes.repeat(2), BYTES_MAX).unwrap().unwrap();
+        assert_eq!((decoded.id, decoded.bytes, &frame(&decoded.message)), (7, bytes.len(), bytes));
+    }
+}
+
+#[test]
+fn every_message_survives_a_round_trip_and_a_prefix_is_incomplete() {
+    round_trip::<Request>(&requests());
+    round_trip::<Response>(&responses());
+}
+
+#[test]
+fn an_error_keeps_its_kind_message_and_context() {
+    for error in [error(), Error::new(ErrorKind::Closed, "wait")] {
+        let decoded = decode::<Error>(&frame(&error), BYTES_MAX).unwrap().unwrap().message;
+        assert_eq!(format!("{decoded:?}"), format!("{error:?}"));
+        assert_eq!((decoded.group(), decoded.offset()), (error.group(), error.offset()));
+    }
+}
+
+#[test]
+fn the_handshake_has_a_fixed_encoding() {
+    let mut expected = vec![45, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0];
+    expected.extend(b"PROCSOCK\x01\0\0\0");
+    expected.extend([1, 2, u64::MAX].iter().flat_map(|number| number.to_le_bytes()));
+    assert_eq!(requests()[0], expected);
+}
+
+#[test]
+fn an_oversized_frame_or_list_is_refused() {
+    let refused = decode::<Request>(&[0xff; 4], BYTES_MAX).unwrap_err();
+    assert_eq!(refused, BadFrame::TooLarge { bytes: u32::MAX as usize, bytes_max: BYTES_MAX });
+    let records = vec![(Partition::new(0), Record::new("", "")); APPEND_RECORDS_MAX + 1];
+    let append = Append { generation: 0, durability: None, stamp: None, records };
+    let refused = decode::<Request>(&frame(&Request::Append { append }), usize::MAX).unwrap_err();
+    assert_eq!(refused, BadFrame::Malformed);
+}
+
+fn fuzz<M: Message>(frames: Vec<Vec<u8>>) {
+    let repair = |bytes: &mut Vec<u8>| {
+        let length = bytes.len().saturating_sub(4) as u32;
+        if let Some(prefix) = bytes.first_chunk_mut() {
+            *prefix = length.to_le_bytes();
+        }
+    };
+    procession_fuzz::Fuzzer::new(frames).repair(repair).run(|input: &[u8]| {
+        let Ok(Some(decoded)) = decode::<M>(input, BYTES_MAX) else { return false };
+        assert!(decoded.bytes <= input.len());
+        assert!(decode::<M>(&frame(&decoded.message), usize::MAX).unwrap().is_some());
+        true
+    });
+}
+
+#[test]
+fn fuzz_socket_requests() {
+    fuzz::<Request>(requests());
+}
+
+#[test]
+fn fuzz_socket_responses() {
+    fuzz::<Response>(responses());
+}

@@ -1,0 +1,127 @@
+//! The primary's side: one thread accepts connections and drives all of them. It sleeps while they are idle.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `sequencer` | Keeps the appends of one connection in order; a state machine |
+//! | `service` | Executes requests on the log |
+//! | `session` | One connection: its handshake, limits and end |
+
+mod sequencer;
+mod service;
+mod session;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Wake, Waker};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use procession_core::ErrorKind;
+use rustix::event::{PollFd, PollFlags};
+
+pub(crate) use self::service::Service;
+use self::session::Session;
+use super::address::{Listener, warn_unserved};
+use super::protocol::Response;
+use super::wire::{Wakeup, Wire};
+
+/// Further clients are refused.
+pub(crate) const CONNECTIONS_MAX: usize = 64;
+/// The pause after `accept` failed, usually because the process has no free file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+
+/// Stops the socket thread.
+#[derive(Clone, Debug)]
+pub(crate) struct Server {
+    stopping: Arc<AtomicBool>,
+    wakeup: Arc<Wakeup>,
+}
+
+impl Server {
+    /// Starts the thread, which drops `guard` after its last connection and the listener. A failure is logged.
+    pub(crate) fn start(
+        listener: Arc<Listener>,
+        service: Service,
+        guard: impl Send + 'static,
+    ) -> Option<(Self, JoinHandle<()>)> {
+        let folder = service.folder().to_owned();
+        Self::spawn(listener, service, guard).inspect_err(|e| warn_unserved(&folder, e)).ok()
+    }
+
+    fn spawn(
+        listener: Arc<Listener>,
+        service: Service,
+        guard: impl Send + 'static,
+    ) -> io::Result<(Self, JoinHandle<()>)> {
+        let server = Self { stopping: Arc::default(), wakeup: Wakeup::new()? };
+        let this = server.clone();
+        let thread =
+            thread::Builder::new().name("procession-socket".to_owned()).spawn(move || {
+                this.run(&listener, &service);
+                drop((listener, service));
+                drop(guard);
+            })?;
+        Ok((server, thread))
+    }
+
+    /// The thread answers the requests that have started, refuses all others, and exits.
+    pub(crate) fn stop(&self) {
+        self.stopping.store(true, Ordering::SeqCst);
+        self.wakeup.wake_by_ref();
+    }
+
+    fn run(&self, listener: &Listener, service: &Service) {
+        let waker = Waker::from(Arc::clone(&self.wakeup));
+        let mut cx = Context::from_waker(&waker);
+        let (mut sessions, mut paused_until) = (Vec::<Session>::new(), None);
+        let mut stopped = false;
+        while !(stopped && sessions.is_empty()) {
+            let accepts = !stopped && paused_until.is_none();
+            let listening = accepts.then(|| PollFd::new(listener.socket(), PollFlags::IN));
+            let deadline = sessions.iter().filter_map(Session::deadline).chain(paused_until).min();
+            let fds = sessions.iter().map(Session::interest).chain(listening);
+            let mut events = self.wakeup.wait(fds, deadline).into_iter();
+            let now = Instant::now();
+            if !stopped && self.stopping.load(Ordering::SeqCst) {
+                stopped = true;
+                let error = service.closed();
+                sessions.iter_mut().for_each(|session| session.close(error.clone()));
+            }
+            sessions.retain_mut(|session| {
+                let events = events.next().unwrap_or(PollFlags::empty());
+                session.advance(service, events, &mut cx, now)
+            });
+            paused_until = paused_until.filter(|until| now < *until);
+            if !stopped && events.next().is_some_and(|events| !events.is_empty()) {
+                match accept(listener, service, sessions.len(), now) {
+                    Ok(session) => sessions.extend(session),
+                    Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
+                    Err(e) => {
+                        let log = service.log_name();
+                        tracing::warn!(log, "cannot accept a client: {e}; retrying in 1 s");
+                        paused_until = Some(now + ACCEPT_PAUSE);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns `None` for a client that is refused because `open` connections are the limit.
+fn accept(
+    listener: &Listener,
+    service: &Service,
+    open: usize,
+    now: Instant,
+) -> io::Result<Option<Session>> {
+    let mut wire = Wire::new(listener.socket().accept()?.0)?;
+    if open < CONNECTIONS_MAX {
+        return Ok(Some(Session::new(wire, listener.folder(), now)));
+    }
+    let cause = format!("already has {CONNECTIONS_MAX} clients, which is the limit; retry later");
+    wire.send(0, &Response::Goodbye { error: service.error(ErrorKind::Unavailable, &cause) });
+    // Fails only if the client has left.
+    let _ = wire.flush();
+    Ok(None)
+}
