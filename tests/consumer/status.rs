@@ -220,10 +220,15 @@ fn an_outage_or_a_pause_makes_a_consumer_unready_and_only_a_stop_makes_it_dead()
     let script = async {
         world.sleep(ms(1_000)).await;
         assert_eq!(health(), (true, vec![]));
+        assert_eq!(handle.status().await.circuit_error, None);
         fill(log.clone(), round_robin(20, 20)).await;
         world.sleep(ms(1_000)).await;
         handle.pause();
         assert_eq!(health(), (true, vec![HealthProblem::CircuitOpen, HealthProblem::Paused]));
+        assert_eq!(
+            handle.status().await.circuit_error.unwrap(),
+            "transient failure: database down"
+        );
         handle.resume();
     };
     world.block_on(futures::future::join(run, script)).0.unwrap_err();

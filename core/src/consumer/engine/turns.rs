@@ -70,7 +70,7 @@ impl Engine {
         if let Some(span) = &running.span {
             span::record_failure(span, failure.1, &error);
         }
-        if let Some(ended) = self.excuse(running, &failure, now) {
+        if let Some(ended) = self.excuse(running, &failure, &error, now) {
             return ended;
         }
         let timed = |attempt, limit| self.locked(|state| state.timed_retry(attempt, limit, now));
@@ -93,6 +93,7 @@ impl Engine {
         &self,
         running: &Running,
         (failure, end): &(Failure, TurnEnd),
+        error: &str,
         now: Instant,
     ) -> Option<Ended> {
         let is_transient = matches!(end, TurnEnd::Transient | TurnEnd::TimedOut);
@@ -100,9 +101,16 @@ impl Engine {
             return None;
         }
         let offset = running.offset_of(running.records_done(failure));
-        match self.locked(|state| state.blame(running, offset, failure.is_unavailable(), now)) {
+        let blame = self.locked(|state| {
+            let blame = state.blame(running, offset, failure.is_unavailable(), now);
+            if blame != Blame::Record {
+                state.admission().set_circuit_error(error);
+            }
+            blame
+        });
+        match blame {
             Blame::Record => return None,
-            Blame::NewOutage => self.warn(&Warning::CircuitOpened { error: error_chain(failure) }),
+            Blame::NewOutage => self.warn(&Warning::CircuitOpened { error: error.to_owned() }),
             Blame::Outage => {}
         }
         Some(running.excused(failure, *end, now))

@@ -26,6 +26,8 @@ pub struct Status {
     pub subscription: String,
     /// Liveness and readiness.
     pub health: Health,
+    /// The latest failure while the [circuit breaker](crate::CircuitBreaker) is open. It may be truncated.
+    pub circuit_error: Option<String>,
     /// The counters since the start.
     pub counters: Summary,
     /// What it holds, and its limits.

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
 use crate::executor::{Scope, Turn, TurnId};
+use crate::failure::truncate;
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, Offset};
 
 /// Two successes this far apart close the breaker, so that it also closes under light traffic.
 const RECOVERY: Duration = Duration::from_secs(5);
+const ERROR_BYTES_MAX: usize = 1024;
 
 pub(super) struct Breaker {
     config: CircuitBreaker,
@@ -36,6 +38,8 @@ struct Open {
     permits: usize,
     successes: usize,
     first_success: Option<Instant>,
+    /// The latest failure.
+    error: String,
 }
 
 /// What a transient failure means.
@@ -74,6 +78,17 @@ impl Breaker {
         self.open.is_some()
     }
 
+    /// The latest failure, while it is open.
+    pub(super) fn error(&self) -> Option<&str> {
+        self.open.as_ref().map(|open| open.error.as_str())
+    }
+
+    pub(super) fn set_error(&mut self, error: &str) {
+        if let Some(open) = &mut self.open {
+            truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
+        }
+    }
+
     /// The record at `offset` had a transient failure.
     pub(super) fn failed(
         &mut self,
@@ -109,6 +124,7 @@ impl Breaker {
             permits,
             successes,
             first_success: None,
+            error: String::new(),
         });
         Blame::NewOutage
     }

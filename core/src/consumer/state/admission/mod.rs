@@ -100,6 +100,17 @@ impl Admission {
         self.breaker.as_ref().is_some_and(Breaker::is_open)
     }
 
+    /// The latest failure, while the circuit breaker is open.
+    pub(super) fn circuit_error(&self) -> Option<&str> {
+        self.breaker.as_ref()?.error()
+    }
+
+    pub(crate) fn set_circuit_error(&mut self, error: &str) {
+        if let Some(breaker) = &mut self.breaker {
+            breaker.set_error(error);
+        }
+    }
+
     /// Whether this turn must wait for a resume or for the circuit breaker.
     #[inline]
     pub(super) fn defers(&mut self, turn: &Turn) -> bool {

@@ -98,6 +98,7 @@ impl State {
         Status {
             subscription: self.config.subscription.to_string(),
             health,
+            circuit_error: self.admission.circuit_error().map(str::to_owned),
             counters: self.summary(),
             usage,
             groups,
