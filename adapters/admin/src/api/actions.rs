@@ -5,9 +5,10 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use procession_core::{GroupKey, GroupLetters, Handle, Letters, PartitionId};
+use procession_core::{Error, GroupKey, GroupLetters, Handle, Letters, PartitionId};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use super::letters::{self, require_running};
 use super::params::{Params, optional_key, required_key};
@@ -15,6 +16,8 @@ use crate::consumers::Consumers;
 use crate::refusal::Refusal;
 
 type Answer = Result<Json<Value>, Refusal>;
+
+const COMMANDS_IN_FLIGHT: usize = 256;
 
 /// Selects a key, a partition or, with neither, the whole consumer.
 #[derive(Debug, Deserialize)]
@@ -145,20 +148,31 @@ pub(crate) async fn redrive(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<LettersParams>,
 ) -> Answer {
-    let (selected, mut count) = (select_letters(&consumers, &params).await?, 0);
-    for (log, entry) in &selected {
-        count += log.redrive(entry).await?;
-    }
-    Ok(Json(json!({"groups": selected.len(), "dead_letters": count})))
+    let selected = select_letters(&consumers, &params).await?;
+    command_each(selected, |log, entry| async move { log.redrive(&entry).await }).await
 }
 
 pub(crate) async fn discard(
     State(consumers): State<Arc<Consumers>>,
     Params(params): Params<LettersParams>,
 ) -> Answer {
-    let (selected, mut count) = (select_letters(&consumers, &params).await?, 0);
-    for (log, entry) in &selected {
-        count += log.discard(entry).await?;
+    let selected = select_letters(&consumers, &params).await?;
+    command_each(selected, |log, entry| async move { log.discard(&entry).await }).await
+}
+
+/// Writes many commands at once, so that they share a sync or a round trip.
+async fn command_each<F>(
+    selected: Vec<(Letters, GroupLetters)>,
+    command: fn(Letters, GroupLetters) -> F,
+) -> Answer
+where
+    F: Future<Output = Result<u64, Error>> + Send + 'static,
+{
+    let mut count = 0;
+    for chunk in selected.chunks(COMMANDS_IN_FLIGHT) {
+        let writes: JoinSet<_> =
+            chunk.iter().cloned().map(|(log, entry)| command(log, entry)).collect();
+        count += writes.join_all().await.into_iter().sum::<Result<u64, _>>()?;
     }
     Ok(Json(json!({"groups": selected.len(), "dead_letters": count})))
 }

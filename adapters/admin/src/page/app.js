@@ -1,8 +1,7 @@
 // Polls the API, renders the state and runs the actions.
 
 const POLL_MS = 1000;
-// Listing dead letters reads their whole log, so it is repeated only this often, or when groups are parked or released.
-const LETTERS_MS = 10000;
+const LETTERS_MS = 30000;
 const LETTERS_LIMIT = 50;
 // The page is served with or without a trailing slash, under any prefix.
 const API = `${location.origin}${location.pathname.replace(/\/?$/, "/")}api/`;
@@ -18,13 +17,15 @@ let explained = null;
 
 // Requests
 
-async function request(method, route, params = {}) {
+async function request(method, route, params = {}, bearer = token) {
   const query = new URLSearchParams(Object.entries({ consumer, ...params }).filter(([, value]) => value !== undefined));
-  const headers = token ? { Authorization: `Bearer ${token}` } : {};
+  const headers = bearer ? { Authorization: `Bearer ${bearer}` } : {};
   const signal = AbortSignal.timeout(route === "status" ? 10000 : 35000);
   const response = await fetch(`${API}${route}?${query}`, { method, headers, signal });
   const body = await response.json().catch(() => ({}));
   if (response.ok) return body;
+  // The server may have restarted with another token.
+  if (response.status === 401 && bearer === token) setToken(null);
   throw Object.assign(new Error(body.error ?? `HTTP status ${response.status}`), { status: response.status });
 }
 
@@ -47,9 +48,11 @@ async function askForToken(reason) {
     byId("token-reason").textContent = reason;
     byId("token").value = "";
     if (!(await ask(byId("token-dialog")))) return false;
-    setToken(byId("token").value.trim());
-    if (await request("GET", "status").then(() => true, (error) => error.status !== 401)) return true;
-    setToken(null);
+    const given = byId("token").value.trim();
+    if (await request("GET", "status", {}, given).then(() => true, (error) => error.status !== 401)) {
+      setToken(given);
+      return true;
+    }
     reason = "The token is wrong. Try again.";
   }
 }
@@ -131,9 +134,8 @@ function renderHeader() {
   byId("unlock").hidden = status.actions !== "need_token";
   const isPaused = problems.some((problem) => problem.kind === "paused");
   show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, " consumer", {}));
-  const failing = status.oldest.find((group) => group.state !== "blocked" && group.last_error);
   show(byId("problems"), problems.map(({ kind, error }) => {
-    const cause = kind === "circuit_open" ? failing?.last_error : error;
+    const cause = kind === "circuit_open" ? status.circuit_error : error;
     return html("p", { class: `problem ${tone}` }, PROBLEMS[kind] ?? kind, cause && ` Last error: ${visible(cause)}`);
   }));
 }
@@ -150,7 +152,7 @@ function renderTiles() {
     tile("Records per second", count(sample.done), `${count(counters.records_done)} since the start`),
     tile("Unfinished records", count(sample.unfinished), `${Math.round(budget * 100)} % of the budget in use`),
     tile("Oldest unfinished", duration(oldest), `in ${plural(partitions.length, "partition")}`, oldest >= SLOW_SECONDS && "warn"),
-    tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${count(groups.active)} active groups, ${count(groups.isolated)} isolated`),
+    tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${plural(groups.active, "group")}, ${count(groups.isolated)} isolated`),
     tile("Stuck groups", count(stuck), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked`, stuck > 0 && "bad"),
     tile("Dead letters", count(sum(partitions, "dead_letters")), `${count(counters.records_redriven)} redriven since the start`),
   );
@@ -178,6 +180,11 @@ function groupsNeedingAttention() {
   return [...groups, ...paused.map((key) => ({ key, state: "paused" }))];
 }
 
+function noAttentionNote() {
+  if (status.groups.parked > 0 && !letters.error) return "Listing the parked groups…";
+  return status.health.ready ? "No group is parked, blocked, failing or behind." : "No single group is at fault. See the problem at the top of the page.";
+}
+
 function renderGroups() {
   const attention = groupsNeedingAttention();
   const tabs = { attention: `Need attention (${attention.length})`, hottest: "Hottest", most_backlogged: "Most backlogged", slowest: "Slowest", oldest: "Oldest" };
@@ -203,7 +210,7 @@ function renderGroups() {
     ["", "", (it) => groupActions(it, false)],
   ], rows);
   const notes = [
-    rows.length === 0 && (tab === "attention" ? "No group is parked, blocked, failing or behind." : "No groups."),
+    rows.length === 0 && (tab === "attention" ? noAttentionNote() : "No groups."),
     letters.error && `Cannot list the dead letters: ${letters.error}.`,
     tab === "attention" && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} groups with dead letters.`,
     tab === "attention" && status.groups.blocked > status.blocked.length && `Showing ${status.blocked.length} of ${count(status.groups.blocked)} blocked groups.`,
@@ -221,7 +228,7 @@ function renderPartitions() {
     it.dead_letters > 0 && badge(plural(it.dead_letters, "dead letter"), "bad"),
   ];
   showTable(byId("partitions"), [
-    ["Log", "", (it) => it.log],
+    ["Log", "name", (it) => html("span", { title: it.log }, it.log)],
     ["Partition", "number", (it) => count(it.partition)],
     ["Committed", "number", (it) => count(it.committed)],
     ["End", "number", (it) => count(it.end)],
@@ -240,7 +247,7 @@ function renderExplained() {
   if (!explained || !status) return;
   const { key, groups, error } = explained;
   const message = html("p", { class: error ? "toned bad" : "muted" }, error ? `Cannot explain ${keyText(key)}: ${visible(error)}` : "Searching…");
-  show(byId("explanation"), groups?.map(explanation) ?? message);
+  show(byId("explanation"), groups && !error ? groups.map(explanation) : message);
 }
 
 function explanation(group) {
@@ -253,8 +260,8 @@ function explanation(group) {
     group.head && ["Age of that record", duration(group.head.age)],
     group.state_age != null && ["In this state for", duration(group.state_age)],
     group.head && ["Attempts", count(group.attempts)],
-    ["Unfinished records", count(group.records) + (group.isolated ? "+ (isolated)" : "")],
-    ["Dead letters", count(group.dead_letters)],
+    group.records > 0 && ["Unfinished records", count(group.records) + (group.isolated ? "+ (isolated)" : "")],
+    group.dead_letters > 0 && [group.state === "parked" ? "Parked records" : "Dead letters", count(group.dead_letters)],
     group.waits_for && ["Waits for the group", keyLink(group.waits_for.key)],
   ];
   const record = group.head?.record;
@@ -288,27 +295,32 @@ function addSample(previous) {
   samples = [...samples.filter((it) => at - it.at <= HISTORY_SECONDS), sample];
 }
 
+// Listing reads the whole dead-letter log, so it is repeated only if the status suggests a change, or rarely.
 async function refreshLetters() {
-  const [mine, total] = [letters, sum(status.partitions, "dead_letters")];
-  const signature = `${status.groups.parked} ${total > 0} ${status.counters.records_redriven}`;
-  const isCurrent = mine.signature === signature && (Date.now() - mine.at < LETTERS_MS || (mine.count === total && !mine.error));
-  if (mine.loading || isCurrent || document.hidden) return;
-  Object.assign(mine, { loading: true, signature, count: total, error: null });
-  const empty = { total: 0, groups: [] };
-  const answer = total === 0 ? empty : await request("GET", "dead-letters", { limit: LETTERS_LIMIT }).catch((error) => ({ error: error.message }));
-  Object.assign(mine, answer, { loading: false, at: Date.now() });
-  if (mine === letters) renderGroups();
+  const mine = letters;
+  const signature = `${status.groups.parked} ${sum(status.partitions, "dead_letters")}`;
+  const isRedriving = mine.groups.some((group) => group.redrive_requested);
+  const isCurrent = mine.signature === signature && !mine.error && !isRedriving && Date.now() - mine.at < LETTERS_MS;
+  if (isCurrent || !status.health.live) return;
+  mine.signature = signature;
+  if (await load(mine, "dead-letters", { limit: LETTERS_LIMIT })) renderGroups();
+  else mine.signature = null;
 }
 
-// A search can read the log, so it is repeated at most a tenth of the time.
 async function refreshExplained() {
-  const mine = explained;
-  if (!mine || mine.loading || Date.now() < mine.next || document.hidden) return;
-  mine.loading = true;
-  const [started, params] = [Date.now(), { ...keyParams(mine.key), payload: token ? true : undefined }];
-  const { groups, error } = await request("GET", "explain", params).catch((error) => ({ error: error.message }));
-  Object.assign(mine, { groups, error, loading: false, next: started + Math.min(10 * (Date.now() - started), 30000) });
-  renderExplained();
+  if (explained && (await load(explained, "explain", { ...keyParams(explained.key), payload: token ? true : undefined }))) renderExplained();
+}
+
+// Stores an answer or its `error` in `target`, and returns whether it asked. These requests can read a log, so
+// each is followed by a pause of nine times its duration.
+async function load(target, route, params) {
+  if (Date.now() < target.next || document.hidden) return false;
+  const started = Date.now();
+  target.next = Infinity;
+  const answer = await request("GET", route, params).catch((error) => ({ error: error.message }));
+  const at = Date.now();
+  Object.assign(target, { error: null, at, next: at + Math.min(9 * (at - started), LETTERS_MS) }, answer);
+  return true;
 }
 
 // The fragment makes a search a link: #key=case-7 or #key_hex=ff00.
@@ -334,6 +346,7 @@ async function refresh() {
   const answer = await request("GET", "status");
   if (asked !== consumer) return;
   status = answer;
+  document.body.classList.remove("unloaded");
   addSample(previous);
   for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderPartitions, renderExplained]) render();
   refreshLetters();
@@ -348,13 +361,10 @@ async function poll() {
     const isLocked = error.status === 401;
     document.body.classList.add("stale");
     Object.assign(byId("health"), { textContent: isLocked ? "Locked" : "Unreachable", className: "badge bad" });
-    show(byId("problems"), html("p", { class: "problem bad" }, isLocked ? "This page needs the admin token." : `Cannot get the status; retrying. ${error.message}`));
+    show(byId("problems"), html("p", { class: "problem bad" }, isLocked ? "This page needs the admin token. Choose Enter token." : `Cannot get the status; retrying. ${error.message}`));
     // The consumer in the link does not exist.
     if (error.status === 404) consumer = undefined;
-    if (isLocked) {
-      setToken(null);
-      byId("unlock").hidden = false;
-    }
+    if (isLocked) byId("unlock").hidden = false;
   }
   setTimeout(poll, POLL_MS);
 }
@@ -379,5 +389,6 @@ byId("confirm").onclick = () => byId("confirm-dialog").close("yes");
 byId("confirm-cancel").onclick = () => byId("confirm-dialog").close();
 addEventListener("resize", renderCharts);
 addEventListener("hashchange", searchFromFragment);
+document.body.classList.add("unloaded");
 searchFromFragment();
 poll();

@@ -119,6 +119,17 @@ fn a_redrive_runs_the_parked_records_in_order() {
 }
 
 #[test]
+fn hundreds_of_groups_are_redriven_by_one_request() {
+    let app = App::parking();
+    let client = app.serve();
+    (0..300).for_each(|key| app.send(key.to_string(), "bad"));
+    app.wait_for_dead_letters(300);
+    app.fix();
+    assert_eq!(client.post("/api/redrive?all=true").ok()["groups"], 300);
+    app.wait_for_handled(&["bad"; 300]);
+}
+
+#[test]
 fn records_without_a_key_can_be_redriven() {
     let app = App::parking();
     let client = app.serve();
