@@ -27,6 +27,9 @@ use std::time::Duration;
 use clap::Parser;
 use procession::admin::{self, Admin};
 use procession::{BoxError, CircuitBreaker, Policy, Producer};
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use crate::causes::Causes;
 use crate::check::OrderCheck;
@@ -62,7 +65,13 @@ struct Args {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let warnings_and_actions =
+        Targets::new().with_default(Level::WARN).with_target("procession_admin", Level::INFO);
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .finish()
+        .with(warnings_and_actions)
+        .init();
     match run(Args::parse()).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
