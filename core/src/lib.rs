@@ -25,6 +25,8 @@ mod inspect;
 mod interleavings;
 mod log;
 mod membership;
+#[cfg(feature = "metrics")]
+mod metrics;
 mod observe;
 mod offsets;
 mod producer;

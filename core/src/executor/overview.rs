@@ -2,7 +2,7 @@
 
 use super::explain::Stall;
 use super::turn::Scope;
-use crate::types::Timestamp;
+use crate::types::{Offset, Timestamp};
 
 /// The consumer's status documents the fields.
 #[derive(Debug, Default)]
@@ -18,6 +18,8 @@ pub(crate) struct Overview {
 pub(crate) struct ClaimOverview {
     /// The log time of the oldest unfinished record in memory.
     pub(crate) oldest: Option<Timestamp>,
+    /// The lowest unfinished offset that has been read, including those of isolated groups.
+    pub(crate) oldest_offset: Option<Offset>,
     pub(crate) isolated: usize,
     pub(crate) stall: Option<Stall>,
 }

@@ -1,5 +1,8 @@
 //! The writer: takes a write group, writes and syncs it, and resolves its waiters.
 
+#[cfg(feature = "metrics")]
+mod timed_sync;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +61,8 @@ pub(crate) struct Writer {
     log_number: u64,
     time: i64,
     stopped: bool,
+    #[cfg(feature = "metrics")]
+    timed_sync: timed_sync::TimedSync,
 }
 
 /// Written but unsynced bytes stay below this, so that every unproven tail fits into a spare.
@@ -87,6 +92,8 @@ impl Writer {
         Self {
             checkpoint: Checkpoint::of_segments(&stream.folder, stream.log),
             checkpointed: byte,
+            #[cfg(feature = "metrics")]
+            timed_sync: timed_sync::TimedSync::new(&stream.info.name),
             config,
             appender,
             maintenance,
@@ -202,6 +209,9 @@ impl Writer {
     /// Syncs all written data and publishes it to readers.
     fn sync(&mut self) -> io::Result<()> {
         let Some((_, ends)) = &mut self.unsynced else { return Ok(()) };
+        #[cfg(feature = "metrics")]
+        self.timed_sync.sync(&*self.file)?;
+        #[cfg(not(feature = "metrics"))]
         self.file.sync()?;
         let ends = std::mem::take(ends);
         self.unsynced = None;

@@ -79,6 +79,14 @@ async fn run(engine: Arc<Engine>, snapshots: Vec<Snapshot>, urgent: bool) -> Res
     let now = engine.runtime.now();
     engine.locked(|state| state.commits().note_request(now));
     let result = store(&engine, &snapshots).await;
+    #[cfg(feature = "metrics")]
+    {
+        let (took, error) = (
+            engine.runtime.now().saturating_duration_since(now),
+            result.as_ref().err().map(Error::kind),
+        );
+        engine.locked(|state| state.timings().map(|timings| timings.committed(took, error)));
+    }
     // Only the first failure of a series is reported, and the recovery.
     let report = engine.locked(|state| state.commits().record_result(result.is_err()));
     match &result {

@@ -15,7 +15,7 @@ use crate::executor::Scope;
 use crate::inspect::Unfinished;
 use crate::log::{Chunk, Position, Want};
 use crate::store::Key;
-use crate::types::{Budget, GroupKey, PartitionId, Progress};
+use crate::types::{Budget, GroupKey, Offset, PartitionId, Progress};
 
 /// A status does not wait longer for the ends of a log.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
@@ -31,6 +31,12 @@ pub(crate) async fn status(engine: &Engine) -> Status {
     }))
     .await;
     let mut status = engine.status();
+    add_ends(&mut status, &ends);
+    status
+}
+
+/// Completes the partitions with the ends of each log, as far as they are known.
+pub(super) fn add_ends(status: &mut Status, ends: &[Vec<Offset>]) {
     for it in &mut status.partitions {
         let end = ends[it.partition.log.get() as usize].get(it.partition.number() as usize);
         // Records may have been read since the ends were.
@@ -38,7 +44,6 @@ pub(crate) async fn status(engine: &Engine) -> Status {
         it.lag = it.end.map(|end| end.get().saturating_sub(it.committed.get()));
         it.unfinished += it.end.map_or(0, |end| end.get() - it.position.get());
     }
-    status
 }
 
 /// One entry for each group of the key that this member knows, and for the routed partition of every other log.

@@ -8,6 +8,8 @@ mod commit;
 mod dead_letter;
 mod inlet;
 mod inspect;
+#[cfg(feature = "metrics")]
+mod metrics;
 mod reload;
 mod shutdown;
 mod starts;
@@ -46,6 +48,13 @@ pub(crate) struct Driver {
 impl Driver {
     /// Joins the subscription, runs until the consumer stops, and leaves.
     pub(crate) async fn run(self) -> Result<Summary, Error> {
+        let run = self.run_member();
+        #[cfg(feature = "metrics")]
+        let run = metrics::publish_during(&self.engine, Box::pin(run));
+        run.await
+    }
+
+    async fn run_member(&self) -> Result<Summary, Error> {
         let engine = &self.engine;
         let seat = match self.join().await {
             Ok(Some(seat)) => seat,

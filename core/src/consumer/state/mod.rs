@@ -20,6 +20,8 @@ mod rates;
 mod reloads;
 mod retries;
 mod suspect_lease;
+#[cfg(feature = "metrics")]
+mod timings;
 
 pub(crate) use admission::{Blame, PauseTarget};
 pub(crate) use commit::CommitDue;
@@ -30,3 +32,5 @@ pub(crate) use key_sampler::KeySampler;
 pub(crate) use lifecycle::StopReason;
 pub(crate) use machine::{Accepted, ClaimFuture, Now, Snapshot, State, TOP_GROUPS};
 pub(crate) use rates::Rates;
+#[cfg(feature = "metrics")]
+pub(crate) use timings::{Measured, Timings};

@@ -84,7 +84,10 @@ impl Chains {
             .cursors
             .indexes()
             .filter_map(|index| self.head_time_of(live.cursors.chain(index)?));
+        let heads = live.cursors.indexes().map(|index| live.cursors.head(index));
+        let lowest = heads.fold(live.window.watermark(), Ord::min);
         Some(ClaimOverview {
+            oldest_offset: (lowest < live.window.fetch_position()).then_some(lowest),
             oldest: isolated.chain(first).min(),
             isolated: live.cursors.indexes().len(),
             stall: live.stall(self.claims.ranges_max()),

@@ -36,6 +36,8 @@ use super::lifecycle::Lifecycle;
 use super::reloads::Reloads;
 use super::retries::Retries;
 use super::suspect_lease::SuspectLease;
+#[cfg(feature = "metrics")]
+use super::timings::Timings;
 use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
 use crate::executor::{Load, Turn};
@@ -61,6 +63,9 @@ pub(crate) struct State {
     suspect_lease: SuspectLease,
     lifecycle: Lifecycle,
     summary: Summary,
+    /// Set once a recorder is installed.
+    #[cfg(feature = "metrics")]
+    timings: Option<Box<Timings>>,
     /// Set from the join until the consumer is closed and no turn can still run. It refers to the engine.
     seat: Option<Arc<dyn Seat>>,
     drains: Vec<Arc<DrainState>>,
@@ -94,6 +99,8 @@ impl State {
             suspect_lease: SuspectLease::new(process, lease_released),
             lifecycle: Lifecycle::default(),
             summary: Summary::default(),
+            #[cfg(feature = "metrics")]
+            timings: None,
             seat: None,
             drains: Vec::new(),
             commit_in_flight: None,
@@ -144,6 +151,17 @@ impl State {
 
     pub(crate) const fn lifecycle(&mut self) -> &mut Lifecycle {
         &mut self.lifecycle
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(crate) fn start_timings(&mut self, timings: Timings) {
+        self.timings = Some(Box::new(timings));
+    }
+
+    #[cfg(feature = "metrics")]
+    #[inline]
+    pub(crate) fn timings(&mut self) -> Option<&mut Timings> {
+        self.timings.as_deref_mut()
     }
 
     /// The counters so far.

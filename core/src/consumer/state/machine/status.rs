@@ -10,7 +10,7 @@ use crate::consumer::report::{
 };
 use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
-use crate::executor::{Explain, GroupState, Order, Scope};
+use crate::executor::{ClaimOverview, Explain, GroupState, Order, Scope};
 use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 
 /// The length of each list of groups.
@@ -127,9 +127,13 @@ impl State {
         (now, wall): Now,
     ) -> Option<PartitionStatus> {
         let claim = self.assignment.claim(partition)?;
-        let overview =
-            self.executor.chains().and_then(|it| it.claim_overview(claim)).unwrap_or_default();
+        let overview = self.executor.chains().and_then(|it| it.claim_overview(claim));
         let (committed, committed_at) = self.assignment.last_commit(partition)?;
+        let unfinished = self.executor.held(claim).map_or(0, |held| held.records);
+        let overview = overview.unwrap_or_else(|| ClaimOverview {
+            oldest_offset: (unfinished > 0).then_some(committed),
+            ..ClaimOverview::default()
+        });
         Some(PartitionStatus {
             log: self.config.name_of(partition).to_owned(),
             partition,
@@ -138,7 +142,8 @@ impl State {
             position: self.assignment.admitted(partition)?,
             end: None,
             lag: None,
-            unfinished: self.executor.held(claim).map_or(0, |held| held.records),
+            unfinished,
+            oldest_offset: overview.oldest_offset,
             oldest_age: overview.oldest.map(|time| wall.since(time)),
             commit_age: now.saturating_duration_since(committed_at),
             isolated: overview.isolated,

@@ -40,6 +40,10 @@ impl State {
             idle = self.fill(room, now, started, effects);
             for turn in started {
                 turn.set_log(self.config.log_uuid(turn.partition()));
+                #[cfg(feature = "metrics")]
+                if let Some(timings) = self.timings() {
+                    timings.turn_started(turn, now);
+                }
             }
             // The executor finds out that progress is full only when it tries to start a turn.
             self.check_waiting_groups(now, effects);
@@ -146,6 +150,10 @@ impl State {
             }
         }
         summary.records_done += u64::from(ended.verdict.terminal);
+        #[cfg(feature = "metrics")]
+        if let Some(timings) = self.timings() {
+            timings.turn_ended(&ended, now);
+        }
         self.update_breaker(&ended, now, effects);
         if ended.id.is_redrive() {
             return self.end_redrive_turn(ended, now, effects);

@@ -1,0 +1,187 @@
+//! Turns a status and the measured durations into updates of the metrics.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::time::Instant;
+
+use super::updates::Updates;
+use crate::consumer::report::{HealthProblem, PartitionStatus, Status, Summary};
+use crate::consumer::state::{Measured, Now, TOP_GROUPS};
+use crate::metrics::names::{self, label};
+use crate::metrics::{Distribution, Labels, Metric};
+use crate::observe::TurnEnd;
+use crate::types::{Offset, PartitionId};
+
+/// The series of one member.
+pub(super) struct Series {
+    /// For counters and histograms, to which all members of the process add.
+    shared: Labels,
+    /// For gauges.
+    member: Labels,
+    /// The same without the log, which each partition names itself.
+    partition_base: Labels,
+    published: Summary,
+    partitions: BTreeMap<PartitionId, PartitionSeries>,
+}
+
+struct PartitionSeries {
+    labels: Labels,
+    /// The oldest unfinished record, and when it was first seen.
+    oldest: Option<(Offset, Instant)>,
+}
+
+type PartitionGauge = (&'static Metric, fn(&PartitionStatus, f64) -> f64);
+
+/// Each gets the status and the stall time.
+const PARTITION_GAUGES: [PartitionGauge; 9] = [
+    (names::OWNED, |_, _| 1.0),
+    (names::LAG, |it, _| it.lag.unwrap_or_else(|| window_span(it)) as f64),
+    (names::UNFINISHED, |it, _| it.unfinished as f64),
+    (names::WINDOW_SPAN, |it, _| window_span(it) as f64),
+    // A custom executor reports no age. The stall time is a lower bound.
+    (names::OLDEST_AGE, |it, stalled| it.oldest_age.map_or(stalled, |age| age.as_secs_f64())),
+    (names::STALL_TIME, |_, stalled| stalled),
+    (names::COMMIT_AGE, |it, _| it.commit_age.as_secs_f64()),
+    (names::DEAD_LETTERS, |it, _| it.dead_letters as f64),
+    (names::PARTITION_PAUSED, |it, _| f64::from(it.paused)),
+];
+
+impl Series {
+    /// `log` is set if the subscription has only one.
+    pub(super) fn new(subscription: &str, log: Option<String>, member: u32) -> Self {
+        let base = Labels::default().with(label::SUBSCRIPTION, subscription.to_owned());
+        let shared = log.map_or_else(|| base.clone(), |log| base.with(label::LOG, log));
+        Self {
+            member: shared.with(label::MEMBER, member.to_string()),
+            partition_base: base.with(label::MEMBER, member.to_string()),
+            shared,
+            published: Summary::default(),
+            partitions: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn add_status(&mut self, status: &Status, (now, wall): Now, updates: &mut Updates) {
+        self.add_counters(&status.counters, updates);
+        self.add_gauges(status, updates);
+        self.add_partitions(&status.partitions, now, updates);
+        updates.set(names::LAST_UPDATE, &self.member, wall.as_millis() as f64 / 1e3);
+    }
+
+    pub(super) fn add_measured(&self, measured: &Measured, updates: &mut Updates) {
+        updates.increment(names::RETRIES, &self.shared, measured.retries);
+        updates.record(names::QUEUE, &self.shared, &measured.queue);
+        updates.record(names::END_TO_END, &self.shared, &measured.end_to_end);
+        let (process, commit) = (
+            self.shared.operation("process", "process"),
+            self.shared.operation("commit", "settle"),
+        );
+        updates.record(names::PROCESS, &process, &Distribution::default());
+        updates.record(names::OPERATION, &commit, &Distribution::default());
+        for (end, durations) in &measured.turns {
+            let labels = match end {
+                TurnEnd::Done => process.clone(),
+                end => process.with(label::ERROR, format!("{end:?}")),
+            };
+            updates.record(names::PROCESS, &labels, durations);
+        }
+        for (error, durations) in &measured.commits {
+            let labels = match error {
+                None => commit.clone(),
+                Some(kind) => commit.with(label::ERROR, format!("{kind:?}")),
+            };
+            updates.record(names::OPERATION, &labels, durations);
+        }
+    }
+
+    fn add_counters(&mut self, now: &Summary, updates: &mut Updates) {
+        let before = mem::replace(&mut self.published, now.clone());
+        let mut add = |metric, labels: &Labels, count: fn(&Summary) -> u64| {
+            updates.increment(metric, labels, count(now) - count(&before));
+        };
+        let (shared, outcome) = (&self.shared, |it| self.shared.with(label::OUTCOME, it));
+        add(names::CONSUMED, &shared.operation("process", "process"), |it| it.records_done);
+        add(names::TURNS, &outcome("done"), |it| it.turns_done);
+        add(names::TURNS, &outcome("failed"), |it| {
+            it.turns_failed - it.turns_panicked - it.turns_timed_out
+        });
+        add(names::TURNS, &outcome("panicked"), |it| it.turns_panicked);
+        add(names::TURNS, &outcome("timed_out"), |it| it.turns_timed_out);
+        add(names::TURNS, &outcome("cancelled"), |it| it.turns_cancelled - it.deliveries_abandoned);
+        add(names::TURNS, &outcome("abandoned"), |it| it.deliveries_abandoned);
+        add(names::COMMITS, &outcome("done"), |it| it.commits);
+        add(names::COMMITS, &outcome("failed"), |it| it.commits_failed);
+        add(names::ISOLATIONS, shared, |it| it.isolations);
+        add(names::SKIPPED, shared, |it| it.records_skipped);
+        add(names::DEAD_LETTERED, shared, |it| it.records_dead);
+        add(names::PARKED, shared, |it| it.records_parked);
+        add(names::REDRIVEN, shared, |it| it.records_redriven);
+    }
+
+    fn add_gauges(&self, status: &Status, updates: &mut Updates) {
+        let Status { health, groups, usage, hottest, .. } = status;
+        let has = |problem| usize::from(health.problems.contains(&problem));
+        for (metric, value) in [
+            (names::LIVE, usize::from(health.live)),
+            (names::READY, usize::from(health.ready)),
+            (names::PAUSED, has(HealthProblem::Paused)),
+            (names::CIRCUIT_OPEN, has(HealthProblem::CircuitOpen)),
+            (names::COMMITS_FAILING, has(HealthProblem::CommitsFailing)),
+            (names::ACTIVE, groups.active),
+            (names::ISOLATED, groups.isolated),
+            (names::NEAR_RETRY_LIMIT, groups.near_retry_limit),
+        ] {
+            updates.set(metric, &self.member, value as f64);
+        }
+        for (state, count) in [
+            ("running", groups.running),
+            ("ready", groups.ready),
+            ("waiting", groups.waiting),
+            ("deferred", groups.deferred),
+            ("blocked", groups.blocked),
+            ("parked", groups.parked),
+        ] {
+            updates.set(names::GROUPS, &self.member.with(label::STATE, state), count as f64);
+        }
+        for (resource, used, limit) in [
+            ("turns", usage.turns as u64, usage.turns_max as u64),
+            ("records", usage.records, usage.records_max),
+            ("bytes", usage.bytes, usage.bytes_max),
+        ] {
+            let labels = self.member.with(label::RESOURCE, resource);
+            updates.set(names::USAGE, &labels, used as f64);
+            updates.set(names::LIMIT, &labels, limit as f64);
+        }
+        for rank in 1..=TOP_GROUPS {
+            let rate = hottest.get(rank - 1).and_then(|group| group.records_per_second);
+            let labels = self.member.with(label::RANK, rank.to_string());
+            updates.set(names::TOP_RATE, &labels, rate.unwrap_or_default());
+        }
+    }
+
+    fn add_partitions(&mut self, owned: &[PartitionStatus], now: Instant, updates: &mut Updates) {
+        let mut before = mem::take(&mut self.partitions);
+        for status in owned {
+            let mut series = before.remove(&status.partition).unwrap_or_else(|| {
+                let number = status.partition.number().to_string();
+                let labels = self.partition_base.with(label::LOG, status.log.clone());
+                PartitionSeries { labels: labels.with(label::PARTITION, number), oldest: None }
+            });
+            let same = series.oldest.filter(|(offset, _)| Some(*offset) == status.oldest_offset);
+            series.oldest = same.or_else(|| Some((status.oldest_offset?, now)));
+            let since = series.oldest.map_or(now, |(_, since)| since);
+            let stalled = now.saturating_duration_since(since).as_secs_f64();
+            for (metric, value) in PARTITION_GAUGES {
+                updates.set(metric, &series.labels, value(status, stalled));
+            }
+            self.partitions.insert(status.partition, series);
+        }
+        // A series cannot be removed from a recorder. Zero leaves sums and maxima over all members correct.
+        for revoked in before.values() {
+            PARTITION_GAUGES.iter().for_each(|(it, _)| updates.set(it, &revoked.labels, 0.0));
+        }
+    }
+}
+
+const fn window_span(partition: &PartitionStatus) -> u64 {
+    partition.position.get().saturating_sub(partition.committed.get())
+}
