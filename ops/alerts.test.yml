@@ -1,0 +1,183 @@
+# Run with `promtool test rules ops/alerts.test.yml`. Samples are 30 s apart.
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+tests:
+  - name: a stall fires unless a pause or an outage explains it
+    interval: 30s
+    input_series:
+      - series: 'procession_partition_stall_time{messaging_consumer_group_name="stuck"}'
+        values: 0+30x9
+      - series: 'procession_partition_paused{messaging_consumer_group_name="stuck"}'
+        values: 0x9
+      - series: 'procession_consumer_paused{messaging_consumer_group_name="stuck"}'
+        values: 0x9
+      - series: 'procession_consumer_circuit_open{messaging_consumer_group_name="stuck"}'
+        values: 0x9
+      - series: 'procession_partition_stall_time{messaging_consumer_group_name="partition paused"}'
+        values: 0+30x9
+      - series: 'procession_partition_paused{messaging_consumer_group_name="partition paused"}'
+        values: 1x9
+      - series: 'procession_consumer_paused{messaging_consumer_group_name="partition paused"}'
+        values: 0x9
+      - series: 'procession_consumer_circuit_open{messaging_consumer_group_name="partition paused"}'
+        values: 0x9
+      - series: 'procession_partition_stall_time{messaging_consumer_group_name="paused"}'
+        values: 0+30x9
+      - series: 'procession_partition_paused{messaging_consumer_group_name="paused"}'
+        values: 0x9
+      - series: 'procession_consumer_paused{messaging_consumer_group_name="paused"}'
+        values: 1x9
+      - series: 'procession_consumer_circuit_open{messaging_consumer_group_name="paused"}'
+        values: 0x9
+      - series: 'procession_partition_stall_time{messaging_consumer_group_name="outage"}'
+        values: 0+30x9
+      - series: 'procession_partition_paused{messaging_consumer_group_name="outage"}'
+        values: 0x9
+      - series: 'procession_consumer_paused{messaging_consumer_group_name="outage"}'
+        values: 0x9
+      - series: 'procession_consumer_circuit_open{messaging_consumer_group_name="outage"}'
+        values: 1x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionPartitionStuck", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionPartitionStuck", alertstate="firing"})
+        eval_time: 90s
+        exp_samples: [{labels: '{messaging_consumer_group_name="stuck"}', value: 1}]
+
+  - name: an old backlog fires after five minutes
+    interval: 30s
+    input_series:
+      - series: 'procession_partition_oldest_age{messaging_consumer_group_name="a"}'
+        values: 901x20
+      - series: 'procession_partition_oldest_age{messaging_consumer_group_name="recent"}'
+        values: 900x20
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionPartitionBehind", alertstate="firing"})
+        eval_time: 270s
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionPartitionBehind", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+
+  - name: a stopped or frozen consumer is down, but not one that was replaced
+    interval: 30s
+    input_series:
+      - series: 'procession_consumer_live{messaging_consumer_group_name="stopped"}'
+        values: 1 0x9
+      - series: 'procession_consumer_last_update{messaging_consumer_group_name="stopped"}'
+        values: 0 30x9
+      - series: 'procession_consumer_live{messaging_consumer_group_name="frozen"}'
+        values: 1x9
+      - series: 'procession_consumer_last_update{messaging_consumer_group_name="frozen"}'
+        values: 0x9
+      - series: 'procession_consumer_live{messaging_consumer_group_name="replaced", procession_member="0"}'
+        values: 0x9
+      - series: 'procession_consumer_last_update{messaging_consumer_group_name="replaced", procession_member="0"}'
+        values: 0x9
+      - series: 'procession_consumer_live{messaging_consumer_group_name="replaced", procession_member="1"}'
+        values: 1x9
+      - series: 'procession_consumer_last_update{messaging_consumer_group_name="replaced", procession_member="1"}'
+        values: 0+30x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionConsumerDown", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionConsumerDown", alertstate="firing"})
+        eval_time: 90s
+        exp_samples: [{labels: '{messaging_consumer_group_name="stopped"}', value: 1}]
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionConsumerDown", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{messaging_consumer_group_name="stopped"}', value: 1}, {labels: '{messaging_consumer_group_name="frozen"}', value: 1}]
+
+  - name: a subscription is missing unless another process took over
+    interval: 30s
+    input_series:
+      - series: 'procession_consumer_live{messaging_consumer_group_name="a"}'
+        values: 1 stale
+      - series: 'procession_consumer_live{messaging_consumer_group_name="moved", instance="old"}'
+        values: 1 stale
+      - series: 'procession_consumer_live{messaging_consumer_group_name="moved", instance="new"}'
+        values: _ 1x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionSubscriptionMissing", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionSubscriptionMissing", alertstate="firing"})
+        eval_time: 150s
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+
+  - name: a short outage does not fire
+    interval: 30s
+    input_series:
+      - series: 'procession_consumer_circuit_open{messaging_consumer_group_name="a"}'
+        values: 1 1 0 1x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionCircuitOpen", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionCircuitOpen", alertstate="firing"})
+        eval_time: 150s
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+
+  - name: failing commits fire after a minute
+    interval: 30s
+    input_series:
+      - series: 'procession_consumer_commits_failing{messaging_consumer_group_name="a"}'
+        values: 0 1x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionCommitsFailing", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionCommitsFailing", alertstate="firing"})
+        eval_time: 90s
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+
+  - name: parked and blocked groups fire
+    interval: 30s
+    input_series:
+      - series: 'procession_groups{messaging_consumer_group_name="parked", procession_state="parked"}'
+        values: 1x9
+      - series: 'procession_groups{messaging_consumer_group_name="blocked", procession_state="blocked"}'
+        values: 1x9
+      - series: 'procession_groups{messaging_consumer_group_name="waiting", procession_state="waiting"}'
+        values: 1x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionGroupsHeld", alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionGroupsHeld", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{messaging_consumer_group_name="parked"}', value: 1}, {labels: '{messaging_consumer_group_name="blocked"}', value: 1}]
+
+  - name: dead letters fire until they are redriven
+    interval: 30s
+    input_series:
+      - series: 'procession_partition_dead_letters{messaging_consumer_group_name="a"}'
+        values: 2x10 0
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionDeadLetters", alertstate="firing"})
+        eval_time: 270s
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionDeadLetters", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionDeadLetters", alertstate="firing"})
+        eval_time: 330s
+        exp_samples: []
+
+  - name: one sample near the retry limit fires
+    interval: 30s
+    input_series:
+      - series: 'procession_groups_near_retry_limit{messaging_consumer_group_name="a"}'
+        values: 0 1 0x9
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionRetriesNearLimit", alertstate="firing"})
+        eval_time: 0s
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionRetriesNearLimit", alertstate="firing"})
+        eval_time: 90s
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionRetriesNearLimit", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []

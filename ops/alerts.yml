@@ -1,0 +1,96 @@
+# Prometheus alert rules for procession; see docs/metrics.md.
+groups:
+  - name: procession
+    rules:
+      - alert: ProcessionPartitionStuck
+        expr: |
+          (procession_partition_stall_time > 60 unless procession_partition_paused == 1)
+          unless on (job, instance, messaging_consumer_group_name, procession_member)
+          (procession_consumer_paused + procession_consumer_circuit_open > 0)
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Partition {{ $labels.messaging_destination_partition_id }} of {{ $labels.messaging_destination_name }}
+            has waited for one record for {{ $value | humanizeDuration }} in {{ $labels.messaging_consumer_group_name }}
+          description: The oldest groups on the admin page or in the status name the key. Explain it to see why it waits.
+
+      - alert: ProcessionPartitionBehind
+        expr: procession_partition_oldest_age > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.messaging_consumer_group_name }} is {{ $value | humanizeDuration }} behind in partition
+            {{ $labels.messaging_destination_partition_id }} of {{ $labels.messaging_destination_name }}
+          description: Look for a hot key. If all turns are in use, raise the concurrency or add members.
+
+      # A consumer whose future is not polled cannot publish that, so its last update is checked too.
+      - alert: ProcessionConsumerDown
+        expr: |
+          max by (job, instance, messaging_consumer_group_name) (
+            procession_consumer_live * (timestamp(procession_consumer_last_update) - procession_consumer_last_update < bool 60)
+          ) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.messaging_consumer_group_name }} has stopped on {{ $labels.instance }}"
+          description: The health check and the process's log have the error. Fix the cause and restart it.
+
+      - alert: ProcessionSubscriptionMissing
+        expr: |
+          group by (messaging_consumer_group_name) (last_over_time(procession_consumer_live[1d]))
+          unless group by (messaging_consumer_group_name) (procession_consumer_live)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No process reports {{ $labels.messaging_consumer_group_name }}
+          description: Its processes have ended or cannot be scraped. If it was retired, silence this alert for a day.
+
+      - alert: ProcessionCircuitOpen
+        expr: procession_consumer_circuit_open == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The circuit breaker of {{ $labels.messaging_consumer_group_name }} is open on {{ $labels.instance }}
+          description: A dependency of the handler is down. The consumer continues when a probe succeeds.
+
+      - alert: ProcessionCommitsFailing
+        expr: procession_consumer_commits_failing == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.messaging_consumer_group_name }} cannot commit on {{ $labels.instance }}"
+          description: Check the disk or the broker. After a restart, the records since the last commit run again.
+
+      - alert: ProcessionGroupsHeld
+        expr: sum by (messaging_consumer_group_name, procession_state) (procession_groups{procession_state=~"parked|blocked"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.messaging_consumer_group_name }} has {{ $labels.procession_state }} groups: {{ $value }}"
+          description: Fix the cause, then redrive or release them.
+
+      - alert: ProcessionDeadLetters
+        expr: sum by (messaging_consumer_group_name) (procession_partition_dead_letters) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.messaging_consumer_group_name }} has dead letters or parked records: {{ $value }}"
+          description: Fix the cause, then redrive or discard them.
+
+      # A group may be near its limit for only one scrape.
+      - alert: ProcessionRetriesNearLimit
+        expr: sum by (messaging_consumer_group_name) (max_over_time(procession_groups_near_retry_limit[2m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.messaging_consumer_group_name }} has groups near their retry limit: {{ $value }}"
+          description: The failure policy applies when their attempts are used up. The process's log has the errors.
