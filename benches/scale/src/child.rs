@@ -18,6 +18,7 @@ use tokio::time::{Instant, interval, sleep, sleep_until};
 
 use crate::cases::Handler;
 use crate::meter::{Limits, Measurement, Meter};
+use crate::recorder;
 use crate::records::{CYCLE_PREFIX, Checker, Records};
 use crate::site::Location;
 
@@ -27,6 +28,8 @@ pub(crate) struct Job {
     pub(crate) records: Records,
     pub(crate) step: Step,
     pub(crate) limits: Limits,
+    #[serde(default)]
+    pub(crate) metrics: bool,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -51,6 +54,9 @@ const SETTLE: Duration = Duration::from_millis(300);
 
 /// Runs the step and prints its measurement.
 pub(crate) fn run(job: &Job) -> Result<()> {
+    if job.metrics {
+        recorder::install()?;
+    }
     let meter = Meter::start(job.limits)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     runtime.block_on(open_and_run(job, &meter))?.print()

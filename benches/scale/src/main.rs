@@ -8,6 +8,7 @@ mod meter;
 #[allow(dead_code, reason = "shared with the other benchmarks, which use the rest")]
 mod process;
 mod reads;
+mod recorder;
 mod records;
 mod runner;
 mod site;
@@ -37,6 +38,9 @@ struct Args {
     /// Skip cases that need more Kafka partitions than this
     #[arg(long, default_value_t = 4000)]
     partitions_max: u32,
+    /// Install a Prometheus recorder, and render it every second; needs `--features metrics`
+    #[arg(long)]
+    metrics: bool,
     #[command(flatten)]
     environment: Environment,
     /// Run one step of a case, given as JSON
@@ -70,7 +74,7 @@ fn main() -> Result<()> {
         sizes.dedup();
         for size in sizes {
             let case = Case::new(name, size, args.full);
-            let outcome = runner::run(&case, &args.environment, args.partitions_max);
+            let outcome = runner::run(&case, &args.environment, args.partitions_max, args.metrics);
             failed += usize::from(outcome.is_err());
             println!("{}", table::row(name, size, &case, &outcome));
         }

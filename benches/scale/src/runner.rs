@@ -13,7 +13,12 @@ pub(crate) enum Outcome {
 }
 
 /// Runs the case, then deletes its folder or topics.
-pub(crate) fn run(case: &Case, environment: &Environment, partitions_max: u32) -> Result<Outcome> {
+pub(crate) fn run(
+    case: &Case,
+    environment: &Environment,
+    partitions_max: u32,
+    metrics: bool,
+) -> Result<Outcome> {
     let site = match case.backend {
         Backend::File => environment.folder()?,
         Backend::Kafka { .. } if !environment.has_brokers() => {
@@ -29,12 +34,17 @@ pub(crate) fn run(case: &Case, environment: &Environment, partitions_max: u32) -
             environment.topics(partitions, park_partitions, case.records.payload_bytes)?
         }
     };
-    run_steps(case, site.location(), environment)
+    run_steps(case, site.location(), environment, metrics)
 }
 
-fn run_steps(case: &Case, location: &Location, environment: &Environment) -> Result<Outcome> {
+fn run_steps(
+    case: &Case,
+    location: &Location,
+    environment: &Environment,
+    metrics: bool,
+) -> Result<Outcome> {
     let run = |step, limits| -> Result<Measurement> {
-        let job = Job { location: location.clone(), records: case.records, step, limits };
+        let job = Job { location: location.clone(), records: case.records, step, limits, metrics };
         Ok(serde_json::from_str(&in_child(&[], &job)?)?)
     };
     let measure = |step| run(step, environment.limits());
