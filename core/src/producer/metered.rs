@@ -1,6 +1,5 @@
 //! Counts every send, and measures the duration of a sample.
 
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -79,7 +78,7 @@ impl MeteredSend {
         }
     }
 
-    fn failed(&self, kind: impl fmt::Debug) -> Series {
+    fn failed(&self, kind: ErrorKind) -> Series {
         Series::of(self.series.labels.with(label::ERROR, format!("{kind:?}")))
     }
 }

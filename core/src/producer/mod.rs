@@ -4,6 +4,8 @@ mod error;
 mod identity;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
+#[cfg(feature = "metrics")]
+mod metered;
 #[cfg(feature = "record")]
 mod observed;
 mod queue;
@@ -63,6 +65,8 @@ struct Shared {
     durability: Option<Durability>,
     next_spread: AtomicU32,
     enlisted: Option<Enlisted>,
+    #[cfg(feature = "metrics")]
+    metrics: metered::SendMetrics,
     #[cfg(feature = "record")]
     observing: Observing,
 }
@@ -158,6 +162,8 @@ impl ProducerBuilder {
             durability,
             next_spread,
             enlisted,
+            #[cfg(feature = "metrics")]
+            metrics: metered::SendMetrics::default(),
             #[cfg(feature = "record")]
             observing: self.observing,
         };
@@ -234,7 +240,11 @@ impl Producer {
             record,
             self.shared.enlisted.is_none(),
         );
+        #[cfg(feature = "metrics")]
+        let metered = self.shared.metrics.start(&*self.shared.log);
         let sending = self.route_and_append(record, base);
+        #[cfg(feature = "metrics")]
+        let sending = sending.metered(metered);
         #[cfg(feature = "opentelemetry")]
         let sending = sending.in_span(span);
         sending

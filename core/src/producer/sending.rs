@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use super::error::SendError;
+#[cfg(feature = "metrics")]
+use super::metered::MeteredSend;
 #[cfg(feature = "record")]
 use super::observed::ObservedSend;
 use super::queue::{QueuedSend, Submitted};
@@ -24,6 +26,8 @@ use crate::{Error, ErrorKind};
 #[must_use = "dropping a send hides its errors and may cancel it"]
 pub struct Sending {
     state: State,
+    #[cfg(feature = "metrics")]
+    metered: Option<MeteredSend>,
     /// Reports the outcome to the observer.
     #[cfg(feature = "record")]
     observed: Option<Box<ObservedSend>>,
@@ -53,6 +57,8 @@ impl Sending {
     const fn of(state: State) -> Self {
         Self {
             state,
+            #[cfg(feature = "metrics")]
+            metered: None,
             #[cfg(feature = "record")]
             observed: None,
             #[cfg(feature = "opentelemetry")]
@@ -69,6 +75,12 @@ impl Sending {
     #[cfg(feature = "opentelemetry")]
     pub(super) fn in_span(mut self, span: tracing::Span) -> Self {
         self.span = (!span.is_disabled()).then(|| Box::new(span));
+        self
+    }
+
+    #[cfg(feature = "metrics")]
+    pub(super) fn metered(mut self, metered: Option<MeteredSend>) -> Self {
+        self.metered = metered;
         self
     }
 
@@ -106,6 +118,10 @@ impl Future for Sending {
     /// If polled again after it was ready.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(self.poll_outcome(cx));
+        #[cfg(feature = "metrics")]
+        if let Some(metered) = self.metered.take() {
+            metered.finish(result.as_ref().err().map(SendError::kind));
+        }
         #[cfg(feature = "opentelemetry")]
         if let (Some(span), Err(error)) = (self.span.take(), &result) {
             crate::trace_context::set_error(

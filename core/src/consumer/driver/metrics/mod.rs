@@ -17,13 +17,17 @@ use super::inspect::add_ends;
 use super::wait::{sleep, until};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Status;
-use crate::consumer::state::{Measured, Timings};
+use crate::consumer::state::Timings;
 use crate::log::Position;
 use crate::metrics::{has_recorder, names};
-use crate::runtime::yield_now;
+use crate::runtime::{later, yield_now};
 use crate::types::Offset;
 
 const PUBLISH_EVERY: Duration = Duration::from_secs(2);
+/// After a request for the ends, the next waits this many times as long as it took. A log may serve such requests
+/// in one queue with its reads, so slow ones must be rare.
+const REQUEST_PAUSE: u32 = 20;
+const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// Runs `consumer`, and publishes its metrics until it ends or is dropped.
 pub(super) async fn publish_during<T>(engine: &Engine, consumer: impl Future<Output = T>) -> T {
@@ -49,22 +53,35 @@ impl Publisher<'_> {
         until(engine, || has_recorder().then_some(())).await;
         let timings = Timings::new(engine.runtime.now(), engine.runtime.wall());
         engine.locked(|state| state.start_timings(timings));
-        let mut ends = vec![Vec::new(); engine.logs.len()];
-        self.publish(&ends).await;
+        let (mut ends, mut request_at) =
+            (vec![Vec::new(); engine.logs.len()], engine.runtime.now());
         loop {
-            sleep(engine, PUBLISH_EVERY).await;
-            // An unreachable log gets one request at a time, and its last known ends are used meanwhile.
-            let mut request = join_all(engine.logs.iter().map(|log| log.ends(Position::End)));
-            let answers = loop {
-                match select(&mut request, pin!(sleep(engine, PUBLISH_EVERY))).await {
-                    Either::Left((answers, _)) => break answers,
-                    Either::Right(_) => self.publish(&ends).await,
-                }
-            };
-            for (known, answer) in ends.iter_mut().zip(answers) {
-                answer.into_iter().for_each(|answer| *known = answer);
-            }
             self.publish(&ends).await;
+            sleep(engine, PUBLISH_EVERY).await;
+            let started = engine.runtime.now();
+            if started >= request_at {
+                self.refresh(&mut ends).await;
+                let now = engine.runtime.now();
+                let took = now.saturating_duration_since(started);
+                request_at = later(now, took.saturating_mul(REQUEST_PAUSE).min(REQUEST_PAUSE_MAX));
+            }
+        }
+    }
+
+    /// Asks the logs for their ends, and keeps publishing with the last known ones until all have answered.
+    async fn refresh(&mut self, ends: &mut [Vec<Offset>]) {
+        let engine = self.engine;
+        let mut request = join_all(engine.logs.iter().map(|log| log.ends(Position::End)));
+        let answers = loop {
+            match select(&mut request, pin!(sleep(engine, PUBLISH_EVERY))).await {
+                Either::Left((answers, _)) => break answers,
+                Either::Right(_) => self.publish(ends).await,
+            }
+        };
+        for (known, answer) in ends.iter_mut().zip(answers) {
+            if let Ok(answer) = answer {
+                *known = answer;
+            }
         }
     }
 
@@ -87,8 +104,7 @@ impl Publisher<'_> {
         });
         names::ALL.iter().for_each(|metric| metric.describe());
         let (now, wall) = (engine.runtime.now(), engine.runtime.wall());
-        let measured: Option<Measured> =
-            engine.locked(|state| Some(state.timings()?.take(now, wall)));
+        let measured = engine.locked(|state| Some(state.timings()?.take(now, wall)));
         series.add_status(status, (now, wall.into()), &mut self.updates);
         series.add_measured(&measured.unwrap_or_default(), &mut self.updates);
     }
