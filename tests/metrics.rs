@@ -315,7 +315,7 @@ fn a_late_recorder_is_found_and_an_unanswered_request_delays_nothing() {
 fn without_a_recorder_an_idle_consumer_has_no_timer() {
     let world = Virtual::new();
     run_during(&world, subscribe(&world, &log_of(&world, 1, &["a"]), "idle"), async |_| {
-        pending().await
+        pending::<()>().await;
     });
 }
 
