@@ -54,7 +54,7 @@
 //! # Features
 //! | Feature | Adds |
 //! |---|---|
-//! | `file` (default) | `FileLog`: an embedded, durable log. Starts four threads per log |
+//! | `file` (default) | `FileLog`: an embedded, durable log. Starts four threads per log, and one for its socket |
 //! | `kafka` | `KafkaLog`: existing Kafka topics. Builds librdkafka, which needs a C compiler and make |
 //! | `kafka-ssl`, `kafka-ssl-vendored`, `kafka-gssapi`, `kafka-dynamic-linking` | librdkafka build options |
 //! | `kafka-zstd` | Nothing: zstd is always included |
@@ -77,8 +77,8 @@
 //! executor.
 //!
 //! # Limits
-//! A file log has one writing process, which also runs all its consumers. Other processes can open it
-//! read-only. Its partition count is fixed.
+//! A file log has one writing process, which also runs all its consumers. Other processes on the
+//! host can read it, and can send, redrive and seek through that process. Its partition count is fixed.
 
 #[cfg(feature = "json")]
 #[doc(inline)]
@@ -170,6 +170,8 @@ pub mod file {
         OpenOptions, PartitionState, Past, Pin, ProgressAhead, Quarantined, ReadOnlyOptions,
         RecoveryReport, StoreSnapshot, SubscriptionState, Trimmed, VerifyReport, disk as file_disk,
     };
+    #[cfg(unix)]
+    pub use procession_file::{ConnectOptions, FileClient};
 }
 
 /// Kafka topics as logs: connection options, the offset store and Kafka's partitioners.
@@ -244,6 +246,14 @@ mod manual {
 
     #[doc = include_str!("../docs/keys.md")]
     struct Keys;
+
+    #[cfg(feature = "admin")]
+    #[doc = include_str!("../docs/admin.md")]
+    struct Admin;
+
+    #[cfg(feature = "admin")]
+    #[doc = include_str!("../docs/metrics.md")]
+    struct Metrics;
 
     #[cfg(feature = "opentelemetry")]
     #[doc = include_str!("../docs/tracing.md")]
