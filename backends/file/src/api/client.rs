@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, Log, LogInfo, Offset,
-    Partition, Position, Producer, SubscriptionOffsets, Version, Want,
+    Appending, Batch, Budget, Chunk, CleanupPolicy, Durability, Enlisted, Error, Log, LogInfo,
+    Offset, Partition, Position, Producer, SubscriptionOffsets, Version, Want,
 };
 
 use super::file_reader::FileReader;
@@ -45,7 +45,8 @@ use crate::socket::protocol::{Request, Response};
 /// the others.
 ///
 /// # Durability
-/// That of the primary's own appends, including its default level.
+/// Receipts wait for the [`durability`](crate::OpenOptions::durability) of this client's options, by default *synced*,
+/// whatever the primary uses for its own appends.
 ///
 /// # When the primary ends
 /// The client does not reconnect: later appends and reads fail with [`Closed`](procession_core::ErrorKind::Closed).
@@ -74,9 +75,9 @@ struct Inner {
 }
 
 impl FileClient {
-    pub(super) fn new(connection: Connection, reader: FileReader) -> Self {
+    pub(super) fn new(connection: Connection, reader: FileReader, durability: Durability) -> Self {
         let info = Arc::new(LogInfo { absorbs: true, ..LogInfo::clone(&reader.info()) });
-        let (connection, appends) = (Arc::new(connection), Appends::default());
+        let (connection, appends) = (Arc::new(connection), Appends::new(durability));
         Self(Arc::new(Inner { connection, appends, reader, info }))
     }
 

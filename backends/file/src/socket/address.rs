@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::protocol::FolderId;
 use crate::segment::folder::LOCK;
 
-/// With a dot, so that every version treats it as a system entry and shell patterns such as `log/*` skip it.
+/// With a dot, so that it does not count as the content of a folder, and shell patterns such as `log/*` skip it.
 pub(crate) const SOCKET: &str = ".socket";
 /// A folder that only the primary's user can enter. The socket is bound there, and moved once it has its permissions.
 const STAGING: &str = ".socket.new";

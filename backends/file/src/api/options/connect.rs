@@ -21,7 +21,7 @@ pub struct ConnectOptions {
 
 impl OpenOptions {
     /// Connects to the process that has the log open for writing, instead of taking its lock. Only `partitions`,
-    /// `router`, `name`, `skip_corruption` and `open_files_max` apply. Available on Unix.
+    /// `router`, `name`, `durability`, `skip_corruption` and `open_files_max` apply. Available on Unix.
     pub const fn connect(self) -> ConnectOptions {
         ConnectOptions { options: self, timeout: Duration::from_secs(10) }
     }
@@ -51,7 +51,7 @@ impl ConnectOptions {
         let Self { options, timeout } = self;
         // First, because the primary answers only once it has created or recovered the files.
         let connection = Connection::open(&options.path, timeout)?;
-        let welcome = *connection.welcome();
+        let (welcome, durability) = (*connection.welcome(), options.durability);
         let mismatch = options.error(ErrorKind::Mismatch);
         let options = options.record_bytes_max(welcome.record_bytes_max);
         let reader = options.segment_bytes(welcome.segment_bytes).read_only().open_blocking()?;
@@ -61,7 +61,7 @@ impl ConnectOptions {
                  writes it",
             ));
         }
-        Ok(FileClient::new(connection, reader))
+        Ok(FileClient::new(connection, reader, durability))
     }
 }
 

@@ -18,8 +18,12 @@ use crate::sync::IgnorePoison;
 /// A batch is split into requests of about this size. With one more record, they fit into a frame.
 const REQUEST_BYTES: usize = 1 << 20;
 
-#[derive(Debug, Default)]
-pub(crate) struct Appends(Arc<Generations>);
+#[derive(Debug)]
+pub(crate) struct Appends {
+    /// For batches that do not name a level.
+    durability: Durability,
+    generations: Arc<Generations>,
+}
 
 /// There are two, because a local refusal can be seen before the primary has answered earlier appends.
 #[derive(Debug, Default)]
@@ -31,6 +35,10 @@ struct Generations {
 }
 
 impl Appends {
+    pub(crate) fn new(durability: Durability) -> Self {
+        Self { durability, generations: Arc::default() }
+    }
+
     /// `stream` has the primary's limits. Invalid records are refused here, because they may not fit into a frame.
     pub(crate) fn append(
         &self,
@@ -39,16 +47,17 @@ impl Appends {
         batch: Batch,
     ) -> Appending {
         let Batch { records, durability, stamp, permit } = batch;
-        let (count, level) = (records.len(), durability.unwrap_or(Durability::Synced));
-        let is_blocked = self.0.local.load(Ordering::SeqCst) % 2 == 1;
-        let generation = self.0.remote.load(Ordering::SeqCst);
+        let (count, level) = (records.len(), durability.unwrap_or(self.durability));
+        let durability = Some(level);
+        let is_blocked = self.generations.local.load(Ordering::SeqCst) % 2 == 1;
+        let generation = self.generations.remote.load(Ordering::SeqCst);
         let mut state = State { base: stamp.and_then(|stamp| stamp.base), ..State::default() };
         // Runs of consecutive valid records, each with the index of its first.
         let (mut parts, mut bytes) = (Vec::<(usize, Append)>::new(), 0);
         for (index, (partition, record)) in records.into_iter().enumerate() {
             let invalid = validate(stream, partition, &record, level);
             if let Some(error) = invalid.or_else(|| is_blocked.then(|| follows_failure(stream))) {
-                state.next_local = (self.0.local.fetch_or(1, Ordering::SeqCst) | 1) + 1;
+                state.next_local = (self.generations.local.fetch_or(1, Ordering::SeqCst) | 1) + 1;
                 state.outcomes.push(Some(Outcome::Refused(record, error)));
                 continue;
             }
@@ -74,8 +83,10 @@ impl Appends {
         }
         state.unanswered = parts.len();
         state.permit = permit.filter(|_| !parts.is_empty());
-        let pending =
-            Arc::new(Pending { generations: Arc::clone(&self.0), state: Mutex::new(state) });
+        let pending = Arc::new(Pending {
+            generations: Arc::clone(&self.generations),
+            state: Mutex::new(state),
+        });
         connection.submit(parts.into_iter().map(|(first, append)| {
             let pending = Arc::clone(&pending);
             let done = Box::new(move |request, result| pending.answer(first, request, result));

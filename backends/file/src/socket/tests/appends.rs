@@ -24,13 +24,12 @@ fn many_appends_in_flight_keep_their_order_and_are_readable_at_once() {
 }
 
 #[test]
-fn a_client_gets_the_durability_that_it_asks_for_or_the_default_of_the_primary() {
+fn a_client_gets_its_own_durability_whatever_the_default_of_the_primary() {
     let parent = tempfile::tempdir().unwrap();
-    let log = options(&parent.path().join("log")).durability(Durability::Buffered);
-    let log = log.open_blocking().unwrap();
-    let client = connect(log.path()).unwrap();
-    let synced = Producer::builder(client.clone()).durability(Durability::Synced).build();
-    let sends = [&client.producer(), &synced].map(|it| it.send(Record::new("k", "0")));
+    let buffered = options(&parent.path().join("log")).durability(Durability::Buffered);
+    let log = buffered.clone().open_blocking().unwrap();
+    let clients = [buffered.connect().open_blocking().unwrap(), connect(log.path()).unwrap()];
+    let sends = clients.each_ref().map(|it| it.producer().send(Record::new("k", "0")));
     let receipts = block_on(try_join_all(sends)).unwrap();
     assert_eq!(receipts[0].durability, Durability::Buffered);
     assert_eq!(receipts[1].durability, Durability::Synced);
