@@ -210,12 +210,12 @@ fn json_has_a_line_for_each_with_names_that_stay() {
     assert_eq!(letter["error"], "corrupt failure: not a number");
 }
 
-/// A consumer has the log of letters open, in this process; the program is another one.
+/// A consumer has the log of letters open without a socket, in this process; the CLI is another one.
 #[test]
 fn a_log_that_is_in_use_can_be_looked_at_and_an_order_says_who_has_it() {
     let office = Office::new(&[("a", "bad 0"), ("a", "1")]);
     let letters = block_on(async {
-        let letters = open(office.letters()).await.unwrap();
+        let letters = open(office.letters()).socket(false).await.unwrap();
         assert!(office.run_with(letters.clone(), false).await.is_empty());
         // Others see a record once the writer has said that it is synced.
         let reader = FileLog::open(office.letters()).read_only().await.unwrap();
@@ -233,6 +233,24 @@ fn a_log_that_is_in_use_can_be_looked_at_and_an_order_says_who_has_it() {
     }
     drop(letters);
     office.ask("parked redrive a");
+}
+
+#[cfg(unix)]
+#[test]
+fn every_change_works_on_a_log_that_is_in_use() {
+    let office = Office::with_letters();
+    let letters = open(office.letters()).open_blocking().unwrap();
+    let places: Vec<_> =
+        office.json("parked show b").iter().map(|it| it["place"].clone()).collect();
+    let place = |number: usize| places[number].as_str().unwrap();
+    office.ask(&format!("parked supersede {} --payload fixed", place(0)));
+    office.ask(&format!("parked skip {}", place(1)));
+    assert!(office.ask("parked redrive b").contains("will be redriven now, or"));
+    office.ask("parked release a");
+    office.ask("dead discard c --yes");
+    office.send(&[("a", "3")]);
+    assert_eq!(block_on(office.run_with(letters, false)), ["a 3", "b fixed", "b 2"]);
+    assert_eq!(office.json("dead list").len(), 1);
 }
 
 // ---- Orders ------------------------------------------------------------------------------------

@@ -1,97 +1,34 @@
 //! The CLI's `status`, `explain`, `seek`, `skip` and `verify`, through the real binary.
 
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+#[path = "cli_records/support.rs"]
+mod support;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession::{
-    Batch, Budget, Commit, ConsumerBuilder, Epoch, Error, Failure, FileLog, Key, Log, Offset,
-    OffsetStore, Partition, Policy, Record, Turn,
+    Batch, Budget, Commit, ConsumerBuilder, Epoch, Error, Failure, Key, Log, Offset, OffsetStore,
+    Partition, Policy, Record, Turn,
 };
 use serde_json::{Value, json};
-use tempfile::TempDir;
+use support::Folder;
 
 /// Offset 2 fails permanently.
 const ORDERS: [(&str, &str); 5] =
     [("a", "0"), ("b", "0"), ("a", "bad \x1b[2J"), ("b", "1"), ("a", "2")];
 
-#[derive(Debug)]
-struct Ran {
-    code: i32,
-    out: String,
-    err: String,
-}
-
-/// A folder in which the CLI runs.
-struct Site(TempDir);
-
-impl Site {
-    fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
-    }
-
-    /// With `ORDERS` in the log "orders".
-    fn with_orders() -> Self {
-        let site = Self::new();
-        append(&site.open("orders"), ORDERS);
-        site
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn open(&self, name: &str) -> FileLog {
-        FileLog::open(self.path(name)).partitions(1).segment_bytes(4 << 20).open_blocking().unwrap()
-    }
-
-    fn command(&self, words: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
-        command.current_dir(self.0.path()).args(words.split(' '));
-        command
-    }
-
-    #[track_caller]
-    fn run(&self, words: &str) -> Ran {
-        let output = self.command(words).output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        let ran = Ran {
-            code: output.status.code().unwrap(),
-            out: text(output.stdout),
-            err: text(output.stderr),
-        };
-        assert!(!ran.out.contains('\x1b') && !ran.err.contains('\x1b'), "{words}: {ran:?}");
-        ran
-    }
-
-    #[track_caller]
-    fn ok(&self, words: &str) -> String {
-        let ran = self.run(words);
-        assert_eq!(ran.code, 0, "{words}: {ran:?}");
-        println!("$ procession {words}\n{}", ran.out);
-        ran.out
-    }
-
-    /// These fields of the only line of JSON.
-    #[track_caller]
-    fn json(&self, words: &str, fields: &str) -> Value {
-        let line: Value = serde_json::from_str(&self.ok(&format!("{words} --json"))).unwrap();
-        fields
-            .split(' ')
-            .map(|field| line.pointer(&format!("/{field}")).cloned().unwrap())
-            .collect()
-    }
-
-    #[track_caller]
-    fn refuses(&self, words: &str, code: i32, message: &str) {
-        let ran = self.run(words);
-        assert!(ran.code == code && ran.err.contains(message), "{words}: {ran:?}");
-    }
+/// A folder with `ORDERS` in the log "orders".
+fn with_orders() -> Folder {
+    let folder = Folder::new();
+    append(&folder.open("orders"), ORDERS);
+    folder
 }
 
 fn append<K: Into<String>>(log: &impl Log, records: impl IntoIterator<Item = (K, &'static str)>) {
@@ -135,7 +72,7 @@ fn beside(builder: ConsumerBuilder, operator: impl FnOnce()) {
 
 /// The incident of a record that stops its consumer, in a log of `ORDERS`.
 fn explain_skip_and_seek(
-    site: &Site,
+    folder: &Folder,
     log: &str,
     name: &str,
     consume: impl Fn() -> (Vec<u64>, Option<Error>),
@@ -144,41 +81,53 @@ fn explain_skip_and_seek(
     assert_eq!(error.unwrap().offset(), Some(Offset::new(2)));
     let of = format!("--subscription {name}");
     let lag = 5 - done.len();
-    assert_eq!(site.json(&format!("status {log}"), "subscription end lag"), json!([name, 5, lag]));
+    assert_eq!(
+        folder.fields(&format!("status {log}"), "subscription end lag"),
+        json!([name, 5, lag])
+    );
     let explain = format!("explain {log} a {of}");
-    assert_eq!(site.json(&explain, "state head/offset unfinished"), json!(["unfinished", 2, 2]));
+    assert_eq!(
+        folder.fields(&explain, "state head/offset unfinished"),
+        json!(["unfinished", 2, 2])
+    );
 
     // The advice can be pasted.
-    let advice = site.ok(&explain);
+    let advice = folder.ok(&explain);
     let skip = advice.split_once("run: procession ").unwrap().1.trim_end();
-    assert!(site.ok(skip).contains("offset 2: bad \\u{1b}[2J\ndry run"));
-    assert_eq!(site.json(&explain, "head/offset"), json!([2]));
+    assert!(folder.ok(skip).contains("offset 2: bad \\u{1b}[2J\ndry run"));
+    assert_eq!(folder.fields(&explain, "head/offset"), json!([2]));
     assert_eq!(
-        site.json(&format!("{skip} --execute"), "key was_finished executed"),
+        folder.fields(&format!("{skip} --execute"), "key was_finished executed"),
         json!(["a", false, true])
     );
-    assert!(site.ok(&format!("{skip} --execute")).contains("nothing to skip"));
+    assert!(folder.ok(&format!("{skip} --execute")).contains("nothing to skip"));
     done.extend(consume().0);
     done.sort_unstable();
     assert_eq!(done, [0, 1, 3, 4]);
-    assert_eq!(site.json(&explain, "state head"), json!(["idle", null]));
+    assert_eq!(folder.fields(&explain, "state head"), json!(["idle", null]));
 
     let seek = format!("seek {log} {of} --to");
-    assert!(site.ok(&format!("{seek} earliest")).contains("back 5\ndry run"));
-    assert_eq!(site.json(&format!("{seek} 2001-01-01"), "from to executed"), json!([5, 0, false]));
-    assert_eq!(site.json(&format!("{seek} 2999-01-01T00:00:00Z"), "to"), json!([5]));
-    site.refuses(&format!("{seek} 6 --execute"), 1, "use an offset from 0 to 5");
-    assert_eq!(site.json(&format!("{seek} 3 --execute"), "from to executed"), json!([5, 3, true]));
-    assert!(site.ok(&format!("status {log} {of}")).contains("lag 2 in 1 partition"));
+    assert!(folder.ok(&format!("{seek} earliest")).contains("back 5\ndry run"));
+    assert_eq!(
+        folder.fields(&format!("{seek} 2001-01-01"), "from to executed"),
+        json!([5, 0, false])
+    );
+    assert_eq!(folder.fields(&format!("{seek} 2999-01-01T00:00:00Z"), "to"), json!([5]));
+    folder.refuses(&format!("{seek} 6 --execute"), 1, "use an offset from 0 to 5");
+    assert_eq!(
+        folder.fields(&format!("{seek} 3 --execute"), "from to executed"),
+        json!([5, 3, true])
+    );
+    assert!(folder.ok(&format!("status {log} {of}")).contains("lag 2 in 1 partition"));
     assert_eq!(consume().0, [3, 4]);
 }
 
 #[test]
 fn a_record_that_stops_the_consumer_is_explained_skipped_and_replayed_around() {
-    let site = Site::with_orders();
-    assert!(site.ok("status orders").contains("no subscription"));
-    explain_skip_and_seek(&site, "orders", "billing", || {
-        consume(site.open("orders").subscribe("billing"))
+    let folder = with_orders();
+    assert!(folder.ok("status orders").contains("no subscription"));
+    explain_skip_and_seek(&folder, "orders", "billing", || {
+        consume(folder.open("orders").subscribe("billing"))
     });
 }
 
@@ -187,81 +136,112 @@ fn a_record_that_stops_the_consumer_is_explained_skipped_and_replayed_around() {
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn the_commands_work_on_kafka_and_the_broker_refuses_changes_beside_a_member() {
     use std::hash::{BuildHasher, RandomState};
-    let (site, brokers) = (Site::new(), std::env::var("PROCESSION_KAFKA").unwrap());
+    let (folder, brokers) = (Folder::new(), std::env::var("PROCESSION_KAFKA").unwrap());
     let name = format!("operations-{:x}", RandomState::new().hash_one(0));
     let options =
         procession::KafkaLog::connect(&brokers, &name).create(std::num::NonZeroU32::MIN, 1);
     let (log, url) = (options.connect_blocking().unwrap(), format!("kafka://{brokers}/{name}"));
     append(&log, ORDERS);
-    explain_skip_and_seek(&site, &url, &name, || consume(log.subscribe(&*name)));
+    explain_skip_and_seek(&folder, &url, &name, || consume(log.subscribe(&*name)));
     let of = format!("{url} --subscription {name}");
-    site.ok(&format!("seek {of} --to earliest --execute"));
+    folder.ok(&format!("seek {of} --to earliest --execute"));
     beside(log.subscribe(&*name), || {
-        site.refuses(&format!("seek {of} --to latest --execute"), 1, "active members");
-        site.refuses(&format!("skip {of} --partition 0 --offset 0 --execute"), 1, "active members");
+        folder.refuses(&format!("seek {of} --to latest --execute"), 1, "active members");
+        folder.refuses(
+            &format!("skip {of} --partition 0 --offset 0 --execute"),
+            1,
+            "active members",
+        );
         assert_eq!(
-            site.json(&format!("explain {of} a"), "state head/offset"),
+            folder.fields(&format!("explain {of} a"), "state head/offset"),
             json!(["unfinished", 0])
         );
     });
-    site.refuses(&format!("status {url}-missing"), 1, "does not exist");
+    folder.refuses(&format!("status {url}-missing"), 1, "does not exist");
 }
 
 #[test]
 fn a_parked_group_is_explained_with_its_error_and_survives_a_seek() {
-    let (site, key) = (Site::with_orders(), "hex:1b5b324a");
-    append(&site.open("orders"), [("\x1b[2J", "bad")]);
-    let park =
-        || site.open("orders").subscribe("billing").on_exhausted(Policy::park(site.open("parked")));
+    let (folder, key) = (with_orders(), "hex:1b5b324a");
+    append(&folder.open("orders"), [("\x1b[2J", "bad")]);
+    let park = || {
+        folder.open("orders").subscribe("billing").on_exhausted(Policy::park(folder.open("parked")))
+    };
     assert_eq!(consume(park()).0, [0, 1, 3]);
-    assert_eq!(site.json("status orders", "lag has_parked_groups"), json!([0, true]));
-    assert!(site.ok("explain orders a").contains("unknown\n  Partition 0 has parked groups"));
-    assert_eq!(site.json("explain orders b --park parked", "state"), json!(["idle"]));
-    let fields = site.json("explain orders a --park parked", "state head/offset letters attempts");
+    assert_eq!(folder.fields("status orders", "lag has_parked_groups"), json!([0, true]));
+    assert!(folder.ok("explain orders a").contains("unknown\n  Partition 0 has parked groups"));
+    assert_eq!(folder.fields("explain orders b --park parked", "state"), json!(["idle"]));
+    let fields =
+        folder.fields("explain orders a --park parked", "state head/offset letters attempts");
     assert_eq!(fields, json!(["parked", 2, 2, 1]));
-    let text = site.ok(&format!("explain orders {key} --park parked"));
+    let text = folder.ok(&format!("explain orders {key} --park parked"));
     assert!(text.contains("cannot bill \\u{1b}[2J<b>"), "{text}");
     assert!(text.contains(&format!("procession parked redrive --dir parked {key}")), "{text}");
 
-    append(&site.open("orders"), [("a", "3")]);
-    site.ok("seek orders --subscription billing --to 6 --execute");
-    let error = consume(site.open("orders").subscribe("billing")).1.unwrap();
+    append(&folder.open("orders"), [("a", "3")]);
+    folder.ok("seek orders --subscription billing --to 6 --execute");
+    let error = consume(folder.open("orders").subscribe("billing")).1.unwrap();
     assert!(error.to_string().contains("groups are held"), "{error}");
     assert_eq!(consume(park()).0, [0; 0]);
-    assert_eq!(site.json("explain orders a --park parked", "letters"), json!([3]));
+    assert_eq!(folder.fields("explain orders a --park parked", "letters"), json!([3]));
 }
 
 #[test]
 fn an_isolated_group_is_shown_beside_a_running_application_and_changes_are_refused() {
-    let site = Site::new();
-    let log = site.open("orders");
+    let folder = Folder::new();
+    let log = folder.open("orders");
     append(
         &log,
         (0..1_000).map(|n| (if n % 2 == 0 { "a".to_owned() } else { format!("k{n}") }, "")),
     );
     beside(log.subscribe("billing").budget(Budget::new(100, 1 << 20)), || {
         let deadline = Instant::now() + Duration::from_secs(60);
-        while site.json("explain orders k999", "state") != json!(["idle"])
-            || site.json("status orders", "end") != json!([1_000])
-            || !site.ok("status orders").contains("group \"a\" is isolated at offset 0")
+        while folder.fields("explain orders k999", "state") != json!(["idle"])
+            || folder.fields("status orders", "end") != json!([1_000])
+            || !folder.ok("status orders").contains("group \"a\" is isolated at offset 0")
         {
             assert!(Instant::now() < deadline);
         }
-        let fields = site.json("explain orders a", "state head/offset unfinished");
+        let fields = folder.fields("explain orders a", "state head/offset unfinished");
         assert_eq!(fields, json!(["isolated", 0, 500]));
-        assert!(site.ok("verify orders").contains("1000 intact records in 1 segment; no faults"));
+        assert!(folder.ok("verify orders").contains("1000 intact records in 1 segment; no faults"));
         for command in ["seek --to latest", "skip --partition 0 --offset 0"] {
             let command = format!("{command} orders --subscription billing");
-            assert!(site.ok(&command).contains("dry run"));
-            site.refuses(&format!("{command} --execute"), 1, "stop");
+            assert!(folder.ok(&command).contains("dry run"));
+            folder.refuses(&format!("{command} --execute"), 1, "active members");
         }
     });
 }
 
 #[test]
+fn a_stopped_subscription_is_moved_beside_a_running_application() {
+    let folder = with_orders();
+    let log = folder.open("orders");
+    beside(log.subscribe("other"), || {
+        let (skip, seek) = ("skip orders --partition 0 --offset 2", "seek orders --to 3");
+        let of = "--subscription billing --execute";
+        let (mut done, error) = consume(log.subscribe("billing"));
+        assert!(error.is_some());
+        assert_eq!(folder.fields(&format!("{skip} {of}"), "key executed"), json!(["a", true]));
+        done.extend(consume(log.subscribe("billing")).0);
+        done.sort_unstable();
+        assert_eq!(done, [0, 1, 3, 4]);
+        assert_eq!(folder.fields(&format!("{seek} {of}"), "from to"), json!([5, 3]));
+        assert_eq!(consume(log.subscribe("billing")).0, [3, 4]);
+    });
+    drop(log);
+    let _log = folder.options("orders").socket(false).open_blocking().unwrap();
+    let process = format!("locked by process {}", std::process::id());
+    for command in ["seek --to latest", "skip --partition 0 --offset 0"] {
+        let command = format!("{command} orders --subscription billing --execute");
+        folder.run(&command).fails(&[&process, "stop it first"]);
+    }
+}
+
+#[test]
 fn a_crash_suspect_is_explained() {
-    let site = Site::with_orders();
-    let log = site.open("orders");
+    let folder = with_orders();
+    let log = folder.open("orders");
     let key =
         Key { subscription: "billing".into(), log: log.info().uuid, partition: Partition::new(0) };
     let claim = block_on(log.store().claim(&key, Epoch::FIRST, Some(Offset::new(2))));
@@ -270,8 +250,8 @@ fn a_crash_suspect_is_explained() {
     progress.marks = vec![1, 0, 2, 2, 2, 3].into();
     block_on(log.store().commit(&[Commit { key: &key, epoch, progress: &progress }])).unwrap();
     drop(log);
-    assert_eq!(site.json("explain orders a", "state crashes"), json!(["crash_suspect", 3]));
-    assert_eq!(site.json("explain orders b", "state crashes"), json!(["unfinished", 0]));
+    assert_eq!(folder.fields("explain orders a", "state crashes"), json!(["crash_suspect", 3]));
+    assert_eq!(folder.fields("explain orders b", "state crashes"), json!(["unfinished", 0]));
 }
 
 fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -283,36 +263,36 @@ fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 #[test]
 fn verify_prints_the_place_of_each_fault_and_changes_nothing() {
-    let site = Site::with_orders();
-    assert_eq!(site.json("verify orders", "intact records faults"), json!([true, 5, []]));
+    let folder = with_orders();
+    assert_eq!(folder.fields("verify orders", "intact records faults"), json!([true, 5, []]));
     let segment = "orders/00000000000000000001.seg";
-    let mut bytes = fs::read(site.path(segment)).unwrap();
+    let mut bytes = fs::read(folder.path(segment)).unwrap();
     let at = bytes.windows(4).position(|window| window == b"bad ").unwrap();
     bytes[at] ^= 1;
-    fs::write(site.path(segment), bytes).unwrap();
-    let before = files(&site.path("orders"));
+    fs::write(folder.path(segment), bytes).unwrap();
+    let before = files(&folder.path("orders"));
 
-    let ran = site.run("verify orders");
+    let ran = folder.run("verify orders");
     let line = format!(
         "{segment}: 65 bytes at byte {}: a record is damaged; partition 0, offset 2\n",
         at - 57
     );
-    assert_eq!((ran.code, ran.out), (1, line + "4 intact records in 1 segment\n"));
-    let ran = site.run("verify orders --json");
+    assert_eq!((ran.code, ran.out), (Some(1), line + "4 intact records in 1 segment\n"));
+    let ran = folder.run("verify orders --json");
     let fault = &serde_json::from_str::<Value>(&ran.out).unwrap()["faults"][0];
-    assert_eq!((ran.code, &fault["position"]), (1, &json!(at - 57)));
+    assert_eq!((ran.code, &fault["position"]), (Some(1), &json!(at - 57)));
     assert_eq!(fault["offsets"], json!([{ "partition": 0, "first": 2, "last": 2 }]));
-    site.refuses("status orders", 1, "damaged");
-    assert!(files(&site.path("orders")) == before);
+    folder.refuses("status orders", 1, "damaged");
+    assert!(files(&folder.path("orders")) == before);
 }
 
 #[test]
 fn bad_input_is_refused_and_creates_nothing() {
-    let site = Site::with_orders();
-    site.refuses("explain orders a", 1, "no subscription has committed progress");
-    consume(site.open("orders").subscribe("billing"));
-    fs::create_dir(site.path("foreign")).unwrap();
-    fs::write(site.path("foreign/notes.txt"), "").unwrap();
+    let folder = with_orders();
+    folder.refuses("explain orders a", 1, "no subscription has committed progress");
+    consume(folder.open("orders").subscribe("billing"));
+    fs::create_dir(folder.path("foreign")).unwrap();
+    fs::write(folder.path("foreign/notes.txt"), "").unwrap();
     for (log, message) in [("missing", "nothing at this path"), ("foreign", "holds no log")] {
         for command in [
             "status LOG",
@@ -322,10 +302,10 @@ fn bad_input_is_refused_and_creates_nothing() {
             "seek LOG --subscription billing --to latest --execute",
             "skip LOG --subscription billing --partition 0 --offset 0 --execute",
         ] {
-            site.refuses(&command.replace("LOG", log), 1, message);
+            folder.refuses(&command.replace("LOG", log), 1, message);
         }
     }
-    assert!(!site.path("missing").exists() && files(&site.path("foreign")).len() == 1);
+    assert!(!folder.path("missing").exists() && files(&folder.path("foreign")).len() == 1);
     for (words, code, message) in [
         ("status orders --subscription typo", 1, "has no committed progress"),
         ("explain orders a --partition 1", 1, "does not exist"),
@@ -336,11 +316,11 @@ fn bad_input_is_refused_and_creates_nothing() {
         ("skip orders --subscription billing --partition 0 --offset 5", 1, "from 0 to 4"),
         ("verify kafka://127.0.0.1:1/orders", 1, "only a file log"),
     ] {
-        site.refuses(words, code, message);
+        folder.refuses(words, code, message);
     }
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let closed =
-        site.command("status orders").stdout(writer).stderr(Stdio::piped()).output().unwrap();
+        folder.command("status orders").stdout(writer).stderr(Stdio::piped()).output().unwrap();
     assert!(closed.status.success() && closed.stderr.is_empty(), "{closed:?}");
 }

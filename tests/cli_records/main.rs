@@ -3,6 +3,7 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+mod beside;
 mod cat;
 mod consume;
 #[cfg(feature = "kafka")]

@@ -65,9 +65,9 @@ fn standard_input_is_sent_as_it_arrives_and_a_signal_reports_the_count() {
 }
 
 #[test]
-fn send_and_consume_name_the_process_that_has_the_log_open() {
+fn without_a_socket_send_and_consume_name_the_process_that_has_the_log_open() {
     let folder = Folder::new();
-    let _log = folder.open("log");
+    let _log = folder.options("log").socket(false).open_blocking().unwrap();
     let process = format!("process {}", std::process::id());
     folder.pipe("k\na\n", "send log --key k").fails(&[&process, "Nothing was sent"]);
     folder.run("consume log --subscription s").fails(&[&process, "procession cat"]);

@@ -1,13 +1,16 @@
-//! Runs the binary in a temporary folder.
+//! Runs the binary in a temporary folder. `tests/cli_operations.rs` includes this file too.
+
+#![allow(dead_code, reason = "each test target uses a part")]
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use futures::executor::block_on;
-use procession::{AbsentKey, FileLog, Producer, Record};
-use rustix::process::{Pid, Signal, kill_process_group};
+use procession::{AbsentKey, FileLog, OpenOptions, Producer, Record};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpid};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -32,7 +35,11 @@ impl Folder {
 
     /// Opens a log with one partition in this process.
     pub(crate) fn open(&self, log: &str) -> FileLog {
-        FileLog::open(self.path(log)).partitions(1).segment_bytes(4 << 20).open_blocking().unwrap()
+        self.options(log).open_blocking().unwrap()
+    }
+
+    pub(crate) fn options(&self, log: &str) -> OpenOptions {
+        FileLog::open(self.path(log)).partitions(1).segment_bytes(4 << 20)
     }
 
     pub(crate) fn send(&self, log: &str, records: &[(&str, &str)]) {
@@ -50,15 +57,20 @@ impl Folder {
     }
 
     /// `words` are separated by spaces, but all that follows ` --exec ` is one argument.
-    pub(crate) fn start(&self, words: &str) -> Running {
-        use std::os::unix::process::CommandExt;
-
+    pub(crate) fn command(&self, words: &str) -> Command {
         let (words, script) =
             words.split_once(" --exec ").map_or((words, None), |(a, b)| (a, Some(b)));
-        let mut child = Command::new(env!("CARGO_BIN_EXE_procession"))
+        let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
+        command
             .args(words.split(' '))
             .args(script.into_iter().flat_map(|script| ["--exec", script]))
-            .current_dir(self.0.path())
+            .current_dir(self.0.path());
+        command
+    }
+
+    pub(crate) fn start(&self, words: &str) -> Running {
+        let mut child = self
+            .command(words)
             .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -68,8 +80,34 @@ impl Folder {
         Running { out: child.stdout.take().map(BufReader::new), child: Some(child) }
     }
 
+    /// Also checks that no terminal escape is printed.
+    #[track_caller]
     pub(crate) fn run(&self, words: &str) -> Ended {
-        self.start(words).wait()
+        let ended = self.start(words).wait();
+        assert!(!ended.out.contains('\x1b') && !ended.err.contains('\x1b'), "{words}: {ended:?}");
+        ended
+    }
+
+    #[track_caller]
+    pub(crate) fn ok(&self, words: &str) -> String {
+        println!("$ procession {words}");
+        self.run(words).ok()
+    }
+
+    /// These fields of the only line of JSON.
+    #[track_caller]
+    pub(crate) fn fields(&self, words: &str, fields: &str) -> Value {
+        let line: Value = serde_json::from_str(&self.ok(&format!("{words} --json"))).unwrap();
+        fields
+            .split(' ')
+            .map(|field| line.pointer(&format!("/{field}")).cloned().unwrap())
+            .collect()
+    }
+
+    #[track_caller]
+    pub(crate) fn refuses(&self, words: &str, code: i32, message: &str) {
+        let ended = self.run(words);
+        assert!(ended.code == Some(code) && ended.err.contains(message), "{words}: {ended:?}");
     }
 
     pub(crate) fn pipe(&self, input: impl AsRef<[u8]>, words: &str) -> Ended {
@@ -86,6 +124,10 @@ pub(crate) struct Running {
 }
 
 impl Running {
+    pub(crate) fn id(&self) -> u32 {
+        self.child.as_ref().unwrap().id()
+    }
+
     pub(crate) fn write(&mut self, input: impl AsRef<[u8]>) {
         // The process may exit before it has read everything.
         let _ = self.child.as_mut().unwrap().stdin.as_mut().unwrap().write_all(input.as_ref());
@@ -106,6 +148,13 @@ impl Running {
     /// Signals its process group, as a terminal does.
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process_group(Pid::from_child(self.child.as_ref().unwrap()), signal).unwrap();
+    }
+
+    /// Sends SIGSTOP, and waits until it has taken effect.
+    pub(crate) fn stop(&self) {
+        self.signal(Signal::STOP);
+        waitpid(Some(Pid::from_child(self.child.as_ref().unwrap())), WaitOptions::UNTRACED)
+            .unwrap();
     }
 
     /// Waits for the exit without closing standard input.

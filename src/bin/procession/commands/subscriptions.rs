@@ -6,7 +6,7 @@ use std::sync::Arc;
 use procession::{Error, Log, OffsetStore, SubscriptionOffsets};
 
 use crate::error::CliError;
-use crate::location::{IfMissing, LogArgs, Readable, Writable};
+use crate::location::{IfMissing, LogArgs, Readable};
 
 /// A log and its own progress store, read without a lock.
 pub(super) struct Subscriptions {
@@ -61,7 +61,7 @@ impl Subscriptions {
     }
 }
 
-/// Opens the log for writing, applies `change` to a subscription, and closes the log.
+/// Opens the log or connects to its writer, applies `change` to a subscription, and closes the log.
 pub(super) async fn change<T>(
     log: &LogArgs,
     name: &str,
@@ -69,13 +69,8 @@ pub(super) async fn change<T>(
 ) -> Result<T, CliError> {
     let if_locked = "If that is a running application, stop it first, or call `FileLog::offsets` inside it. \
                      Without --execute, the command needs no lock.";
-    let log = log.write(IfMissing::Fail, if_locked).await?;
-    let offsets = match &log {
-        Writable::File(log) => log.offsets(name),
-        #[cfg(feature = "kafka")]
-        Writable::Kafka(log) => log.offsets(name),
-    };
-    let changed = change(offsets).await?;
+    let log = log.share(IfMissing::Fail, if_locked).await?;
+    let changed = change(log.offsets(name)).await?;
     log.close().await?;
     Ok(changed)
 }

@@ -1,11 +1,12 @@
 //! Opens a log on either backend.
 
 use std::num::NonZeroU32;
+use std::path::Path;
 use std::sync::Arc;
 
 #[cfg(feature = "kafka")]
 use procession::KafkaLog;
-use procession::{ConsumerBuilder, Error, ErrorKind, FileLog, FileReader, Log};
+use procession::{ConsumerBuilder, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions};
 
 use super::address::Location;
 use super::properties::ClientArgs;
@@ -70,13 +71,7 @@ impl Writable {
     ) -> Result<Self, CliError> {
         match location {
             Location::File(path) => {
-                let mut options = FileLog::open(path);
-                match missing {
-                    // Opening for writing would create a missing log.
-                    IfMissing::Fail => drop(options.clone().read_only().await?),
-                    IfMissing::Create(Some(count)) => options = options.partitions(count.get()),
-                    IfMissing::Create(None) => {}
-                }
+                let options = file_options(path, missing).await?;
                 options.await.map(Self::File).map_err(|e| match e.kind() {
                     ErrorKind::Locked => format!("{e}\n{if_locked}").into(),
                     _ => e.into(),
@@ -114,6 +109,17 @@ impl Writable {
             #[cfg(feature = "kafka")]
             Self::Kafka(_) => Ok(()),
         }
+    }
+}
+
+/// The options for writing a file log. Fails if it is missing and must not be created.
+pub(super) async fn file_options(path: &Path, missing: IfMissing) -> Result<OpenOptions, Error> {
+    let options = FileLog::open(path);
+    match missing {
+        // Opening for writing would create a missing log.
+        IfMissing::Fail => options.clone().read_only().await.map(|_| options),
+        IfMissing::Create(Some(count)) => Ok(options.partitions(count.get())),
+        IfMissing::Create(None) => Ok(options),
     }
 }
 

@@ -1,6 +1,7 @@
-//! The commands that write: each appends a request to the log, which the subscription applies when it
-//! next runs.
+//! The commands that write: each appends a request to the log, which the subscription applies at once if
+//! it is running, and otherwise when it next runs.
 
+use std::collections::HashSet;
 use std::io::{self, Write};
 
 use futures::future::try_join_all;
@@ -12,7 +13,7 @@ use serde::Serialize;
 use super::args::{Kind, LogDir, Selection};
 use super::open;
 use crate::error::CliError;
-use crate::location::Writable;
+use crate::location::Shared;
 use crate::output::phrases::{count, groups, next_run, on_redrive, records, source};
 
 /// The groups and records that a command applied to. Field names are stable.
@@ -41,9 +42,9 @@ pub(super) async fn redrive(
     let log = open::for_writing(dir).await?;
     let letters = Letters::new(log.log());
     let list = open::select(&letters, kind, selection).await?;
-    finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, log).await?;
+    finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, &log).await?;
     let (total, group) = (records(&list), groups(&list));
-    Ok(Change::of(&list, format!("{total} of {group} will be redriven {}", next_run(&list))))
+    Ok(Change::of(&list, format!("{total} of {group} will be redriven {}", when(&log, &list))))
 }
 
 /// Asks for confirmation unless `yes` is set.
@@ -57,15 +58,26 @@ pub(super) async fn discard(
     let letters = Letters::new(log.log());
     let list = open::select(&letters, kind, selection).await?;
     let (total, group) = (records(&list), groups(&list));
-    // Ask while holding the lock, so that exactly the counted records are discarded.
-    if !yes && !confirm(&format!("Permanently discard {total} of {group}?")) {
-        return Err("nothing was discarded; answer `y` or pass `--yes` to confirm".into());
+    if !yes {
+        if !confirm(&format!("Permanently discard {total} of {group}?")) {
+            return Err("nothing was discarded; answer `y` or pass `--yes` to confirm".into());
+        }
+        // A running consumer may have parked more records while the question was open.
+        let current = letters.list().await?;
+        let current: HashSet<_> =
+            current.iter().map(|entry| (entry.first, entry.letters)).collect();
+        if !list.iter().all(|entry| current.contains(&(entry.first, entry.letters))) {
+            return Err(format!(
+                "nothing was discarded, because the records of {group} changed meanwhile; repeat the command"
+            )
+            .into());
+        }
     }
-    finish(try_join_all(list.iter().map(|entry| letters.discard(entry))).await, log).await?;
+    finish(try_join_all(list.iter().map(|entry| letters.discard(entry))).await, &log).await?;
     let held: Vec<_> = list.iter().filter(|entry| entry.kind.holds()).cloned().collect();
     let newer = match held.is_empty() {
         true => String::new(),
-        false => format!("; newer records of {} will run {}", groups(&held), next_run(&held)),
+        false => format!("; newer records of {} will run {}", groups(&held), when(&log, &held)),
     };
     Ok(Change::of(&list, format!("discarded {total} of {group}{newer}")))
 }
@@ -86,8 +98,8 @@ pub(super) async fn release(
         )
         .into());
     }
-    finish(try_join_all(list.iter().map(|entry| letters.release(entry))).await, log).await?;
-    let (total, next) = (records(&list), next_run(&list));
+    finish(try_join_all(list.iter().map(|entry| letters.release(entry))).await, &log).await?;
+    let (total, next) = (records(&list), when(&log, &list));
     let message = format!("newer records of {group} will run {next}; kept {total} as dead letters");
     Ok(Change::of(&list, message))
 }
@@ -100,7 +112,7 @@ pub(super) async fn skip(
     let log = open::for_writing(dir).await?;
     let letters = Letters::new(log.log());
     let (entry, letter) = find(&log.log(), &letters, kind, place).await?;
-    finish(letters.skip(place).await, log).await?;
+    finish(letters.skip(place).await, &log).await?;
     Ok(Change::of_one(format!("{} will be skipped {}", source(&letter), on_redrive(entry))))
 }
 
@@ -118,7 +130,7 @@ pub(super) async fn supersede(
         Some(payload) => format!("a payload of {}", count(payload.len() as u64, "byte")),
         None => "no payload (a tombstone)".to_owned(),
     };
-    finish(letters.supersede(place, payload.map(Into::into)).await, log).await?;
+    finish(letters.supersede(place, payload.map(Into::into)).await, &log).await?;
     Ok(Change::of_one(format!("{} will have {what} {}", source(&letter), on_redrive(entry))))
 }
 
@@ -150,17 +162,26 @@ async fn find(
     Err(format!("no {word} record at {partition}:{from}; {hint}").into())
 }
 
+/// When a request for these groups takes effect.
+fn when(log: &Shared, list: &[GroupLetters]) -> String {
+    match log {
+        Shared::Owned(_) => next_run(list),
+        #[cfg(unix)]
+        Shared::Connected(_) => format!("now, or if stopped, {}", next_run(list)),
+    }
+}
+
 fn is_missing(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Trimmed | ErrorKind::NotYetWritten | ErrorKind::NotFound)
 }
 
 /// Closes the log, so that a consumer can open it as soon as the CLI reports success.
-async fn finish<T>(result: Result<T, Error>, log: Writable) -> Result<(), CliError> {
+async fn finish<T>(result: Result<T, Error>, log: &Shared) -> Result<(), CliError> {
     let failed = |e: Error| {
         CliError::from(format!("{e}\nThe command may be partly recorded. It is safe to repeat."))
     };
     result.map_err(failed)?;
-    log.close().await.map_err(failed)
+    log.clone().close().await.map_err(failed)
 }
 
 fn confirm(question: &str) -> bool {

@@ -8,10 +8,11 @@ use std::thread;
 use futures::channel::{mpsc, oneshot};
 use futures::executor::block_on;
 use futures::{FutureExt, SinkExt, StreamExt};
-use procession::{Budget, Producer, Receipt, Record, SendError, Sending};
+use procession::{Budget, Error, ErrorKind, Producer, Receipt, Record, SendError, Sending};
 
 use super::rows::Rows;
 use crate::error::CliError;
+use crate::location::{IfMissing, LogArgs, Shared};
 use crate::stop;
 
 /// The limit on records without a receipt.
@@ -34,7 +35,14 @@ enum Event {
 }
 
 /// Stops at the first bad row, failed send or signal, and then waits for the records in flight.
-pub(super) async fn send(rows: Rows, producer: &Producer) -> Result<Outcome, CliError> {
+///
+/// If `log` is a connection to a process that closes the log, it is opened again from `args`, and sending continues.
+pub(super) async fn send(
+    rows: Rows,
+    log: &mut Shared,
+    args: &LogArgs,
+) -> Result<Outcome, CliError> {
+    let mut producer = Producer::new(log.log());
     rows.note_skipped();
     let (signal, signalled) = oneshot::channel();
     let mut signalled = signalled.fuse();
@@ -42,9 +50,25 @@ pub(super) async fn send(rows: Rows, producer: &Producer) -> Result<Outcome, Cli
     let mut rows = read_ahead(rows)?;
     let mut in_flight: VecDeque<(u64, Budget, Sending)> = VecDeque::new();
     let (mut used, mut reading) = (Budget::new(0, 0), true);
-    let (mut outcome, mut failed) = (Outcome::default(), None);
-    let mut sent_after_failure = 0;
-    while reading || !in_flight.is_empty() {
+    let (mut outcome, mut failed) = (Outcome::default(), None::<Failed>);
+    loop {
+        if in_flight.is_empty()
+            && let Some(failed) = failed.take()
+        {
+            if let Err(error) = failed.reopen(log, args).await {
+                outcome.error = Some(error);
+                break;
+            }
+            producer = Producer::new(log.log());
+            for (line, record) in failed.refused {
+                let size = budget_of(&record);
+                used = used.plus(size);
+                in_flight.push_back((line, size, producer.send(record)));
+            }
+        }
+        if !reading && in_flight.is_empty() {
+            break;
+        }
         let event = poll_fn(|cx| {
             if let Some(Poll::Ready(result)) =
                 in_flight.front_mut().map(|first| first.2.poll_unpin(cx))
@@ -52,7 +76,7 @@ pub(super) async fn send(rows: Rows, producer: &Producer) -> Result<Outcome, Cli
                 Poll::Ready(Event::Receipt(result))
             } else if reading && signalled.poll_unpin(cx) == Poll::Ready(Ok(())) {
                 Poll::Ready(Event::Signal)
-            } else if reading && !IN_FLIGHT.minus(used).is_spent() {
+            } else if reading && failed.is_none() && !IN_FLIGHT.minus(used).is_spent() {
                 rows.poll_next_unpin(cx).map(Event::Row)
             } else {
                 Poll::Pending
@@ -60,7 +84,7 @@ pub(super) async fn send(rows: Rows, producer: &Producer) -> Result<Outcome, Cli
         });
         match event.await {
             Event::Row(Some(Ok((line, record)))) => {
-                let size = Budget::new(1, record.size_bytes() as u64);
+                let size = budget_of(&record);
                 used = used.plus(size);
                 in_flight.push_back((line, size, producer.send(record)));
             }
@@ -73,51 +97,68 @@ pub(super) async fn send(rows: Rows, producer: &Producer) -> Result<Outcome, Cli
                 match result {
                     Ok(_) => {
                         outcome.sent += 1;
-                        sent_after_failure += usize::from(failed.is_some());
+                        failed.iter_mut().for_each(|failed| failed.sent_after += 1);
                     }
                     Err(error) => {
-                        reading = false;
-                        failed.get_or_insert_with(|| Failed::new(line)).add(&error);
+                        failed.get_or_insert_with(|| Failed::new(line, &error)).add(line, error);
                     }
                 }
             }
         }
     }
-    if let Some(failed) = failed {
-        outcome.error = Some(failed.describe(sent_after_failure));
-    }
     Ok(outcome)
 }
 
-/// The sends that failed.
+fn budget_of(record: &Record) -> Budget {
+    Budget::new(1, record.size_bytes() as u64)
+}
+
+/// The sends from the first failed one on.
 struct Failed {
     first_line: u64,
-    first_error: Option<String>,
+    first_error: Error,
+    /// The records that are not stored, with their lines.
+    refused: Vec<(u64, Record)>,
     /// The sends that may have been stored all the same.
     unknown: usize,
+    sent_after: usize,
 }
 
 impl Failed {
-    const fn new(first_line: u64) -> Self {
-        Self { first_line, first_error: None, unknown: 0 }
+    fn new(first_line: u64, error: &SendError) -> Self {
+        let first_error = error.error().clone();
+        Self { first_line, first_error, refused: Vec::new(), unknown: 0, sent_after: 0 }
     }
 
-    fn add(&mut self, error: &SendError) {
-        self.first_error.get_or_insert_with(|| error.to_string());
-        self.unknown += usize::from(error.record().is_none());
-    }
-
-    fn describe(self, sent_after: usize) -> String {
-        let Self { first_line, first_error, unknown } = self;
-        let mut text =
-            format!("cannot send line {first_line}: {}", first_error.unwrap_or_default());
-        if sent_after + unknown > 0 {
-            text += &format!(
-                "\nOf the records from that line on, {sent_after} were stored and {unknown} more \
-                 may have been."
-            );
+    fn add(&mut self, line: u64, error: SendError) {
+        match error.into_record() {
+            Some(record) => self.refused.push((line, record)),
+            None => self.unknown += 1,
         }
-        text
+    }
+
+    /// Opens the log again if its other process has ended and none of these sends is stored. Otherwise returns the
+    /// message for the failure.
+    async fn reopen(&self, log: &mut Shared, args: &LogArgs) -> Result<(), String> {
+        let Self { first_line, first_error, unknown, sent_after, .. } = self;
+        let text = format!("cannot send line {first_line}: {first_error}");
+        if sent_after + unknown > 0 {
+            return Err(format!(
+                "{text}\nOf the records from that line on, {sent_after} were stored and {unknown} more \
+                 may have been."
+            ));
+        }
+        if matches!(log, Shared::Owned(_)) || first_error.kind() != ErrorKind::Closed {
+            return Err(text);
+        }
+        match args.share(IfMissing::Fail, "Send the remaining lines later.").await {
+            Ok(reopened) if reopened.log().info().uuid == log.log().info().uuid => {
+                *log = reopened;
+                Ok(())
+            }
+            Ok(_) => Err(format!("{text}\nThe folder now holds another log.")),
+            Err(error) => Err(format!("{text}\n{error}")),
+        }
     }
 }
 
