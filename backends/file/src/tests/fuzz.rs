@@ -185,3 +185,28 @@ fn lengths_beyond_the_end_of_a_file_allocate_nothing() {
         check(&forged("2.seg", at, 1 << 60));
     }
 }
+
+fn repair_meta(meta: &mut [u8]) {
+    if let Some((body, crc)) = meta.split_last_chunk_mut() {
+        *crc = crc32c::crc32c(body).to_le_bytes();
+    }
+}
+
+#[test]
+fn fuzz_the_meta_of_a_log() {
+    let mut image = sample();
+    let fuzzer = Fuzzer::new([file_of(&mut image, "meta").clone()]).repair(|it| repair_meta(it));
+    // Up to 130,000 partitions are accepted before the segments are checked.
+    fuzzer.cases(40).memory(32 << 20, 64).run(move |input| {
+        *file_of(&mut image, "meta") = input.to_vec();
+        check(&image)
+    });
+}
+
+#[test]
+fn a_partition_count_that_no_segment_can_hold_is_damage() {
+    let mut image = sample();
+    put(file_of(&mut image, "meta"), 12, &u32::MAX.to_le_bytes());
+    repair_meta(file_of(&mut image, "meta"));
+    assert!(!check(&image));
+}

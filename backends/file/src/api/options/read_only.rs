@@ -13,6 +13,7 @@ use crate::api::file_reader::FileReader;
 use crate::disk::{Disk, Kind, ReadOnlyDisk, TimedWatch, Watch, read_whole};
 use crate::errors::system;
 use crate::format::meta::Meta;
+use crate::format::segment::SegmentHeader;
 use crate::read::follow::Follower;
 use crate::requests::read::ReadClient;
 use crate::segment::folder::{Folder, META};
@@ -30,6 +31,27 @@ impl OpenOptions {
     /// and `disk` apply.
     pub const fn read_only(self) -> ReadOnlyOptions {
         ReadOnlyOptions(self)
+    }
+
+    /// Refuses a partition count whose segment header is larger than 1 MiB and than every file, before memory is
+    /// allocated for each partition.
+    fn check_partitions(
+        &self,
+        folder: &Folder,
+        names: &[String],
+        meta: &Meta,
+    ) -> Result<(), Error> {
+        let header = SegmentHeader::size(meta.partitions as usize) as u64;
+        let fits =
+            |name: &String| folder.file_size(&folder.at(name)).is_ok_and(|size| size >= header);
+        if header <= 1 << 20 || names.iter().any(fits) {
+            return Ok(());
+        }
+        Err(self.error(ErrorKind::Corrupt).with_hint(format!(
+            "the file \"meta\" names {} partitions, but no segment is large enough for them; \
+             restore it from a backup",
+            meta.partitions
+        )))
     }
 }
 
@@ -105,6 +127,7 @@ impl ReadOnlyOptions {
                 Some(meta) => meta,
                 None => options.meta(&folder, &names)?.0,
             };
+            options.check_partitions(&folder, &names, &meta)?;
             Ok((folder, meta))
         });
         match opened {
@@ -120,6 +143,7 @@ impl ReadOnlyOptions {
     pub(crate) fn open_parts(self) -> Result<(ReadClient, Follower), Error> {
         let (options, folder, names) = self.open_folder()?;
         let (meta, router) = options.meta(&folder, &names)?;
+        options.check_partitions(&folder, &names, &meta)?;
         let stream = Arc::new(options.stream(folder, &meta, router, false));
         Ok((ReadClient::new(Arc::clone(&stream)), Follower::open(stream)?))
     }
