@@ -12,6 +12,7 @@ mod recorder;
 mod records;
 mod runner;
 mod site;
+mod status;
 mod table;
 mod topic;
 
@@ -54,6 +55,8 @@ enum Command {
     Isolation(isolation::Args),
     /// Print the healthy keys' delay behind a hot key on Kafka as CSV; see benches/kafka/hot_key.py
     HotKey(isolation::hot_key::Args),
+    /// Time a status snapshot of a consumer that holds many groups
+    Status(status::Args),
 }
 
 fn main() -> Result<()> {
@@ -61,6 +64,7 @@ fn main() -> Result<()> {
     match &args.command {
         Some(Command::Isolation(args)) => return isolation::run(args),
         Some(Command::HotKey(args)) => return isolation::hot_key::run(args),
+        Some(Command::Status(args)) => return status::run(args),
         None => {}
     }
     if let Some(job) = &args.child {
