@@ -93,6 +93,14 @@ fn explain_skip_and_seek(
 
     // The advice can be pasted.
     let advice = folder.ok(&explain);
+    for stage in [
+        "write:   the head record is at offset 2,",
+        "route:   the log's router chooses partition 0\n",
+        "execute: 2 records unfinished in the log\n",
+        "commit:  partition 0 is committed up to offset 2\n",
+    ] {
+        assert!(advice.contains(stage), "{advice}");
+    }
     let skip = advice.split_once("run: procession ").unwrap().1.trim_end();
     assert!(folder.ok(skip).contains("offset 2: bad \\u{1b}[2J\ndry run"));
     assert_eq!(folder.fields(&explain, "head/offset"), json!([2]));
@@ -169,7 +177,11 @@ fn a_parked_group_is_explained_with_its_error_and_survives_a_seek() {
     };
     assert_eq!(consume(park()).0, [0, 1, 3]);
     assert_eq!(folder.fields("status orders", "lag has_parked_groups"), json!([0, true]));
-    assert!(folder.ok("explain orders a").contains("unknown\n  Partition 0 has parked groups"));
+    let text = folder.ok("explain orders a");
+    assert!(
+        text.contains(": unknown\n") && text.contains("\n  Partition 0 has parked groups"),
+        "{text}"
+    );
     assert_eq!(folder.fields("explain orders b --park parked", "state"), json!(["idle"]));
     let fields =
         folder.fields("explain orders a --park parked", "state head/offset letters attempts");

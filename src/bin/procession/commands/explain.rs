@@ -59,6 +59,10 @@ struct Explanation<'a> {
     subscription: &'a str,
     key: String,
     partition: u32,
+    /// Where the log's router sends the key. It differs from `partition` if the producer uses another one.
+    routed_partition: u32,
+    /// The partition's committed offset.
+    committed: u64,
     state: State,
     /// The first record that is not done: parked, cascaded or unfinished.
     head: Option<Head>,
@@ -131,7 +135,7 @@ async fn explain<'a>(
     progress: &Progress,
     entries: &[&'a Entry<'a>],
 ) -> Result<Explanation<'a>, CliError> {
-    let isolated = progress.isolated();
+    let (info, isolated) = (log.info(), progress.isolated());
     let hash = GroupCursor::hash(Some(args.key.as_ref()));
     let is_isolated = isolated.iter().flat_map(|it| &it.cursors).any(|it| it.group == hash);
     let has_extractor = isolated.is_some_and(|it| !it.uses_record_keys());
@@ -197,6 +201,8 @@ async fn explain<'a>(
         subscription,
         key: names::text(args.key.as_ref()),
         partition: partition.get(),
+        routed_partition: info.router.route(args.key.as_ref(), info.partitions),
+        committed: progress.next.get(),
         state,
         head: head.map(|head| Head {
             offset: head.offset.get(),
@@ -247,19 +253,27 @@ fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
         State::Unknown => "unknown".to_owned(),
     };
     let (group, Explanation { subscription, partition, .. }) = (names::quoted(Some(key)), it);
-    let mut lines = Vec::new();
-    if let Some(Head { offset, age_ms }) = it.head {
-        lines.push(format!("head record: offset {offset}, {} old", duration(age_ms / 1_000)));
-    }
-    if it.unfinished > 0 {
-        let bound = if it.is_complete { "" } else { "at least " };
-        lines.push(format!("unfinished: {bound}{}", count(it.unfinished, "record")));
-    }
+    let mut lines = vec![match it.head {
+        Some(Head { offset, age_ms }) => {
+            format!(
+                "write:   the head record is at offset {offset}, {} old",
+                duration(age_ms / 1_000)
+            )
+        }
+        None => "write:   no waiting record was found".to_owned(),
+    }];
+    lines.push(format!("route:   the log's router chooses partition {}", it.routed_partition));
+    let bound = if it.is_complete { "" } else { "at least " };
+    lines.push(format!("execute: {bound}{} unfinished in the log", count(it.unfinished, "record")));
     if let Some(attempts) = it.attempts {
         let (records, attempts) = (count(it.letters, "record"), count(attempts.into(), "attempt"));
-        lines.push(format!("parked or dead-lettered: {records}, the first after {attempts}"));
+        lines.push(format!(
+            "         {records} parked or dead-lettered, the first after {attempts}"
+        ));
     }
-    lines.extend(it.error.map(|error| format!("last error: {}", names::escaped(error))));
+    lines.extend(it.error.map(|error| format!("         last error: {}", names::escaped(error))));
+    lines
+        .push(format!("commit:  partition {partition} is committed up to offset {}", it.committed));
     lines.extend(it.advice.lines().map(str::to_owned));
     let title =
         format!("{group} in subscription {subscription:?}, partition {partition}: {state}\n");
