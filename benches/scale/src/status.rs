@@ -47,7 +47,13 @@ async fn measure(groups: u64, partitions: u32) -> Result<Vec<Duration>> {
     let consumer = log.subscribe("status").budget(budget).build()?;
     let handle = consumer.handle();
     let running = tokio::spawn(consumer.run(|_| pending::<Result<(), Error>>()));
-    while handle.load().held.records < records.count {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while (handle.load().groups as u64) < groups {
+        ensure!(
+            Instant::now() < deadline,
+            "the log was not read: {:?}",
+            handle.status().await.partitions
+        );
         ensure!(!running.is_finished(), "the consumer stopped: {:?}", running.await?);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
