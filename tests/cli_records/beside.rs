@@ -1,7 +1,7 @@
 //! Commands beside another process that has the log open.
 
 use std::fs;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -78,7 +78,7 @@ fn discard_changes_nothing_if_more_records_were_parked_during_its_question() {
     discard.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     folder.pipe("k\na\n", "send log --key k").ok();
     wait_for("2 records");
-    std::io::Write::write_all(discard.stdin.as_mut().unwrap(), b"y\n").unwrap();
+    discard.stdin.as_mut().unwrap().write_all(b"y\n").unwrap();
     let output = discard.wait_with_output().unwrap();
     assert!(String::from_utf8(output.stderr).unwrap().contains("changed meanwhile"));
     assert!(
@@ -98,6 +98,41 @@ fn a_send_continues_when_the_process_with_the_lock_exits() {
     assert!(
         stored(&folder, "a") == lines("a", 0..1) && stored(&folder, "b") == lines("b", 0..21_000)
     );
+}
+
+#[test]
+fn a_send_leaves_the_lock_to_an_application_that_restarts() {
+    let folder = Folder::new();
+    let application = folder.open("log");
+    let mut send = folder.command("send log --key k");
+    let send = send.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut send = send.spawn().unwrap();
+    let mut input = send.stdin.take().unwrap();
+    input.write_all(lines("a", 0..1).as_bytes()).unwrap();
+    wait_for_records(&folder, "log", 1);
+    block_on(application.close()).unwrap();
+    input.write_all(lines("a", 1..3).as_bytes()).unwrap();
+    let mut note = String::new();
+    BufReader::new(send.stderr.as_mut().unwrap()).read_line(&mut note).unwrap();
+    assert!(note.contains("waiting up to 60s"), "{note}");
+    let _restarted = folder.open("log");
+    drop(input);
+    assert_eq!(send.wait_with_output().unwrap().stdout, b"sent 3 records to log\n");
+    wait_for_records(&folder, "log", 3);
+    assert_eq!(stored(&folder, "a"), lines("a", 0..3));
+}
+
+#[test]
+fn discard_does_not_hold_the_lock_during_its_question() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "0")]);
+    folder.run("consume log --subscription s --until-end --park parked --exec exit 65");
+    let mut discard = folder.command("parked discard --dir parked a");
+    let mut discard = discard.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    discard.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    let _application = block_on(FileLog::open(folder.path("parked")).into_future()).unwrap();
+    discard.stdin.as_mut().unwrap().write_all(b"y\n").unwrap();
+    assert!(discard.wait().unwrap().success());
 }
 
 #[test]

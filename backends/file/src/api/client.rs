@@ -87,6 +87,13 @@ impl FileClient {
         self.0.reader.path()
     }
 
+    /// Whether the primary opened the log as [`short_lived`](crate::OpenOptions::short_lived). If not, taking the lock
+    /// after it has closed the log can keep it from restarting.
+    #[must_use]
+    pub fn is_primary_short_lived(&self) -> bool {
+        self.0.connection.welcome().short_lived
+    }
+
     /// Creates a producer with default settings, like [`FileLog::producer`](crate::FileLog::producer).
     #[must_use]
     pub fn producer(&self) -> Producer {

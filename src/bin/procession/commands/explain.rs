@@ -84,6 +84,9 @@ struct Head {
     age_ms: u64,
 }
 
+/// From this many unfinished records on, the advice mentions a hot key.
+const LONG_BACKLOG: u64 = 100;
+
 /// The group's entry in a park or dead-letter log.
 type Entry<'a> = (&'a Location, GroupLetters);
 
@@ -166,11 +169,12 @@ async fn explain<'a>(
         advice.push(match state {
             State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
             State::Isolated => "The group is slow or stuck, and delays no other group. The application's log or `Handle::explain` shows its current turn.",
+            _ if found.records >= LONG_BACKLOG => "If the head record advances between two calls, the key is hot: slow down its producer or speed up its turns. Otherwise check that a member is running; its admin page or log shows retries and pauses.",
             _ => "Check that a member is running. The application's log or `Handle::explain` shows retries and pauses.",
         }.to_owned());
         let (log, name) = (quote(&args.log.location.to_string()), quote(subscription));
         advice.push(format!(
-            "To drop the record, stop the members and run: procession skip {log} --subscription={name} \
+            "If the record can never succeed, stop the members and run: procession skip {log} --subscription={name} \
              --partition {partition} --offset {}",
             head.offset
         ));

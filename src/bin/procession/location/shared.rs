@@ -32,7 +32,7 @@ impl Shared {
         #[cfg(unix)]
         if let Location::File(path) = location {
             let options = super::open::file_options(path, missing).await?;
-            return Self::lock_or_connect(options, if_locked).await;
+            return Self::lock_or_connect(options.short_lived(), if_locked).await;
         }
         Writable::open(location, client, missing, if_locked).await.map(Self::Owned)
     }
@@ -45,7 +45,9 @@ impl Shared {
         use procession::ErrorKind::{Locked, Unavailable};
 
         // A process that is opening or closing the log holds the lock for a moment without serving the socket.
-        let mut pauses_ms = [5, 10, 20, 40, 80, 160, 320, 640].into_iter();
+        // The pauses differ between processes, and add up to about 3 s.
+        let jitter_ms = u64::from(std::process::id() % 16);
+        let mut pauses_ms = (1..=80).map(|attempt: u64| (2 * attempt).min(30) + jitter_ms);
         loop {
             let locked = match options.clone().await {
                 Err(error) if error.kind() == Locked => error,
@@ -59,6 +61,52 @@ impl Shared {
                 return Err(format!("{locked}\n{unavailable}\n{if_locked}").into());
             };
             std::thread::sleep(std::time::Duration::from_millis(pause));
+        }
+    }
+
+    /// Opens the log again after the process that held its lock has closed it. The lock of an application is left free
+    /// for its restart: this waits until it serves the log again, or until `stop` returns true.
+    pub(crate) async fn reopen(
+        &self,
+        location: &Location,
+        client: &ClientArgs,
+        stop: impl FnMut() -> bool,
+    ) -> Result<Self, CliError> {
+        const ADVICE: &str = "Send the remaining lines later.";
+        #[cfg(unix)]
+        if let Self::Connected(previous) = self
+            && !previous.is_primary_short_lived()
+        {
+            return Self::wait_for_primary(previous, stop)
+                .await
+                .map_err(|e| format!("{e}\n{ADVICE}").into());
+        }
+        drop(stop);
+        Self::open(location, client, IfMissing::Fail, ADVICE).await
+    }
+
+    #[cfg(unix)]
+    async fn wait_for_primary(
+        previous: &FileClient,
+        mut stop: impl FnMut() -> bool,
+    ) -> Result<Self, Error> {
+        use std::time::{Duration, Instant};
+
+        const RESTART_WITHIN: Duration = Duration::from_secs(60);
+        crate::output::note(&format!(
+            "the application has closed the log; waiting up to {RESTART_WITHIN:?} for it"
+        ));
+        let started = Instant::now();
+        loop {
+            match procession::FileLog::open(previous.path()).connect().await {
+                Ok(connected) => return Ok(Self::Connected(connected)),
+                Err(error)
+                    if !error.is_retryable() || stop() || started.elapsed() > RESTART_WITHIN =>
+                {
+                    return Err(error);
+                }
+                Err(_) => std::thread::sleep(Duration::from_millis(50)),
+            }
         }
     }
 

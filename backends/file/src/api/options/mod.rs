@@ -51,6 +51,7 @@ pub struct OpenOptions {
     compression: Compression,
     progress_bytes: usize,
     socket: bool,
+    short_lived: bool,
     /// Seeds the UUID and router of a new log.
     entropy: Option<u64>,
     disk: Arc<dyn Disk>,
@@ -88,6 +89,7 @@ impl OpenOptions {
             compression: Compression::None,
             progress_bytes: FILE_BYTES,
             socket: true,
+            short_lived: false,
             entropy: None,
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::default()),
@@ -191,6 +193,13 @@ impl OpenOptions {
     /// operating systems, or on a simulated [`disk`](Self::disk).
     pub const fn socket(mut self, serve: bool) -> Self {
         self.socket = serve;
+        self
+    }
+
+    /// Tells clients of the socket that this process is a one-off command, so they may take the lock when it has
+    /// closed the log. By default they expect it to restart, and `procession send` leaves the lock to it.
+    pub const fn short_lived(mut self) -> Self {
+        self.short_lived = true;
         self
     }
 

@@ -167,7 +167,8 @@ impl OpenOptions {
         let reads = ReadClient::new(Arc::clone(&stream));
         let handles =
             Handles { stream, appender, reads, progress, maintenance, membership, rules, clock };
-        Ok(Parts { handles, report, listener, lock, writer, progress_writer })
+        let short_lived = self.short_lived;
+        Ok(Parts { handles, report, listener, short_lived, lock, writer, progress_writer })
     }
 
     /// The stream of the log, without segments yet.

@@ -134,6 +134,7 @@ pub(crate) struct Welcome {
     pub(crate) record_bytes_max: usize,
     pub(crate) segment_bytes: u64,
     pub(crate) cleanup: CleanupPolicy,
+    pub(crate) short_lived: bool,
 }
 
 impl Welcome {
@@ -144,9 +145,10 @@ impl Welcome {
 }
 
 encode_as! {
-    Welcome as (LogUuid, u64, u64, CleanupPolicy):
-        |it| (it.log, it.record_bytes_max as u64, it.segment_bytes, it.cleanup),
-        |(log, record_bytes_max, segment_bytes, cleanup)| {
-            Some(Self { log, record_bytes_max: record_bytes_max.try_into().ok()?, segment_bytes, cleanup })
+    Welcome as (LogUuid, u64, u64, (CleanupPolicy, bool)):
+        |it| (it.log, it.record_bytes_max as u64, it.segment_bytes, (it.cleanup, it.short_lived)),
+        |(log, record_bytes_max, segment_bytes, (cleanup, short_lived))| {
+            let record_bytes_max = record_bytes_max.try_into().ok()?;
+            Some(Self { log, record_bytes_max, segment_bytes, cleanup, short_lived })
         };
 }

@@ -62,7 +62,13 @@ fn responses() -> Vec<Vec<u8>> {
     let responses = [
         Response::Goodbye { error: error() },
         Response::Welcome {
-            welcome: Welcome { log, record_bytes_max: 9, segment_bytes: 99, cleanup },
+            welcome: Welcome {
+                log,
+                record_bytes_max: 9,
+                segment_bytes: 99,
+                cleanup,
+                short_lived: true,
+            },
         },
         Response::Working,
         Response::Failed { error: error() },

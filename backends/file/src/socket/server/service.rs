@@ -34,12 +34,14 @@ impl Service {
         appender: Arc<Appender>,
         progress: Arc<Mailbox<ProgressRequest>>,
         cleanup: CleanupPolicy,
+        short_lived: bool,
     ) -> Self {
         let welcome = Welcome {
             log: stream.info.uuid,
             record_bytes_max: stream.info.record_bytes_max,
             segment_bytes: stream.folder.segment_bytes,
             cleanup,
+            short_lived,
         };
         Self { stream, appender, progress, welcome }
     }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::args::{Kind, LogDir, Selection};
 use super::open;
 use crate::error::CliError;
-use crate::location::Shared;
+use crate::location::{Shared, Writable};
 use crate::output::phrases::{count, groups, next_run, on_redrive, records, source};
 
 /// The groups and records that a command applied to. Field names are stable.
@@ -55,14 +55,21 @@ pub(super) async fn discard(
     yes: bool,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.log());
-    let list = open::select(&letters, kind, selection).await?;
+    let list = open::select(&Letters::new(log.log()), kind, selection).await?;
     let (total, group) = (records(&list), groups(&list));
-    if !yes {
+    let log = if yes {
+        log
+    } else {
+        // The lock would keep the application from starting while the question is open.
+        log.close().await?;
         if !confirm(&format!("Permanently discard {total} of {group}?")) {
             return Err("nothing was discarded; answer `y` or pass `--yes` to confirm".into());
         }
-        // A running consumer may have parked more records while the question was open.
+        open::for_writing(dir).await?
+    };
+    let letters = Letters::new(log.log());
+    if !yes {
+        // A consumer may have parked more records meanwhile.
         let current = letters.list().await?;
         let current: HashSet<_> =
             current.iter().map(|entry| (entry.first, entry.letters)).collect();
@@ -165,9 +172,9 @@ async fn find(
 /// When a request for these groups takes effect.
 fn when(log: &Shared, list: &[GroupLetters]) -> String {
     match log {
-        Shared::Owned(_) => next_run(list),
-        #[cfg(unix)]
-        Shared::Connected(_) => format!("now, or if stopped, {}", next_run(list)),
+        Shared::Owned(Writable::File(_)) => next_run(list),
+        #[cfg(any(unix, feature = "kafka"))]
+        _ => format!("now, or if stopped, {}", next_run(list)),
     }
 }
 

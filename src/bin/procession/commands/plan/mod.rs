@@ -65,10 +65,13 @@ fn text(plan: &Plan) -> String {
             plan.serial_rate, plan.capacity, plan.partitions
         ),
     ];
-    lines.extend(
-        plan.headroom_percent
-            .map(|percent| format!("Headroom     {percent} % above the peak rate")),
-    );
+    lines.extend(plan.headroom_percent.map(|percent| {
+        format!(
+            "Headroom     {} % {} the peak rate",
+            percent.abs(),
+            if percent < 0.0 { "below" } else { "above" }
+        )
+    }));
     lines.extend(plan.threads.as_ref().map(|threads| {
         format!(
             "Threads      {} by partitions x groups per partition x 1.5, but {} by 4 x cores",

@@ -12,7 +12,7 @@ use procession::{Budget, Error, ErrorKind, Producer, Receipt, Record, SendError,
 
 use super::rows::Rows;
 use crate::error::CliError;
-use crate::location::{IfMissing, LogArgs, Shared};
+use crate::location::{LogArgs, Shared};
 use crate::stop;
 
 /// The limit on records without a receipt.
@@ -55,7 +55,8 @@ pub(super) async fn send(
         if in_flight.is_empty()
             && let Some(failed) = failed.take()
         {
-            if let Err(error) = failed.reopen(log, args).await {
+            let is_signalled = || (&mut signalled).now_or_never() == Some(Ok(()));
+            if let Err(error) = failed.reopen(log, args, is_signalled).await {
                 outcome.error = Some(error);
                 break;
             }
@@ -139,7 +140,12 @@ impl Failed {
 
     /// Opens the log again if its other process has ended and none of these sends is stored. Otherwise returns the
     /// message for the failure.
-    async fn reopen(&self, log: &mut Shared, args: &LogArgs) -> Result<(), String> {
+    async fn reopen(
+        &self,
+        log: &mut Shared,
+        args: &LogArgs,
+        stop: impl FnMut() -> bool,
+    ) -> Result<(), String> {
         let Self { first_line, first_error, unknown, sent_after, .. } = self;
         let text = format!("cannot send line {first_line}: {first_error}");
         if sent_after + unknown > 0 {
@@ -151,7 +157,7 @@ impl Failed {
         if matches!(log, Shared::Owned(_)) || first_error.kind() != ErrorKind::Closed {
             return Err(text);
         }
-        match args.share(IfMissing::Fail, "Send the remaining lines later.").await {
+        match log.reopen(&args.location, &args.client, stop).await {
             Ok(reopened) if reopened.log().info().uuid == log.log().info().uuid => {
                 *log = reopened;
                 Ok(())
