@@ -101,6 +101,10 @@ pub use procession_kafka::KafkaLog;
 pub use procession_memory::MemoryLog;
 #[cfg(feature = "smol")]
 pub use procession_smol::Smol;
+#[cfg(feature = "spool")]
+pub use procession_spool as spool;
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+pub use procession_sql as sql;
 #[cfg(feature = "tokio")]
 pub use procession_tokio::Tokio;
 #[doc(inline)]
@@ -145,9 +149,9 @@ pub mod offsets {
 /// Start at [`Producer`].
 pub mod producer {
     pub use procession_core::{
-        Durability, GroupKey, Headers, HeadersIter, IdentityBuilder, Producer, ProducerBuilder,
-        ProducerId, Receipt, Receipts, Record, Router, RouterId, SendError, Sending, Sequence,
-        SipRouter, Timestamp, router,
+        Durability, EVENT_ID_HEADER, GroupKey, Headers, HeadersIter, IdentityBuilder, Producer,
+        ProducerBuilder, ProducerId, Receipt, Receipts, Record, Router, RouterId, SendError,
+        Sending, Sequence, SipRouter, Timestamp, router,
     };
 }
 

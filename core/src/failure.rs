@@ -91,6 +91,22 @@ impl Failure {
         Self { unavailable: true, ..Self::transient(error) }
     }
 
+    /// Converts a handler's error as the consumer would, but makes it [`unavailable`](Self::unavailable) if it is
+    /// transient and `is_outage` returns true for it. For handler wrappers that know their dependency's errors.
+    ///
+    /// The class, delay and done count of a `Failure` in the error are kept, and
+    /// [`classify`](crate::ConsumerBuilder::classify) still applies to any other error.
+    pub fn unavailable_if(
+        error: impl Into<BoxError>,
+        is_outage: impl FnOnce(&(dyn StdError + 'static)) -> bool,
+    ) -> Self {
+        let failure = Self::from_error(error.into());
+        match failure.class == Class::Transient && is_outage(&*failure.error) {
+            true => Self { unavailable: true, classified: true, ..failure },
+            false => failure,
+        }
+    }
+
     /// A failure that is not retried; see [`Class::Permanent`].
     pub fn permanent(error: impl Into<BoxError>) -> Self {
         Self::new(Class::Permanent, error.into())

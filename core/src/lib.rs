@@ -73,8 +73,8 @@ pub use router::{Router, RouterId, SipRouter, router};
 pub use runtime::{Bare, BoxFuture, Runtime, Timer, spawn_blocking};
 pub use store::{Commit, Committed, Fence, Key, OffsetStore};
 pub use types::{
-    AbsentKey, Budget, Claim, Credit, Epoch, GroupCursor, GroupKey, Headers, HeadersIter,
-    IsolatedProgress, LetterKind, LogId, LogUuid, Offset, OneOrMany, OneOrManyIntoIter, Partition,
-    PartitionId, Permit, ProducerId, Progress, Ranges, Record, RecordId, RoutingEpoch, Sequence,
-    Stored, Timestamp, UNKEYED_GROUP,
+    AbsentKey, Budget, Claim, Credit, EVENT_ID_HEADER, Epoch, GroupCursor, GroupKey, Headers,
+    HeadersIter, IsolatedProgress, LetterKind, LogId, LogUuid, Offset, OneOrMany,
+    OneOrManyIntoIter, Partition, PartitionId, Permit, ProducerId, Progress, Ranges, Record,
+    RecordId, RoutingEpoch, Sequence, Stored, Timestamp, UNKEYED_GROUP,
 };

@@ -7,6 +7,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{GroupKey, Offset, RoutingEpoch, Sequence, Timestamp};
 use crate::{Error, ErrorKind};
 
+/// The header that identifies an event, so that a consumer can recognise it when it was sent twice.
+///
+/// The SQL outbox, the spool and half messages set it unless the record has one, and the SQL inbox deduplicates by it.
+pub const EVENT_ID_HEADER: &str = "procession-event-id";
+
 /// A key, a payload, headers and a timestamp. Immutable once appended.
 ///
 /// The key and the payload may each be *absent*, which differs from empty. An absent payload is a

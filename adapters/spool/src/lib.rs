@@ -1,0 +1,1 @@
+//! A durable local spool and half messages for procession producers.

@@ -1,0 +1,1 @@
+INSERT INTO procession_migrations VALUES (3);

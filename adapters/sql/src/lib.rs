@@ -1,0 +1,19 @@
+//! A transactional inbox and outbox for procession, on your own sqlx pool.
+
+#![cfg_attr(
+    not(any(feature = "postgres", feature = "sqlite")),
+    allow(
+        dead_code,
+        unused_imports,
+        unused_macros,
+        reason = "without a database nothing implements `Database`"
+    )
+)]
+
+mod database;
+mod errors;
+mod schema;
+
+pub use database::Database;
+pub use errors::classify;
+pub use schema::{Migration, migrate, migrations};

@@ -1,0 +1,65 @@
+//! A new, empty database for each test.
+
+#![allow(dead_code, unreachable_pub, reason = "each test file uses its own part")]
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+use sqlx::{AssertSqlSafe, Connection, PgConnection, Pool, Postgres, Sqlite};
+
+/// A database and a pool for it, with the default settings.
+pub struct TestDb<DB: sqlx::Database> {
+    pub pool: Pool<DB>,
+    pub url: String,
+    /// For files of the test, and SQLite's database.
+    pub dir: tempfile::TempDir,
+}
+
+pub async fn sqlite() -> TestDb<Sqlite> {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("sqlite://{}?mode=rwc", dir.path().join("app.db").display());
+    TestDb { pool: Pool::connect(&url).await.unwrap(), url, dir }
+}
+
+/// Needs `scripts/postgres run`.
+pub async fn postgres() -> TestDb<Postgres> {
+    let server =
+        std::env::var("PROCESSION_POSTGRES").expect("run this under `scripts/postgres run --`");
+    let name = format!("test_{:016x}", fastrand::u64(..));
+    let mut connection = PgConnection::connect(&server).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(format!("CREATE DATABASE {name}")))
+        .execute(&mut connection)
+        .await
+        .unwrap();
+    let url = format!("{}/{name}", server.rsplit_once('/').unwrap().0);
+    TestDb { pool: Pool::connect(&url).await.unwrap(), url, dir: tempfile::tempdir().unwrap() }
+}
+
+/// Declares tests in the modules `sqlite` and `postgres`; the second are ignored by default. The items can use `Db`,
+/// the database's type, and `test_db().await`.
+///
+/// ```ignore
+/// on_each_database! {
+///     tests { async fn it_works() { let db = test_db().await; } }
+///     helpers { async fn count(pool: &Pool<Db>) -> i64 { … } }
+/// }
+/// ```
+#[macro_export]
+macro_rules! on_each_database {
+    (tests { $($test:item)* } $(helpers { $($helper:item)* })?) => {
+        mod sqlite {
+            use super::*;
+            use $crate::support::sqlite as test_db;
+            #[allow(dead_code, reason = "not every test names the type")]
+            type Db = sqlx::Sqlite;
+            $($($helper)*)?
+            $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)] $test)*
+        }
+        mod postgres {
+            use super::*;
+            use $crate::support::postgres as test_db;
+            #[allow(dead_code, reason = "not every test names the type")]
+            type Db = sqlx::Postgres;
+            $($($helper)*)?
+            $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)] #[ignore = "needs scripts/postgres"] $test)*
+        }
+    };
+}
