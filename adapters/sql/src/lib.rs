@@ -12,8 +12,12 @@
 
 mod database;
 mod errors;
+mod inbox;
+mod reconcile;
 mod schema;
 
 pub use database::Database;
 pub use errors::classify;
+pub use inbox::{Inbox, InboxConsumer, InboxDelivery};
+pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};
 pub use schema::{Migration, migrate, migrations};

@@ -1,0 +1,261 @@
+//! The inbox and its settings.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use procession_core::{
+    BoxError, BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Key, Log, LogUuid, Offset,
+    OffsetStore, Partition, Record, Stored, Summary, Turn,
+};
+use sqlx::{Pool, Transaction};
+
+use super::apply::Applier;
+use super::consumer::InboxConsumer;
+use super::identity::Identity;
+use super::prune;
+use super::shared::Shared;
+use crate::database::Database;
+use crate::schema;
+
+/// Applies each event to a database once, and in order per key.
+///
+/// For each turn it begins a transaction, checks the epoch, stores a *mark* for each record, calls the handler
+/// with the records that had none, and commits. On PostgreSQL that adds one round trip to the transaction.
+///
+/// ```
+/// # use procession_core::*;
+/// # use procession_sql::{Inbox, migrate};
+/// # async fn f(pool: sqlx::PgPool, log: procession_memory::MemoryLog) -> Result<(), Error> {
+/// migrate(&pool).await?;
+/// Inbox::new(pool).run(log.subscribe("billing"), |tx, turn| Box::pin(async move {
+///     let insert = sqlx::query("INSERT INTO payments VALUES ($1)").bind(turn.payload());
+///     insert.execute(&mut **tx).await?;
+///     Ok(())
+/// })).await?;
+/// # Ok(()) }
+/// ```
+///
+/// Only the writes through `tx` happen once. The handler may run several times for a record, so any other effect
+/// must be idempotent. It must not send `COMMIT` or `ROLLBACK` as SQL; `tx.begin()` gives it a savepoint.
+///
+/// # Duplicates
+/// A record's id is the first of these that is present and not empty. Each subscription applies an id once,
+/// whatever its key or log.
+///
+/// | Id | Recognises |
+/// |---|---|
+/// | The result of [`event_id`](Self::event_id) | A redelivery, a redrive, and an event that was sent again, also to a recreated log |
+/// | The header [`EVENT_ID_HEADER`](procession_core::EVENT_ID_HEADER) | The same |
+/// | The [`RecordId`](procession_core::RecordId) | A redelivery and a redrive. The records of a recreated log are new |
+///
+/// A record that failed has no mark, so a redrive applies it. After a seek, applied records are skipped unless you
+/// [`forget`](Self::forget) them. Marks stay until you [`prune`](Self::prune) them.
+///
+/// # Batches
+/// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`].
+/// If it fails or panics, it is rolled back and repeated with one transaction per record, up to the record that
+/// fails. The handler's [`after_first`](procession_core::Failure::after_first) is not needed, and is ignored.
+/// A [turn timeout](ConsumerBuilder::turn_timeout) is attributed to the first record.
+///
+/// # Failures
+/// | Failure | Result |
+/// |---|---|
+/// | A lost connection, or another outage by [`classify`](crate::classify) | The circuit breaker opens, and no attempt is spent. If a `COMMIT` succeeded unseen, the retry is a duplicate |
+/// | The inbox cannot begin or mark, as with `SQLITE_BUSY` | The same |
+/// | A deadlock or a serialization failure | Repeated up to four times at once, then transient |
+/// | The handler returns `Ok` in an aborted transaction | Transient |
+/// | Any other error, including a unique violation | As in any handler; never a duplicate |
+///
+/// # Fencing
+/// Each claim stores its epoch before its first turn. From then on no transaction of an older epoch commits: it
+/// fails with [`Fenced`](procession_core::ErrorKind::Fenced), which counts as an outage.
+///
+/// On PostgreSQL, a claim waits one second for the previous owner's open transactions, and then terminates their
+/// connections. That needs the same role or `pg_signal_backend`; otherwise the claim waits and is reported. On SQLite,
+/// a process that is stopped inside a transaction blocks every writer until it resumes or exits.
+///
+/// # Concurrency
+/// The consumer's [concurrency](ConsumerBuilder::concurrency) is capped at the pool's size minus one on PostgreSQL, and
+/// at 1 on SQLite. Turns therefore wait before they start, which spends neither attempts nor the turn timeout.
+/// [`Handle::set_concurrency`](procession_core::Handle::set_concurrency) overrides the cap.
+///
+/// # Durability
+/// Progress is committed after the transaction. If the database loses a committed transaction, as it can with
+/// `synchronous_commit = off` or an asynchronous replica, that record is not delivered again.
+pub struct Inbox<DB: Database> {
+    shared: Arc<Shared<DB>>,
+    identity: Identity,
+    breaker: Option<CircuitBreaker>,
+}
+
+impl<DB: Database> Inbox<DB> {
+    /// Creates an inbox on a pool whose database has been [migrated](crate::migrate). Performs no I/O.
+    /// One inbox, or its clones, can serve several subscriptions.
+    #[must_use]
+    pub fn new(pool: Pool<DB>) -> Self {
+        let (shared, identity) = (Arc::new(Shared::new(pool)), Identity::default());
+        Self { shared, identity, breaker: Some(CircuitBreaker::default()) }
+    }
+
+    /// Deduplicates by the id that `extract` returns, which may have any length and any bytes.
+    ///
+    /// The id must identify one event among all of the subscription. An order number with its new state does
+    /// not, if the order can return to that state. `extract` must depend only on the record, and return the same
+    /// id for as long as its mark is kept.
+    ///
+    /// ```
+    /// # fn f(pool: sqlx::PgPool) {
+    /// let inbox = procession_sql::Inbox::new(pool)
+    ///     .event_id(|record| record.headers().get("ce_id").map(<[u8]>::to_vec));
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn event_id<I: AsRef<[u8]>>(
+        mut self,
+        extract: impl Fn(&Record) -> Option<I> + Send + Sync + 'static,
+    ) -> Self {
+        self.identity = Identity::new(extract);
+        self
+    }
+
+    /// Sets the consumer's circuit breaker, which **replaces the builder's**. The default is
+    /// `CircuitBreaker::default()`. `None` leaves the builder as it is; without a breaker, an outage spends attempts.
+    #[must_use]
+    pub fn circuit_breaker(mut self, breaker: impl Into<Option<CircuitBreaker>>) -> Self {
+        self.breaker = breaker.into();
+        self
+    }
+
+    /// Runs the consumer, and calls `handler` in a transaction for the new records of each turn. `Ok` commits and
+    /// `Err` rolls back. To stop it from outside, call [`build`](Self::build) instead and keep the handle.
+    ///
+    /// # Cancel safety
+    /// As [`InboxConsumer::run`].
+    ///
+    /// # Errors
+    /// As [`build`](Self::build) and [`InboxConsumer::run`].
+    pub async fn run<H>(&self, builder: ConsumerBuilder, handler: H) -> Result<Summary, Error>
+    where
+        H: for<'t> Fn(
+                &'t mut Transaction<'static, DB>,
+                Turn,
+            ) -> BoxFuture<'t, Result<(), BoxError>>
+            + Send
+            + Sync
+            + 'static,
+    {
+        self.build(builder).await?.run(handler).await
+    }
+
+    /// Checks the tables, and builds a consumer with this inbox's fence, circuit breaker and concurrency cap.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// [`NotFound`](procession_core::ErrorKind::NotFound) if the tables are missing or out of date;
+    /// [`Version`](procession_core::ErrorKind::Version) if they are newer than this release; any error of the database
+    /// or of [`ConsumerBuilder::build`].
+    pub async fn build(&self, builder: ConsumerBuilder) -> Result<InboxConsumer<DB>, Error> {
+        schema::check(self.pool()).await?;
+        let builder = self.breaker.into_iter().fold(builder, ConsumerBuilder::circuit_breaker);
+        let consumer = builder.fence(Arc::clone(&self.shared)).build()?;
+        let handle = consumer.handle();
+        handle
+            .set_concurrency(handle.status().await.usage.turns_max.min(self.shared.turns_max()))?;
+        let (shared, identity) = (Arc::clone(&self.shared), self.identity.clone());
+        Ok(InboxConsumer::new(consumer, Applier::new(shared, identity, handle.subscription())))
+    }
+
+    /// How many records this inbox and its clones have skipped as duplicates. With the feature `metrics`, the
+    /// counter `procession.inbox.duplicates` has the number for each subscription.
+    #[must_use]
+    pub fn duplicates(&self) -> u64 {
+        self.shared.duplicates.load(Ordering::Relaxed)
+    }
+
+    /// Deletes the marks that `subscription` no longer needs for `log`, and returns their number. `store` holds the
+    /// subscription's progress, and is usually `log.store()`. Consumers may keep running.
+    ///
+    /// A mark is deleted if its record is below the committed offset, and it is older by more than `keep` than both
+    /// the present and the first unfinished record of its partition. So these are still skipped:
+    ///
+    /// - A redelivery after a crash or a handoff, with any `keep`.
+    /// - An event that is appended to its partition again within `keep`, however far the consumer lags.
+    ///
+    /// These are applied again once their mark is deleted, so choose a `keep` that covers them: a later duplicate,
+    /// a record after a seek or after lost progress, and a duplicate that is redriven or is in another partition or log.
+    ///
+    /// It scans all marks of the subscription, 1,000 per step, so call it about hourly. A partition without progress
+    /// is not pruned, and one with a blocked record is pruned only up to that record.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some marks may have been deleted. The call can be repeated.
+    ///
+    /// # Errors
+    /// Any error of the database, the log or [`OffsetStore::read`].
+    pub async fn prune(
+        &self,
+        subscription: &str,
+        log: &dyn Log,
+        store: &dyn OffsetStore,
+        keep: Duration,
+    ) -> Result<u64, Error> {
+        schema::check(self.pool()).await?;
+        prune::prune(&self.shared, subscription, log, store, keep).await
+    }
+
+    /// Deletes the marks of the records at or above an offset in each given partition, so that **they are applied
+    /// again** when they are next delivered. Returns their number. Stop the subscription's consumers first.
+    ///
+    /// Use it for a deliberate replay, for a restored log that reuses offsets, and to remove the marks of a deleted
+    /// log. An event that was first applied from a lower offset remains a duplicate.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # async fn f(inbox: procession_sql::Inbox<sqlx::Postgres>, log: procession_memory::MemoryLog) -> Result<(), Error> {
+    /// let moved = log.offsets("billing").seek(SeekTo::Earliest).execute().await?;
+    /// inbox.forget("billing", log.info().uuid, moved.iter().map(|it| (it.partition, it.to))).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// It works in steps, like [`prune`](Self::prune). If it fails or is dropped, repeat it before a consumer starts.
+    ///
+    /// # Errors
+    /// Any error of the database.
+    pub async fn forget(
+        &self,
+        subscription: &str,
+        log: LogUuid,
+        from: impl IntoIterator<Item = (Partition, Offset)> + Send,
+    ) -> Result<u64, Error> {
+        let from = from.into_iter().collect();
+        schema::check(self.pool()).await?;
+        prune::forget(&self.shared, subscription, log, from).await
+    }
+
+    pub(crate) fn pool(&self) -> &Pool<DB> {
+        &self.shared.pool
+    }
+
+    /// The id of the mark for a record in the partition `key`.
+    pub(crate) fn id_of(&self, key: &Key, stored: &Stored) -> Vec<u8> {
+        self.identity.of(key, stored)
+    }
+}
+
+impl<DB: Database> Clone for Inbox<DB> {
+    fn clone(&self) -> Self {
+        let (shared, identity) = (Arc::clone(&self.shared), self.identity.clone());
+        Self { shared, identity, breaker: self.breaker }
+    }
+}
+
+impl<DB: Database> fmt::Debug for Inbox<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inbox").field("circuit_breaker", &self.breaker).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,74 @@
+//! The id under which a record is deduplicated. These bytes are stored, so their form must not change.
+
+use std::sync::Arc;
+
+use procession_core::{EVENT_ID_HEADER, Key, Record, Stored};
+use sha2::{Digest, Sha256};
+
+/// Longer event ids are stored as a hash, because PostgreSQL limits the size of an index entry.
+const PLAIN_BYTES_MAX: usize = 64;
+
+type Extract = dyn Fn(&Record) -> Option<Vec<u8>> + Send + Sync;
+
+#[derive(Clone, Default)]
+pub(super) struct Identity(Option<Arc<Extract>>);
+
+impl Identity {
+    pub(super) fn new<I: AsRef<[u8]>>(
+        extract: impl Fn(&Record) -> Option<I> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Some(Arc::new(move |record| of_event(extract(record)?.as_ref()))))
+    }
+
+    /// The id of a record in the partition `key`.
+    pub(super) fn of(&self, key: &Key, stored: &Stored) -> Vec<u8> {
+        let own = self.0.as_ref().and_then(|extract| extract(&stored.original()));
+        own.or_else(|| of_event(stored.headers().get(EVENT_ID_HEADER)?)).unwrap_or_else(|| {
+            let (log, partition) = (key.log.as_u128(), key.partition.get());
+            let offset = stored.offset.get();
+            [&b"r"[..], &log.to_be_bytes(), &partition.to_be_bytes(), &offset.to_be_bytes()]
+                .concat()
+        })
+    }
+}
+
+/// Whether records at other offsets can have the same id.
+pub(super) fn is_event(id: &[u8]) -> bool {
+    !id.starts_with(b"r")
+}
+
+fn of_event(id: &[u8]) -> Option<Vec<u8>> {
+    match id.len() {
+        // Otherwise a producer that leaves the id empty would lose every record but its first.
+        0 => None,
+        1..=PLAIN_BYTES_MAX => Some([b"e", id].concat()),
+        _ => Some([&b"h"[..], &Sha256::digest(id)].concat()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use procession_core::{LogUuid, Offset, Partition, RoutingEpoch, Timestamp};
+
+    use super::*;
+
+    fn id(identity: &Identity, record: Record) -> Vec<u8> {
+        let (log, partition) = (LogUuid::from_u128(1), Partition::new(2));
+        let (log_time, routing) = (Timestamp::default(), RoutingEpoch::new(1));
+        let stored = Stored { offset: Offset::new(3), sequence: None, log_time, routing, record };
+        identity.of(&Key { subscription: "s".into(), log, partition }, &stored)
+    }
+
+    #[test]
+    fn the_stored_forms_and_their_precedence_are_stable() {
+        let identity = Identity::new(|record| record.payload().cloned());
+        let with = |own: &str, header| {
+            id(&identity, Record::new("k", own.to_owned()).with_header(EVENT_ID_HEADER, header))
+        };
+        assert_eq!(with("own", "header"), b"eown");
+        assert_eq!(with("", "header"), b"eheader");
+        assert_eq!(with("", ""), [&b"r"[..], &[0; 15], &[1, 0, 0, 0, 2], &[0; 7], &[3]].concat());
+        assert_eq!(with(&"a".repeat(64), "").len(), 65);
+        assert_eq!(with(&"a".repeat(65), "")[..4], [b'h', 0x63, 0x53, 0x61]);
+    }
+}

@@ -1,0 +1,130 @@
+//! Deletes marks in bounded steps.
+//!
+//! It scans the primary key, because an index on the time would slow down every turn. Each statement commits
+//! by itself, so a process that is stopped here holds no lock.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use procession_core::{
+    Budget, Error, Key, Log, LogUuid, Offset, OffsetStore, Partition, Position, Timestamp, Want,
+};
+
+use super::shared::Shared;
+use super::tables::{self, Mark};
+use crate::database::Database;
+use crate::errors::failed;
+
+/// The marks of one partition that are to be deleted.
+#[derive(Clone, Copy)]
+enum Selection {
+    /// Those whose records are all below `committed`, and were last seen before `before`.
+    Expired {
+        committed: Offset,
+        before: Timestamp,
+    },
+    From(Offset),
+}
+
+impl Selection {
+    fn includes(self, mark: &Mark) -> bool {
+        match self {
+            Self::Expired { committed, before } => {
+                mark.last_offset < committed && mark.seen_at < before
+            }
+            Self::From(offset) => mark.applied.offset >= offset,
+        }
+    }
+}
+
+pub(super) async fn prune<DB: Database>(
+    shared: &Shared<DB>,
+    subscription: &str,
+    log: &dyn Log,
+    store: &dyn OffsetStore,
+    keep: Duration,
+) -> Result<u64, Error> {
+    let (info, now) = (log.info(), Timestamp::from(SystemTime::now()));
+    let keep_ms = i64::try_from(keep.as_millis()).unwrap_or(i64::MAX);
+    let mut selections = HashMap::new();
+    for (partition, earliest) in (0..).map(Partition::new).zip(log.ends(Position::Earliest).await?)
+    {
+        let key = Key { subscription: subscription.into(), log: info.uuid, partition };
+        let Some(progress) = store.read(&key).await? else { continue };
+        // A duplicate may wait in the backlog, so the age of a mark is measured from the start of the backlog.
+        let one = Budget::new(1, u64::MAX);
+        let mut want = Want { partition, from: progress.next.max(earliest), max: one };
+        let reached = loop {
+            match log.read(&[want], one).await?.pop() {
+                Some(chunk) if !chunk.records.is_empty() => {
+                    break now.min(chunk.records[0].log_time);
+                }
+                Some(chunk) if chunk.next > want.from => want.from = chunk.next,
+                _ => break now,
+            }
+        };
+        let before = Timestamp::from_millis(reached.as_millis().saturating_sub(keep_ms));
+        selections.insert(partition, Selection::Expired { committed: progress.next, before });
+    }
+    let deleted = delete(shared, subscription.into(), info.uuid, &selections).await;
+    deleted.map_err(|error| failed(format!("prune the inbox of {subscription:?}"), error))
+}
+
+pub(super) async fn forget<DB: Database>(
+    shared: &Shared<DB>,
+    subscription: &str,
+    log: LogUuid,
+    from: HashMap<Partition, Offset>,
+) -> Result<u64, Error> {
+    let forget = async {
+        let selections = from.iter().map(|(it, offset)| (*it, Selection::From(*offset))).collect();
+        let deleted = delete(shared, subscription.into(), log, &selections).await?;
+        let _access = shared.write_access().await;
+        let mut connection = shared.pool.acquire().await?;
+        for (&partition, &offset) in &from {
+            let key = Key { subscription: subscription.into(), log, partition };
+            tables::lower_pruned_below::<DB>(&mut connection, &key, offset).await?;
+        }
+        Ok(deleted)
+    };
+    let operation = || format!("delete marks from the inbox of {subscription:?}");
+    forget.await.map_err(|error| failed(operation(), error))
+}
+
+async fn delete<DB: Database>(
+    shared: &Shared<DB>,
+    subscription: Arc<str>,
+    log: LogUuid,
+    selections: &HashMap<Partition, Selection>,
+) -> sqlx::Result<u64> {
+    let (mut deleted, mut after) = (0, Vec::new());
+    loop {
+        let _access = shared.write_access().await;
+        let mut connection = shared.pool.acquire().await?;
+        let page = tables::marks_after::<DB>(&mut connection, &subscription, &after).await?;
+        let Some(last) = page.last() else { return Ok(deleted) };
+        after.clone_from(&last.id);
+        let mut selected = BTreeMap::<_, Vec<_>>::new();
+        for mark in page.iter().filter(|mark| mark.applied.log == log) {
+            if selections.get(&mark.applied.partition).is_some_and(|it| it.includes(mark)) {
+                selected.entry(mark.applied.partition).or_default().push(mark);
+            }
+        }
+        for (partition, marks) in selected {
+            let mut seen_before = Timestamp::from_millis(i64::MAX);
+            if let Selection::Expired { before, .. } = selections[&partition] {
+                // First, so that a reconciliation never reports a pruned record as missing.
+                let key = Key { subscription: Arc::clone(&subscription), log, partition };
+                let end =
+                    marks.iter().fold(Offset::ZERO, |end, it| end.max(it.last_offset.after()));
+                tables::raise_pruned_below::<DB>(&mut connection, &key, end).await?;
+                seen_before = before;
+            }
+            let ids: Vec<_> = marks.iter().map(|mark| Some(&mark.id[..])).collect();
+            deleted +=
+                tables::delete_marks::<DB>(&mut connection, &subscription, &ids, seen_before)
+                    .await?;
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! The state that the clones of an inbox and their consumers share.
+
+use std::sync::atomic::AtomicU64;
+
+use futures::lock::{Mutex, MutexGuard};
+use sqlx::Pool;
+
+use crate::database::{Database, Dialect};
+
+pub(super) struct Shared<DB: Database> {
+    pub(super) pool: Pool<DB>,
+    pub(super) duplicates: AtomicU64,
+    /// Held while waiting for `writer`. The mutexes are not fair, and without this a task that writes
+    /// continuously would take `writer` again before the waiting task runs.
+    next_writer: Mutex<()>,
+    writer: Mutex<()>,
+}
+
+impl<DB: Database> Shared<DB> {
+    pub(super) fn new(pool: Pool<DB>) -> Self {
+        let (duplicates, next_writer, writer) = Default::default();
+        Self { pool, duplicates, next_writer, writer }
+    }
+
+    /// On SQLite, waits for the other writes of this inbox. SQLite polls for its write lock, so a claim
+    /// could otherwise time out behind a steady flow of turns.
+    pub(super) async fn write_access(&self) -> Option<MutexGuard<'_, ()>> {
+        if DB::DIALECT == Dialect::Postgres {
+            return None;
+        }
+        let _next = self.next_writer.lock().await;
+        Some(self.writer.lock().await)
+    }
+
+    /// How many turns can run without waiting for each other's connections.
+    pub(super) fn turns_max(&self) -> usize {
+        match DB::DIALECT {
+            // One connection is left for claims and for the application.
+            Dialect::Postgres => self.pool.options().get_max_connections().max(2) as usize - 1,
+            Dialect::Sqlite => 1,
+        }
+    }
+}

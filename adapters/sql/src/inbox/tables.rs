@@ -1,0 +1,207 @@
+//! The statements on the inbox's tables. In those for one partition, `$1` to `$3` are its key.
+
+use std::collections::HashMap;
+use std::time::SystemTime;
+
+use procession_core::{Epoch, Key, LogUuid, Offset, Partition, RecordId, Timestamp};
+
+use crate::database::{Database, Param, by_dialect};
+
+/// A row of `procession_inbox`.
+pub(crate) struct Mark {
+    pub(crate) id: Vec<u8>,
+    pub(crate) applied: RecordId,
+    pub(crate) serial: i64,
+    pub(crate) last_offset: Offset,
+    pub(crate) seen_at: Timestamp,
+}
+
+macro_rules! select_marks {
+    ($rest:literal) => {
+        concat!(
+            "SELECT id, log_id, partition_id, applied_offset, serial, last_offset, seen_at_ms
+             FROM procession_inbox WHERE subscription = $1 AND ",
+            $rest
+        )
+    };
+}
+
+/// Returns the highest epoch, or `None` if a transaction of an older one could not be ended.
+pub(super) async fn raise<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+    epoch: Epoch,
+) -> sqlx::Result<Option<Epoch>> {
+    let sql = by_dialect::<DB>(
+        "SELECT procession_inbox_raise($1, $2, $3, $4)",
+        "INSERT INTO procession_inbox_partitions (subscription, log_id, partition_id, epoch)
+         VALUES ($1, $2, $3, $4) ON CONFLICT DO UPDATE SET epoch = max(epoch, $4) RETURNING epoch",
+    );
+    let highest = numbers::<DB>(connection, sql, key, &[int(epoch.get())]).await?;
+    Ok(highest.first().copied().and_then(Epoch::new))
+}
+
+pub(super) async fn epoch<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+) -> sqlx::Result<Option<Epoch>> {
+    let sql = "SELECT epoch FROM procession_inbox_partitions
+               WHERE subscription = $1 AND log_id = $2 AND partition_id = $3";
+    Ok(numbers::<DB>(connection, sql, key, &[]).await?.first().copied().and_then(Epoch::new))
+}
+
+/// Marks records in order, and returns the offsets of the new ones, ascending. Marks nothing if `epoch` is
+/// not the newest.
+pub(super) async fn mark<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+    epoch: Epoch,
+    records: &[(&[u8], Offset)],
+) -> sqlx::Result<Vec<Offset>> {
+    let sql = by_dialect::<DB>(
+        "SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7)",
+        "INSERT INTO procession_inbox
+             (subscription, id, log_id, partition_id, applied_offset, last_offset, seen_at_ms)
+         SELECT $1, unhex(value), $2, $3, $6 ->> key, $6 ->> key, $7 FROM json_each($5)
+         WHERE NOT EXISTS (SELECT 1 FROM procession_inbox_partitions
+             WHERE subscription = $1 AND log_id = $2 AND partition_id = $3 AND epoch > $4)
+         ON CONFLICT (subscription, id) DO NOTHING RETURNING applied_offset",
+    );
+    let (ids, offsets): (Vec<_>, Vec<_>) =
+        records.iter().map(|(id, offset)| (Some(*id), offset.get() as i64)).unzip();
+    let params = [int(epoch.get()), Param::ByteStrings(&ids), Param::Ints(&offsets), now()];
+    let mut new = numbers::<DB>(connection, sql, key, &params).await?;
+    new.sort_unstable();
+    Ok(new.into_iter().map(Offset::new).collect())
+}
+
+/// Notes duplicates in their marks, so that a mark is kept for as long as its newest duplicate needs it.
+pub(super) async fn extend_marks<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+    duplicates: &HashMap<&[u8], Offset>,
+) -> sqlx::Result<()> {
+    let sql = by_dialect::<DB>(
+        "UPDATE procession_inbox SET last_offset = seen.at, seen_at_ms = $6
+         FROM unnest($4, $5) AS seen (event, at)
+         WHERE subscription = $1 AND id = seen.event AND log_id = $2 AND partition_id = $3
+             AND last_offset < seen.at",
+        "UPDATE procession_inbox SET last_offset = seen.at, seen_at_ms = $6
+         FROM (SELECT unhex(value) AS event, $5 ->> key AS at FROM json_each($4)) AS seen
+         WHERE subscription = $1 AND id IN (SELECT unhex(value) FROM json_each($4)) AND id = seen.event
+             AND log_id = $2 AND partition_id = $3 AND last_offset < seen.at",
+    );
+    let (ids, offsets): (Vec<_>, Vec<_>) =
+        duplicates.iter().map(|(id, offset)| (Some(*id), offset.get() as i64)).unzip();
+    let params = [Param::ByteStrings(&ids), Param::Ints(&offsets), now()];
+    numbers::<DB>(connection, sql, key, &params).await.map(drop)
+}
+
+/// The marks with these ids, in any order.
+pub(crate) async fn find_marks<DB: Database>(
+    connection: &mut DB::Connection,
+    subscription: &str,
+    ids: &[Option<&[u8]>],
+) -> sqlx::Result<Vec<Mark>> {
+    let sql = by_dialect::<DB>(
+        select_marks!("id = ANY ($2)"),
+        select_marks!("id IN (SELECT unhex(value) FROM json_each($2))"),
+    );
+    let params = [Param::Text(Some(subscription)), Param::ByteStrings(ids)];
+    DB::fetch(connection, sql, &params).await?.iter().map(decode_mark::<DB>).collect()
+}
+
+/// The next marks in the order of their ids.
+pub(super) async fn marks_after<DB: Database>(
+    connection: &mut DB::Connection,
+    subscription: &str,
+    id: &[u8],
+) -> sqlx::Result<Vec<Mark>> {
+    let sql = select_marks!("id > $2 ORDER BY id LIMIT 1000");
+    let params = [Param::Text(Some(subscription)), Param::Bytes(Some(id))];
+    DB::fetch(connection, sql, &params).await?.iter().map(decode_mark::<DB>).collect()
+}
+
+/// Deletes the marks with these ids that were last seen before `before`.
+pub(super) async fn delete_marks<DB: Database>(
+    connection: &mut DB::Connection,
+    subscription: &str,
+    ids: &[Option<&[u8]>],
+    before: Timestamp,
+) -> sqlx::Result<u64> {
+    let sql = by_dialect::<DB>(
+        "DELETE FROM procession_inbox WHERE subscription = $1 AND id = ANY ($2) AND seen_at_ms < $3",
+        "DELETE FROM procession_inbox
+         WHERE subscription = $1 AND id IN (SELECT unhex(value) FROM json_each($2)) AND seen_at_ms < $3",
+    );
+    let before = Param::Int(Some(before.as_millis()));
+    let params = [Param::Text(Some(subscription)), Param::ByteStrings(ids), before];
+    DB::execute(connection, sql, &params).await
+}
+
+/// The offset below which marks may have been pruned.
+pub(crate) async fn pruned_below<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+) -> sqlx::Result<Offset> {
+    let sql = "SELECT pruned_below FROM procession_inbox_partitions
+               WHERE subscription = $1 AND log_id = $2 AND partition_id = $3";
+    let found = numbers::<DB>(connection, sql, key, &[]).await?;
+    Ok(Offset::new(found.first().copied().unwrap_or(0)))
+}
+
+pub(super) async fn raise_pruned_below<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+    to: Offset,
+) -> sqlx::Result<()> {
+    let sql = "UPDATE procession_inbox_partitions SET pruned_below = $4
+               WHERE subscription = $1 AND log_id = $2 AND partition_id = $3 AND pruned_below < $4";
+    numbers::<DB>(connection, sql, key, &[int(to.get())]).await.map(drop)
+}
+
+pub(super) async fn lower_pruned_below<DB: Database>(
+    connection: &mut DB::Connection,
+    key: &Key,
+    to: Offset,
+) -> sqlx::Result<()> {
+    let sql = "UPDATE procession_inbox_partitions SET pruned_below = $4
+               WHERE subscription = $1 AND log_id = $2 AND partition_id = $3 AND pruned_below > $4";
+    numbers::<DB>(connection, sql, key, &[int(to.get())]).await.map(drop)
+}
+
+/// Runs a statement for the partition `key`, and returns the values in its first column that are not null.
+async fn numbers<DB: Database>(
+    connection: &mut DB::Connection,
+    sql: &'static str,
+    key: &Key,
+    rest: &[Param<'_>],
+) -> sqlx::Result<Vec<u64>> {
+    let log = key.log.as_u128().to_be_bytes();
+    let subscription = Param::Text(Some(&key.subscription));
+    let first = [subscription, Param::Bytes(Some(&log)), int(key.partition.get().into())];
+    let rows = DB::fetch(connection, sql, &[&first, rest].concat()).await?;
+    rows.iter().filter_map(|row| DB::int(row, 0).transpose()).map(|it| Ok(it? as u64)).collect()
+}
+
+fn decode_mark<DB: Database>(row: &DB::Row) -> sqlx::Result<Mark> {
+    let number = |column| DB::int(row, column).map(Option::unwrap_or_default);
+    let log = <[u8; 16]>::try_from(DB::bytes(row, 1)?.unwrap_or_default());
+    let log = u128::from_be_bytes(log.map_err(|error| sqlx::Error::Decode(error.into()))?);
+    let (partition, offset) = (Partition::new(number(2)? as u32), Offset::new(number(3)? as u64));
+    Ok(Mark {
+        id: DB::bytes(row, 0)?.unwrap_or_default().to_vec(),
+        applied: RecordId::new(LogUuid::from_u128(log), partition, offset),
+        serial: number(4)?,
+        last_offset: Offset::new(number(5)? as u64),
+        seen_at: Timestamp::from_millis(number(6)?),
+    })
+}
+
+const fn int(value: u64) -> Param<'static> {
+    Param::Int(Some(value as i64))
+}
+
+fn now() -> Param<'static> {
+    Param::Int(Some(Timestamp::from(SystemTime::now()).as_millis()))
+}

@@ -1,0 +1,212 @@
+//! Reads a log, and looks up the mark of each record.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use procession_core::{
+    Budget, Error, ErrorKind, GroupKey, Key, Log, Offset, OffsetStore, Partition, Position, Record,
+    RecordId, Stored, Want,
+};
+
+use super::keys::{Difference, DifferenceKind, Keys};
+use crate::database::Database;
+use crate::errors::failed;
+use crate::inbox::{Inbox, Mark, find_marks, pruned_below};
+use crate::schema;
+
+const PAGE: Budget = Budget::new(1000, 4 << 20);
+
+type Extract = dyn Fn(&Record) -> Option<GroupKey> + Send + Sync;
+
+/// Compares a log with an [`Inbox`], and reports the first [`Difference`] of each key in each partition.
+///
+/// ```
+/// # use procession_sql::{Inbox, Reconcile};
+/// # async fn f(inbox: Inbox<sqlx::Postgres>, log: procession_memory::MemoryLog) -> Result<(), procession_core::Error> {
+/// let reconcile = Reconcile::new(&inbox, "billing");
+/// let summary = reconcile.run(&log, &log.store(), |difference| println!("{difference}")).await?;
+/// assert_eq!(summary.differences, 0);
+/// # Ok(()) }
+/// ```
+///
+/// It only reads, and consumers may keep running. It checks that each record's transaction was committed, not what the
+/// handler wrote, and it does not look for marks whose records are no longer in the log.
+#[must_use]
+pub struct Reconcile<DB: Database> {
+    inbox: Inbox<DB>,
+    subscription: Arc<str>,
+    extract: Box<Extract>,
+    memory_bytes_max: usize,
+}
+
+/// The counts of a [`Reconcile`]. Each record that was read is in one of the first five.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReconcileSummary {
+    /// Records that were applied.
+    pub applied: u64,
+    /// Records whose event was applied from another record.
+    pub duplicates: u64,
+    /// Records that the subscription had not finished.
+    pub pending: u64,
+    /// Records that cannot be checked: they have no mark, and marks were pruned up to or past their offset.
+    pub pruned: u64,
+    /// Records that are [missing](DifferenceKind::Missing), including those after a key's first difference.
+    pub missing: u64,
+    /// The differences that were reported.
+    pub differences: u64,
+}
+
+impl<DB: Database> Reconcile<DB> {
+    /// Creates a comparison for one subscription. `inbox` must have the consumer's [`event_id`](Inbox::event_id).
+    pub fn new(inbox: &Inbox<DB>, subscription: impl Into<Arc<str>>) -> Self {
+        Self {
+            inbox: inbox.clone(),
+            subscription: subscription.into(),
+            extract: Box::new(|record| record.key().cloned()),
+            memory_bytes_max: 64 << 20,
+        }
+    }
+
+    /// Sets the consumer's [`ordering_key`](procession_core::ConsumerBuilder::ordering_key). The default is the
+    /// record's key.
+    pub fn ordering_key(
+        mut self,
+        extract: impl Fn(&Record) -> Option<GroupKey> + Send + Sync + 'static,
+    ) -> Self {
+        self.extract = Box::new(extract);
+        self
+    }
+
+    /// Limits the memory for keys. The default of 64 MiB holds about 260,000. A partition with more is read once
+    /// for each such set.
+    pub const fn memory_bytes_max(mut self, bytes: usize) -> Self {
+        self.memory_bytes_max = bytes;
+        self
+    }
+
+    /// Checks each partition from its earliest record to its present end, and calls `report` for the differences, in
+    /// no particular order. `store` holds the subscription's progress, and is usually `log.store()`.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// Any error of the database, the log or [`OffsetStore::read`].
+    pub async fn run(
+        &self,
+        log: &dyn Log,
+        store: &dyn OffsetStore,
+        mut report: impl FnMut(Difference) + Send,
+    ) -> Result<ReconcileSummary, Error> {
+        schema::check(self.inbox.pool()).await?;
+        let mut summary = ReconcileSummary::default();
+        for (partition, end) in (0..).map(Partition::new).zip(log.ends(Position::End).await?) {
+            let subscription = Arc::clone(&self.subscription);
+            let key = Key { subscription, log: log.info().uuid, partition };
+            self.compare(log, store, &key, end, &mut summary, &mut report).await?;
+        }
+        Ok(summary)
+    }
+
+    async fn compare(
+        &self,
+        log: &dyn Log,
+        store: &dyn OffsetStore,
+        key: &Key,
+        end: Offset,
+        summary: &mut ReconcileSummary,
+        report: &mut (dyn FnMut(Difference) + Send),
+    ) -> Result<(), Error> {
+        // Read before the marks: a record that it covers had committed its mark by then.
+        let progress = store.read(key).await?.unwrap_or_default();
+        // Only the first pass counts, so only it looks up every record.
+        let (mut pass, mut counts) = (Some(Keys::new(self.memory_bytes_max)), true);
+        while let Some(mut keys) = pass {
+            let mut from = Offset::ZERO;
+            while let Some(records) = read_page(log, key.partition, &mut from, end).await? {
+                let records: Vec<_> = (records.iter())
+                    .map(|stored| (stored, (self.extract)(&stored.record)))
+                    .filter(|(_, group)| counts || group.as_ref().is_some_and(|it| keys.tracks(it)))
+                    .map(|(stored, group)| (stored.offset, group, self.inbox.id_of(key, stored)))
+                    .collect();
+                let ids: Vec<_> = records.iter().map(|(.., id)| Some(&id[..])).collect();
+                let (marks, pruned_below) = self.look_up(key, &ids).await?;
+                for (offset, group, id) in records {
+                    let record = RecordId::new(key.log, key.partition, offset);
+                    let (count, serial) = match marks.get(&id) {
+                        Some(mark) if mark.applied == record => {
+                            (&mut summary.applied, Some(Some(mark.serial)))
+                        }
+                        Some(_) => (&mut summary.duplicates, None),
+                        None if offset < pruned_below => (&mut summary.pruned, None),
+                        None if progress.covers(offset) => (&mut summary.missing, Some(None)),
+                        None => (&mut summary.pending, None),
+                    };
+                    *count += u64::from(counts);
+                    match (group, serial) {
+                        (Some(group), Some(serial)) => keys.add(&group, record, serial),
+                        (None, Some(None)) => {
+                            summary.differences += 1;
+                            report(Difference { key: None, record, kind: DifferenceKind::Missing });
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            let (differences, next) = keys.finish();
+            summary.differences += differences.map(&mut *report).count() as u64;
+            (pass, counts) = (next, false);
+        }
+        Ok(())
+    }
+
+    async fn look_up(
+        &self,
+        key: &Key,
+        ids: &[Option<&[u8]>],
+    ) -> Result<(HashMap<Vec<u8>, Mark>, Offset), Error> {
+        let look_up = async {
+            let mut connection = self.inbox.pool().acquire().await?;
+            let marks = find_marks::<DB>(&mut connection, &key.subscription, ids).await?;
+            // Read after the marks: pruning raises it before it deletes them.
+            let pruned_below = pruned_below::<DB>(&mut connection, key).await?;
+            Ok((marks.into_iter().map(|mark| (mark.id.clone(), mark)).collect(), pruned_below))
+        };
+        look_up.await.map_err(|error| failed(format!("read the inbox for {key}"), error))
+    }
+}
+
+/// Reads the next records below `end`, and advances `from`. Skips what retention has deleted.
+async fn read_page(
+    log: &dyn Log,
+    partition: Partition,
+    from: &mut Offset,
+    end: Offset,
+) -> Result<Option<Vec<Stored>>, Error> {
+    while *from < end {
+        match log.read(&[Want { partition, from: *from, max: PAGE }], PAGE).await {
+            Ok(mut chunks) => {
+                let Some(mut chunk) = chunks.pop().filter(|it| it.next > *from) else { break };
+                *from = chunk.next;
+                chunk.records.retain(|stored| stored.offset < end);
+                return Ok(Some(chunk.records));
+            }
+            Err(error) if error.kind() == ErrorKind::Trimmed => {
+                let earliest = log.end(partition, Position::Earliest).await?;
+                *from = earliest.filter(|earliest| earliest > from).ok_or(error)?;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}
+
+impl<DB: Database> fmt::Debug for Reconcile<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reconcile")
+            .field("subscription", &self.subscription)
+            .finish_non_exhaustive()
+    }
+}
