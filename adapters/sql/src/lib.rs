@@ -13,11 +13,13 @@
 mod database;
 mod errors;
 mod inbox;
+mod outbox;
 mod reconcile;
 mod schema;
 
 pub use database::Database;
 pub use errors::classify;
 pub use inbox::{Inbox, InboxConsumer, InboxDelivery};
+pub use outbox::{HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary};
 pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};
 pub use schema::{Migration, migrate, migrations};

@@ -1,0 +1,144 @@
+//! Inserts records in the application's transaction.
+//!
+//! On PostgreSQL the insert reads the result of the counter's update, so a row takes its id only after its key is
+//! locked. The ids of a key therefore ascend in commit order. SQLite has one writer at a time.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::SystemTime;
+
+use procession_core::{EVENT_ID_HEADER, Error, ErrorKind, Record, Timestamp};
+
+use super::statement::{bytes, key_hash, unsigned_at};
+use crate::database::{Database, Dialect, Param, by_dialect};
+use crate::errors::failed;
+
+pub(super) async fn one<DB: Database>(
+    outbox: &str,
+    connection: &mut DB::Connection,
+    record: Record,
+) -> Result<u64, Error> {
+    let row = NewRow::new(outbox, record)?;
+    insert::<DB>(outbox, connection, &row).await.map_err(|error| failed(operation(outbox), error))
+}
+
+pub(super) async fn all<DB: Database>(
+    outbox: &str,
+    connection: &mut DB::Connection,
+    records: Vec<Record>,
+) -> Result<(), Error> {
+    let rows: Vec<_> =
+        records.into_iter().map(|record| NewRow::new(outbox, record)).collect::<Result<_, _>>()?;
+    let insert = async {
+        if DB::DIALECT == Dialect::Postgres && rows.len() > 1 {
+            return insert_arrays::<DB>(outbox, connection, &rows).await;
+        }
+        for row in &rows {
+            insert::<DB>(outbox, connection, row).await?;
+        }
+        Ok(())
+    };
+    insert.await.map_err(|error| failed(operation(outbox), error))
+}
+
+struct NewRow {
+    key_hash: [u8; 32],
+    record: Record,
+}
+
+impl NewRow {
+    fn new(outbox: &str, mut record: Record) -> Result<Self, Error> {
+        let Some(key_hash) = record.key().map(|key| key_hash(key.as_ref())) else {
+            return Err(Error::new(ErrorKind::Unsupported, operation(outbox))
+                .with_hint("the record has no key; add one"));
+        };
+        if record.headers().get(EVENT_ID_HEADER).is_none() {
+            record = record.with_header(EVENT_ID_HEADER, new_event_id());
+        }
+        #[cfg(feature = "opentelemetry")]
+        let record = record.with_trace_context();
+        Ok(Self { key_hash, record })
+    }
+
+    fn timestamp_ms(&self) -> i64 {
+        self.record.timestamp().unwrap_or_else(|| Timestamp::from(SystemTime::now())).as_millis()
+    }
+
+    /// `key_hash`, `key`, `headers` and `payload`.
+    fn byte_columns(&self) -> [Option<&[u8]>; 4] {
+        [
+            Some(&self.key_hash),
+            self.record.key().map(AsRef::as_ref),
+            Some(self.record.headers().encoded()),
+            self.record.payload().map(AsRef::as_ref),
+        ]
+    }
+}
+
+async fn insert<DB: Database>(
+    outbox: &str,
+    connection: &mut DB::Connection,
+    row: &NewRow,
+) -> sqlx::Result<u64> {
+    let sql = by_dialect::<DB>(
+        "WITH counter AS (
+            INSERT INTO procession_outbox_keys AS k VALUES ($1, $2, 1)
+            ON CONFLICT (outbox, key_hash) DO UPDATE SET sequence = k.sequence + 1 RETURNING sequence
+        )
+        INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
+        SELECT $1, $2, $3, $4, $5, $6, sequence FROM counter RETURNING sequence",
+        "INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
+        VALUES ($1, $2, $3, $4, $5, $6,
+            1 + coalesce((SELECT sequence FROM procession_outbox_keys WHERE outbox = $1 AND key_hash = $2), 0))
+        RETURNING sequence",
+    );
+    let [_, key, headers, payload] = row.byte_columns().map(Param::Bytes);
+    let (name, time) = (Param::Text(Some(outbox)), Param::Int(Some(row.timestamp_ms())));
+    let params = [name, bytes(&row.key_hash), key, headers, payload, time];
+    let rows = DB::fetch(connection, sql, &params).await?;
+    unsigned_at::<DB>(rows.first().ok_or(sqlx::Error::RowNotFound)?, 0)
+}
+
+async fn insert_arrays<DB: Database>(
+    outbox: &str,
+    connection: &mut DB::Connection,
+    rows: &[NewRow],
+) -> sqlx::Result<()> {
+    // The counters are matched to the records by a window instead of a join: a cached plan expects short arrays, and
+    // would join long ones with a nested loop.
+    const SQL: &str = "WITH input AS (
+            SELECT * FROM unnest($2::BYTEA[], $3::BYTEA[], $4::BYTEA[], $5::BYTEA[], $6::BIGINT[])
+            WITH ORDINALITY AS t (key_hash, key, headers, payload, timestamp_ms, n)
+        ), counters AS (
+            INSERT INTO procession_outbox_keys AS k
+            SELECT $1, key_hash, count(*) FROM input GROUP BY key_hash ORDER BY key_hash
+            ON CONFLICT (outbox, key_hash) DO UPDATE SET sequence = k.sequence + excluded.sequence
+            RETURNING key_hash, sequence
+        ), numbered AS (
+            SELECT *, first_value(last) OVER w + 2 - row_number() OVER w AS sequence
+            FROM (
+                SELECT *, NULL::BIGINT AS last FROM input
+                UNION ALL SELECT key_hash, NULL, NULL, NULL, NULL, NULL, sequence FROM counters
+            ) merged
+            WINDOW w AS (PARTITION BY key_hash ORDER BY n DESC NULLS FIRST)
+        )
+        INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
+        SELECT $1, key_hash, key, headers, payload, timestamp_ms, sequence FROM numbered WHERE n IS NOT NULL ORDER BY n";
+    let columns: [Vec<_>; 4] =
+        std::array::from_fn(|column| rows.iter().map(|row| row.byte_columns()[column]).collect());
+    let [hashes, keys, headers, payloads] = columns.each_ref().map(|it| Param::ByteStrings(it));
+    let times: Vec<_> = rows.iter().map(NewRow::timestamp_ms).collect();
+    let params = [Param::Text(Some(outbox)), hashes, keys, headers, payloads, Param::Ints(&times)];
+    DB::execute(connection, SQL, &params).await.map(drop)
+}
+
+/// 128 random bits in hexadecimal. They do not depend on the database, which may be restored or recreated.
+fn new_event_id() -> String {
+    // `RandomState` has a 128-bit key from the operating system, which changes with each call. The time separates
+    // processes that were forked or restored from one snapshot.
+    let (state, now) = (RandomState::new(), SystemTime::now());
+    format!("{:016x}{:016x}", state.hash_one((0, now)), state.hash_one((1, now)))
+}
+
+fn operation(outbox: &str) -> String {
+    format!("enqueue in outbox \"{outbox}\"")
+}

@@ -1,0 +1,44 @@
+//! The metrics of a relay.
+
+use metrics::{Label, Unit, counter, describe_counter, describe_gauge, gauge};
+
+use super::status::OutboxStatus;
+
+const PUBLISHED: &str = "procession.outbox.published";
+const BACKLOG: &str = "procession.outbox.backlog";
+const OLDEST_AGE: &str = "procession.outbox.oldest_age";
+const HELD_KEYS: &str = "procession.outbox.held_keys";
+
+/// Looks its series up at each use, so that a recorder may be installed after the relay has started.
+pub(super) struct RelayMetrics {
+    labels: [Label; 2],
+}
+
+impl RelayMetrics {
+    pub(super) fn new(outbox: &str, log: &str) -> Self {
+        let outbox = Label::new("procession.outbox.name", outbox.to_owned());
+        Self { labels: [outbox, Label::new("messaging.destination.name", log.to_owned())] }
+    }
+
+    pub(super) fn count_published(&self, records: u64) {
+        counter!(PUBLISHED, self.labels.iter()).increment(records);
+    }
+
+    pub(super) fn set_status(&self, status: OutboxStatus) {
+        describe_counter!(PUBLISHED, Unit::Count, "Records that a relay published, with repeats.");
+        describe_gauge!(BACKLOG, Unit::Count, "Committed records that are not published yet.");
+        describe_gauge!(OLDEST_AGE, Unit::Seconds, "Age of the oldest unpublished record.");
+        describe_gauge!(HELD_KEYS, Unit::Count, "Keys whose next record the log has refused.");
+        self.count_published(0);
+        gauge!(BACKLOG, self.labels.iter()).set(status.backlog as f64);
+        gauge!(OLDEST_AGE, self.labels.iter()).set(status.oldest_age.as_secs_f64());
+        gauge!(HELD_KEYS, self.labels.iter()).set(status.held_keys as f64);
+    }
+}
+
+impl Drop for RelayMetrics {
+    /// The gauges of a stopped relay become 0, so that `max` over all relays stays correct.
+    fn drop(&mut self) {
+        self.set_status(OutboxStatus::default());
+    }
+}

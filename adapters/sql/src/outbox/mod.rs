@@ -1,0 +1,176 @@
+//! The transactional outbox, and the relay that publishes it.
+
+mod enqueue;
+mod holds;
+mod lease;
+#[cfg(feature = "metrics")]
+mod metered;
+mod publisher;
+mod queue;
+mod relay;
+mod schedule;
+mod statement;
+mod status;
+mod task;
+
+pub use holds::HeldRecord;
+pub use queue::OUTBOX_SEQUENCE_HEADER;
+pub use relay::Relay;
+pub use status::OutboxStatus;
+pub use task::RelaySummary;
+
+use std::sync::Arc;
+
+use procession_core::{Error, Log, Record};
+use sqlx::{Pool, Transaction};
+
+use crate::database::Database;
+use crate::schema;
+use statement::Table;
+
+/// Stores records in your own transaction, so that they are published if and only if it commits.
+///
+/// ```
+/// # use procession_core::{BoxError, Log, Record};
+/// # use procession_sql::{Database, Outbox, migrate};
+/// # async fn f<DB: Database>(pool: sqlx::Pool<DB>, log: impl Log + 'static) -> Result<(), BoxError> {
+/// migrate(&pool).await?;
+/// let outbox = Outbox::new("orders");
+/// tokio::spawn(outbox.relay(pool.clone(), log).run());
+///
+/// let mut tx = pool.begin().await?;
+/// // Change your own tables in `tx`.
+/// outbox.enqueue(&mut tx, Record::new("order-7", "paid")).await?;
+/// tx.commit().await?;
+/// # Ok(()) }
+/// ```
+///
+/// # Ordering
+/// The records of a key are published in the order in which their transactions committed, at least once. A repeat has
+/// the same [event id](procession_core::EVENT_ID_HEADER) and [sequence number](OUTBOX_SEQUENCE_HEADER) as its
+/// original. Different keys are not ordered.
+///
+/// # Refused records
+/// A record that the log refuses, for example as too large, *holds* its key: the key's later records wait, and other
+/// keys continue. The relay warns, and [`held`](Self::held) lists the record with the error. Resolve it with
+/// [`retry`](Self::retry) or [`discard`](Self::discard), or in SQL:
+///
+/// ```sql
+/// SELECT outbox, id, key, error FROM procession_outbox_holds WHERE action IS NULL;
+/// UPDATE procession_outbox_holds SET action = 'retry' WHERE id = 42; -- or 'discard'
+/// ```
+///
+/// # Storage
+/// Published records are deleted. Each key keeps one small row in `procession_outbox_keys`. You may delete the row of a
+/// key that has ended; if the key is used again, its sequence restarts at 1.
+#[derive(Clone, Debug)]
+pub struct Outbox {
+    name: Arc<str>,
+}
+
+impl Outbox {
+    /// Names an outbox. Each has its own sequence numbers and relays, and is published to one log.
+    #[must_use]
+    pub fn new(name: impl Into<Arc<str>>) -> Self {
+        Self { name: name.into() }
+    }
+
+    /// Adds a record to the transaction, with one statement, and returns its
+    /// [sequence number](OUTBOX_SEQUENCE_HEADER).
+    ///
+    /// The record gets an [event id](procession_core::EVENT_ID_HEADER) and the current time, unless it has them. With
+    /// the `opentelemetry` feature it also gets the trace context of the current span.
+    ///
+    /// # Ordering
+    /// The key is locked until the transaction ends, and other transactions that enqueue for it wait. Two transactions
+    /// that enqueue the same keys in different orders can deadlock; [`enqueue_all`](Self::enqueue_all) avoids that.
+    /// Above `READ COMMITTED`, PostgreSQL fails the waiting transaction with a serialization error.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the record may be part of the transaction. Roll it back.
+    ///
+    /// # Errors
+    /// - [`Unsupported`](procession_core::ErrorKind::Unsupported) if the record has no key.
+    /// - [`NotFound`](procession_core::ErrorKind::NotFound) if the tables are missing.
+    /// - [`Timeout`](procession_core::ErrorKind::Timeout) for a deadlock, a serialization failure or `SQLITE_BUSY`.
+    ///   Retry the transaction.
+    /// - Any other error of the database.
+    pub async fn enqueue<DB: Database>(
+        &self,
+        transaction: &mut Transaction<'_, DB>,
+        record: Record,
+    ) -> Result<u64, Error> {
+        enqueue::one::<DB>(&self.name, transaction, record).await
+    }
+
+    /// Adds several records, in order. On PostgreSQL this is one statement, which locks the keys in a fixed order.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, any of the records may be part of the transaction. Roll it back.
+    ///
+    /// # Errors
+    /// As for [`enqueue`](Self::enqueue). If a record has no key, none is added.
+    pub fn enqueue_all<'a, 'c, DB: Database, I: IntoIterator<Item = Record>>(
+        &'a self,
+        transaction: &'a mut Transaction<'c, DB>,
+        records: I,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<'a, 'c, DB, I> {
+        enqueue::all::<DB>(&self.name, transaction, records.into_iter().collect())
+    }
+
+    /// Creates a relay that publishes this outbox to `log`.
+    pub fn relay<DB: Database>(&self, pool: Pool<DB>, log: impl Log + 'static) -> Relay<DB> {
+        Relay::new(Table::new(Arc::clone(&self.name), pool), Arc::new(log))
+    }
+
+    /// Reads the backlog and its age. The cost grows with the backlog.
+    ///
+    /// # Errors
+    /// [`NotFound`](procession_core::ErrorKind::NotFound) if the tables are missing,
+    /// [`Version`](procession_core::ErrorKind::Version) if they are newer than this release, or any error of the
+    /// database.
+    pub async fn status<DB: Database>(&self, pool: &Pool<DB>) -> Result<OutboxStatus, Error> {
+        status::read(&self.table(pool).await?).await
+    }
+
+    /// Lists up to `limit` [refused records](Self#refused-records) that wait for an operator, oldest first.
+    ///
+    /// # Errors
+    /// As for [`status`](Self::status).
+    pub async fn held<DB: Database>(
+        &self,
+        pool: &Pool<DB>,
+        limit: u32,
+    ) -> Result<Vec<HeldRecord>, Error> {
+        holds::list(&self.table(pool).await?, limit).await
+    }
+
+    /// Asks the relay to send the held record [`id`](HeldRecord::id) again, and then the rest of its key. If the log
+    /// refuses it again, the key is held again. Returns `false` if no such record waits for an operator.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the request may have been stored. The call can be repeated.
+    ///
+    /// # Errors
+    /// As for [`status`](Self::status).
+    pub async fn retry<DB: Database>(&self, pool: &Pool<DB>, id: i64) -> Result<bool, Error> {
+        holds::resolve(&self.table(pool).await?, id, "retry").await
+    }
+
+    /// Asks the relay to delete the held record [`id`](HeldRecord::id), and to publish the rest of its key. Consumers
+    /// see a gap in the key's sequence numbers. Returns `false` if no such record waits for an operator.
+    ///
+    /// # Cancel safety
+    /// As for [`retry`](Self::retry).
+    ///
+    /// # Errors
+    /// As for [`status`](Self::status).
+    pub async fn discard<DB: Database>(&self, pool: &Pool<DB>, id: i64) -> Result<bool, Error> {
+        holds::resolve(&self.table(pool).await?, id, "discard").await
+    }
+
+    async fn table<DB: Database>(&self, pool: &Pool<DB>) -> Result<Table<DB>, Error> {
+        schema::check(pool).await?;
+        Ok(Table::new(Arc::clone(&self.name), pool.clone()))
+    }
+}

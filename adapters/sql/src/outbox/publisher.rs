@@ -1,0 +1,136 @@
+//! Appends a page to the log, so that no record is stored before its predecessor.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use procession_core::{Batch, Error, ErrorKind, Log, OneOrMany, Outcome, Partition, Record, Stamp};
+
+use super::schedule::Schedule;
+use super::statement::timeout;
+
+/// No further batch of a page starts after this time, so that a key with many records does not delay new rows.
+const PAGE_TIME: Duration = Duration::from_millis(250);
+/// The interval of warnings while an append has no outcome. Kafka's delivery timeout is 5 minutes.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
+/// What the publisher needs from its relay.
+pub(super) trait Context: Sync {
+    fn may_send(&self) -> bool;
+    fn warn(&self, error: &Error);
+}
+
+/// The result of a page, by index. Records that are not listed stay in the outbox.
+#[derive(Default)]
+pub(super) struct Published {
+    pub(super) stored: Vec<usize>,
+    /// The log refused each of these, when it was sent alone, for a reason that lies in the record.
+    pub(super) refused: Vec<(usize, Error)>,
+    /// The last other failure or unknown outcome.
+    pub(super) failure: Option<Error>,
+}
+
+pub(super) struct Publisher {
+    log: Arc<dyn Log>,
+    producer_name: String,
+    /// For the next numbered batch; `None` until the producer is enlisted, and after a failure.
+    stamp: Option<Stamp>,
+}
+
+impl Publisher {
+    pub(super) fn new(log: Arc<dyn Log>, outbox: &str) -> Self {
+        Self { log, producer_name: format!("procession-outbox-{outbox}"), stamp: None }
+    }
+
+    pub(super) async fn publish(
+        &mut self,
+        records: &[Record],
+        context: &impl Context,
+    ) -> Published {
+        let mut schedule = Schedule::new(records.iter().map(Record::key));
+        let mut done = 0;
+        if schedule.has_repeated_keys() && self.log.info().absorbs {
+            done = self.append_numbered(records, context).await;
+            schedule = Schedule::new(records[done..].iter().map(Record::key));
+        }
+        let mut published = Published { stored: (0..done).collect(), ..Published::default() };
+        let (rest, started) = (&records[done..], Instant::now());
+        while context.may_send()
+            && (schedule.has_suspects() || started.elapsed() < PAGE_TIME)
+            && let Some(batch) = schedule.next_batch()
+        {
+            let sent = self.batch(batch.iter().map(|&index| &rest[index]));
+            let mut suspects = Vec::new();
+            for (&index, outcome) in batch.iter().zip(self.append(sent, context).await) {
+                match outcome {
+                    Outcome::Stored(_) => {
+                        schedule.on_stored(index);
+                        published.stored.push(done + index);
+                    }
+                    Outcome::Refused(_, error) if is_about_the_record(&error) => {
+                        match batch.len() {
+                            1 => published.refused.push((done + index, error)),
+                            _ => suspects.push(index),
+                        }
+                    }
+                    Outcome::Refused(_, error) | Outcome::Unknown(error) => {
+                        published.failure = Some(error);
+                    }
+                    _ => published.failure = Some(self.error(ErrorKind::Unknown)),
+                }
+            }
+            schedule.on_suspects(suspects);
+        }
+        published
+    }
+
+    /// Sends all records at once with consecutive numbers, and returns how many are stored. The log refuses a number
+    /// that would leave a gap, so those are a prefix. The caller sends the rest without numbers, which reports a
+    /// failure that persists.
+    async fn append_numbered(&mut self, records: &[Record], context: &impl Context) -> usize {
+        if self.stamp.is_none()
+            && context.may_send()
+            && let Some(Ok(it)) = timeout(WARN_EVERY, self.log.enlist(&self.producer_name)).await
+        {
+            self.stamp =
+                Some(Stamp { producer: it.producer, epoch: it.epoch, base: Some(it.next) });
+        }
+        let Some(stamp) = self.stamp.take_if(|_| context.may_send()) else { return 0 };
+        let batch = Batch { stamp: Some(stamp), ..self.batch(records.iter()) };
+        let outcomes = self.append(batch, context).await.into_iter();
+        let stored = outcomes.take_while(|outcome| matches!(outcome, Outcome::Stored(_))).count();
+        if stored == records.len() {
+            self.stamp = Some(Stamp { base: stamp.base.map(|base| base + stored as u64), ..stamp });
+        }
+        stored
+    }
+
+    fn batch<'a>(&self, records: impl Iterator<Item = &'a Record>) -> Batch {
+        let info = self.log.info();
+        let routed = records.map(|record| {
+            let key = record.key().map_or(&[][..], AsRef::as_ref);
+            (Partition::new(info.router.route(key, info.partitions)), record.clone())
+        });
+        // The log's default for receipts may be lower, and the rows are deleted on these receipts.
+        Batch { durability: Some(info.delivers), ..Batch::many(routed) }
+    }
+
+    async fn append(&self, batch: Batch, context: &impl Context) -> OneOrMany<Outcome> {
+        let (mut appending, started) = (self.log.append(batch), Instant::now());
+        loop {
+            if let Some(outcomes) = timeout(WARN_EVERY, &mut appending).await {
+                return outcomes;
+            }
+            let hint = format!("no receipt after {} s; still waiting", started.elapsed().as_secs());
+            context.warn(&self.error(ErrorKind::Timeout).with_hint(hint));
+        }
+    }
+
+    fn error(&self, kind: ErrorKind) -> Error {
+        Error::new(kind, format!("append to log \"{}\"", self.log.info().name))
+    }
+}
+
+/// Other refusals, such as a full disk or a missing permission, apply to every record and must not hold keys.
+fn is_about_the_record(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::Corrupt | ErrorKind::Config)
+}

@@ -1,0 +1,133 @@
+//! The settings and entry points of a relay.
+
+use std::fmt;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use procession_core::{Error, Log};
+
+use super::statement::Table;
+use super::task::{self, RelaySummary, Settings};
+use crate::database::Database;
+
+/// Publishes an [`Outbox`](crate::Outbox) to a log. It needs no particular runtime.
+///
+/// The relay reads up to 4,096 rows or 4 MiB at a time, appends them, and deletes those that have a receipt. A crash
+/// repeats at most one such page. Run a relay in as many processes as you like: one has the lease, and the others wait.
+///
+/// # Ordering
+/// A record is stored only after the previous record of its key. That also holds for a relay that was suspended and has
+/// lost its lease: it may repeat records, but a record's first appearance is in order. The exception is a record that
+/// an operator has discarded while such a relay still had it in flight.
+///
+/// A file log takes all records of a key at once. On Kafka one record per key is in flight, so a single key is limited
+/// to one record per acknowledgement; lower `linger.ms` (5 ms by default) to raise its rate.
+///
+/// # Durability
+/// A row is deleted once its record has reached the level at which the log delivers: synced for a file log, and
+/// replicated for Kafka.
+///
+/// # Failures
+/// | Failure | The relay |
+/// |---|---|
+/// | The database is unreachable, busy or full | Warns, and retries with a backoff of up to 5 s |
+/// | The log is unreachable or full, or denies access; an outcome is unknown | The same |
+/// | The log refuses a record as too large or invalid | Warns, and [holds its key](crate::Outbox#refused-records) |
+/// | The log is closed or poisoned; the pool is closed | Returns the error |
+/// | The tables are missing or newer; the database denies access | Returns the error |
+///
+/// # Metrics
+/// With the `metrics` feature, every relay reports the gauges `procession.outbox.backlog`, `.oldest_age` (seconds) and
+/// `.held_keys`, and the counter `procession.outbox.published`. Their labels are `procession.outbox.name` and
+/// `messaging.destination.name`. The gauges are read every 2 s, or less often if that takes over 100 ms.
+#[must_use = "a relay does nothing until it is run"]
+pub struct Relay<DB: Database> {
+    table: Table<DB>,
+    log: Arc<dyn Log>,
+    settings: Settings,
+}
+
+impl<DB: Database> Relay<DB> {
+    pub(super) fn new(table: Table<DB>, log: Arc<dyn Log>) -> Self {
+        let settings = Settings {
+            lease: Duration::from_secs(10),
+            poll_interval: Duration::from_millis(50),
+            on_warning: None,
+            until_empty: false,
+        };
+        Self { table, log, settings }
+    }
+
+    /// Sets how long other relays wait after this one has crashed or stalled, by the database's clock. The default is
+    /// 10 s, and the range is 100 ms to a day. After a clean stop, another relay takes over within 250 ms.
+    pub fn lease(mut self, duration: Duration) -> Self {
+        self.settings.lease = duration.clamp(Duration::from_millis(100), DAY);
+        self
+    }
+
+    /// Sets the pause after the outbox was found empty, which bounds the delay of a new record. The default is 50 ms,
+    /// and the range is 1 ms to a day.
+    pub fn poll_interval(mut self, interval: Duration) -> Self {
+        self.settings.poll_interval = interval.clamp(Duration::from_millis(1), DAY);
+        self
+    }
+
+    /// Calls `hook` for each failure that the relay survives. It must not block. Warnings are also logged with
+    /// `tracing`, under the target `procession::sql`.
+    pub fn on_warning(mut self, hook: impl Fn(&Error) + Send + Sync + 'static) -> Self {
+        self.settings.on_warning = Some(Box::new(hook));
+        self
+    }
+
+    /// Publishes until it fails permanently.
+    ///
+    /// # Cancel safety
+    /// Dropping the future loses nothing. The records in flight are repeated, and the next relay waits for the
+    /// [lease](Self::lease) to expire.
+    ///
+    /// # Errors
+    /// See [Failures](Self#failures).
+    pub async fn run(self) -> Result<RelaySummary, Error> {
+        self.run_until(pending()).await
+    }
+
+    /// Publishes until `shutdown` resolves. Then it waits for the records in flight, deletes their rows and releases the
+    /// lease, so that nothing is repeated. If the log or the database does not answer, it returns after 10 s.
+    ///
+    /// # Cancel safety
+    /// As for [`run`](Self::run).
+    ///
+    /// # Errors
+    /// See [Failures](Self#failures).
+    pub async fn run_until(
+        self,
+        shutdown: impl Future<Output = ()> + Send,
+    ) -> Result<RelaySummary, Error> {
+        task::run(self.table, self.log, self.settings, shutdown).await
+    }
+
+    /// Publishes until only the records of [held keys](crate::Outbox#refused-records) are left. If another relay has
+    /// the lease, it waits until that one has published them, or takes over.
+    ///
+    /// # Cancel safety
+    /// As for [`run`](Self::run).
+    ///
+    /// # Errors
+    /// See [Failures](Self#failures).
+    pub async fn drain(mut self) -> Result<RelaySummary, Error> {
+        self.settings.until_empty = true;
+        self.run().await
+    }
+}
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl<DB: Database> fmt::Debug for Relay<DB> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Relay")
+            .field("outbox", &self.table.name())
+            .field("log", &self.log.info().name)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,126 @@
+//! Runs the statements of one outbox on a pool.
+//!
+//! Every statement is its own transaction, so a relay that is suspended holds no lock on PostgreSQL.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{Either, select};
+use procession_core::{Bare, Error, ErrorKind, Runtime};
+use sha2::{Digest, Sha256};
+use sqlx::Pool;
+
+use crate::database::{Database, Param};
+use crate::errors::failed;
+
+/// Bounds the wait on a connection whose server has disappeared without closing it.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Joins the parts of a statement for `DB`. `now` is the database's time in milliseconds. `is_leader` is true while the
+/// lease has the epoch `$2`, and delays a takeover until the statement ends.
+macro_rules! sql {
+    (@postgres now) => { "(date_part('epoch', clock_timestamp()) * 1000)::BIGINT" };
+    (@sqlite now) => { "CAST((julianday() - 2440587.5) * 86400000 AS INTEGER)" };
+    (@postgres is_leader) => { "EXISTS (SELECT FROM procession_outbox_leases WHERE outbox = $1 AND epoch = $2 FOR SHARE)" };
+    (@sqlite is_leader) => { "EXISTS (SELECT 1 FROM procession_outbox_leases WHERE outbox = $1 AND epoch = $2)" };
+    (@$dialect:ident $text:literal) => { $text };
+    ($($part:tt)*) => {
+        $crate::database::by_dialect::<DB>(concat!($(sql!(@postgres $part)),*), concat!($(sql!(@sqlite $part)),*))
+    };
+}
+pub(super) use sql;
+
+/// The rows of one outbox.
+#[derive(Debug)]
+pub(super) struct Table<DB: Database> {
+    name: Arc<str>,
+    pool: Pool<DB>,
+}
+
+impl<DB: Database> Table<DB> {
+    pub(super) const fn new(name: Arc<str>, pool: Pool<DB>) -> Self {
+        Self { name, pool }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) const fn pool(&self) -> &Pool<DB> {
+        &self.pool
+    }
+
+    /// Runs `sql` with the outbox's name as `$1`, followed by `params`. `verb` describes it in an error.
+    pub(super) async fn query<T: Send>(
+        &self,
+        verb: &str,
+        sql: &'static str,
+        params: &[Param<'_>],
+        decode: fn(&DB::Row) -> sqlx::Result<T>,
+    ) -> Result<Vec<T>, Error> {
+        let params = [&[Param::Text(Some(&self.name))], params].concat();
+        let operation = || format!("{verb} outbox \"{}\"", self.name);
+        let mut connection = None;
+        let run = async {
+            let connection = connection.insert(self.pool.acquire().await?);
+            DB::fetch(connection, sql, &params).await?.iter().map(decode).collect()
+        };
+        let result: Option<sqlx::Result<_>> = timeout(STATEMENT_TIMEOUT, run).await;
+        if let Some(result) = result {
+            return result.map_err(|error| failed(operation(), error));
+        }
+        // The pool would wait for the answer before it reuses the connection.
+        drop(connection.map(sqlx::pool::PoolConnection::detach));
+        Err(Error::new(ErrorKind::Timeout, operation())
+            .with_hint(format!("the database did not answer within {STATEMENT_TIMEOUT:?}")))
+    }
+
+    /// Like `query`, and returns whether the statement returned a row.
+    pub(super) async fn any(
+        &self,
+        verb: &str,
+        sql: &'static str,
+        params: &[Param<'_>],
+    ) -> Result<bool, Error> {
+        Ok(!self.query(verb, sql, params, |_| Ok(())).await?.is_empty())
+    }
+}
+
+pub(super) const fn int(value: i64) -> Param<'static> {
+    Param::Int(Some(value))
+}
+
+pub(super) const fn bytes(value: &[u8]) -> Param<'_> {
+    Param::Bytes(Some(value))
+}
+
+/// Reads a `BIGINT` column, with 0 for `NULL`.
+pub(super) fn int_at<DB: Database>(row: &DB::Row, column: usize) -> sqlx::Result<i64> {
+    Ok(DB::int(row, column)?.unwrap_or(0))
+}
+
+/// Reads a count or a duration, with 0 for `NULL` and for a negative number.
+pub(super) fn unsigned_at<DB: Database>(row: &DB::Row, column: usize) -> sqlx::Result<u64> {
+    Ok(int_at::<DB>(row, column)?.try_into().unwrap_or(0))
+}
+
+pub(super) fn key_hash(key: &[u8]) -> [u8; 32] {
+    Sha256::digest(key).into()
+}
+
+pub(super) async fn sleep(duration: Duration) {
+    let (mut timer, deadline) = (Bare.timer(), Bare.now() + duration);
+    poll_fn(|cx| timer.poll_at(deadline, cx)).await;
+}
+
+pub(super) async fn timeout<T>(
+    limit: Duration,
+    future: impl Future<Output = T> + Send,
+) -> Option<T> {
+    match select(pin!(future), pin!(sleep(limit))).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) => None,
+    }
+}

@@ -1,0 +1,12 @@
+//! The outbox and its relay, on both databases.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod enqueue;
+mod failures;
+mod holds;
+mod logs;
+mod relays;
