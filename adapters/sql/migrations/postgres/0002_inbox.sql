@@ -59,24 +59,22 @@ BEGIN
 END
 $$;
 
--- Raises the epoch once no transaction of an older one is open, and returns the highest epoch. It terminates
--- the transactions that stay open for a second. Returns NULL if some remain.
+-- Raises the epoch once no transaction of an older one is open, and returns it. It terminates the transactions
+-- that stay open for a second. Returns NULL if some remain, or if the stored epoch is not lower.
 CREATE FUNCTION procession_inbox_raise(p_subscription TEXT, p_log BYTEA, p_partition BIGINT, p_epoch BIGINT)
 RETURNS BIGINT LANGUAGE plpgsql SET lock_timeout = '1s' AS $$
 DECLARE
     lock_key BIGINT := procession_inbox_lock(p_subscription, p_log, p_partition);
-    highest BIGINT;
+    raised BIGINT;
     holder RECORD;
     earlier TEXT[] := '{}';
     holders TEXT[];
 BEGIN
     FOR round IN 1..5 LOOP
-        SELECT epoch INTO highest FROM procession_inbox_partitions
-        WHERE (subscription, log_id, partition_id) = (p_subscription, p_log, p_partition);
-        -- A late or repeated call must not disturb the present owner.
-        IF highest >= p_epoch THEN
-            RETURN highest;
-        END IF;
+        -- A late call must not disturb the present owner.
+        EXIT WHEN EXISTS (
+            SELECT FROM procession_inbox_partitions
+            WHERE (subscription, log_id, partition_id) = (p_subscription, p_log, p_partition) AND epoch >= p_epoch);
         IF round > 1 OR NOT pg_try_advisory_xact_lock(lock_key) THEN
             holders := '{}';
             FOR holder IN
@@ -102,9 +100,9 @@ BEGIN
         END;
         INSERT INTO procession_inbox_partitions AS stored (subscription, log_id, partition_id, epoch)
         VALUES (p_subscription, p_log, p_partition, p_epoch)
-        ON CONFLICT (subscription, log_id, partition_id) DO UPDATE SET epoch = greatest(stored.epoch, p_epoch)
-        RETURNING epoch INTO highest;
-        RETURN highest;
+        ON CONFLICT (subscription, log_id, partition_id) DO UPDATE SET epoch = p_epoch WHERE stored.epoch < p_epoch
+        RETURNING epoch INTO raised;
+        RETURN raised;
     END LOOP;
     RETURN NULL;
 END

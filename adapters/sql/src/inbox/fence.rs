@@ -13,9 +13,17 @@ impl<DB: Database> Fence for Shared<DB> {
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         let operation = format!("raise the inbox's epoch for {key}");
         let _access = self.write_access().await;
-        // One statement outside a transaction, so that a process that is stopped here holds no lock.
-        let raise =
-            async { tables::raise::<DB>(&mut *self.pool.acquire().await?, key, epoch).await };
+        let raise = async {
+            let mut connection = self.pool.acquire().await?;
+            // One statement outside a transaction, so that a process that is stopped here holds no lock.
+            if tables::raise::<DB>(&mut connection, key, epoch).await? {
+                return Ok(Some(epoch));
+            }
+            let stored = tables::epoch::<DB>(&mut connection, key).await?.filter(|it| *it >= epoch);
+            // An equal epoch may be another member's, if the offset store was lost or restored. Reporting a
+            // higher one makes the consumer claim again, which is harmless after a repeated call.
+            Ok(stored.map(|stored| stored.max(epoch.next().unwrap_or(epoch))))
+        };
         raise.await.map_err(|error| failed(operation.clone(), error))?.ok_or_else(|| {
             Error::new(ErrorKind::Timeout, operation).with_hint(
                 "a transaction of the previous owner is still open and cannot be terminated; \

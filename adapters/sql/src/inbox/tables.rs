@@ -26,19 +26,18 @@ macro_rules! select_marks {
     };
 }
 
-/// Returns the highest epoch, or `None` if a transaction of an older one could not be ended.
+/// Returns false if the stored epoch is not lower, or if one of its transactions could not be ended.
 pub(super) async fn raise<DB: Database>(
     connection: &mut DB::Connection,
     key: &Key,
     epoch: Epoch,
-) -> sqlx::Result<Option<Epoch>> {
+) -> sqlx::Result<bool> {
     let sql = by_dialect::<DB>(
         "SELECT procession_inbox_raise($1, $2, $3, $4)",
         "INSERT INTO procession_inbox_partitions (subscription, log_id, partition_id, epoch)
-         VALUES ($1, $2, $3, $4) ON CONFLICT DO UPDATE SET epoch = max(epoch, $4) RETURNING epoch",
+         VALUES ($1, $2, $3, $4) ON CONFLICT DO UPDATE SET epoch = $4 WHERE epoch < $4 RETURNING epoch",
     );
-    let highest = numbers::<DB>(connection, sql, key, &[int(epoch.get())]).await?;
-    Ok(highest.first().copied().and_then(Epoch::new))
+    Ok(!numbers::<DB>(connection, sql, key, &[int(epoch.get())]).await?.is_empty())
 }
 
 pub(super) async fn epoch<DB: Database>(

@@ -1,0 +1,12 @@
+//! The inbox and reconciliation, on real databases.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+mod applying;
+mod faults;
+mod fencing;
+mod fixtures;
+mod maintenance;
+mod proxy;
+#[path = "../support/mod.rs"]
+mod support;
