@@ -16,6 +16,7 @@ mod inbox;
 mod outbox;
 mod reconcile;
 mod schema;
+mod versions;
 
 pub use database::Database;
 pub use errors::classify;
@@ -23,3 +24,4 @@ pub use inbox::{Inbox, InboxConsumer, InboxDelivery};
 pub use outbox::{HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary};
 pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};
 pub use schema::{Migration, migrate, migrations};
+pub use versions::{GapBuffer, VersionCheck, VersionGap, Versions};
