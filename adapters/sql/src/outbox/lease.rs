@@ -48,11 +48,14 @@ impl Lease {
         self.extend(table, "acquire the lease of", sql).await
     }
 
-    /// Returns `false` if another relay has taken the lease.
-    pub(super) async fn renew<DB: Database>(&self, table: &Table<DB>) -> Result<bool, Error> {
+    /// Returns the lease's epoch, or `None` if another relay has taken it.
+    pub(super) async fn renew<DB: Database>(
+        &self,
+        table: &Table<DB>,
+    ) -> Result<Option<i64>, Error> {
         let sql = sql!("UPDATE procession_outbox_leases SET expires_at_ms = " now " + $3
             WHERE outbox = $1 AND owner = $2 RETURNING epoch");
-        Ok(self.extend(table, "renew the lease of", sql).await?.is_some())
+        self.extend(table, "renew the lease of", sql).await
     }
 
     /// Lets another relay take over at once.

@@ -60,6 +60,30 @@ use statement::Table;
 /// UPDATE procession_outbox_holds SET action = 'retry' WHERE id = 42; -- or 'discard'
 /// ```
 ///
+/// # Slow work outside a transaction
+/// A handler of an [`Inbox`](crate::Inbox) holds a connection, so it should not wait for another service. Let it only
+/// enqueue, and do the slow work in a consumer of a second log. The sequence number is the event's version within its
+/// key. The worker may see a version again after a crash, so pass it to the service as an idempotency key.
+///
+/// ```
+/// # use procession_core::{BoxError, Turn};
+/// # use procession_file::FileLog;
+/// # use procession_sql::{Database, Inbox, OUTBOX_SEQUENCE_HEADER, Outbox};
+/// # async fn call_service(_: &Turn, _: Option<&[u8]>) -> std::io::Result<()> { Ok(()) }
+/// # async fn f<DB: Database>(pool: sqlx::Pool<DB>, events: FileLog, jobs: FileLog) -> Result<(), BoxError> {
+/// let inbox = Inbox::new(pool.clone());
+/// let accept = inbox.run(events.subscribe("accept"), |tx, turn| Box::pin(async move {
+///     Outbox::new("jobs").enqueue(tx, turn.record().record.clone()).await?;
+///     Ok(())
+/// }));
+/// let relay = Outbox::new("jobs").relay(pool, jobs.clone()).run();
+/// let work = jobs.subscribe("work").concurrency(500).build()?.run(|turn| async move {
+///     call_service(&turn, turn.headers().get(OUTBOX_SEQUENCE_HEADER)).await
+/// });
+/// futures::try_join!(accept, relay, work)?;
+/// # Ok(()) }
+/// ```
+///
 /// # Storage
 /// Published records are deleted. Each key keeps one small row in `procession_outbox_keys`. You may delete the row of a
 /// key that has ended; if the key is used again, its sequence restarts at 1.

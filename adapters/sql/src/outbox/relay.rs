@@ -33,6 +33,7 @@ use crate::database::Database;
 /// |---|---|
 /// | The database is unreachable, busy or full | Warns, and retries with a backoff of up to 5 s |
 /// | The log is unreachable or full, or denies access; an outcome is unknown | The same |
+/// | A Kafka partition has no leader | Warns, and waits for the outcome; other partitions wait too |
 /// | The log refuses a record as too large or invalid | Warns, and [holds its key](crate::Outbox#refused-records) |
 /// | The log is closed or poisoned; the pool is closed | Returns the error |
 /// | The tables are missing or newer; the database denies access | Returns the error |

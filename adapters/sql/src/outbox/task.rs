@@ -138,7 +138,7 @@ impl<DB: Database> Task<'_, DB> {
         tracing::debug!(target: "procession::sql", outbox = self.table.name(), epoch, "acquired the lease");
         select_biased! {
             result = self.lead(epoch).boxed().fuse() => result,
-            () = self.renew_lease().boxed().fuse() => Ok(false),
+            () = self.renew_lease(epoch).boxed().fuse() => Ok(false),
         }
     }
 
@@ -221,20 +221,21 @@ impl<DB: Database> Task<'_, DB> {
     async fn hold(&self, term: &Term, entry: &Entry, error: &Error) -> Result<(), Error> {
         if holds::add(&self.table, term.epoch, entry, error).await? {
             self.refused.fetch_add(1, Relaxed);
-            let hint = format!("the key is held until record {} is retried or discarded", entry.id);
-            let warning = self.error(error.kind()).in_group(entry.key.clone()).with_hint(hint);
-            self.warn(&warning.caused_by(error.clone()));
+            let id = entry.id;
+            let hint =
+                format!("the key is held until record {id} is retried or discarded: {error}");
+            self.warn(&self.error(error.kind()).in_group(entry.key.clone()).with_hint(hint));
         }
         Ok(())
     }
 
-    /// Returns when another relay has the lease.
-    async fn renew_lease(&self) {
+    /// Returns when the lease has another owner or epoch.
+    async fn renew_lease(&self, epoch: i64) {
         loop {
             sleep(self.settings.lease / 4).await;
             match self.lease.renew(&self.table).await {
-                Ok(true) => {}
-                Ok(false) => break,
+                Ok(current) if current == Some(epoch) => {}
+                Ok(_) => break,
                 Err(error) => self.warn(&error),
             }
         }

@@ -6,6 +6,7 @@
 mod support;
 
 mod enqueue;
+mod event_table;
 mod failures;
 mod holds;
 mod logs;

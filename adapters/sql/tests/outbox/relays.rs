@@ -43,12 +43,12 @@ crate::on_each_database! {
             let barrier = Arc::new(Barrier::new(2));
             let inside = Arc::clone(&barrier);
             let suspending = FaultyLog::new(&log, move |record, _| match text(record) {
-                "a2" => {
+                "a1" => {
                     inside.wait();
                     inside.wait();
                     Fault::None
                 }
-                "b2" => Fault::Refuse(ErrorKind::TooLarge),
+                "b1" => Fault::Refuse(ErrorKind::TooLarge),
                 _ => Fault::None,
             });
             let meet = || {
@@ -66,8 +66,8 @@ crate::on_each_database! {
             assert_eq!(second.unwrap().published, 5);
             assert_eq!(first.await.unwrap().unwrap().refused, 0);
             assert!(warnings.contain("records may be repeated"));
-            assert_eq!(payloads(&log).await, "a1 a1 a2 a3 a2 a4 b1 b1 b2 b3");
-            assert_eq!(check_order(&log).await, (7, 3));
+            assert_eq!(payloads(&log).await, "a1 a2 a3 a1 a4 b1 b2 b3");
+            assert_eq!(check_order(&log).await, (7, 1));
             assert_eq!(outbox.status(&db.pool).await.unwrap(), Default::default());
         }
     }
