@@ -1,0 +1,27 @@
+//! A transactional inbox and outbox for procession, on your own sqlx pool.
+
+#![cfg_attr(
+    not(any(feature = "postgres", feature = "sqlite")),
+    allow(
+        dead_code,
+        unused_imports,
+        unused_macros,
+        reason = "without a database nothing implements `Database`"
+    )
+)]
+
+mod database;
+mod errors;
+mod inbox;
+mod outbox;
+mod reconcile;
+mod schema;
+mod versions;
+
+pub use database::Database;
+pub use errors::classify;
+pub use inbox::{Inbox, InboxConsumer, InboxDelivery};
+pub use outbox::{HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary};
+pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};
+pub use schema::{Migration, migrate, migrations};
+pub use versions::{GapBuffer, VersionCheck, VersionGap, Versions};

@@ -1,0 +1,104 @@
+//! The three stages. In production they are often separate services, and the inbox has its own database.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::{FutureExt, TryFutureExt};
+use procession::sql::{self, Inbox, Outbox};
+use procession::{BoxError, BoxFuture, Record, Turn};
+use sqlx::{Pool, Transaction};
+
+use super::{Db, TABLES};
+use crate::events::Event;
+use crate::logs::OpenLog;
+
+/// The most events in one transaction, at each end.
+const BATCH: u32 = 10;
+
+/// Changes the source table and enqueues the changes, in one transaction.
+async fn store(pool: &Pool<Db>, outbox: &Outbox, rows: &[(i64, &Event)]) -> Result<(), BoxError> {
+    let mut tx = pool.begin().await?;
+    let mut records = Vec::new();
+    for (id, event) in rows {
+        let insert = "INSERT INTO permit_events VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
+        let insert = sqlx::query(insert).bind(id).bind(&event.case_id);
+        let stored = insert.bind(&event.activity).bind(&event.timestamp).execute(&mut *tx).await?;
+        // The row exists if this is a retry after a `COMMIT` whose reply was lost.
+        if stored.rows_affected() == 1 {
+            records.push(Record::new(&event.case_id, serde_json::to_vec(event)?));
+        }
+    }
+    outbox.enqueue_all(&mut tx, records).await?;
+    Ok(tx.commit().await?)
+}
+
+/// Applies the next events of a case. The inbox removes duplicates first, and commits afterwards.
+fn apply<'t>(
+    tx: &'t mut Transaction<'static, Db>,
+    turn: Turn,
+) -> BoxFuture<'t, Result<(), BoxError>> {
+    Box::pin(async move {
+        for stored in turn.records() {
+            let payload = stored.record.payload().ok_or("the record has no payload")?;
+            let Event { case_id, activity, timestamp } = serde_json::from_slice(payload)?;
+            let insert = "INSERT INTO effects (case_id, activity, timestamp) VALUES ($1, $2, $3)";
+            let insert = sqlx::query(insert).bind(case_id).bind(activity).bind(timestamp);
+            insert.execute(&mut **tx).await?;
+        }
+        Ok(())
+    })
+}
+
+/// Runs the source, the relay and the consumer until every event is applied. Returns the rows of `effects`.
+pub(crate) async fn run(
+    pool: &Pool<Db>,
+    log: OpenLog,
+    events: &[Event],
+) -> Result<Vec<Event>, BoxError> {
+    sql::migrate(pool).await?;
+    sqlx::raw_sql(TABLES).execute(pool).await?;
+    let (outbox, inbox) = (Outbox::new("permits"), Inbox::new(pool.clone()));
+    // After a kill, the next relay waits for the lease to expire. The default is 10 s.
+    let relay = || outbox.relay(pool.clone(), Arc::clone(&log.log)).lease(Duration::from_secs(2));
+    let subscribe = || log.subscribe("effects").batch(BATCH, Duration::ZERO);
+
+    let consumer = inbox.build(subscribe()).await?;
+    let handle = consumer.handle();
+    let (stored, all_stored) = oneshot::channel();
+    let source = async {
+        store_all(pool, &outbox, events).await?;
+        stored.send(()).ok();
+        Ok::<_, BoxError>(())
+    };
+    let publisher = async {
+        relay().run_until(all_stored.map(drop)).await?;
+        relay().drain().await?;
+        handle.request_shutdown();
+        Ok(())
+    };
+    futures::try_join!(source, publisher, consumer.run(apply).err_into())?;
+    // A service would keep running. This program consumes the rest of the log, and exits.
+    inbox.run(subscribe().until_end(), apply).await?;
+
+    let select = "SELECT case_id, activity, timestamp FROM effects ORDER BY id";
+    let rows = sqlx::query_as(select).fetch_all(pool).await?.into_iter();
+    Ok(rows.map(|(case_id, activity, timestamp)| Event { case_id, activity, timestamp }).collect())
+}
+
+/// Stores the events that the source table does not have yet. Waits while the database is unavailable.
+async fn store_all(pool: &Pool<Db>, outbox: &Outbox, events: &[Event]) -> Result<(), BoxError> {
+    let count: i64 =
+        sqlx::query_scalar("SELECT count(*) FROM permit_events").fetch_one(pool).await?;
+    let rows: Vec<_> = (1..).zip(events).skip_while(|(id, _)| *id <= count).collect();
+    for rows in rows.chunks(BATCH as usize) {
+        while let Err(failure) = store(pool, outbox, rows).await.map_err(sql::classify) {
+            if !failure.is_unavailable() {
+                return Err(failure.into_inner());
+            }
+            tracing::warn!("cannot store events; retrying: {}", failure.into_inner());
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    }
+    Ok(())
+}
