@@ -38,6 +38,7 @@
 //! | Retry, dead-letter, park or redrive | [`Failure`], [`Retry`], [`Policy`], [`Letters`] |
 //! | Monitor or shut down a consumer | [`Handle`], [`Warning`], [`Summary`] |
 //! | Seek a subscription or skip a record | [`SubscriptionOffsets`] |
+//! | Change database rows once per record, or send from a transaction | `sql::Inbox`, `sql::Outbox` |
 //! | Commit progress to your own database | [`OffsetStore`], [`Fence`] |
 //! | Add a log or a runtime | [`backend`] |
 //!
@@ -68,6 +69,8 @@
 //! | `metrics` | Producers, consumers and file logs report to the recorder of the `metrics` crate |
 //! | `opentelemetry` | W3C trace context travels in record headers, from a send to its turn |
 //! | `admin` | `admin::Admin`: health routes, `/metrics`, a JSON API and a web page. Uses axum and tokio |
+//! | `postgres`, `sqlite` | `sql`: an inbox, an outbox and version checks on a sqlx 0.9 pool. Needs Rust 1.94 |
+//! | `spool` | `spool`: a durable local buffer in front of another log, and half messages |
 //! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |
 //! | `record` | `Recorder`: writes a history of a run for the `ordercheck` checker |
 //! | `cli` | The `procession` CLI, which sends, prints and consumes records, inspects and moves subscriptions, and manages dead letters |
@@ -237,6 +240,10 @@ mod manual {
     #[cfg(feature = "json")]
     #[doc = include_str!("../docs/consuming.md")]
     struct Consuming;
+
+    #[cfg(all(feature = "postgres", feature = "sqlite", feature = "spool", feature = "kafka"))]
+    #[doc = include_str!("../docs/databases.md")]
+    struct Databases;
 
     #[doc = include_str!("../docs/failure.md")]
     struct Failures;
