@@ -1,0 +1,35 @@
+//! Generates event ids.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
+
+use procession_core::{EVENT_ID_HEADER, Record};
+
+/// Counts up from a random 128-bit number. Nothing is stored, so a restored or copied folder repeats no id.
+#[derive(Debug)]
+pub(crate) struct EventIds {
+    base: u128,
+    count: AtomicU64,
+}
+
+impl EventIds {
+    pub(crate) fn new() -> Self {
+        // The operating system seeds `RandomState`. The time and process id separate forks and VM clones.
+        let random = RandomState::new();
+        let part = |n: u8| u128::from(random.hash_one((n, SystemTime::now(), std::process::id())));
+        Self { base: part(0) << 64 | part(1), count: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn next(&self) -> u128 {
+        self.base.wrapping_add(self.count.fetch_add(1, Ordering::Relaxed).into())
+    }
+}
+
+/// Adds `id` as 32 hexadecimal digits, unless the record has an event id.
+pub(crate) fn with_event_id(record: Record, id: u128) -> Record {
+    match record.headers().get(EVENT_ID_HEADER) {
+        Some(_) => record,
+        None => record.with_header(EVENT_ID_HEADER, format!("{id:032x}")),
+    }
+}

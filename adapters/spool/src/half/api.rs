@@ -1,0 +1,274 @@
+//! The public handle of the half messages of a spool.
+
+use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
+use procession_core::{AbsentKey, Error, ErrorKind, Record};
+
+use super::entry::OVERHEAD_BYTES;
+use super::message::{HalfId, HalfMessage};
+use super::table::{Decision, Limits, Table, weight};
+use super::worker::{Change, Request, Worker};
+use crate::event_id::{EventIds, with_event_id};
+use crate::sync::lock;
+
+/// Sends a record only if a local transaction commits, for a database that cannot hold an outbox table. Cheap to clone.
+///
+/// [`prepare`](Self::prepare) stores the record, invisibly, before the transaction. After it, [`commit`](Self::commit)
+/// passes the record to the [`Spool`](crate::Spool), and [`rollback`](Self::rollback) drops it. If the process crashes in
+/// between, [`check_back`](Self::check_back) asks the application what became of the transaction.
+///
+/// ```no_run
+/// # use procession_core::*;
+/// # use procession_spool::*;
+/// # async fn save_payment(_: &str) -> Result<bool, BoxError> { Ok(true) }
+/// # async fn look_up(_: &[u8]) -> CheckBack { CheckBack::Unknown }
+/// # fn spawn(_: impl Future + Send + 'static) {}
+/// # async fn f(spool: Spool) -> Result<(), BoxError> {
+/// let half = spool.half_messages().await?;
+/// spawn(half.check_back(|message| async move { look_up(&message.token).await }));
+///
+/// let id = half.prepare(Record::new("order-7", "paid"), "payment-81").await?;
+/// // After an error the outcome may be unknown, so `?` leaves the decision to the check-back.
+/// match save_payment("payment-81").await? {
+///     true => half.commit(id).await?,
+///     false => half.rollback(id).await?,
+/// }
+/// # Ok(()) }
+/// ```
+///
+/// # Ordering
+/// The records of a key are sent in the order of the calls to `commit`, not to `prepare`. An undecided message holds
+/// back no other, so one that a check-back commits follows those committed meanwhile. If that matters, put a version
+/// into the record, or decide a key's [`undecided`](Self::undecided) messages before its next transaction.
+///
+/// # Durability
+/// Each call is synced when its future resolves. A crash after a commit is stored still delivers the record, in commit
+/// order and with the same event id: the next open completes it. Open the half messages before the first
+/// [`Spool::send`](crate::Spool::send), which could otherwise overtake such a record.
+///
+/// **This links only the local transaction and the send.** Delivery is at least once, and the consumer's own work is
+/// outside the transaction. The consumer must still deduplicate by [event id](procession_core::EVENT_ID_HEADER).
+///
+/// # Metrics
+/// With the `metrics` feature, the gauge `procession.spool.half_messages` counts the messages of each `spool` by `state`:
+/// `undecided`, [`unresolved`](Self::unresolved), and `committed` (waiting for space in the spool). Alert on the last
+/// two. Both are also logged as warnings.
+#[derive(Clone, Debug)]
+pub struct HalfMessages(Arc<Inner>);
+
+/// What the spool accepts. It is checked at the prepare, because a commit must not be refused.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Admission {
+    pub(super) record_bytes_max: usize,
+    pub(super) absent_key: AbsentKey,
+}
+
+#[derive(Debug)]
+struct Inner {
+    name: String,
+    limits: Limits,
+    admission: Admission,
+    table: Arc<Mutex<Table>>,
+    ids: EventIds,
+    /// `None` after `close`.
+    worker: Mutex<Option<(Sender<Request>, JoinHandle<()>)>>,
+    stopped: Shared<oneshot::Receiver<Result<(), Error>>>,
+}
+
+impl Admission {
+    pub(super) fn check(self, message: &HalfMessage) -> Result<(), (ErrorKind, String)> {
+        let size = message.record.size_bytes() + message.token.len() + OVERHEAD_BYTES;
+        if size > self.record_bytes_max {
+            let hint = format!(
+                "the half message has {size} bytes with its token, but the limit is {}; raise \
+                 `record_bytes_max`",
+                self.record_bytes_max
+            );
+            return Err((ErrorKind::TooLarge, hint));
+        }
+        if message.record.key().is_none() && self.absent_key == AbsentKey::Reject {
+            let hint = "the record has no key; allow keyless records with `absent_key`";
+            return Err((ErrorKind::Unsupported, hint.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+impl HalfMessages {
+    pub(super) fn start(
+        name: String,
+        limits: Limits,
+        admission: Admission,
+        table: Arc<Mutex<Table>>,
+        worker: Worker,
+    ) -> Result<Self, Error> {
+        let ((sender, requests), (done, stopped)) = (channel(), oneshot::channel());
+        let thread = thread::Builder::new().name("procession-half".to_owned());
+        let thread =
+            thread.spawn(move || drop(done.send(worker.run(&requests)))).map_err(|cause| {
+                Error::new(ErrorKind::Unavailable, format!("open the half messages of \"{name}\""))
+                    .with_hint(
+                        "cannot start a thread; check the thread and memory limits of the process",
+                    )
+                    .caused_by(cause)
+            })?;
+        let (worker, stopped) = (Mutex::new(Some((sender, thread))), stopped.shared());
+        let ids = EventIds::new();
+        Ok(Self(Arc::new(Inner { name, limits, admission, table, ids, worker, stopped })))
+    }
+
+    /// Stores a record without sending it, and gives it an event id and a timestamp unless it has them. Await this
+    /// before the transaction commits.
+    ///
+    /// `token` is passed to the check-back. Choose something that the transaction writes and that no other attempt
+    /// uses, such as a payment id. Several messages may share a token.
+    ///
+    /// # Cancel safety
+    /// The message is stored even if the future is dropped. The check-back then decides it.
+    ///
+    /// # Errors
+    /// Do not commit the transaction after any of these:
+    /// - [`Full`](ErrorKind::Full): [`bytes_max`](crate::HalfOptions::bytes_max) is reached, or the disk is full
+    /// - [`TooLarge`](ErrorKind::TooLarge): the record, the token and 64 bytes exceed
+    ///   [`record_bytes_max`](crate::SpoolOptions::record_bytes_max)
+    /// - [`Unsupported`](ErrorKind::Unsupported): the record has no key, and the spool requires one
+    /// - [`Closed`](ErrorKind::Closed), or the error of a failed write, after which the message may be stored
+    pub fn prepare<T: AsRef<[u8]>>(
+        &self,
+        record: Record,
+        token: T,
+    ) -> impl Future<Output = Result<HalfId, Error>> + Send + use<T> {
+        let (id, prepared_at) = (HalfId(self.0.ids.next()), SystemTime::now().into());
+        let timestamp = record.timestamp().unwrap_or(prepared_at);
+        let record = with_event_id(record, id.0).with_timestamp(timestamp);
+        let token = Bytes::copy_from_slice(token.as_ref());
+        let message = HalfMessage { id, token, record, prepared_at, checks: 0 };
+        let stored = self.admit(&message).map(|()| self.submit(Change::Prepare(message)));
+        async move { stored?.await.map(|()| id) }
+    }
+
+    /// Commits a message. Its order is fixed by this call. Repeating a commit has no effect.
+    ///
+    /// The future resolves when the record is in the spool. If the spool is full, it resolves when the decision is
+    /// stored. The record then follows as soon as there is space, and [`Spool::send`](crate::Spool::send) is refused
+    /// until it has.
+    ///
+    /// # Cancel safety
+    /// The commit proceeds even if the future is dropped.
+    ///
+    /// # Errors
+    /// - [`Mismatch`](ErrorKind::Mismatch): the message was rolled back, possibly by a check-back
+    /// - [`NotFound`](ErrorKind::NotFound): the id is unknown. The last 10,000 decisions are remembered, also across
+    ///   restarts
+    /// - [`Full`](ErrorKind::Full): the disk is full. The message stays undecided; retry, or leave it to the check-back
+    /// - [`Closed`](ErrorKind::Closed), or the error of a failed write, after which the decision may be stored; reopen
+    ///   and repeat it
+    pub fn commit(&self, id: HalfId) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.submit(Change::Decide(id, Decision::Commit))
+    }
+
+    /// Drops a message. Repeating a rollback has no effect.
+    ///
+    /// # Cancel safety
+    /// The rollback proceeds even if the future is dropped.
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit), with [`Mismatch`](ErrorKind::Mismatch) if the message was committed.
+    pub fn rollback(&self, id: HalfId) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.submit(Change::Decide(id, Decision::Rollback))
+    }
+
+    /// The messages that are neither committed nor rolled back, oldest first, including the unresolved ones.
+    #[must_use]
+    pub fn undecided(&self) -> Vec<HalfMessage> {
+        lock(&self.0.table).list(0)
+    }
+
+    /// The undecided messages that have used up their [check-backs](crate::HalfOptions::checks_max), oldest first. They
+    /// are kept until an operator's decision is passed to [`commit`](Self::commit) or [`rollback`](Self::rollback).
+    #[must_use]
+    pub fn unresolved(&self) -> Vec<HalfMessage> {
+        lock(&self.0.table).list(self.0.limits.checks_max)
+    }
+
+    /// Completes the calls made so far, and closes the store for all clones. The spool stays open.
+    ///
+    /// Dropping the last clone does the same, but blocks the thread and cannot return an error.
+    ///
+    /// # Cancel safety
+    /// Once polled, the store closes even if the future is dropped.
+    ///
+    /// # Errors
+    /// [`Poisoned`](ErrorKind::Poisoned) if a write or sync failed, now or earlier.
+    pub async fn close(self) -> Result<(), Error> {
+        drop(lock(&self.0.worker).take());
+        self.stopped().await.unwrap_or_else(|_| Err(closed(&self.0.name)))
+    }
+
+    pub(super) fn stopped(&self) -> Shared<oneshot::Receiver<Result<(), Error>>> {
+        self.0.stopped.clone()
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.0.name
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.0.limits
+    }
+
+    pub(super) fn table(&self) -> &Mutex<Table> {
+        &self.0.table
+    }
+
+    pub(super) fn submit(
+        &self,
+        change: Change,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let ((reply, result), name) = (oneshot::channel(), self.0.name.clone());
+        if let Some((requests, _)) = &*lock(&self.0.worker) {
+            // A failure drops the reply, which the future reports.
+            let _ = requests.send((change, reply));
+        }
+        result.map(move |result| result.unwrap_or_else(|_| Err(closed(&name))))
+    }
+
+    fn admit(&self, message: &HalfMessage) -> Result<(), Error> {
+        let error = |(kind, hint): (ErrorKind, String)| {
+            Error::new(kind, format!("prepare a half message in \"{}\"", self.0.name))
+                .with_hint(hint)
+        };
+        self.0.admission.check(message).map_err(error)?;
+        if lock(&self.0.table).reserve(weight(message)) {
+            return Ok(());
+        }
+        let hint = format!(
+            "the half messages have reached `bytes_max({})`; decide those in `undecided()`, and \
+             check that the spool has space",
+            self.0.limits.bytes_max
+        );
+        Err(error((ErrorKind::Full, hint)))
+    }
+}
+
+fn closed(name: &str) -> Error {
+    Error::new(ErrorKind::Closed, format!("use the half messages of \"{name}\""))
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        let Some((requests, thread)) = lock(&self.worker).take() else { return };
+        drop(requests);
+        // The worker can drop the last clone itself, through the waker of a finished task.
+        if thread.thread().id() != thread::current().id() {
+            let _ = thread.join();
+        }
+    }
+}

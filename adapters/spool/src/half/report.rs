@@ -1,0 +1,32 @@
+//! The warnings and metrics of half messages.
+
+use super::message::HalfMessage;
+use super::table::Counts;
+
+/// Logs a message that has used up its check-backs. The token is omitted, because it may be personal data.
+pub(super) fn unresolved(spool: &str, message: &HalfMessage) {
+    tracing::warn!(
+        spool,
+        id = %message.id,
+        checks = message.checks,
+        "a half message is still undecided after its last check-back and is kept; commit it or roll it back"
+    );
+}
+
+#[cfg(feature = "metrics")]
+pub(super) fn counts(spool: &str, counts: Counts) {
+    const NAME: &str = "procession.spool.half_messages";
+    let Counts { undecided, unresolved, committed } = counts;
+    metrics::describe_gauge!(
+        NAME,
+        "Half messages that are not rolled back or in the spool, by state."
+    );
+    for (state, count) in
+        [("undecided", undecided), ("unresolved", unresolved), ("committed", committed)]
+    {
+        metrics::gauge!(NAME, "spool" => spool.to_owned(), "state" => state).set(count as f64);
+    }
+}
+
+#[cfg(not(feature = "metrics"))]
+pub(super) const fn counts(_: &str, _: Counts) {}

@@ -1,0 +1,106 @@
+//! Sends records to the target log, which is connected on demand, and classifies its errors.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex};
+
+use futures::FutureExt;
+use futures::future::Shared;
+use procession_core::{
+    AbsentKey, BoxFuture, Class, Error, ErrorKind, Failure, Log, Producer, Record, Turn,
+};
+
+use crate::sync::lock;
+
+type Connecting = BoxFuture<'static, Result<Producer, Error>>;
+
+pub(super) struct Target {
+    connect: Box<dyn Fn() -> Connecting + Send + Sync>,
+    /// Concurrent turns share one attempt to connect.
+    connection: Mutex<Option<Shared<Connecting>>>,
+    /// Held while a refused record is sent a second time.
+    confirming: futures::lock::Mutex<()>,
+}
+
+impl Target {
+    pub(super) fn new<C, F, L>(connect: C, absent_key: AbsentKey) -> Self
+    where
+        C: Fn() -> F + Send + Sync + 'static,
+        F: IntoFuture<Output = Result<L, Error>, IntoFuture: Send>,
+        L: Log + 'static,
+    {
+        let connect = Arc::new(connect);
+        let connect = move || {
+            let connect = Arc::clone(&connect);
+            let attempt = async move {
+                let connecting = connect().into_future();
+                Ok(Producer::builder(connecting.await?).absent_key(absent_key).build())
+            };
+            // A panic would poison the shared future, and no later turn could connect.
+            let panicked = |_| {
+                Err(Error::new(ErrorKind::Unavailable, "connect to the spool's target").with_hint(
+                    "the `connect` function panicked; see its message on standard error",
+                ))
+            };
+            AssertUnwindSafe(attempt)
+                .catch_unwind()
+                .map(move |r| r.unwrap_or_else(panicked))
+                .boxed()
+        };
+        Self {
+            connect: Box::new(connect),
+            connection: Mutex::new(None),
+            confirming: Default::default(),
+        }
+    }
+
+    pub(super) async fn forward(&self, turn: &Turn) -> Result<(), Failure> {
+        // One at a time: if two were in flight, the target could refuse the first and store the second.
+        for (done, stored) in (0..).zip(turn.records()) {
+            let mut result = self.send(stored.original()).await;
+            // Kafka refuses a whole batch for one invalid record. Resend the refused ones separately, so that
+            // the keys of the valid ones are not parked.
+            if result.as_ref().is_err_and(|failure| failure.class() == Class::Permanent) {
+                let _separately = self.confirming.lock().await;
+                result = self.send(stored.original()).await;
+            }
+            result.map_err(|failure| failure.after_first(done))?;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, record: Record) -> Result<(), Failure> {
+        let connection =
+            lock(&self.connection).get_or_insert_with(|| (self.connect)().shared()).clone();
+        let producer = connection.clone().await.map_err(|error| {
+            self.disconnect(&connection);
+            Failure::unavailable(error)
+        })?;
+        let Err(error) = producer.send(record).await else { return Ok(()) };
+        let (refused, error) = error.into_parts();
+        match error.kind() {
+            // Stored, at an unknown offset.
+            ErrorKind::Repeated => Ok(()),
+            // Kafka reports a record that fails the broker's validation as `Config` or `Corrupt`.
+            ErrorKind::TooLarge
+            | ErrorKind::Unsupported
+            | ErrorKind::Corrupt
+            | ErrorKind::Config
+                if refused.is_some() =>
+            {
+                Err(Failure::permanent(error))
+            }
+            kind => {
+                // A closed or poisoned log stays unusable, and a new one may have new credentials.
+                if !error.is_retryable() && kind != ErrorKind::Unknown {
+                    self.disconnect(&connection);
+                }
+                Err(Failure::unavailable(error))
+            }
+        }
+    }
+
+    /// Forgets `failed`, unless another turn has already replaced it.
+    fn disconnect(&self, failed: &Shared<Connecting>) {
+        lock(&self.connection).take_if(|current| current.ptr_eq(failed));
+    }
+}
