@@ -31,6 +31,7 @@ use crate::sync::lock;
 /// # async fn look_up(_: &[u8]) -> CheckBack { CheckBack::Unknown }
 /// # fn spawn(_: impl Future + Send + 'static) {}
 /// # async fn f(spool: Spool) -> Result<(), BoxError> {
+/// // Once, at startup.
 /// let half = spool.half_messages().await?;
 /// spawn(half.check_back(|message| async move { look_up(&message.token).await }));
 ///
@@ -47,6 +48,9 @@ use crate::sync::lock;
 /// The records of a key are sent in the order of the calls to `commit`, not to `prepare`. An undecided message holds
 /// back no other, so one that a check-back commits follows those committed meanwhile. If that matters, put a version
 /// into the record, or decide a key's [`undecided`](Self::undecided) messages before its next transaction.
+///
+/// The database's commit order is not known here: two concurrent transactions on one key may call `commit` in either
+/// order. Hold a lock per key from the transaction until the call, or use a version.
 ///
 /// # Durability
 /// Each call is synced when its future resolves. A crash after a commit is stored still delivers the record, in commit

@@ -22,7 +22,8 @@ use crate::event_id::{EventIds, with_event_id};
 /// # impl KafkaLog { async fn connect(_: &str, _: &str) -> Result<Box<dyn Log>, Error> { unimplemented!() } }
 /// # fn spawn(_: impl Future + Send + 'static) {}
 /// # async fn f() -> Result<(), Error> {
-/// let spool = Spool::open("data/spool").await?;
+/// // Once, at startup.
+/// let spool = Spool::open("spool").await?;
 /// spawn(spool.forward(|| KafkaLog::connect("localhost:9092", "orders")));
 /// // Returns once the record is on the local disk, whether or not Kafka is up.
 /// spool.send(Record::new("order-7", "paid")).await?;
@@ -87,6 +88,9 @@ impl Spool {
     ///
     /// A refused record does not stop later sends. If a record must not be stored without its predecessor, await each
     /// send before the next.
+    ///
+    /// A record that copies the headers of a consumed one also copies its event id. Give each derived record its own,
+    /// or a consumer that deduplicates drops all but the first.
     ///
     /// # Cancel safety
     /// As [`Producer::send`]: the record may still be stored.
