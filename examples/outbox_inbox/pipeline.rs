@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::{FutureExt, TryFutureExt};
 use procession::sql::{self, Inbox, Outbox};
-use procession::{BoxError, BoxFuture, Record, Turn};
+use procession::{BoxError, BoxFuture, Failure, Record, Turn};
 use sqlx::{Pool, Transaction};
 
 use super::{Db, TABLES};
@@ -56,23 +56,39 @@ pub(crate) async fn run(
     log: OpenLog,
     events: &[Event],
 ) -> Result<Vec<Event>, BoxError> {
+    // The relay and the inbox wait out an outage by themselves. This covers the statements before and after them.
+    retry(|| resume(pool, &log, events)).await
+}
+
+async fn resume(pool: &Pool<Db>, log: &OpenLog, events: &[Event]) -> Result<Vec<Event>, BoxError> {
     sql::migrate(pool).await?;
     sqlx::raw_sql(TABLES).execute(pool).await?;
+    let stored =
+        select(pool, "SELECT case_id, activity, timestamp FROM permit_events ORDER BY id").await?;
+    if let Some(row) = (0..stored.len()).find(|row| events.get(*row) != stored.get(*row)) {
+        let problem =
+            format!("the database was started with other data (event {} differs)", row + 1);
+        return Err(format!("{problem}; use the same --data, or a new database and log").into());
+    }
+    let rows: Vec<_> = (1..).zip(events).skip(stored.len()).collect();
+
     let (outbox, inbox) = (Outbox::new("permits"), Inbox::new(pool.clone()));
     // After a kill, the next relay waits for the lease to expire. The default is 10 s.
     let relay = || outbox.relay(pool.clone(), Arc::clone(&log.log)).lease(Duration::from_secs(2));
     let subscribe = || log.subscribe("effects").batch(BATCH, Duration::ZERO);
-
     let consumer = inbox.build(subscribe()).await?;
     let handle = consumer.handle();
-    let (stored, all_stored) = oneshot::channel();
+
+    let (finish, source_finished) = oneshot::channel();
     let source = async {
-        store_all(pool, &outbox, events).await?;
-        stored.send(()).ok();
+        for rows in rows.chunks(BATCH as usize) {
+            retry(|| store(pool, &outbox, rows)).await?;
+        }
+        finish.send(()).ok();
         Ok::<_, BoxError>(())
     };
     let publisher = async {
-        relay().run_until(all_stored.map(drop)).await?;
+        relay().run_until(source_finished.map(drop)).await?;
         relay().drain().await?;
         handle.request_shutdown();
         Ok(())
@@ -81,24 +97,31 @@ pub(crate) async fn run(
     // A service would keep running. This program consumes the rest of the log, and exits.
     inbox.run(subscribe().until_end(), apply).await?;
 
-    let select = "SELECT case_id, activity, timestamp FROM effects ORDER BY id";
-    let rows = sqlx::query_as(select).fetch_all(pool).await?.into_iter();
+    match outbox.status(pool).await?.held_keys {
+        0 => select(pool, "SELECT case_id, activity, timestamp FROM effects ORDER BY id").await,
+        held => Err(format!(
+            "the log refused records of {held} cases; see the table procession_outbox_holds"
+        )
+        .into()),
+    }
+}
+
+async fn select(pool: &Pool<Db>, sql: &'static str) -> Result<Vec<Event>, BoxError> {
+    let rows = sqlx::query_as(sql).fetch_all(pool).await?.into_iter();
     Ok(rows.map(|(case_id, activity, timestamp)| Event { case_id, activity, timestamp }).collect())
 }
 
-/// Stores the events that the source table does not have yet. Waits while the database is unavailable.
-async fn store_all(pool: &Pool<Db>, outbox: &Outbox, events: &[Event]) -> Result<(), BoxError> {
-    let count: i64 =
-        sqlx::query_scalar("SELECT count(*) FROM permit_events").fetch_one(pool).await?;
-    let rows: Vec<_> = (1..).zip(events).skip_while(|(id, _)| *id <= count).collect();
-    for rows in rows.chunks(BATCH as usize) {
-        while let Err(failure) = store(pool, outbox, rows).await.map_err(sql::classify) {
-            if !failure.is_unavailable() {
-                return Err(failure.into_inner());
+/// Repeats an idempotent step while the database is unavailable.
+async fn retry<T, F: Future<Output = Result<T, BoxError>> + Send>(
+    step: impl Fn() -> F + Send,
+) -> Result<T, BoxError> {
+    loop {
+        match step().await.map_err(sql::classify) {
+            Err(failure) if failure.is_unavailable() => {
+                tracing::warn!("retrying: {}", failure.into_inner())
             }
-            tracing::warn!("cannot store events; retrying: {}", failure.into_inner());
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            result => return result.map_err(Failure::into_inner),
         }
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    Ok(())
 }

@@ -111,6 +111,10 @@ impl Versions {
     /// Apply all of them in this transaction, which also removes them from the buffer. Of several buffered
     /// records with the same version, the first is kept. It takes one round trip unless the key has a gap.
     ///
+    /// Decode and validate a record before this call. If a buffered record cannot be applied, the failure is
+    /// attributed to the record that filled its gap. To resolve that, make the handler pass over the bad version,
+    /// for example by storing it in a table of rejected events, and retry or redrive the blamed record.
+    ///
     /// # Errors
     /// - [`NotYetWritten`](ErrorKind::NotYetWritten) for a gap without a buffer, and [`Full`](ErrorKind::Full) if
     ///   the buffer is full. Return the error from the handler, so that the consumer retries the record and then
