@@ -32,7 +32,7 @@ pub(crate) fn failed(operation: impl Into<Cow<'static, str>>, error: sqlx::Error
 
 pub(crate) const MIGRATE_HINT: &str = "procession's tables are missing or out of date; call `procession::sql::migrate`, or apply its SQL files";
 
-/// `Timeout` stands for a conflict with another transaction, after which a retry may succeed at once.
+/// `Timeout` stands for a failure of one transaction, such as a conflict, after which a retry may succeed at once.
 fn kind_of(error: &sqlx::Error) -> ErrorKind {
     use sqlx::Error as E;
     match error {
@@ -56,9 +56,11 @@ fn kind_of(error: &sqlx::Error) -> ErrorKind {
 fn of_sqlstate(code: &str) -> ErrorKind {
     match (code.get(..2).unwrap_or_default(), code) {
         ("40", _) | (_, "55P03" | "57014") => ErrorKind::Timeout,
+        // One record can exceed the limits on memory, temporary files or idle time, so these are no outage.
+        (_, "53200" | "53400" | "25P03") => ErrorKind::Timeout,
         (_, "53100") => ErrorKind::Full,
         // 25006: a write on a standby, as after a failover.
-        ("08" | "53" | "57" | "58", _) | (_, "25006" | "25P03") => ErrorKind::Unavailable,
+        ("08" | "53" | "57" | "58", _) | (_, "25006") => ErrorKind::Unavailable,
         ("28", _) | (_, "42501") => ErrorKind::Denied,
         (_, "42P01" | "42703") => ErrorKind::NotFound,
         _ => ErrorKind::Config,

@@ -53,3 +53,15 @@ fn a_connection_error_is_an_outage_also_inside_a_failure() {
     assert!(classify(Failure::transient(lost())).is_unavailable());
     assert_eq!(classify(Failure::permanent(lost())).class(), Class::Permanent);
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_limit_that_one_record_can_exceed_is_no_outage() {
+    let db = support::postgres().await;
+    for (code, is_outage) in [("53200", false), ("53400", false), ("25P03", false), ("53300", true)]
+    {
+        let raise = format!("DO $$ BEGIN RAISE SQLSTATE '{code}'; END $$");
+        let error = sqlx::raw_sql(sqlx::AssertSqlSafe(raise)).execute(&db.pool).await.unwrap_err();
+        assert_eq!(classify(error).is_unavailable(), is_outage, "{code}");
+    }
+}
