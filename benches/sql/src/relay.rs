@@ -1,0 +1,97 @@
+//! The relay to a file log, beside a loop that selects and deletes the rows of a plain table and sends nothing.
+
+use anyhow::{Result, ensure};
+use procession_core::{EVENT_ID_HEADER, Headers, Record};
+use procession_file::FileLog;
+use procession_sql::Outbox;
+use sqlx::PgPool;
+
+use crate::report::{rate, row};
+
+const ROWS: i64 = 100_000;
+const KEYS: i64 = 10_000;
+
+pub(crate) async fn run(pool: &PgPool) -> Result<()> {
+    let (mut many_keys, mut one_key) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        let relayed = ours(pool, ROWS, KEYS).await?;
+        let bare = bare(pool, ROWS).await?;
+        many_keys.push((relayed, bare));
+        one_key.push((ours(pool, ROWS, 1).await?, bare));
+    }
+    row("Relay, 100,000 rows", &many_keys);
+    row("Relay, 100,000 rows of one key", &one_key);
+
+    // The first drain moves the held key's backlog aside, once.
+    let outbox = empty_outbox(pool).await?;
+    let mut tx = pool.begin().await?;
+    outbox.enqueue(&mut tx, Record::new("held-1", vec![0; 2000])).await?;
+    tx.commit().await?;
+    fill(pool, "held-", 2 * ROWS, 1).await?;
+    let moved = rate(2 * ROWS, drain(pool, 0)).await?;
+    fill(pool, "key-", ROWS, KEYS).await?;
+    let (behind, baseline) = (rate(ROWS, drain(pool, ROWS)).await?, bare(pool, ROWS).await?);
+    row("Relay, setting aside 200,000 rows of a held key", &[(moved, baseline)]);
+    row("Relay, 100,000 rows behind those", &[(behind, baseline)]);
+
+    // A transaction with an id keeps the deleted rows from being cleaned up.
+    let mut open = pool.begin().await?;
+    sqlx::query("SELECT txid_current()").execute(&mut *open).await?;
+    let beside_open = (ours(pool, ROWS, KEYS).await?, bare(pool, ROWS).await?);
+    open.rollback().await?;
+    row("Relay, 100,000 rows while a transaction is open", &[beside_open]);
+
+    let million = (ours(pool, 10 * ROWS, KEYS).await?, bare(pool, 10 * ROWS).await?);
+    row("Relay, 1,000,000 rows", &[million]);
+    Ok(())
+}
+
+async fn ours(pool: &PgPool, rows: i64, keys: i64) -> Result<f64> {
+    empty_outbox(pool).await?;
+    fill(pool, "key-", rows, keys).await?;
+    rate(rows, drain(pool, rows)).await
+}
+
+async fn empty_outbox(pool: &PgPool) -> Result<Outbox> {
+    sqlx::raw_sql("TRUNCATE procession_outbox, procession_outbox_holds").execute(pool).await?;
+    Ok(Outbox::new("relay"))
+}
+
+/// Inserts the rows that `enqueue` would, but faster. The table is not analyzed, as after an outage of the log.
+async fn fill(pool: &PgPool, prefix: &str, rows: i64, keys: i64) -> Result<()> {
+    let sql = "INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
+        SELECT 'relay', sha256(key), key, $4, $5, 1700000000000, n / $3 + 1
+        FROM (SELECT n, ($1 || 1 + n % $3)::BYTEA AS key FROM generate_series(0, $2 - 1) n) numbers";
+    let headers = Headers::EMPTY.with(EVENT_ID_HEADER, Some(&[b'0'; 32]));
+    let insert = sqlx::query(sql).bind(prefix).bind(rows).bind(keys);
+    insert.bind(&headers.encoded()[..]).bind(&[b'x'; 200][..]).execute(pool).await?;
+    Ok(())
+}
+
+async fn drain(pool: &PgPool, rows: i64) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let log = FileLog::open(dir.path().join("log")).record_bytes_max(1000).await?;
+    let summary = Outbox::new("relay").relay(pool.clone(), log).drain().await?;
+    ensure!(summary.published == rows as u64, "{summary:?}");
+    Ok(())
+}
+
+async fn bare(pool: &PgPool, rows: i64) -> Result<f64> {
+    sqlx::raw_sql("TRUNCATE plain_outbox").execute(pool).await?;
+    let sql = "INSERT INTO plain_outbox (key, payload) SELECT ('key-' || n % $2)::BYTEA, $3 FROM generate_series(1, $1) n";
+    sqlx::query(sql).bind(rows).bind(KEYS).bind(&[b'x'; 200][..]).execute(pool).await?;
+    sqlx::raw_sql("ANALYZE plain_outbox").execute(pool).await?;
+    let drain = async {
+        loop {
+            let select = "SELECT id, key, payload FROM plain_outbox ORDER BY id LIMIT 4096";
+            let page: Vec<(i64, Vec<u8>, Vec<u8>)> = sqlx::query_as(select).fetch_all(pool).await?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            let ids: Vec<_> = page.iter().map(|row| row.0).collect();
+            let delete = sqlx::query("DELETE FROM plain_outbox WHERE id = ANY ($1)");
+            delete.bind(ids).execute(pool).await?;
+        }
+    };
+    rate(rows, drain).await
+}
