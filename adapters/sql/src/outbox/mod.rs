@@ -36,12 +36,15 @@ use statement::Table;
 /// # async fn f<DB: Database>(pool: sqlx::Pool<DB>, log: impl Log + 'static) -> Result<(), BoxError> {
 /// migrate(&pool).await?;
 /// let outbox = Outbox::new("orders");
-/// tokio::spawn(outbox.relay(pool.clone(), log).run());
+/// let relay = tokio::spawn(outbox.relay(pool.clone(), log).run());
 ///
 /// let mut tx = pool.begin().await?;
 /// // Change your own tables in `tx`.
 /// outbox.enqueue(&mut tx, Record::new("order-7", "paid")).await?;
 /// tx.commit().await?;
+///
+/// // In `main`: the relay returns only if it cannot continue.
+/// relay.await??;
 /// # Ok(()) }
 /// ```
 ///
@@ -63,13 +66,14 @@ use statement::Table;
 /// # Slow work outside a transaction
 /// A handler of an [`Inbox`](crate::Inbox) holds a connection, so it should not wait for another service. Let it only
 /// enqueue, and do the slow work in a consumer of a second log. The sequence number is the event's version within its
-/// key. The worker may see a version again after a crash, so pass it to the service as an idempotency key.
+/// key, and versions first appear in order. After a crash or a takeover, old versions can follow newer ones: pass the
+/// key and the version to the service, which must ignore the versions that it has passed.
 ///
 /// ```
-/// # use procession_core::{BoxError, Turn};
+/// # use procession_core::BoxError;
 /// # use procession_file::FileLog;
 /// # use procession_sql::{Database, Inbox, OUTBOX_SEQUENCE_HEADER, Outbox};
-/// # async fn call_service(_: &Turn, _: Option<&[u8]>) -> std::io::Result<()> { Ok(()) }
+/// # async fn call_service(_: Option<&procession_core::GroupKey>, _: &[u8], _: Option<&[u8]>) -> std::io::Result<()> { Ok(()) }
 /// # async fn f<DB: Database>(pool: sqlx::Pool<DB>, events: FileLog, jobs: FileLog) -> Result<(), BoxError> {
 /// let inbox = Inbox::new(pool.clone());
 /// let accept = inbox.run(events.subscribe("accept"), |tx, turn| Box::pin(async move {
@@ -78,7 +82,7 @@ use statement::Table;
 /// }));
 /// let relay = Outbox::new("jobs").relay(pool, jobs.clone()).run();
 /// let work = jobs.subscribe("work").concurrency(500).build()?.run(|turn| async move {
-///     call_service(&turn, turn.headers().get(OUTBOX_SEQUENCE_HEADER)).await
+///     call_service(turn.group(), turn.payload(), turn.headers().get(OUTBOX_SEQUENCE_HEADER)).await
 /// });
 /// futures::try_join!(accept, relay, work)?;
 /// # Ok(()) }
@@ -86,7 +90,8 @@ use statement::Table;
 ///
 /// # Storage
 /// Published records are deleted. Each key keeps one small row in `procession_outbox_keys`. You may delete the row of a
-/// key that has ended; if the key is used again, its sequence restarts at 1.
+/// key that has ended; if the key is used again, its sequence restarts at 1, and a consumer that checks
+/// versions drops the new records as stale.
 #[derive(Clone, Debug)]
 pub struct Outbox {
     name: Arc<str>,
@@ -104,6 +109,10 @@ impl Outbox {
     ///
     /// The record gets an [event id](procession_core::EVENT_ID_HEADER) and the current time, unless it has them. With
     /// the `opentelemetry` feature it also gets the trace context of the current span.
+    ///
+    /// A clone of a consumed record, or a copy of its headers, keeps the event id, and an inbox applies each id once
+    /// whatever its key. If you derive several records from one, give each its own id with `with_header`, or build them
+    /// with `Record::new`.
     ///
     /// # Ordering
     /// The key is locked until the transaction ends, and other transactions that enqueue for it wait. Two transactions

@@ -132,5 +132,8 @@ impl Publisher {
 
 /// Other refusals, such as a full disk or a missing permission, apply to every record and must not hold keys.
 fn is_about_the_record(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::TooLarge | ErrorKind::Corrupt | ErrorKind::Config)
+    matches!(
+        error.kind(),
+        ErrorKind::TooLarge | ErrorKind::Corrupt | ErrorKind::Config | ErrorKind::Unsupported
+    )
 }

@@ -31,12 +31,12 @@ use crate::database::Database;
 /// # Failures
 /// | Failure | The relay |
 /// |---|---|
-/// | The database is unreachable, busy or full | Warns, and retries with a backoff of up to 5 s |
+/// | The database is unreachable, busy or full, or fails in another way after the start | Warns, and retries with a backoff of up to 5 s |
 /// | The log is unreachable or full, or denies access; an outcome is unknown | The same |
 /// | A Kafka partition has no leader | Warns, and waits for the outcome; other partitions wait too |
-/// | The log refuses a record as too large or invalid | Warns, and [holds its key](crate::Outbox#refused-records) |
-/// | The log is closed or poisoned; the pool is closed | Returns the error |
-/// | The tables are missing or newer; the database denies access | Returns the error |
+/// | The log refuses a record as too large, invalid or unsupported | Warns, and [holds its key](crate::Outbox#refused-records) |
+/// | The log is closed or poisoned; the pool is closed; the tables are newer | Logs the error and returns it |
+/// | At the start, the tables are missing or the database denies access | The same |
 ///
 /// # Metrics
 /// With the `metrics` feature, every relay reports the gauges `procession.outbox.backlog`, `.oldest_age` (seconds) and

@@ -104,19 +104,22 @@ struct Term {
 
 impl<DB: Database> Task<'_, DB> {
     async fn run(&self) -> Result<(), Error> {
-        let mut result = self.retry(|| schema::check(self.table.pool())).await;
+        let mut result = self.retry(Error::is_retryable, || schema::check(self.table.pool())).await;
         while result.is_ok() && !self.is_stopping() {
             match self.lead_or_wait().await {
                 Ok(true) => break,
                 Ok(false) => {}
-                Err(error) if error.is_retryable() => self.back_off(&error).await,
+                Err(error) if is_survivable(&error) => self.back_off(&error).await,
                 Err(error) => result = Err(error),
             }
         }
         if let Err(error) = self.lease.release(&self.table).await {
             self.warn(&error);
         }
-        result
+        // A spawned relay's result is often dropped.
+        result.inspect_err(|error| {
+            tracing::error!(target: "procession::sql", outbox = self.table.name(), "the relay has stopped: {error:?}");
+        })
     }
 
     /// Returns whether a drain is complete.
@@ -203,13 +206,14 @@ impl<DB: Database> Task<'_, DB> {
         if let Some(enqueued_by_ms) = stored().map(|entry| entry.enqueued_at_ms).max() {
             let ids: Vec<_> = stored().map(|entry| entry.id).collect();
             self.count_published(ids.len() as u64);
-            self.retry(|| queue::delete(&self.table, queue, &ids, enqueued_by_ms)).await?;
+            self.retry(is_survivable, || queue::delete(&self.table, queue, &ids, enqueued_by_ms))
+                .await?;
         }
         for (index, error) in &published.refused {
             self.hold(term, &entries[*index], error).await?;
         }
         match published.failure {
-            Some(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Poisoned) => {
+            Some(error) if !is_survivable(&error) => {
                 return Err(error);
             }
             Some(error) => term.failure = Some(error),
@@ -266,18 +270,22 @@ impl<DB: Database> Task<'_, DB> {
         }
     }
 
-    /// Repeats a statement after transient failures. At shutdown it gives up with a warning.
-    async fn retry<F>(&self, statement: impl Fn() -> F + Send) -> Result<(), Error>
+    /// Repeats a statement after failures that are `transient`. At shutdown it gives up with a warning.
+    async fn retry<F>(
+        &self,
+        transient: fn(&Error) -> bool,
+        statement: impl Fn() -> F + Send,
+    ) -> Result<(), Error>
     where
         F: Future<Output = Result<(), Error>> + Send,
     {
         loop {
             match statement().await {
-                Err(error) if error.is_retryable() && self.is_stopping() => {
+                Err(error) if transient(&error) && self.is_stopping() => {
                     self.warn(&error);
                     return Ok(());
                 }
-                Err(error) if error.is_retryable() => self.back_off(&error).await,
+                Err(error) if transient(&error) => self.back_off(&error).await,
                 result => return result,
             }
         }
@@ -321,4 +329,10 @@ impl<DB: Database> Context for Task<'_, DB> {
             hook(error);
         }
     }
+}
+
+/// Whether a running relay retries after `error`. An operator can fix any other cause, such as a changed password or
+/// permission, without a restart.
+fn is_survivable(error: &Error) -> bool {
+    !matches!(error.kind(), ErrorKind::Closed | ErrorKind::Poisoned | ErrorKind::Version)
 }

@@ -71,11 +71,14 @@ crate::on_each_database! {
             let keyless = [Record::new("a", "a0"), Record::from_parts(None, None, Headers::EMPTY, None)];
             assert_eq!(outbox.enqueue_all(&mut tx, keyless).await.unwrap_err().kind(), ErrorKind::Unsupported);
             outbox.enqueue_all(&mut tx, []).await.unwrap();
-            outbox.enqueue(&mut tx, Record::new("a", "a1").with_header(EVENT_ID_HEADER, "mine")).await.unwrap();
+            let record = Record::new("a", "a1").with_header(EVENT_ID_HEADER, "mine");
+            let derived = record.clone().with_header(EVENT_ID_HEADER, "derived");
+            outbox.enqueue_all(&mut tx, [record, derived]).await.unwrap();
             tx.commit().await.unwrap();
             outbox.relay(db.pool.clone(), log.clone()).drain().await.unwrap();
-            assert_eq!(payloads(&log).await, "a1");
-            assert_eq!(read_all(&log).await[0].headers().get(EVENT_ID_HEADER), Some(&b"mine"[..]));
+            let found = read_all(&log).await;
+            let ids: Vec<_> = found.iter().map(|it| it.headers().get(EVENT_ID_HEADER).unwrap()).collect();
+            assert_eq!(ids, [&b"mine"[..], b"derived"]);
         }
 
         async fn concurrent_writers_are_published_in_commit_order() {

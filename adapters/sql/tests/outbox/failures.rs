@@ -59,6 +59,23 @@ crate::on_each_database! {
             relay.run_until(Box::pin(outage)).await.unwrap();
         }
 
+        async fn a_running_relay_waits_until_an_operator_repairs_the_database() {
+            let (db, log, warnings) = (test_db().await, MemoryLog::new(1), Warnings::default());
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, records("a1")).await;
+            let execute = async |sql: &'static str| drop(sqlx::query(sql).execute(&db.pool).await.unwrap());
+            let operator = async {
+                until(|| async { outbox.status(&db.pool).await.unwrap().backlog == 0 }).await;
+                execute("ALTER TABLE procession_outbox_holds RENAME TO moved").await;
+                commit(&outbox, &db.pool, records("a2")).await;
+                until(|| async { warnings.contain("NotFound") }).await;
+                execute("ALTER TABLE moved RENAME TO procession_outbox_holds").await;
+                until(|| async { payloads(&log).await == "a1 a2" }).await;
+            };
+            let relay = outbox.relay(db.pool.clone(), log.clone()).on_warning(warnings.hook());
+            assert_eq!(relay.run_until(Box::pin(operator)).await.unwrap().published, 2);
+        }
+
         async fn missing_and_newer_tables_are_reported() {
             let (db, log, outbox) = (test_db().await, MemoryLog::new(1), Outbox::new("orders"));
             let run = async || outbox.relay(db.pool.clone(), log.clone()).run().await.unwrap_err();

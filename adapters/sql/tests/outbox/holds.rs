@@ -88,6 +88,14 @@ crate::on_each_database! {
             assert_eq!(payloads(&log).await, "a1 a2 b1 d1 e1");
         }
 
+        async fn an_unsupported_record_holds_its_key() {
+            let (db, log) = (test_db().await, MemoryLog::new(1));
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, records("a1")).await;
+            let refusing = FaultyLog::new(&log, |_, _| Fault::Refuse(ErrorKind::Unsupported));
+            assert_eq!(outbox.relay(db.pool.clone(), refusing).drain().await.unwrap().refused, 1);
+        }
+
         async fn damaged_headers_hold_their_key() {
             let (db, log) = (test_db().await, MemoryLog::new(1));
             let outbox = orders(&db.pool).await;
