@@ -118,7 +118,7 @@ async fn retry<T, F: Future<Output = Result<T, BoxError>> + Send>(
     loop {
         match step().await.map_err(sql::classify) {
             Err(failure) if failure.is_unavailable() => {
-                tracing::warn!("retrying: {}", failure.into_inner())
+                tracing::warn!("retrying: {}", failure.into_inner());
             }
             result => return result.map_err(Failure::into_inner),
         }
