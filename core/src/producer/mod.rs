@@ -125,19 +125,23 @@ impl ProducerBuilder {
     /// and a log that [deduplicates](crate::LogInfo::absorbs) stores each number once. Building a
     /// producer fences earlier ones with the same name. Call this after the other settings.
     ///
-    /// This supports the *outbox* pattern, in which an application keeps a table of records with
-    /// ascending row numbers. After a crash or an unknown outcome, it resends them *with their
-    /// original numbers*, and none is stored twice.
+    /// Use it for a source whose records have **consecutive** numbers, such as the lines of a file.
+    /// After a crash or an unknown outcome, resend them *with their original numbers*, and none is
+    /// stored twice.
+    ///
+    /// Do not use a database's row ids as numbers. A rollback leaves a gap in a sequence such as
+    /// `BIGSERIAL`, and the log refuses every record after a gap. To publish from a database, use
+    /// `procession::sql::Outbox`.
     ///
     /// ```
     /// # use procession_core::*;
     /// # use std::sync::Arc;
-    /// # async fn f(log: Arc<dyn Log>, outbox: Vec<(u64, Record)>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn f(log: Arc<dyn Log>, lines: Vec<Record>) -> Result<(), Box<dyn std::error::Error>> {
     /// let producer = Producer::builder(log).id("orders").build().await?;
-    /// // All rows below this number are stored: they can be removed from the outbox.
+    /// // All records below this number are stored.
     /// let next = producer.enlisted().map_or(0, |enlisted| enlisted.next);
-    /// for (row, record) in outbox.into_iter().filter(|(row, _)| *row >= next) {
-    ///     producer.send_as(row, record).await?;
+    /// for (number, record) in (0..).zip(lines).filter(|(number, _)| *number >= next) {
+    ///     producer.send_as(number, record).await?;
     /// }
     /// # Ok(()) }
     /// ```
