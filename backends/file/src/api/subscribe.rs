@@ -45,8 +45,8 @@ impl FileLog {
     /// Creates a producer with default settings. Use [`Producer::builder`] to change them or to set
     /// a producer id.
     ///
-    /// A producer with an id is idempotent. An application with an outbox table can resend rows
-    /// under their row numbers, even after a crash, and each is stored once:
+    /// A producer with an id is idempotent. Records with consecutive numbers can be sent again,
+    /// even after a crash, and each is stored once. Database row ids have gaps, so they do not qualify:
     ///
     /// ```
     /// # let folder = tempfile::tempdir().unwrap();
