@@ -10,7 +10,7 @@ use crate::executor::{ClaimOverview, Overview, Scope};
 use crate::types::{Claim, Timestamp};
 
 /// The most records or turns that one search looks at.
-const VISITS_MAX: usize = 16_384;
+const VISITS_MAX: usize = 8_192;
 
 impl Chains {
     /// Each list has up to `count` groups.

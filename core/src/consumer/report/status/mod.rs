@@ -40,7 +40,7 @@ pub struct Status {
     pub hottest: Vec<GroupStatus>,
     /// Up to ten groups whose current turn has run longest.
     pub slowest: Vec<GroupStatus>,
-    /// Up to ten groups with the longest backlog: isolated ones first, then by records in memory. Above 16,384
+    /// Up to ten groups with the longest backlog: isolated ones first, then by records in memory. Above 8,192
     /// records in memory, they are found from a sample.
     pub most_backlogged: Vec<GroupStatus>,
     /// Up to ten groups with the oldest unfinished records. These hold back the committed offsets.
