@@ -78,13 +78,19 @@ $$;
 -- that reuses an id after a failover has lost the original.
 CREATE FUNCTION procession_outbox_delete(TEXT, BYTEA, BIGINT[], BIGINT) RETURNS void
 LANGUAGE sql SET enable_seqscan = off SET jit = off AS $$
-    DELETE FROM procession_outbox WHERE outbox = $1 AND queue = $2 AND id = ANY ($3) AND enqueued_at_ms <= $4
+    -- The range bounds the index scan, and `IS TRUE` makes the ids a hashed filter. With `id = ANY ($3)` and no
+    -- statistics, the planner compares every row of the queue with every id.
+    DELETE FROM procession_outbox WHERE outbox = $1 AND queue = $2 AND enqueued_at_ms <= $4
+        AND id BETWEEN (SELECT min(n) FROM unnest($3) n) AND (SELECT max(n) FROM unnest($3) n)
+        AND (id IN (SELECT unnest($3))) IS TRUE
 $$;
 
 -- Parameters: outbox, the relay's epoch, ids.
 CREATE FUNCTION procession_outbox_set_aside(TEXT, BIGINT, BIGINT[]) RETURNS void
 LANGUAGE sql SET enable_seqscan = off SET jit = off AS $$
-    UPDATE procession_outbox SET queue = key_hash WHERE outbox = $1 AND queue = '' AND id = ANY ($3)
+    UPDATE procession_outbox SET queue = key_hash WHERE outbox = $1 AND queue = ''
+        AND id BETWEEN (SELECT min(n) FROM unnest($3) n) AND (SELECT max(n) FROM unnest($3) n)
+        AND (id IN (SELECT unnest($3))) IS TRUE
         AND EXISTS (SELECT FROM procession_outbox_leases WHERE outbox = $1 AND epoch = $2 FOR SHARE)
 $$;
 

@@ -63,7 +63,7 @@ crate::on_each_database! {
             let (db, log, warnings) = (test_db().await, MemoryLog::new(1), Warnings::default());
             let outbox = orders(&db.pool).await;
             commit(&outbox, &db.pool, records("a1")).await;
-            let execute = async |sql: &'static str| drop(sqlx::query(sql).execute(&db.pool).await.unwrap());
+            let execute = async |sql: &'static str| sqlx::query(sql).execute(&db.pool).await.unwrap();
             let operator = async {
                 until(|| async { outbox.status(&db.pool).await.unwrap().backlog == 0 }).await;
                 execute("ALTER TABLE procession_outbox_holds RENAME TO moved").await;
