@@ -107,7 +107,7 @@ async fn postgres_applies_once_when_a_commit_or_its_response_is_lost() {
         let log = log_of([plain("a"), plain("b")]).await;
         assert_eq!(drain(&inbox, once(&log).batch(batch, Duration::ZERO)).await.turns_failed, 3);
         assert_eq!(effects(&db.pool).await, ["a", "b"]);
-        assert_eq!(inbox.duplicates(), batch.min(2).into());
+        assert_eq!(inbox.duplicates(), u64::from(batch.min(2)));
     }
 }
 
