@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::resize::{Barrier, Resize};
 use crate::router::Router;
 use crate::types::{
-    Budget, Epoch, LogUuid, Offset, OneOrMany, Partition, Permit, ProducerId, Record, RoutingEpoch,
-    Sequence, Stored, Timestamp,
+    Budget, Epoch, LETTER_HEADER, LogUuid, Offset, OneOrMany, Partition, Permit, ProducerId,
+    Record, RoutingEpoch, Sequence, Stored, Timestamp,
 };
 use crate::{Error, ErrorKind};
 
@@ -152,6 +153,72 @@ pub trait Log: Send + Sync {
             .with_hint("this log does not support idempotent producers; omit `id`"))
     }
 
+    /// Changes the number of partitions that producers route to. Existing records stay where they are, and
+    /// consumers keep the order of each group. Does nothing if the log already has this count.
+    ///
+    /// # For implementors
+    /// Before the first record of the new routing epoch is readable, [`info`](Self::info) has the new count and
+    /// epoch, and [`changed`](Self::changed) reports a change. Place each later record with
+    /// [`LogInfo::reroute`], because a producer may have routed it before the resize.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the log may have been resized. The call can be repeated.
+    ///
+    /// # Errors
+    /// [`Unsupported`](ErrorKind::Unsupported) by default; [`Config`](ErrorKind::Config) for a count that the log
+    /// does not allow.
+    async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        let operation = format!("resize log \"{}\" to {partitions} partitions", self.info().name);
+        Err(Error::new(ErrorKind::Unsupported, operation)
+            .with_hint("this log cannot change its partition count"))
+    }
+
+    /// The number of partitions that can be read, which [`ends`](Self::ends) covers. It never decreases, so it
+    /// exceeds [`LogInfo::partitions`] after a log has shrunk. Must be cheap.
+    fn readable_partitions(&self) -> NonZeroU32 {
+        self.info().partitions
+    }
+
+    /// The past calls of [`resize`](Self::resize), oldest first. It includes the one that started the routing
+    /// epoch of any record that has been read.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
+    ///
+    /// # Errors
+    /// If the backend cannot be queried.
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// Whether a consumer must call [`barriers`](Self::barriers) before it starts records of this chunk. It is
+    /// called for every chunk, so it must be cheap. By default, whether the chunk has records that were appended
+    /// after a resize.
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
+    }
+
+    /// What must be terminal in other partitions before the records of `chunk` may start, in any order. A record
+    /// may have several barriers. The chunk has consecutive records as they were read, with their own keys.
+    ///
+    /// # For implementors
+    /// - A log that knows the predecessors returns [`Barrier::after_record`] for each record whose key's previous
+    ///   record is in another partition. For other orderings than by record key, the consumer derives the barriers
+    ///   from [`resizes`](Self::resizes).
+    /// - Any other log returns [`Barrier::after_all`], which applies to every ordering.
+    /// - Records must not wait for each other in a cycle. With `after_all`, partitions must not.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it has no side effects.
+    ///
+    /// # Errors
+    /// If the backend cannot be queried. The consumer retries a [retryable](Error::is_retryable) error, and stops
+    /// on any other.
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        let _ = chunk;
+        Ok(Vec::new())
+    }
+
     /// Waits until records have become readable since version `seen`, and returns the current
     /// version. Start with [`Version::NEVER`].
     ///
@@ -180,6 +247,11 @@ macro_rules! forward_log {
                 (**self).end(partition, at).await
             }
             async fn enlist(&self, name: &str) -> Result<Enlisted, Error> { (**self).enlist(name).await }
+            async fn resize(&self, partitions: u32) -> Result<(), Error> { (**self).resize(partitions).await }
+            fn readable_partitions(&self) -> NonZeroU32 { (**self).readable_partitions() }
+            async fn resizes(&self) -> Result<Vec<Resize>, Error> { (**self).resizes().await }
+            fn has_barriers(&self, chunk: &Chunk) -> bool { (**self).has_barriers(chunk) }
+            async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> { (**self).barriers(chunk).await }
             async fn changed(&self, seen: Version) -> Result<Version, Error> { (**self).changed(seen).await }
         }
     )*};
@@ -193,7 +265,7 @@ pub struct LogInfo {
     pub uuid: LogUuid,
     /// The display name, such as a path or a topic.
     pub name: String,
-    /// The number of partitions.
+    /// The number of partitions that producers route to; see also [`Log::readable_partitions`].
     pub partitions: NonZeroU32,
     /// The generation of the routing.
     pub routing: RoutingEpoch,
@@ -211,6 +283,36 @@ pub struct LogInfo {
     pub absorbs: bool,
     /// The maximum size of a record's key, payload and headers, in bytes.
     pub record_bytes_max: usize,
+}
+
+impl LogInfo {
+    /// Where a log stores a record that was addressed to `partition`, possibly before a [resize](Log::resize).
+    /// `readable` is [`Log::readable_partitions`]. For backends, which call it at the point that orders appends
+    /// and resizes.
+    ///
+    /// After a resize, a record with a key goes where the router puts it, and one without a key leaves a partition
+    /// that is no longer written. Dead letters stay in the partition that was asked for.
+    #[must_use]
+    #[inline]
+    pub fn reroute(
+        &self,
+        partition: Partition,
+        record: &Record,
+        readable: NonZeroU32,
+    ) -> Partition {
+        if self.routing <= RoutingEpoch::FIRST
+            || partition.get() >= readable.get()
+            || record.headers().get(LETTER_HEADER).is_some()
+        {
+            return partition;
+        }
+        match record.key() {
+            None if partition.get() < self.partitions.get() => partition,
+            key => {
+                Partition::new(self.router.route(key.map_or(&[], AsRef::as_ref), self.partitions))
+            }
+        }
+    }
 }
 
 impl fmt::Debug for LogInfo {

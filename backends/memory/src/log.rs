@@ -1,8 +1,9 @@
 //! The log.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::future::Future;
+use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -10,10 +11,10 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, GroupKey, LETTER_HEADER,
-    LocalMembership, Log, LogId, LogInfo, Offset, OneOrMany, Outcome, Partition, PartitionId,
-    Position, Producer, Receipt, Record, Sequence, Stored, SubscriptionOffsets, Timestamp, Version,
-    Want,
+    Appending, Barrier, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, GroupKey,
+    LETTER_HEADER, LocalMembership, Log, LogId, LogInfo, Offset, OneOrMany, Outcome, Partition,
+    PartitionId, Position, Producer, Receipt, Record, Resize, RoutingEpoch, Sequence, Stored,
+    SubscriptionOffsets, Timestamp, Version, Want,
 };
 
 use crate::store::MemoryStore;
@@ -25,6 +26,9 @@ pub(crate) type Clock = Box<dyn Fn() -> SystemTime + Send + Sync>;
 /// How far a dead letter may exceed `record_bytes_max`. A consumer adds headers with the origin,
 /// the subscription's name and up to 4 KiB of error text.
 const LETTER_HEADROOM: usize = 16 << 10;
+
+/// The most partitions that a resize can ask for.
+const RESIZE_MAX: u32 = 1 << 16;
 
 /// A log in memory. Clones are handles to the same log.
 ///
@@ -39,6 +43,7 @@ const LETTER_HEADROOM: usize = 16 << 10;
 pub struct MemoryLog(Arc<Shared>);
 
 struct Shared {
+    /// As of the creation. The state has the current partition count and routing epoch.
     info: Arc<LogInfo>,
     capacity_bytes: u64,
     clock: Clock,
@@ -48,9 +53,11 @@ struct Shared {
 }
 
 struct State {
+    info: Arc<LogInfo>,
+    resizes: Vec<Resize>,
     partitions: Vec<PartitionState>,
-    /// The next sequence of each group that has a record here: bounded by the records.
-    sequences: HashMap<GroupKey, u64>,
+    /// The groups whose last record is here: bounded by the records.
+    groups: HashMap<GroupKey, Group>,
     /// Where the sequence of every other group starts: above those of all forgotten groups.
     first_sequence: u64,
     held_bytes: u64,
@@ -59,8 +66,15 @@ struct State {
     waiters: Waiters,
 }
 
+struct Group {
+    next_sequence: u64,
+    last: (Partition, Offset),
+}
+
 #[derive(Default)]
 struct PartitionState {
+    /// For each record whose group's previous record is in another partition, the position of that one.
+    predecessors: BTreeMap<Offset, (Partition, Offset)>,
     records: VecDeque<Stored>,
     next: u64,
 }
@@ -70,9 +84,12 @@ const RECORD_COST_BYTES: u64 = 128;
 
 impl MemoryLog {
     pub(crate) fn open(info: LogInfo, capacity_bytes: u64, clock: Clock) -> Self {
+        let info = Arc::new(info);
         let state = State {
+            info: Arc::clone(&info),
+            resizes: Vec::new(),
             partitions: (0..info.partitions.get()).map(|_| PartitionState::default()).collect(),
-            sequences: HashMap::new(),
+            groups: HashMap::new(),
             first_sequence: 0,
             held_bytes: 0,
             log_time: Timestamp::from_millis(i64::MIN),
@@ -81,7 +98,7 @@ impl MemoryLog {
         };
         let state = Mutex::new(state);
         Self(Arc::new(Shared {
-            info: Arc::new(info),
+            info,
             capacity_bytes,
             clock,
             state,
@@ -127,22 +144,27 @@ impl MemoryLog {
     /// fails with [`Trimmed`](ErrorKind::Trimmed). An offset past the end deletes all of the
     /// partition's records.
     ///
+    /// After a [resize](Log::resize), trim the oldest records of all partitions first. A group's records that are
+    /// left on both sides of deleted ones may run out of order.
+    ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) for a partition that does not exist.
     pub fn trim(&self, partition: Partition, offset: Offset) -> Result<(), Error> {
         let mut state = self.lock();
-        let State { partitions, sequences, first_sequence, held_bytes, .. } = &mut *state;
-        let Some(PartitionState { records, .. }) = partitions.get_mut(partition.get() as usize)
+        let State { partitions, groups, first_sequence, held_bytes, .. } = &mut *state;
+        let Some(PartitionState { records, predecessors, .. }) =
+            partitions.get_mut(partition.get() as usize)
         else {
             return Err(self.error(ErrorKind::NotFound, "trim", partition));
         };
+        *predecessors = predecessors.split_off(&offset);
         let keep_from = records.partition_point(|stored| stored.offset < offset);
         for Stored { sequence, record, .. } in records.drain(..keep_from) {
             *held_bytes -= cost(&record);
             if let (Some(key), Some(sequence)) = (record.key(), sequence)
-                && sequences.get(key) == Some(&(sequence.get() + 1))
+                && groups.get(key).is_some_and(|group| group.next_sequence == sequence.get() + 1)
             {
-                sequences.remove(key);
+                groups.remove(key);
                 *first_sequence = (*first_sequence).max(sequence.get() + 1);
             }
         }
@@ -177,7 +199,7 @@ impl MemoryLog {
         let Shared { info, capacity_bytes, .. } = &*self.0;
         let excess = record.size_bytes().saturating_sub(info.record_bytes_max);
         let is_letter = || record.headers().get(LETTER_HEADER).is_some();
-        if partition.get() >= info.partitions.get() {
+        if partition.get() >= state.readable().get() {
             Some(ErrorKind::NotFound)
         } else if excess > 0 && (excess > LETTER_HEADROOM || !is_letter()) {
             Some(ErrorKind::TooLarge)
@@ -192,7 +214,7 @@ impl MemoryLog {
 #[async_trait]
 impl Log for MemoryLog {
     fn info(&self) -> Arc<LogInfo> {
-        Arc::clone(&self.0.info)
+        Arc::clone(&self.lock().info)
     }
 
     fn append(&self, batch: Batch) -> Appending {
@@ -207,10 +229,11 @@ impl Log for MemoryLog {
         state.log_time = state.log_time.max(now);
         let version = state.version;
         let outcomes = records.into_iter().map(|(partition, record)| {
+            let partition = state.info.reroute(partition, &record, state.readable());
             match all.or_else(|| self.check(&state, partition, &record)) {
                 None => {
                     state.version = version + 1;
-                    Outcome::Stored(state.store(info, partition, record))
+                    Outcome::Stored(state.store(partition, record))
                 }
                 Some(kind) => {
                     if kind == ErrorKind::Full {
@@ -265,26 +288,83 @@ impl Log for MemoryLog {
         state.partitions.iter().map(end).collect()
     }
 
+    async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        let Some(to) = NonZeroU32::new(partitions).filter(|it| it.get() <= RESIZE_MAX) else {
+            let operation =
+                format!("resize log \"{}\" to {partitions} partitions", self.0.info.name);
+            return Err(Error::new(ErrorKind::Config, operation)
+                .with_hint(format!("use 1 to {RESIZE_MAX} partitions")));
+        };
+        let mut state = self.lock();
+        if to == state.info.partitions {
+            return Ok(());
+        }
+        state.resize(to);
+        let waiters = state.waiters.take();
+        drop(state);
+        waiters.into_iter().for_each(std::task::Waker::wake);
+        Ok(())
+    }
+
+    fn readable_partitions(&self) -> NonZeroU32 {
+        self.lock().readable()
+    }
+
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        Ok(self.lock().resizes.clone())
+    }
+
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        let state = self.lock();
+        let partition = state.partitions.get(chunk.partition.get() as usize);
+        let Some((partition, first)) = partition.zip(chunk.records.first()) else {
+            return Ok(Vec::new());
+        };
+        let moved =
+            partition.predecessors.range(first.offset..).take_while(|(at, _)| **at < chunk.next);
+        Ok(moved.map(|(at, (from, last))| Barrier::after_record(*at, *from, *last)).collect())
+    }
+
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
         Ok(Changed { log: self, seen, id: None }.await)
     }
 }
 
 impl State {
-    fn store(&mut self, info: &LogInfo, partition: Partition, record: Record) -> Receipt {
+    fn readable(&self) -> NonZeroU32 {
+        NonZeroU32::new(self.partitions.len() as u32).unwrap_or(self.info.partitions)
+    }
+
+    fn resize(&mut self, to: NonZeroU32) {
+        let routing = RoutingEpoch::new(self.info.routing.get() + 1);
+        let ends = self.partitions.iter().map(PartitionState::end).collect();
+        self.resizes.push(Resize::new(routing, self.info.partitions, to, ends));
+        self.partitions
+            .resize_with(self.readable().max(to).get() as usize, PartitionState::default);
+        self.info = Arc::new(LogInfo { partitions: to, routing, ..LogInfo::clone(&self.info) });
+        self.version += 1;
+    }
+
+    fn store(&mut self, partition: Partition, record: Record) -> Receipt {
         let log_time = self.log_time;
         let record = match record.timestamp() {
             Some(_) => record,
             None => record.with_timestamp(log_time),
         };
+        let (info, into) = (&self.info, &mut self.partitions[partition.get() as usize]);
+        let offset = into.end();
         let sequence = record.key().map(|key| {
-            let next = self.sequences.entry(key.clone()).or_insert(self.first_sequence);
-            *next += 1;
-            Sequence::new(*next - 1)
+            let last = (partition, offset);
+            let new = Group { next_sequence: self.first_sequence, last };
+            let group = self.groups.entry(key.clone()).or_insert(new);
+            let previous = std::mem::replace(&mut group.last, last);
+            if previous.0 != partition && info.routing > RoutingEpoch::FIRST {
+                into.predecessors.insert(offset, previous);
+            }
+            group.next_sequence += 1;
+            Sequence::new(group.next_sequence - 1)
         });
         self.held_bytes += cost(&record);
-        let into = &mut self.partitions[partition.get() as usize];
-        let offset = into.end();
         into.next += 1;
         into.records.push_back(Stored {
             offset,
@@ -369,7 +449,7 @@ impl fmt::Debug for MemoryLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let held_bytes = self.lock().held_bytes;
         f.debug_struct("MemoryLog")
-            .field("info", &self.0.info)
+            .field("info", &self.info())
             .field("held_bytes", &held_bytes)
             .finish_non_exhaustive()
     }

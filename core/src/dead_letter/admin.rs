@@ -113,7 +113,7 @@ impl Letters {
     /// Fails if the log cannot be read.
     pub async fn list(&self) -> Result<Vec<GroupLetters>, Error> {
         let mut waiting = Vec::new();
-        for number in 0..self.log.info().partitions.get() {
+        for number in 0..self.log.readable_partitions().get() {
             let partition = Partition::new(number);
             let indexes = self.indexes(partition).await?;
             let mut heads = BTreeMap::new();
@@ -164,7 +164,7 @@ impl Letters {
             })
         };
         let mut found = Vec::new();
-        for number in 0..self.log.info().partitions.get() {
+        for number in 0..self.log.readable_partitions().get() {
             let partition = Partition::new(number);
             let indexes = self.indexes(partition).await?;
             self.letters(partition, &indexes, |at, letter| {
@@ -265,7 +265,7 @@ impl Letters {
             return append_one(&*self.log, partition, control).await.map(|_| letters);
         }
         let mut letters = 0;
-        for number in 0..self.log.info().partitions.get() {
+        for number in 0..self.log.readable_partitions().get() {
             let partition = Partition::new(number);
             for (key, index) in self.indexes(partition).await? {
                 let Some((_, state)) = index.groups().find(|(of, _)| **of == group) else {
@@ -290,7 +290,7 @@ impl Letters {
 
     async fn command_all(&self, control: &ControlRecord) -> Result<u64, Error> {
         let mut letters = 0;
-        for number in 0..self.log.info().partitions.get() {
+        for number in 0..self.log.readable_partitions().get() {
             let partition = Partition::new(number);
             for (key, index) in self.indexes(partition).await? {
                 let here: u64 = index.groups().map(|(_, state)| state.letters).sum();

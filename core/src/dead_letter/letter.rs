@@ -7,20 +7,12 @@ use std::sync::Arc;
 use crate::failure::Class;
 use crate::failure::truncate;
 use crate::store::Key;
+pub use crate::types::LETTER_HEADER;
 use crate::types::{
     Epoch, LetterKind, LogUuid, Offset, Partition, Record, RoutingEpoch, Sequence, Stored,
     Timestamp,
 };
 
-/// The header that marks a record in a dead-letter or park log. Its value is a kind followed by
-/// `name=value` pairs. The record's original headers come before it.
-///
-/// ```text
-/// procession-letter        parked log=9f… partition=3 offset=18 epoch=7 attempts=8 class=permanent at=…
-/// procession-subscription  archive
-/// procession-error         permanent failure: no such case: …
-/// ```
-pub const LETTER_HEADER: &str = "procession-letter";
 pub(super) const SUBSCRIPTION_HEADER: &str = "procession-subscription";
 const ERROR_HEADER: &str = "procession-error";
 const EXTRACTOR_HEADER: &str = "procession-ordering-key";

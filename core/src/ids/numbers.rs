@@ -60,12 +60,17 @@ number! {
     ProducerId(u64)
 }
 number! {
-    /// The generation of a log's mapping from keys to partitions. Currently always 1.
+    /// The generation of a log's mapping from keys to partitions. It starts at 1 and grows with each resize.
     RoutingEpoch(u32)
 }
 number! {
     /// The index of a log in a subscription's list of logs, from 0.
     LogId(u32)
+}
+
+impl RoutingEpoch {
+    /// The epoch of a log that was never resized.
+    pub const FIRST: Self = Self(1);
 }
 
 impl Offset {

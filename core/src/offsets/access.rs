@@ -88,7 +88,7 @@ impl Access {
     }
 
     pub(super) fn no_partition(&self, action: &str, partition: Partition) -> Error {
-        let last = self.log.info().partitions.get() - 1;
+        let last = self.log.readable_partitions().get() - 1;
         self.error_in(ErrorKind::NotFound, action, partition)
             .with_hint(format!("the partition does not exist; use one from 0 to {last}"))
     }

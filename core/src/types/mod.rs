@@ -23,7 +23,7 @@ pub(crate) use marks::Marks;
 pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};
 pub use progress::Progress;
 pub use ranges::Ranges;
-pub use record::{EVENT_ID_HEADER, Headers, HeadersIter, Record, Stored};
+pub use record::{EVENT_ID_HEADER, Headers, HeadersIter, LETTER_HEADER, Record, Stored};
 
 pub use crate::ids::{
     Claim, Epoch, GroupKey, LogId, LogUuid, Offset, Partition, PartitionId, ProducerId, RecordId,

@@ -12,6 +12,16 @@ use crate::{Error, ErrorKind};
 /// The SQL outbox, the spool and half messages set it unless the record has one, and the SQL inbox deduplicates by it.
 pub const EVENT_ID_HEADER: &str = "procession-event-id";
 
+/// The header that marks a record in a dead-letter or park log. Its value is a kind followed by
+/// `name=value` pairs. The record's original headers come before it.
+///
+/// ```text
+/// procession-letter        parked log=9f… partition=3 offset=18 epoch=7 attempts=8 class=permanent at=…
+/// procession-subscription  archive
+/// procession-error         permanent failure: no such case: …
+/// ```
+pub const LETTER_HEADER: &str = "procession-letter";
+
 /// A key, a payload, headers and a timestamp. Immutable once appended.
 ///
 /// The key and the payload may each be *absent*, which differs from empty. An absent payload is a

@@ -75,7 +75,7 @@ fn the_sequence_of_a_forgotten_group_still_grows() {
     log.trim(P0, Offset::new(2)).unwrap();
     assert_eq!([sequence("a"), sequence("b")], [Some(2), Some(1)]);
     log.trim(P0, Offset::new(5)).unwrap();
-    assert!(log.lock().sequences.is_empty() && log.lock().held_bytes == 0);
+    assert!(log.lock().groups.is_empty() && log.lock().held_bytes == 0);
 }
 
 #[test]

@@ -151,7 +151,8 @@ impl Options {
     pub(crate) fn check(&self, subscription: &Subscription) -> Result<(), Error> {
         let Subscription { name, logs, .. } = subscription;
         let refuse = |hint: &'static str| Err(self.refusal(name, hint));
-        let partitions: u64 = logs.iter().map(|log| u64::from(log.info().partitions.get())).sum();
+        let partitions: u64 =
+            logs.iter().map(|log| u64::from(log.readable_partitions().get())).sum();
         if self.global_order && partitions > 1 {
             return refuse(
                 "`global_order` requires exactly one partition; use a single-partition log, \

@@ -50,6 +50,7 @@ impl<'a> WarningFields<'a> {
             Warning::ClaimWaits { .. } => plain("claim_waits"),
             Warning::StartWaits { .. } => plain("start_waits"),
             Warning::MemberWaits { .. } => plain("member_waits"),
+            Warning::PartitionsChanged { .. } => plain("partitions_changed"),
             Warning::NothingAssigned => plain("nothing_assigned"),
             Warning::CommitFailed { .. } => plain("commit_failed"),
             Warning::ProgressFull { .. } => plain("progress_full"),

@@ -138,6 +138,19 @@ pub enum Warning {
         /// The likely cause.
         why: String,
     },
+    /// The partition count of a log has changed, so keys have moved to other partitions.
+    #[non_exhaustive]
+    PartitionsChanged {
+        /// The name of the log.
+        log: String,
+        /// The previous count.
+        from: u32,
+        /// The current count.
+        to: u32,
+        /// Whether [barriers](crate::Log::barriers) keep the order of those keys. If not, a key's new records can
+        /// overtake its unfinished older ones.
+        ordered: bool,
+    },
     /// This member has no partitions, because there are more members than partitions.
     NothingAssigned,
     /// A partition had no committed offset, and [`Start`](crate::Start) put its position past existing
@@ -334,6 +347,7 @@ impl Warning {
             | Self::StartWaits { .. }
             | Self::MemberWaits { .. }
             | Self::NothingAssigned
+            | Self::PartitionsChanged { .. }
             | Self::CircuitOpened { .. }
             | Self::CatchUpWaits { .. }
             | Self::LettersRefused { .. } => None,
@@ -355,6 +369,18 @@ impl fmt::Display for Warning {
                  runs one turn at a time, so more concurrency will not help; use a finer key \
                  or `batch`"
             ),
+            Self::PartitionsChanged { log, from, to, ordered } => {
+                write!(
+                    f,
+                    "log \"{log}\" has changed from {from} to {to} partitions, so keys have moved: "
+                )?;
+                f.write_str(if *ordered {
+                    "their new records wait at a barrier until the older ones are finished"
+                } else {
+                    "their new records can overtake older ones that are unfinished or parked; to keep the \
+                     order, stop the producers and drain the subscription before such a change, or use a barrier"
+                })
+            }
             Self::NothingAssigned => f.write_str(
                 "this member has no partitions: there are more members than partitions; it \
                  stays on standby",

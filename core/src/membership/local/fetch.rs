@@ -18,7 +18,7 @@ const READ_MAX: Budget = Budget::new(4096, 1 << 20);
 const FIRST_READ_MAX: Budget = Budget::new(64, 64 << 10);
 
 /// Reads one log while there is credit and data, and otherwise waits for them. Returns only on
-/// error.
+/// error. `grown` gets the number of readable partitions at the start and whenever it grows.
 ///
 /// Partitions that got nothing from one read are requested alone in the next. Otherwise a log
 /// could serve one lagging partition indefinitely and starve the others.
@@ -27,14 +27,26 @@ pub(super) async fn fetch(
     id: LogId,
     log: &dyn Log,
     out_of_range: OutOfRange,
+    grown: impl Fn(u32),
 ) -> Error {
     let (mut version, mut seen) = (Version::NEVER, Seen::default());
     let mut unserved = BTreeMap::new();
+    let mut partitions = 0;
     loop {
         member.ready().await;
+        let readable = log.readable_partitions().get();
+        if readable > partitions {
+            partitions = readable;
+            grown(partitions);
+        }
         let mut wants = member.wants(id);
         if wants.is_empty() {
-            member.positions_changed(&mut seen).await;
+            // The log may be resized meanwhile. Its errors are reported by the next read.
+            match select(pin!(member.positions_changed(&mut seen)), log.changed(version)).await {
+                Either::Left(_) => {}
+                Either::Right((Ok(newer), _)) => version = newer,
+                Either::Right((Err(_), positions_changed)) => positions_changed.await,
+            }
             continue;
         }
         let is_unserved =

@@ -31,7 +31,8 @@ use crate::Error;
 /// A [`Membership`] for consumers in one process. Share one per log; clones share their state.
 ///
 /// Any number of members may join a subscription. Partitions are spread evenly, a partition never
-/// has two owners, and a rebalance moves as few partitions as possible.
+/// has two owners, and a rebalance moves as few partitions as possible. Partitions that a log gains
+/// are assigned while the members run.
 ///
 /// # Ordering
 /// A handoff revokes the partition, waits for its turns (cancelling them at the deadline), commits

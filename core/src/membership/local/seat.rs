@@ -31,10 +31,11 @@ impl LocalSeat {
         subscription: Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Self {
-        let infos: Vec<_> = subscription.logs.iter().map(|log| log.info()).collect();
-        let logs = infos.iter().map(|info| (info.uuid, info.partitions.get())).collect();
+        let logs = subscription.logs.iter();
+        let logs: Vec<_> =
+            logs.map(|log| (log.info().uuid, log.readable_partitions().get())).collect();
         let member =
-            Arc::new(MemberHandle::new(inlet, infos.iter().map(|info| info.uuid).collect()));
+            Arc::new(MemberHandle::new(inlet, logs.iter().map(|(uuid, _)| *uuid).collect()));
         let (id, has_partitions) =
             registry.with(&subscription.name, |table| table.join(logs, Arc::downgrade(&member)));
         if !has_partitions {
@@ -124,7 +125,13 @@ impl Seat for LocalSeat {
         let _resign = ResignOnDrop(self);
         let Subscription { logs, out_of_range, .. } = &self.subscription;
         let fetches = logs.iter().enumerate().map(|(id, log)| {
-            Box::pin(fetch(&self.member, LogId::new(id as u32), &**log, *out_of_range))
+            let uuid = log.info().uuid;
+            let grown = move |partitions| {
+                if self.table(|table| table.grow(uuid, partitions)) {
+                    self.registry.notify();
+                }
+            };
+            Box::pin(fetch(&self.member, LogId::new(id as u32), &**log, *out_of_range, grown))
         });
         match select(select_all(fetches), pin!(self.rebalance())).await {
             Either::Left(((error, ..), _)) => error,

@@ -94,15 +94,29 @@ impl<H> AssignmentTable<H> {
         self.last_id += 1;
         let member = MemberId(self.last_id);
         for (log, partitions) in &logs {
-            for number in 0..*partitions {
-                let partition = (*log, Partition::new(number));
-                let free = Entry { state: State::Free, target: None };
-                self.partitions.entry(partition).or_insert(free);
-            }
+            self.add_partitions(*log, *partitions);
         }
         self.members.insert(member, Member { logs, handle, resigned: false });
         self.rebalance();
         (member, self.partitions.values().any(|entry| entry.target == Some(member)))
+    }
+
+    /// Assigns the partitions that a log has gained. Returns whether there were any.
+    pub(super) fn grow(&mut self, log: LogUuid, partitions: u32) -> bool {
+        let has_grown = self.add_partitions(log, partitions);
+        if has_grown {
+            self.rebalance();
+        }
+        has_grown
+    }
+
+    fn add_partitions(&mut self, log: LogUuid, partitions: u32) -> bool {
+        let before = self.partitions.len();
+        for number in 0..partitions {
+            let free = Entry { state: State::Free, target: None };
+            self.partitions.entry((log, Partition::new(number))).or_insert(free);
+        }
+        self.partitions.len() > before
     }
 
     /// Reassigns the partitions of a stopped member. Each moves once its turns have ended.

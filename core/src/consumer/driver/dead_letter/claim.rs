@@ -93,8 +93,8 @@ async fn load_index(
 
     let reconciler = Reconciler::new(progress, info.uuid.into())?;
     // `locate` also refreshes a partition count that is out of date.
-    let target = match reconciler.partition().filter(|target| target.get() < info.partitions.get())
-    {
+    let readable = log.readable_partitions().get();
+    let target = match reconciler.partition().filter(|target| target.get() < readable) {
         Some(target) => target,
         None => retry(engine, wanted, refused, || loader.locate(key).boxed()).await?,
     };
