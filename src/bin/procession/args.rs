@@ -37,6 +37,7 @@ enum Command {
     Explain(commands::explain::Args),
     Seek(commands::seek::Args),
     Skip(commands::skip::Args),
+    Resize(commands::resize::Args),
     Verify(commands::verify::Args),
     /// Parked groups: a failed record and the later records with its key
     #[command(subcommand)]
@@ -61,6 +62,7 @@ impl Cli {
             Command::Explain(args) => commands::explain::run(args, out).await,
             Command::Seek(args) => commands::seek::run(args, out).await,
             Command::Skip(args) => commands::skip::run(args, out).await,
+            Command::Resize(args) => commands::resize::run(args, out).await,
             Command::Verify(args) => commands::verify::run(&args, out),
             Command::Parked(command) => letters::run(Kind::Parked, command, out).await,
             Command::Dead(command) => letters::run(Kind::Dead, command, out).await,

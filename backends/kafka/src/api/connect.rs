@@ -9,6 +9,7 @@ use procession_core::{Durability, Error, ErrorKind, LogInfo, RoutingEpoch};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use regex_lite::Regex;
 
+use super::growth::check_multiple;
 use super::log::{KafkaLog, Shared};
 use super::topic_state::TopicState;
 use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
@@ -27,8 +28,8 @@ impl KafkaOptions {
     /// instead.
     ///
     /// # Errors
-    /// - [`Config`](ErrorKind::Config): a property is unknown, reserved or conflicting, or the topic
-    ///   name is invalid.
+    /// - [`Config`](ErrorKind::Config): a property is unknown, reserved or conflicting, the topic
+    ///   name is invalid, or its partition count does not fit [`growth_barrier`](Self::growth_barrier).
     /// - [`Unavailable`](ErrorKind::Unavailable): no broker responded within
     ///   [`connect_within`](Self::connect_within).
     /// - [`NotFound`](ErrorKind::NotFound): the topic does not exist, and [`create`](Self::create)
@@ -106,6 +107,7 @@ fn open(options: KafkaOptions) -> Result<KafkaLog, Error> {
     }
     let partitions =
         count_partitions(&metadata_client, &options.topic, deadline, options.create.is_some())?;
+    check_multiple(&options, partitions.get(), &operation)?;
     let described = describe(&metadata_client, &options.topic, deadline);
     let topic_bytes = match &described {
         Ok(topic) => topic.batch_bytes_max(),
@@ -150,10 +152,15 @@ fn open(options: KafkaOptions) -> Result<KafkaLog, Error> {
                 config,
                 limits,
                 options.topic.clone(),
+                partitions,
                 refresh_interval(&options),
                 refresh,
             )),
             reader: Reader::new(options.clone(), partitions.get() as usize),
+            watermarks: Reader::new(
+                options.clone().set("isolation.level", "read_uncommitted"),
+                partitions.get() as usize,
+            ),
             info: Mutex::new(Arc::new(info)),
             refreshing: Mutex::default(),
             metadata_client: Arc::new(metadata_client),

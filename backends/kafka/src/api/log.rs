@@ -5,20 +5,26 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, CleanupPolicy, Error, Log, LogInfo, Offset, Partition,
-    Position, Producer, Version, Want,
+    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, Growth, Log, LogInfo, Offset,
+    Partition, Position, Producer, Version, Want,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::growth;
 use super::topic_state::TopicState;
 use crate::append::Sender;
 use crate::cluster::{MetadataClient, name_hash};
 use crate::config::KafkaOptions;
+use crate::support::spawn_blocking;
 
 /// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
 ///
 /// # Ordering
-/// One idempotent producer sends all records in call order. Retries do not reorder them.
+/// One idempotent producer sends all records in call order. Retries do not reorder them. After partitions were
+/// added, it completes its sends in flight before it sends a key to a new partition.
+///
+/// [`resize`](Log::resize) only adds partitions, and does not keep order by itself: stop the producers and drain the
+/// subscriptions first, or use [`KafkaOptions::growth_barrier`].
 ///
 /// # Durability
 /// [`Replicated`](procession_core::Durability::Replicated): a receipt means that all in-sync
@@ -127,6 +133,26 @@ impl Log for KafkaLog {
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
         let state = Arc::clone(&self.0.state);
         self.0.state.reader.end(move || state.refresh(), partition, at).await
+    }
+
+    async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        let state = Arc::clone(&self.0.state);
+        spawn_blocking("resize the topic", move || growth::resize(&state, partitions)).await
+    }
+
+    fn growth(&self) -> Growth {
+        self.options()
+            .growth_barrier
+            .map_or(Growth::Unordered, |original| Growth::Multiples { original })
+    }
+
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        let is_added = |original| chunk.partition.get() >= original;
+        self.options().growth_barrier.is_some_and(is_added) && !chunk.records.is_empty()
+    }
+
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        growth::barriers(&self.0.state, chunk).await
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {

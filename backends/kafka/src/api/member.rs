@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,7 +14,7 @@ use procession_core::{
 };
 
 use super::log::KafkaLog;
-use super::offset_client::{adopt_copies, keys_of, progress_of};
+use super::offset_client::{OffsetClient, adopt_copies, keys_of, progress_of};
 use super::seat::KafkaSeat;
 use crate::group::{
     ClaimRequest, CommitRequest, JoinConfig, LoopConfig, Mailbox, PollLoop, job_channel,
@@ -48,7 +48,8 @@ impl KafkaLog {
     ///
     /// # Ordering
     /// Records are ordered per key *within a partition*. A key that producers have spread over
-    /// several partitions forms several independent groups.
+    /// several partitions forms several independent groups; see
+    /// [`growth_barrier`](crate::KafkaOptions::growth_barrier) for added partitions.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let member = Member::new(self.clone());
         ConsumerBuilder::new(name, self.clone(), member.clone())
@@ -70,12 +71,15 @@ struct Inner {
     logs: OnceLock<Vec<Arc<LogInfo>>>,
     /// Progress is stored in Kafka, and not in a user's store.
     keeps_progress: Arc<AtomicBool>,
+    /// Reads the progress of partitions that this member does not own.
+    offset_client: Arc<Mutex<Option<OffsetClient>>>,
 }
 
 impl Member {
     fn new(log: KafkaLog) -> Self {
         let (mailbox, logs) = (Arc::default(), OnceLock::new());
-        Self(Arc::new(Inner { log, mailbox, logs, keeps_progress: Arc::default() }))
+        let (keeps_progress, offset_client) = Default::default();
+        Self(Arc::new(Inner { log, mailbox, logs, keeps_progress, offset_client }))
     }
 
     fn partition(&self, key: &Key) -> Result<PartitionId, Error> {
@@ -100,7 +104,7 @@ impl Membership for Member {
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        let Inner { log, mailbox, logs, keeps_progress } = &*self.0;
+        let Inner { log, mailbox, logs, keeps_progress, .. } = &*self.0;
         let operation = || format!("join subscription \"{}\"", subscription.name);
         let refused =
             |hint: String| Err(Error::new(ErrorKind::Config, operation()).with_hint(hint));
@@ -204,7 +208,10 @@ impl OffsetStore for Member {
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
         let topic = self.0.logs.get().and_then(|logs| logs.iter().find(|log| log.uuid == key.log));
         match topic {
-            Some(topic) => progress_of(&self.0.log, key, Arc::clone(topic)).await,
+            Some(topic) => {
+                progress_of(&self.0.log, Arc::clone(&self.0.offset_client), key, Arc::clone(topic))
+                    .await
+            }
             None => self.0.log.store().read(key).await,
         }
     }

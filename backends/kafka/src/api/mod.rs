@@ -1,6 +1,7 @@
 //! The public handles, and their implementations of the core traits.
 
 mod connect;
+mod growth;
 mod lag;
 mod log;
 mod member;

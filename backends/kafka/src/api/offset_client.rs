@@ -1,6 +1,6 @@
 //! Reads and writes a consumer group's commits without joining it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use procession_core::{
@@ -15,7 +15,7 @@ use crate::config::check_subscription;
 use crate::native::{CommittedOffset, Consumer, PartitionOffset, committed, topic_ids};
 use crate::offsets::{CommitMetadata, DecodedCommit, Ignored};
 use crate::support::errors::{error, kind_of};
-use crate::support::spawn_blocking;
+use crate::support::{lock, spawn_blocking};
 
 /// The timeout of one request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,16 +46,24 @@ pub(super) async fn keys_of(
     .await
 }
 
-/// The progress of `key`, whose log is `topic`.
+/// The progress of `key`, whose log is `topic`. The client is `kept` for the next call, because barriers poll this.
 pub(super) async fn progress_of(
     log: &KafkaLog,
+    kept: Arc<Mutex<Option<OffsetClient>>>,
     key: &Key,
     topic: Arc<LogInfo>,
 ) -> Result<Option<Progress>, Error> {
     let (log, key, operation) = (log.clone(), key.clone(), "read progress");
     spawn_blocking(operation, move || {
-        let client = OffsetClient::new(log, &key.subscription, operation)?;
-        Ok(client.read_in(&topic, key.partition)?.metadata.progress)
+        let mut kept = lock(&kept);
+        let client = match kept.take().filter(|client| client.group == *key.subscription) {
+            Some(client) => client,
+            None => OffsetClient::new(log, &key.subscription, operation)?,
+        };
+        // After a failure the client is dropped: it may only know brokers that are gone.
+        let progress = client.read_in(&topic, key.partition)?.metadata.progress;
+        *kept = Some(client);
+        Ok(progress)
     })
     .await
 }

@@ -18,6 +18,9 @@ pub(super) struct TopicState {
     pub(super) metadata_client: Arc<MetadataClient>,
     pub(super) info: Mutex<Arc<LogInfo>>,
     pub(super) reader: Reader,
+    /// Queries high watermarks for barriers. The ends of `reader` stop at an open transaction, and its queries wait
+    /// behind reads.
+    pub(super) watermarks: Reader,
     pub(super) producer: Arc<SharedProducer>,
     /// Held by the background refresh, so that only one runs.
     pub(super) refreshing: Mutex<()>,
@@ -41,6 +44,8 @@ impl TopicState {
         let operation = || format!("refresh the partitions of log \"{}\"", self.options.topic);
         self.producer.refresh_metadata(left).map_err(|cause| error(operation(), cause))?;
         self.reader.add_partitions(partitions.get() as usize);
+        self.watermarks.add_partitions(partitions.get() as usize);
+        self.producer.add_partitions(partitions);
         let mut info = lock(&self.info);
         let count = &mut Arc::make_mut(&mut info).partitions;
         *count = partitions.max(*count);

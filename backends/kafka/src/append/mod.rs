@@ -10,10 +10,13 @@
 //! error, after failed authentication, and when a dead letter needs compression. To keep order, it
 //! first drains the old client's reports. The new client gets the unsent records, then the held
 //! ones.
+//!
+//! Records are also held, from the first one whose key has changed partition, until the client has none in flight.
 
 mod limits;
 mod producer;
 mod record;
+mod routes;
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -52,13 +55,21 @@ impl Sender {
         // Refuse them after unlocking: a waker or a released permit may call `append` again.
         let mut refused = Vec::new();
         let mut state = self.shared.lock();
+        let mut routes = self.shared.routes();
         let queued = records.into_iter().map(|(partition, record)| {
             let compressed = self.shared.compress_if_needed(&mut state, &record);
             let refusal =
                 refusal(info, durability, stamp.is_some(), partition, &record, compressed);
+            let waits = refusal.is_none() && routes.must_wait(info, partition, &record);
             let (number, info) = (self.shared.number(), Arc::clone(info));
-            let in_flight =
-                InFlightRecord::new(number, info, partition, encode_timestamp(record), share());
+            let in_flight = InFlightRecord::new(
+                number,
+                waits,
+                info,
+                partition,
+                encode_timestamp(record),
+                share(),
+            );
             let taken = match refusal {
                 Some(error) => Err(error),
                 None => self
@@ -71,7 +82,7 @@ impl Sender {
             in_flight
         });
         let queued = queued.collect();
-        drop(state);
+        drop((routes, state));
         for (in_flight, error) in refused {
             drop(in_flight.refuse(error));
         }
@@ -81,6 +92,11 @@ impl Sender {
 
     fn send(&self, state: &mut State, in_flight: &Arc<InFlightRecord>) -> Result<(), Code> {
         match state {
+            State::Open(producer) if in_flight.waits() => {
+                self.shared.hold_until_idle();
+                producer.wake();
+                *state = State::Held(vec![Arc::clone(in_flight)]);
+            }
             State::Open(producer) => match producer.send(in_flight) {
                 // The producer thread is about to notice and replace the client.
                 Err(Code::Fatal) => *state = State::Held(vec![Arc::clone(in_flight)]),

@@ -1,15 +1,17 @@
 //! The producer thread: creates the client, polls its delivery reports, and replaces it after a
 //! fatal error.
 
+use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-use procession_core::{ErrorKind, Permit, Record};
+use procession_core::{Error, ErrorKind, Permit, Record};
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
 use super::limits::Limits;
 use super::record::{InFlightRecord, PermitShare};
+use super::routes::Routes;
 use crate::config::Config;
 use crate::native::{DeliveryReport, Producer};
 use crate::support::errors::{error, kind_of};
@@ -31,6 +33,10 @@ pub(crate) struct SharedProducer {
     numbers: AtomicU64,
     /// Set under the `state` lock by the first record that needs compression, and never cleared.
     compress: AtomicBool,
+    /// Locked after `state`.
+    routes: Mutex<Routes>,
+    /// The held records go to the current client once it is idle. Set under the `state` lock.
+    held_until_idle: AtomicBool,
 }
 
 /// Starts a check for new partitions. Must not block.
@@ -41,7 +47,7 @@ pub(super) enum State {
     /// No client, no thread and nothing to send.
     #[default]
     Idle,
-    /// Records wait for the next client. Bounded by the senders' in-flight limits.
+    /// Records wait for the next client, or until this one is idle. Bounded by the senders' in-flight limits.
     Held(Vec<Arc<InFlightRecord>>),
     Open(Arc<Producer<InFlightRecord>>),
 }
@@ -52,11 +58,39 @@ impl SharedProducer {
         config: Config,
         limits: Limits,
         topic: String,
+        partitions: NonZeroU32,
         refresh_every: Duration,
         refresh: Refresh,
     ) -> Self {
-        let (state, closing, numbers, compress) = Default::default();
-        Self { config, limits, topic, refresh_every, refresh, state, closing, numbers, compress }
+        let (state, closing, numbers, compress, held_until_idle) = Default::default();
+        let routes = Mutex::new(Routes::new(partitions));
+        Self {
+            config,
+            limits,
+            topic,
+            refresh_every,
+            refresh,
+            state,
+            closing,
+            numbers,
+            compress,
+            routes,
+            held_until_idle,
+        }
+    }
+
+    /// The topic has grown to `partitions`. Call it before any record is routed with that count.
+    pub(crate) fn add_partitions(&self, partitions: NonZeroU32) {
+        self.routes().grow(partitions);
+    }
+
+    pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
+        lock(&self.routes)
+    }
+
+    /// Makes the producer thread send the held records when its client is idle. Call it under the `state` lock.
+    pub(super) fn hold_until_idle(&self) {
+        self.held_until_idle.store(true, Ordering::SeqCst);
     }
 
     /// Refreshes the client's metadata; it refuses records for partitions that it does not know.
@@ -117,6 +151,12 @@ impl SharedProducer {
                     self.refresh_every.min(Duration::from_secs(1)),
                     &mut unsent,
                 );
+                if self.held_until_idle.load(Ordering::SeqCst)
+                    && producer.is_idle()
+                    && unsent.is_empty()
+                {
+                    self.resume(&producer, compresses);
+                }
                 if refreshed.elapsed() >= self.refresh_every {
                     refreshed = Instant::now();
                     (self.refresh)();
@@ -166,25 +206,7 @@ impl SharedProducer {
         let producer = match created {
             Ok(producer) => {
                 let producer = Arc::new(producer);
-                let mut queued = queued.into_iter();
-                let mut held = Vec::new();
-                for in_flight in queued.by_ref() {
-                    match producer.send(&in_flight) {
-                        Ok(()) => {}
-                        Err(Code::Fatal) => {
-                            held.push(in_flight);
-                            break;
-                        }
-                        Err(code) => {
-                            refused.push((in_flight.delivery_error(code, None), in_flight));
-                        }
-                    }
-                }
-                held.extend(queued);
-                *state = match held.is_empty() {
-                    true => State::Open(Arc::clone(&producer)),
-                    false => State::Held(held),
-                };
+                *state = self.send_held(&producer, queued, &mut refused);
                 Some((producer, compresses))
             }
             Err(cause) => {
@@ -198,6 +220,50 @@ impl SharedProducer {
             drop(in_flight.refuse(error));
         }
         producer
+    }
+
+    /// Sends the records that were held until this client was idle, unless they need another client.
+    fn resume(&self, producer: &Arc<Producer<InFlightRecord>>, compresses: bool) {
+        let (mut state, mut refused) = (self.lock(), Vec::new());
+        if let State::Held(queued) = &mut *state
+            && compresses == self.compresses()
+        {
+            *state = self.send_held(producer, std::mem::take(queued), &mut refused);
+        }
+        drop(state);
+        for (error, in_flight) in refused {
+            drop(in_flight.refuse(error));
+        }
+    }
+
+    /// Passes records to an idle client, up to one that must wait for those before it. Returns the next state, and
+    /// must be called under its lock.
+    fn send_held(
+        &self,
+        producer: &Arc<Producer<InFlightRecord>>,
+        mut queued: Vec<Arc<InFlightRecord>>,
+        refused: &mut Vec<(Error, Arc<InFlightRecord>)>,
+    ) -> State {
+        self.held_until_idle.store(false, Ordering::SeqCst);
+        let mut is_idle = true;
+        let first_held = queued.iter().position(|in_flight| {
+            if in_flight.waits() && !is_idle {
+                self.hold_until_idle();
+                return true;
+            }
+            match producer.send(in_flight) {
+                Ok(()) => is_idle = false,
+                Err(Code::Fatal) => return true,
+                Err(code) => {
+                    refused.push((in_flight.delivery_error(code, None), Arc::clone(in_flight)))
+                }
+            }
+            false
+        });
+        first_held.map_or_else(
+            || State::Open(Arc::clone(producer)),
+            |at| State::Held(queued.split_off(at)),
+        )
     }
 
     /// Waits for the client's remaining delivery reports, or until the closing deadline.

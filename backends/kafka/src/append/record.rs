@@ -18,6 +18,8 @@ use crate::support::timestamps::decode_timestamp;
 pub(crate) struct InFlightRecord {
     /// Increases in call order.
     number: u64,
+    /// Its key has changed partition, so it is sent only after all earlier records have completed.
+    waits: bool,
     /// How many failed clients have returned it unsent.
     returned: AtomicU8,
     /// How many Produce requests its client had sent when it took the record.
@@ -48,6 +50,7 @@ pub(crate) type Fatal = (Code, String);
 impl InFlightRecord {
     pub(super) fn new(
         number: u64,
+        waits: bool,
         info: Arc<LogInfo>,
         partition: Partition,
         record: Record,
@@ -56,6 +59,7 @@ impl InFlightRecord {
         let state = Mutex::new(State::Pending { record, permit, waker: None });
         Arc::new(Self {
             number,
+            waits,
             returned: AtomicU8::new(0),
             requests_before: AtomicU64::new(0),
             info,
@@ -66,6 +70,10 @@ impl InFlightRecord {
 
     pub(super) const fn number(&self) -> u64 {
         self.number
+    }
+
+    pub(super) const fn waits(&self) -> bool {
+        self.waits
     }
 
     /// Counts one failed client, and returns whether the next one should try again.

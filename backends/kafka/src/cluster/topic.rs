@@ -1,4 +1,4 @@
-//! Describes, identifies and creates topics.
+//! Describes, identifies, creates and grows topics.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -9,7 +9,9 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::client::{MetadataClient, sleep_before_retry};
 use crate::config::KafkaOptions;
-use crate::native::{TopicId, controller, create_topic, topic_config, topic_ids};
+use crate::native::{
+    TopicId, controller, create_partitions, create_topic, topic_config, topic_ids,
+};
 use crate::support::errors::{error, kind_of};
 use crate::support::time_left;
 
@@ -141,5 +143,34 @@ pub(crate) fn create(
         Err((code, reason)) => Err(Error::new(kind_of(code), format!("create topic \"{topic}\""))
             .with_hint(reason)
             .caused_by(code)),
+    }
+}
+
+/// Raises the topic's partition count to `partitions`. Brokers learn of it a moment later.
+pub(crate) fn add_partitions(
+    metadata_client: &MetadataClient,
+    topic: &str,
+    partitions: u32,
+    operation: &str,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let is_done = || {
+        count_partitions(metadata_client, topic, deadline, false)
+            .is_ok_and(|it| it.get() == partitions)
+    };
+    match create_partitions(&metadata_client.client(), topic, partitions, time_left(deadline)) {
+        Ok(()) => Ok(()),
+        // Another client has made the same change.
+        Err((Code::InvalidPartitions, _)) if is_done() => Ok(()),
+        Err((code, mut reason)) => {
+            let kind = match code {
+                Code::InvalidPartitions | Code::InvalidArgument => ErrorKind::Config,
+                _ => kind_of(code),
+            };
+            if kind == ErrorKind::Denied {
+                reason.push_str("; this requires the Alter permission on the topic");
+            }
+            Err(Error::new(kind, operation.to_owned()).with_hint(reason).caused_by(code))
+        }
     }
 }

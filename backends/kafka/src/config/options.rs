@@ -32,6 +32,8 @@ pub struct KafkaOptions {
     pub(crate) protocol: Protocol,
     pub(crate) progress_bytes_max: usize,
     pub(crate) connect_within: Duration,
+    /// The partition count before the topic grew. Not zero once the options are checked.
+    pub(crate) growth_barrier: Option<u32>,
 }
 
 impl KafkaOptions {
@@ -46,6 +48,7 @@ impl KafkaOptions {
             protocol: Protocol::default(),
             progress_bytes_max: 4096,
             connect_within: Duration::from_secs(10),
+            growth_barrier: None,
         }
     }
 
@@ -151,12 +154,36 @@ impl KafkaOptions {
         self
     }
 
+    /// Keeps keys in order while the topic grows from `original_partitions` to a multiple of it, once or repeatedly.
+    /// Off by default. Set it on every member **before** the topic grows.
+    ///
+    /// After each fetch from an added partition `q`, a member reads the high watermark of partition
+    /// `q % original_partitions`, and starts the fetched records only when the subscription has committed everything
+    /// below it. A key that is parked there stays parked. So added partitions have about one commit interval more
+    /// latency, and a stuck record delays the partitions that were split from its own.
+    ///
+    /// # Ordering
+    /// A record is finished or parked before the next one of its key starts, provided that:
+    /// - all producers send a key to the same hash modulo the partition count, and each growth multiplies the count;
+    /// - the record was acknowledged by all in-sync replicas before the next one was sent to the new partition;
+    /// - the key never returns to its old partition, as it does if a second producer still has the old count;
+    /// - this setting stays until every producer has switched, and the older records are finished and not parked.
+    ///
+    /// If the count is not a multiple of `original_partitions`, connecting fails with [`Config`](ErrorKind::Config),
+    /// and so does a running member at its first record of an added partition.
+    pub const fn growth_barrier(mut self, original_partitions: u32) -> Self {
+        self.growth_barrier = Some(original_partitions);
+        self
+    }
+
     /// Validates the broker list and the properties, as far as possible without a client.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let hint = if self.settings.brokers.trim().is_empty() {
             Some("the broker list is empty; pass `host:port` addresses, separated by commas")
         } else if self.settings.brokers.contains('\0') {
             Some("the broker list contains a zero byte")
+        } else if self.growth_barrier == Some(0) {
+            Some("`growth_barrier` is 0; pass the partition count from before the topic grew")
         } else {
             None
         };

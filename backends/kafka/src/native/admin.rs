@@ -1,4 +1,4 @@
-//! Admin requests: `CreateTopics` and `DescribeConfigs`, and the helper that sends all of them.
+//! Admin requests: `CreateTopics`, `CreatePartitions` and `DescribeConfigs`, and the helper that sends all of them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::CString;
@@ -55,6 +55,39 @@ pub(crate) fn create_topic(
         })?;
         let answer = bindings::rd_kafka_event_CreateTopics_result(event.0.as_ptr());
         let topics = bindings::rd_kafka_CreateTopics_result_topics(answer, &mut count);
+        array(topics, count).iter().try_for_each(|topic| {
+            result(code::rd_kafka_topic_result_error(*topic))
+                .map_err(|code| (code, text(bindings::rd_kafka_topic_result_error_string(*topic))))
+        })
+    }
+}
+
+/// Raises the partition count of a topic to `partitions`.
+pub(crate) fn create_partitions(
+    client: &Consumer,
+    name: &str,
+    partitions: u32,
+    within: Duration,
+) -> Result<(), Failure> {
+    let (name, mut reason, mut count) = (terminate(name)?, [0; 512], 0);
+    // SAFETY: the calls copy their arguments, and `new` is destroyed once. The event answers this request and
+    // owns its result.
+    unsafe {
+        let mut new = bindings::rd_kafka_NewPartitions_new(
+            name.as_ptr(),
+            partitions as usize,
+            reason.as_mut_ptr(),
+            reason.len(),
+        );
+        if new.is_null() {
+            return Err((Code::InvalidArgument, text(reason.as_ptr())));
+        }
+        let event = request(client, within, |client, options, queue| {
+            bindings::rd_kafka_CreatePartitions(client, &mut new, 1, options, queue);
+            bindings::rd_kafka_NewPartitions_destroy(new);
+        })?;
+        let answer = bindings::rd_kafka_event_CreatePartitions_result(event.0.as_ptr());
+        let topics = bindings::rd_kafka_CreatePartitions_result_topics(answer, &mut count);
         array(topics, count).iter().try_for_each(|topic| {
             result(code::rd_kafka_topic_result_error(*topic))
                 .map_err(|code| (code, text(bindings::rd_kafka_topic_result_error_string(*topic))))

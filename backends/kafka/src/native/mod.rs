@@ -22,7 +22,7 @@ mod queue;
 mod rebootstrap;
 mod topics;
 
-pub(crate) use admin::{create_topic, topic_config};
+pub(crate) use admin::{create_partitions, create_topic, topic_config};
 pub(crate) use client::{Metadata, controller};
 pub(crate) use consumer::Consumer;
 pub(crate) use event::{CommittedOffset, Event, EventKind, PartitionOffset, committed};

@@ -6,6 +6,7 @@ pub(crate) mod consume;
 pub(crate) mod explain;
 pub(crate) mod letters;
 pub(crate) mod plan;
+pub(crate) mod resize;
 pub(crate) mod seek;
 pub(crate) mod send;
 pub(crate) mod skip;

@@ -1,0 +1,125 @@
+//! `procession resize`: changes the partition count of a log.
+
+use procession::{Log, Partition, Position, Progress};
+use serde::Serialize;
+
+use super::subscriptions::Subscriptions;
+use crate::error::CliError;
+use crate::location::{IfMissing, Location, LogArgs};
+use crate::output::{Output, phrases};
+
+/// Change the number of partitions
+///
+/// A file log grows or shrinks while it is in use, and keeps the order of every key.
+///
+/// A Kafka topic can only grow, and that cannot be undone. Stop its producers first, and restart them afterwards.
+/// The command refuses unless the subscriptions have finished every record and have no parked groups.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  procession resize data/orders --partitions 16
+  procession resize kafka://localhost:9092/orders --partitions 12 --subscription billing --subscription audit")]
+pub(crate) struct Args {
+    #[command(flatten)]
+    log: LogArgs,
+    /// The new partition count
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    partitions: u32,
+    /// On Kafka, a subscription that must be drained; repeatable [default: all that have committed offsets]
+    #[arg(long, value_name = "NAME")]
+    subscription: Vec<String>,
+}
+
+/// The line of JSON.
+#[derive(Debug, Serialize)]
+struct Resized {
+    from: u32,
+    to: u32,
+    /// The subscriptions that were checked.
+    drained: Vec<String>,
+}
+
+pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
+    let is_topic = matches!(args.log.location, Location::Kafka { .. });
+    if !is_topic && !args.subscription.is_empty() {
+        return Err("a file log keeps order without being drained; omit --subscription".into());
+    }
+    let if_locked =
+        "If that is a running application, stop it first, or call `Log::resize` inside it.";
+    let opened = args.log.share(IfMissing::Fail, if_locked).await?;
+    let (log, to) = (opened.log(), args.partitions);
+    let from = log.info().partitions.get();
+    let drained = if is_topic && to > from { check_drained(&args).await? } else { Vec::new() };
+    log.resize(to).await?;
+    opened.close().await?;
+
+    let (name, count) = (&log.info().name, phrases::count(to.into(), "partition"));
+    let mut text = match from == to {
+        true => format!("log {name:?} already has {count}\n"),
+        false => format!("resized log {name:?} from {from} to {count}\n"),
+    };
+    if is_topic && to > from {
+        text += &match &drained[..] {
+            [] => "no subscription has committed offsets, so none was checked\n".to_owned(),
+            names => format!("drained subscriptions: {}\n", names.join(", ")),
+        };
+        text += "order holds only if the producers were stopped; restart them now, so that they use the new count\n";
+    }
+    out.report(&Resized { from, to, drained }, &text)
+}
+
+/// Returns the names of the checked subscriptions, or an error that lists what is left in each.
+async fn check_drained(args: &Args) -> Result<Vec<String>, CliError> {
+    let subscriptions = Subscriptions::open(&args.log).await?;
+    let log = subscriptions.log();
+    let mut names = args.subscription.clone();
+    if names.is_empty() {
+        names.extend(subscriptions.names(None).await?.iter().map(ToString::to_string));
+    }
+    let (starts, ends) = (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
+    let mut reasons = Vec::new();
+    for name in &names {
+        let offsets = subscriptions.offsets(name);
+        let (mut lag, mut lagging, mut parked, mut is_known) = (0, Vec::new(), Vec::new(), false);
+        for (partition, (earliest, end)) in (0..).zip(starts.iter().zip(&ends)) {
+            let progress = offsets.progress(Partition::new(partition)).await?;
+            is_known |= progress.is_some();
+            parked.extend(
+                progress.as_ref().is_some_and(Progress::has_parked_groups).then_some(partition),
+            );
+            let unfinished = progress.unwrap_or_default().lag(*earliest, *end);
+            lagging.extend((unfinished > 0).then_some(partition));
+            lag += unfinished;
+        }
+        let mut add = |reason: String| reasons.push(format!("  subscription {name:?} {reason}"));
+        if !is_known {
+            add("has no committed offsets in this topic; check the name".to_owned());
+        } else if lag > 0 {
+            add(format!("has a lag of {lag} in {}; let it finish", listed(&lagging)));
+        }
+        if !parked.is_empty() {
+            add(format!(
+                "has parked groups in {}; redrive or discard them, and let it run",
+                listed(&parked)
+            ));
+        }
+    }
+    if log.ends(Position::End).await? != ends {
+        reasons.push("  records were appended during this check".to_owned());
+    }
+    if reasons.is_empty() {
+        return Ok(names);
+    }
+    Err(format!(
+        "cannot grow topic {:?}: keys would move to other partitions and overtake their unfinished records\n{}\n\
+         Stop the producers first, drain the subscriptions, and run this command again.",
+        log.info().name,
+        reasons.join("\n")
+    )
+    .into())
+}
+
+/// `partition 3`, `partitions 0, 2`
+fn listed(partitions: &[u32]) -> String {
+    let numbers: Vec<_> = partitions.iter().map(u32::to_string).collect();
+    format!("partition{} {}", if numbers.len() == 1 { "" } else { "s" }, numbers.join(", "))
+}
