@@ -198,11 +198,11 @@ pub mod kafka {
 pub mod backend {
     pub use procession_core::{
         Appending, Bare, Barrier, Batch, BoxFuture, Chunk, Claim, CleanupPolicy, Commit, Committed,
-        Credit, Drained, Enlisted, Epoch, Event, Fence, GroupCursor, Inlet, IsolatedProgress, Key,
-        LocalMembership, Log, LogId, LogInfo, LogUuid, Membership, Offset, OffsetStore, OneOrMany,
-        OneOrManyIntoIter, Outcome, Partition, PartitionId, Permit, Position, Predecessor,
-        Progress, Ranges, Resize, RoutingEpoch, Runtime, Seat, Stamp, Stored, Subscription, Timer,
-        Version, Want,
+        Credit, Drained, Enlisted, Epoch, Event, Fence, GroupCursor, Growth, Inlet,
+        IsolatedProgress, Key, LocalMembership, Log, LogId, LogInfo, LogUuid, Membership, Offset,
+        OffsetStore, OneOrMany, OneOrManyIntoIter, Outcome, Partition, PartitionId, Permit,
+        Position, Predecessor, Progress, Ranges, Resize, RoutingEpoch, Runtime, Seat, Stamp,
+        Stored, Subscription, Timer, Version, Want,
     };
     #[cfg(feature = "memory")]
     pub use procession_memory::{MemoryLog, MemoryLogBuilder, MemoryStore};

@@ -70,7 +70,7 @@ pub use offsets::{
     PartitionSeek, SeekRequest, SeekTo, SkipRequest, SkippedRecord, SubscriptionOffsets,
 };
 pub use producer::{IdentityBuilder, Producer, ProducerBuilder, SendError, Sending};
-pub use resize::{Barrier, Predecessor, Resize};
+pub use resize::{Barrier, Growth, Predecessor, Resize};
 pub use router::{Router, RouterId, SipRouter, router};
 pub use runtime::{Bare, BoxFuture, Runtime, Timer, spawn_blocking};
 pub use store::{Commit, Committed, Fence, Key, OffsetStore};

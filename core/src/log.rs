@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::resize::{Barrier, Resize};
+use crate::resize::{Barrier, Growth, Resize};
 use crate::router::Router;
 use crate::types::{
     Budget, Epoch, LETTER_HEADER, LogUuid, Offset, OneOrMany, Partition, Permit, ProducerId,
@@ -173,6 +173,12 @@ pub trait Log: Send + Sync {
             .with_hint("this log cannot change its partition count"))
     }
 
+    /// What added partitions mean for order. Unless this is the default, a consumer reports them with
+    /// [`Warning::PartitionsChanged`](crate::Warning::PartitionsChanged). Must be cheap.
+    fn growth(&self) -> Growth {
+        Growth::Coordinated
+    }
+
     /// The number of partitions that can be read, which [`ends`](Self::ends) covers. It never decreases, so it
     /// exceeds [`LogInfo::partitions`] after a log has shrunk. Must be cheap.
     fn readable_partitions(&self) -> NonZeroU32 {
@@ -248,6 +254,7 @@ macro_rules! forward_log {
             }
             async fn enlist(&self, name: &str) -> Result<Enlisted, Error> { (**self).enlist(name).await }
             async fn resize(&self, partitions: u32) -> Result<(), Error> { (**self).resize(partitions).await }
+            fn growth(&self) -> Growth { (**self).growth() }
             fn readable_partitions(&self) -> NonZeroU32 { (**self).readable_partitions() }
             async fn resizes(&self) -> Result<Vec<Resize>, Error> { (**self).resizes().await }
             fn has_barriers(&self, chunk: &Chunk) -> bool { (**self).has_barriers(chunk) }

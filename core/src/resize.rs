@@ -33,6 +33,22 @@ impl Resize {
     }
 }
 
+/// What happens to the order of keys when a log gains partitions; see [`Log::growth`](crate::Log::growth).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Growth {
+    /// The log keeps the order itself, or its partition count never changes.
+    #[default]
+    Coordinated,
+    /// New records of a key that moves can overtake its older ones.
+    Unordered,
+    /// [Barriers](Barrier) keep the order as long as each growth multiplies the count.
+    Multiples {
+        /// The partition count before the first growth.
+        original: u32,
+    },
+}
+
 /// Records of one partition that must not start until records of another partition are terminal; see
 /// [`Log::barriers`](crate::Log::barriers).
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
+use super::growth::KnownPartitions;
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::config::ISOLATED_GROUPS_MAX;
 use crate::consumer::engine::Engine;
@@ -26,9 +27,10 @@ use crate::{Error, ErrorKind};
 /// beginning. A slower claim does not delay the others further.
 const BATCH_WITHIN: Duration = Duration::from_secs(1);
 
-pub(super) async fn claim_loop(engine: &Arc<Engine>) {
+pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions>) {
     run_jobs(engine, |jobs, _| {
-        let start = |partition| claim(Arc::clone(engine), partition).boxed().shared();
+        let start =
+            |partition| claim(Arc::clone(engine), Arc::clone(known), partition).boxed().shared();
         let started = engine.locked(|state| state.assignment().start_claims(start));
         if !started.is_empty() {
             jobs.push(finish_in_batches(engine, started));
@@ -47,7 +49,11 @@ async fn finish_in_batches(engine: &Engine, started: Vec<(PartitionId, ClaimFutu
 }
 
 /// Claims a partition with an epoch above every one that the store, a fence or a dead-letter log has seen.
-async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, Error> {
+async fn claim(
+    engine: Arc<Engine>,
+    known: Arc<KnownPartitions>,
+    partition: PartitionId,
+) -> Result<Accepted, Error> {
     let (config, log) = (&engine.config, engine.log(partition));
     let subscription = Arc::clone(&config.subscription);
     let key = Arc::new(Key { subscription, log: log.info().uuid, partition: partition.partition });
@@ -77,6 +83,7 @@ async fn claim(engine: Arc<Engine>, partition: PartitionId) -> Result<Accepted, 
         let claim = Claim { partition, epoch };
         if start.take().is_some() {
             observe(config, claim, |events| events.moved(progress.next));
+            known.claimed(&engine, partition);
             report_start(&engine, partition, earliest, progress.next);
         }
         check_held_logs(config, &progress).map_err(|error| error.in_partition(partition))?;

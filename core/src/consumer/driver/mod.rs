@@ -6,6 +6,7 @@ mod catch_up;
 mod claim;
 mod commit;
 mod dead_letter;
+mod growth;
 mod inlet;
 mod inspect;
 #[cfg(feature = "metrics")]
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use futures::future::{select, try_join_all};
 
+use self::growth::KnownPartitions;
 use self::wait::{changed_before, sleep_until, unless_stopping};
 use super::engine::Engine;
 use super::report::Summary;
@@ -56,7 +58,8 @@ impl Driver {
 
     async fn run_member(&self) -> Result<Summary, Error> {
         let engine = &self.engine;
-        let seat = match self.join().await {
+        let known = Arc::new(KnownPartitions::default());
+        let seat = match self.join(&known).await {
             Ok(Some(seat)) => seat,
             not_joined => return engine.close(not_joined.map(drop)),
         };
@@ -68,7 +71,7 @@ impl Driver {
             });
             let background = pin!(async {
                 futures::join!(
-                    claim::claim_loop(engine),
+                    claim::claim_loop(engine, &known),
                     reload::reload_loop(engine),
                     catch_up::run(engine),
                     wake_up_loop(engine),
@@ -88,10 +91,14 @@ impl Driver {
     }
 
     /// Returns `None` if the consumer is stopped first.
-    async fn join(&self) -> Result<Option<Arc<dyn Seat>>, Error> {
+    async fn join(&self, known: &KnownPartitions) -> Result<Option<Arc<dyn Seat>>, Error> {
         let engine = &self.engine;
         dead_letter::check_cleanup(engine)?;
-        let Some(starts) = unless_stopping(engine, starts::resolve(engine)).await? else {
+        let resolve = async {
+            known.load(engine).await;
+            starts::resolve(engine).await
+        };
+        let Some(starts) = unless_stopping(engine, resolve).await? else {
             return Ok(None);
         };
         engine.locked(|state| state.assignment().set_starts(starts));
