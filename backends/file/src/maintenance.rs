@@ -111,7 +111,7 @@ impl MaintenanceWorker {
         // The writer left its file open, so it counts against the open-file limit.
         stream.files.touch(segment);
         let (path, id, end) = (stream.folder.index(segment.id()), segment.id(), segment.end());
-        let partitions = segment.header.base.len();
+        let partitions = stream.width();
         let sparse_index =
             segment.cached().sparse_index.clone().unwrap_or_else(|| SparseIndex::new(partitions));
         index::write(&*stream.folder.disk, &path, stream.log, id, end, &sparse_index, groups)?;
@@ -159,10 +159,12 @@ impl MaintenanceWorker {
         let surplus = self.expired.len().saturating_sub(EXPIRED_MAX);
         self.expired.drain(..surplus);
         let removed = self.stream.remove(&decision.segments);
+        let mut earliest = decision.earliest;
+        earliest.resize(self.stream.readable().get() as usize, 0);
         let mut trimmed = Trimmed {
             segments: removed.len() as u64,
             bytes: removed.iter().map(|segment| segment.size).sum(),
-            earliest: decision.earliest.iter().copied().map(Offset::new).collect(),
+            earliest: earliest.into_iter().map(Offset::new).collect(),
             pinned_by: decision.pins,
             expired: Vec::new(),
         };

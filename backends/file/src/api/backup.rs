@@ -20,12 +20,12 @@ use crate::api::log::FileLog;
 use crate::disk::{Disk, Kind, read_full, read_whole, write_all, zero_fill};
 use crate::errors::system;
 use crate::format::meta::Meta;
-use crate::format::segment::SegmentHeader;
 use crate::recovery::check::check_segment;
 use crate::requests::progress::ProgressRequest;
 use crate::segment::checkpoint::{Checkpoint, Extent};
 use crate::segment::file::Segment;
 use crate::segment::folder::{Folder, META, UNFINISHED_BACKUP, create_folder, is_system_entry};
+use crate::segment::routes::Routes;
 use crate::segment::stream::SegmentStream;
 use crate::segment::trims::Trims;
 
@@ -46,7 +46,7 @@ const ATTEMPTS: usize = 3;
 
 impl FileLog {
     /// Copies the log into a missing or empty folder, without blocking appends, reads or commits.
-    /// The copy holds every record that is synced when the last segment is reached, and progress
+    /// The copy holds every record that is synced when the call begins, and progress
     /// that refers only to those records.
     ///
     /// # Restoring
@@ -117,13 +117,14 @@ impl<'a> Backup<'a> {
     fn run(&self) -> Result<BackupReport, Error> {
         self.prepare_destination()?;
         let mut attempts = 0;
-        let (report, progress) = loop {
+        let (report, routes, progress) = loop {
             // Progress first: the records that it refers to are already synced, so they will be
             // copied.
             let (progress, trims) =
                 futures::executor::block_on(self.log.store().request(ProgressRequest::Image))?;
-            if let Some(report) = self.segments(&trims)? {
-                break (report, progress);
+            let (routes, segments, end) = self.snapshot();
+            if let Some(report) = self.segments(&segments, end, routes.meta(), &trims)? {
+                break (report, routes, progress);
             }
             attempts += 1;
             if attempts == ATTEMPTS {
@@ -142,11 +143,12 @@ impl<'a> Backup<'a> {
         let bytes = read().map_err(|e| system(OPERATION, &meta, e))?;
         if Meta::decode(&bytes).is_err() {
             return Err(self.error(ErrorKind::Corrupt).at_path(meta).with_hint(
-                "the metadata is damaged; restore the file from any backup of this log (it never \
-                 changes)",
+                "the metadata is damaged; restore the file from a backup that was made after the \
+                 last resize",
             ));
         }
-        self.write(&self.folder.at(META), &bytes)?;
+        // The file may list a later resize than the copied segments have.
+        self.write(&self.folder.at(META), &routes.meta().encode())?;
         self.sync()?;
         let unfinished = self.folder.at(UNFINISHED_BACKUP);
         self.disk.unlink(&unfinished).map_err(|e| system(OPERATION, &unfinished, e))?;
@@ -175,22 +177,37 @@ impl<'a> Backup<'a> {
         self.sync()
     }
 
-    /// Copies the segments that are not in `trims`. If retention removed others meanwhile, deletes
+    /// The routes, the segments and the synced end of the last one, with no resize in between.
+    fn snapshot(&self) -> (Arc<Routes>, Arc<Vec<Arc<Segment>>>, u64) {
+        loop {
+            let (routes, segments) = (self.stream.routes(), self.stream.segments());
+            let end = segments.last().map_or(0, |last| last.end());
+            if Arc::ptr_eq(&routes, &self.stream.routes()) {
+                return (routes, segments, end);
+            }
+        }
+    }
+
+    /// Copies the segments that are not in `trims`, the last one up to `last_end`. If retention removed others meanwhile, deletes
     /// the copies and returns `None`: the copied progress might still need those segments.
-    fn segments(&self, trims: &Trims) -> Result<Option<BackupReport>, Error> {
-        let segments = self.stream.segments();
+    fn segments(
+        &self,
+        segments: &[Arc<Segment>],
+        last_end: u64,
+        meta: &Meta,
+        trims: &Trims,
+    ) -> Result<Option<BackupReport>, Error> {
         let segments: Vec<_> = segments.iter().filter(|s| !trims.contains(s.id())).collect();
         let ids: Vec<u64> = segments.iter().map(|segment| segment.id()).collect();
         let last = ids.last().copied().unwrap_or(0);
         if (1..last).any(|id| ids.binary_search(&id).is_err() && !trims.contains(id)) {
             return Ok(None);
         }
-        // The last segment is copied up to its synced end, even if it grows meanwhile.
-        let ends = segments.iter().map(|segment| segment.end());
         let mut report = BackupReport { segments: segments.len(), bytes: 0, ends: Vec::new() };
-        for (number, (segment, end)) in segments.iter().zip(ends).enumerate() {
+        for (number, segment) in segments.iter().enumerate() {
             let active = number + 1 == segments.len();
-            match self.segment(segment, end, active) {
+            let end = if active { last_end } else { segment.end() };
+            match self.segment(segment, end, active, meta) {
                 Ok((bytes, ends)) => {
                     report.bytes += bytes;
                     report.ends = ends.into_iter().map(Offset::new).collect();
@@ -219,14 +236,20 @@ impl<'a> Backup<'a> {
     }
 
     /// Copies one segment up to `end`. Returns the bytes of its batches and the next offsets.
-    fn segment(&self, segment: &Segment, end: u64, active: bool) -> Result<(u64, Vec<u64>), Error> {
+    fn segment(
+        &self,
+        segment: &Segment,
+        end: u64,
+        active: bool,
+        meta: &Meta,
+    ) -> Result<(u64, Vec<u64>), Error> {
         let fail = |e| system(OPERATION, &segment.path, e);
         // Bypass the open-file cache, so that the backup does not evict files in use.
         let file = self.disk.open_read(&segment.path).map_err(fail)?;
         let mut bytes = vec![0; end as usize];
         let n = read_full(&*file, &mut bytes, 0).map_err(fail)?;
         bytes.truncate(n);
-        let verified = check_segment(&bytes, &segment.header, self.stream.info.routing.get());
+        let verified = check_segment(&bytes, &segment.header, meta);
         if verified.end < end as usize && !self.stream.skip_corruption {
             return Err(self.error(ErrorKind::Corrupt).at_path(&segment.path).with_hint(format!(
                 "the file is damaged at byte {}; restore it from an older backup, or open with \
@@ -254,8 +277,7 @@ impl<'a> Backup<'a> {
         } else {
             self.index(segment.id())?;
         }
-        let start = SegmentHeader::size(segment.header.base.len()) as u64;
-        Ok((end - start, verified.ends))
+        Ok((end - segment.start(), verified.ends))
     }
 
     /// Copies the index of a segment, if it has one: it is a cache, and checks itself.

@@ -1,7 +1,7 @@
 //! The public handle of a log that is open read-only.
 
 use std::fmt;
-
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -10,8 +10,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::channel::oneshot;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, GroupKey, Log,
-    LogInfo, Offset, Partition, Position, Version, Want,
+    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, GroupKey,
+    Growth, Log, LogInfo, Offset, Partition, Position, Resize, RoutingEpoch, Version, Want,
 };
 
 use super::history::History;
@@ -33,7 +33,7 @@ use crate::worker::{join_others, spawn};
 /// process or in another one on the same machine. Cheap to clone.
 ///
 /// It takes no lock and writes nothing, so it works on a full or read-only file system. It keeps
-/// following the log across writer crashes, restarts, new segments and retention. It implements
+/// following the log across writer crashes, restarts, new segments, resizes and retention. It implements
 /// [`Log`], so a consumer can read it with a separate progress store. Appends are refused with
 /// [`Unsupported`](ErrorKind::Unsupported), and their records are returned.
 ///
@@ -123,9 +123,7 @@ impl FileReader {
     }
 
     fn read_only_error(&self) -> Error {
-        let operation = format!("append to log \"{}\"", self.0.reads.stream().info.name);
-        Error::new(ErrorKind::Unsupported, operation)
-            .with_hint("the log is open for reading only; open it without `read_only()` to write")
+        read_only(format!("append to log \"{}\"", self.0.reads.stream().info.name))
     }
 
     /// The folder of the log.
@@ -152,6 +150,11 @@ impl FileReader {
     pub fn history(&self, key: impl Into<GroupKey>) -> History {
         History::new(&self.0.reads, key.into())
     }
+}
+
+fn read_only(operation: String) -> Error {
+    Error::new(ErrorKind::Unsupported, operation)
+        .with_hint("the log is open for reading only; open it without `read_only()` to write")
 }
 
 fn follow(stream: &SegmentStream, watch: &dyn Watch, catch_ups: &CatchUps, mut follower: Follower) {
@@ -204,7 +207,7 @@ impl fmt::Debug for FileReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FileReader")
             .field("path", &self.path())
-            .field("info", &self.0.reads.stream().info)
+            .field("info", &self.info())
             .finish_non_exhaustive()
     }
 }
@@ -213,7 +216,7 @@ impl fmt::Debug for FileReader {
 #[deny(clippy::missing_trait_methods)]
 impl Log for FileReader {
     fn info(&self) -> Arc<LogInfo> {
-        Arc::clone(&self.0.reads.stream().info)
+        self.stream().current_info()
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
@@ -241,6 +244,32 @@ impl Log for FileReader {
     async fn enlist(&self, name: &str) -> Result<Enlisted, Error> {
         check_name(name, &self.0.reads.stream().info.name)?;
         Err(self.read_only_error())
+    }
+
+    async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        let operation =
+            format!("resize log \"{}\" to {partitions} partitions", self.stream().info.name);
+        Err(read_only(operation))
+    }
+
+    fn growth(&self) -> Growth {
+        Growth::Coordinated
+    }
+
+    fn readable_partitions(&self) -> NonZeroU32 {
+        self.stream().readable()
+    }
+
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        Ok(self.stream().resizes())
+    }
+
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
+    }
+
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        self.0.reads.barriers(chunk).await
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {

@@ -49,7 +49,7 @@ use crate::requests::read::{
 #[must_use = "nothing is read until a page is asked for"]
 pub struct History {
     reads: ReadClient,
-    partition: Partition,
+    partition: Option<Partition>,
     key: GroupKey,
     page: Budget,
     cursor: HistoryCursor,
@@ -67,7 +67,8 @@ pub struct Past {
 
 impl FileLog {
     /// Reads the records of one group, newest first, without scanning the log. The log's router
-    /// selects the partition; override it with [`History::in_partition`].
+    /// selects the partition; override it with [`History::in_partition`]. After a resize, the history
+    /// continues in the group's earlier partitions.
     pub fn history(&self, key: impl Into<GroupKey>) -> History {
         History::new(&self.handles().reads, key.into())
     }
@@ -75,15 +76,13 @@ impl FileLog {
 
 impl History {
     pub(crate) fn new(reads: &ReadClient, key: GroupKey) -> Self {
-        let info = &reads.stream().info;
-        let partition = Partition::new(info.router.route(key.as_ref(), info.partitions));
         let page = Budget::new(1_000, 1 << 20);
-        Self { reads: reads.clone(), partition, key, page, cursor: HistoryCursor::Newest }
+        Self { reads: reads.clone(), partition: None, key, page, cursor: HistoryCursor::Newest }
     }
 
-    /// Reads from this partition, for records that were appended without the router.
+    /// Starts in this partition, for records that were appended without the router.
     pub const fn in_partition(mut self, partition: Partition) -> Self {
-        self.partition = partition;
+        self.partition = Some(partition);
         self
     }
 
@@ -98,7 +97,7 @@ impl History {
     pub const fn end(&self) -> Option<HistoryEnd> {
         match self.cursor {
             HistoryCursor::End(end) => Some(end),
-            HistoryCursor::Newest | HistoryCursor::At(_) => None,
+            HistoryCursor::Newest | HistoryCursor::At(..) => None,
         }
     }
 

@@ -3,14 +3,18 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use procession_core::{Appending, Batch, Durability, Error, OneOrMany, Outcome, Receipts};
+use procession_core::{
+    Appending, Batch, Durability, Error, ErrorKind, OneOrMany, Outcome, Receipts,
+};
 
 use super::pending::{Admitted, Backlog, PendingBatch};
 use super::queue::{AppendQueue, PreparedRecord, State, WritePosition};
 use super::refusal::{bad_stamp, follows_failure, lookup_failed, validate};
+use super::resize;
 use super::sealed::SealedWrite;
 use crate::disk::Clock;
 use crate::format::frame;
+use crate::requests::mailbox::{Mailbox, Reply};
 use crate::segment::groups::Groups;
 use crate::segment::stream::SegmentStream;
 use crate::sync::IgnorePoison;
@@ -24,6 +28,8 @@ pub(crate) struct Appender {
     durability: Durability,
     /// The append lock. The order in which it is taken is the order of the log.
     queues: Mutex<(AppendQueue, Backlog)>,
+    /// Partition counts that were asked for. The writer takes one at a time.
+    resizes: Mailbox<(u32, Reply<()>)>,
     parker: Arc<Parker>,
 }
 
@@ -32,10 +38,13 @@ impl Appender {
         stream: Arc<SegmentStream>,
         clock: Arc<dyn Clock>,
         durability: Durability,
-        queue: AppendQueue,
+        mut queue: AppendQueue,
     ) -> Self {
+        queue.set_routes(stream.routes());
+        let parker = Arc::<Parker>::default();
+        let resizes = Mailbox::new(Arc::clone(&parker));
         let queues = Mutex::new((queue, Backlog::default()));
-        Self { stream, clock, durability, queues, parker: Arc::default() }
+        Self { stream, clock, durability, queues, resizes, parker }
     }
 
     /// Queues a batch. Batches are stored in call order.
@@ -94,9 +103,42 @@ impl Appender {
         self.queue_pending(batch.into_run(starts, follows_failure(&self.stream)))
     }
 
+    /// Changes the partition count, and waits until that is durable.
+    pub(crate) async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        let closed = || Error::new(ErrorKind::Closed, resize::operation(&self.stream, partitions));
+        self.resizes
+            .request(|reply| (partitions, reply), || self.failure().unwrap_or_else(closed))
+            .await
+    }
+
+    /// Queues the next resize that is valid and changes the count, and answers those before it. Call it only when
+    /// no other resize is queued.
+    pub(super) fn next_resize(&self) -> Option<Reply<()>> {
+        loop {
+            let (partitions, reply) = self.resizes.pop().0?;
+            let count = match resize::prepare(&self.stream, partitions) {
+                Ok(Some(count)) => count,
+                unchanged => {
+                    drop(reply.send(unchanged.map(drop)));
+                    continue;
+                }
+            };
+            let routes = self.stream.routes();
+            self.with_queue(|queue| queue.push_resize(routes, count, || self.clock.wall()));
+            return Some(reply);
+        }
+    }
+
+    /// Fails the resizes that the writer has not started, and later ones.
+    fn stop_resizes(&self) {
+        self.resizes.close();
+        drop(self.resizes.take_all());
+    }
+
     /// Stops accepting appends. The writer drains the queue and stops.
     pub(crate) fn close(&self) {
         self.with_queue(AppendQueue::close);
+        self.stop_resizes();
         self.parker.unpark();
     }
 
@@ -160,8 +202,12 @@ impl Appender {
 
     /// Poisons the log and returns everything unwritten.
     pub(super) fn fail(&self, error: Error) -> (Vec<SealedWrite>, Backlog) {
-        let (queue, backlog) = &mut *self.lock();
-        (queue.fail(error), std::mem::take(backlog))
+        let unwritten = {
+            let (queue, backlog) = &mut *self.lock();
+            (queue.fail(error), std::mem::take(backlog))
+        };
+        self.stop_resizes();
+        unwritten
     }
 
     fn append_pending(&self, batch: PendingBatch, count: usize) -> Appending {

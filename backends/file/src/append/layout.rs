@@ -81,7 +81,7 @@ pub(crate) fn seal(
             pack(&bytes[..end], &entries[section.first..last], header, salt, at, codec, &mut out);
         // The write group has room for one header per section; more must be paid for by
         // compression.
-        if !is_table && out.len() - start <= end - section.at {
+        if header.records > 0 && out.len() - start <= end - section.at {
             layout.batches.extend(batches);
             continue;
         }

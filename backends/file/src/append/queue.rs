@@ -6,23 +6,28 @@
 //! ```
 //!
 //! Memory is bounded: at most one write group is open, one ready and one being written, each of at
-//! most `round_bytes_max`. Further batches stay in their callers' futures.
+//! most `round_bytes_max`. Further batches stay in their callers' futures. A resize adds one more
+//! and its mark.
 
 use std::collections::VecDeque;
 use std::io;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use procession_core::{Durability, Error, ErrorKind, Partition, Permit, Record, Timestamp};
 
+use super::placement::Placement;
 use super::producers::{Change, Producers};
-use super::sealed::{SealedWrite, Section, SegmentRoll};
+use super::sealed::{RouteChange, SealedWrite, Section, SegmentRoll};
 use super::write_group::{Entry, NO_SEQUENCE, WriteGroup};
 use crate::format::Salt;
 use crate::format::batch::{BATCH_HEADER, BatchStamp};
-use crate::format::frame::{self, Frame, NO_PREVIOUS, RecordPosition};
+use crate::format::frame::{self, Frame, RecordPosition};
 use crate::format::producers::{ProducerEntry, StampedRecord};
+use crate::format::segment::SegmentHeader;
 use crate::segment::groups::Groups;
 use crate::segment::lookup::GroupHash;
+use crate::segment::routes::Routes;
 
 /// Full write groups that may wait for the writer.
 const READY_MAX: usize = 1;
@@ -35,6 +40,8 @@ pub(crate) struct AppendQueue {
     next: Vec<u64>,
     /// Log number of the next record.
     log_number: u64,
+    /// Includes a resize that is only queued. `None` if the log was never resized.
+    routes: Option<Arc<Routes>>,
     groups: Groups,
     producers: Producers,
     position: WritePosition,
@@ -126,7 +133,7 @@ impl AppendQueue {
         Self {
             open: OpenWrite::default(),
             ready: VecDeque::new(),
-
+            routes: None,
             next,
             log_number,
             groups,
@@ -185,18 +192,21 @@ impl AppendQueue {
     ) -> io::Result<()> {
         let partition = prepared.partition.get();
         let offset = self.next[partition as usize];
-        let place = match prepared.record.key() {
-            Some(key) => {
+        let place = match (&self.routes, prepared.record.key()) {
+            (None, Some(key)) => {
                 self.groups.next(prepared.hash, partition, key.as_ref(), offset, self.log_number)?
             }
-            None => RecordPosition {
-                partition,
-                offset,
-                sequence: 0,
-                previous: NO_PREVIOUS,
-                restarted: false,
-            },
+            (None, None) => RecordPosition::first(partition, offset),
+            (Some(routes), _) => Placement {
+                routes,
+                groups: &mut self.groups,
+                hash: GroupHash::of(self.limits.log),
+                next: &self.next,
+                log_number: self.log_number,
+            }
+            .place(prepared.partition, prepared.hash, &prepared.record)?,
         };
+        let RecordPosition { partition, offset, .. } = place;
         let first = self.open.entries.len();
         let accepts = |last: &Section| last.accepts(stamp, first - last.first);
         if !self.open.sections.last().is_some_and(accepts) {
@@ -246,6 +256,35 @@ impl AppendQueue {
         self.open.bytes.extend_from_slice(&table);
         self.open.wants_sync = true;
         (Arc::clone(&self.open.write_group), self.open.sections.len() as u32)
+    }
+
+    /// Queues the mark of a resize as a write group of its own. Later records are placed by the new routes.
+    /// `from` must be the routes in use.
+    pub(crate) fn push_resize(
+        &mut self,
+        from: Arc<Routes>,
+        count: NonZeroU32,
+        now: impl FnOnce() -> Timestamp,
+    ) {
+        if !self.open.bytes.is_empty() {
+            self.seal();
+        }
+        // An empty write group always gets room.
+        self.make_room(0);
+        self.begin_section(None, None, now);
+        self.seal();
+        let to = Arc::new(from.resized(count, &self.next));
+        self.set_routes(Arc::clone(&to));
+        if let Some(mark) = self.ready.back_mut() {
+            mark.resize = Some(RouteChange { from, to });
+        }
+    }
+
+    pub(crate) fn set_routes(&mut self, routes: Arc<Routes>) {
+        let width = routes.meta().width().get() as usize;
+        self.next.resize(width, 0);
+        self.limits.segment_header = SegmentHeader::size(width) as u64;
+        self.routes = routes.is_resized().then_some(routes);
     }
 
     /// Attaches the durability level and permit of the batch that was just pushed.
@@ -386,6 +425,9 @@ impl AppendQueue {
                 if frame.has_key() {
                     let key = &bytes[frame.key()];
                     self.groups.undo(hash.hash(entry.partition, key), key, frame.place);
+                    if let Some(from) = frame.place.moved_from {
+                        self.groups.set_moved(hash.hash(from, key), from, key, false);
+                    }
                 }
                 self.next[entry.partition as usize] = entry.offset;
             }
@@ -396,6 +438,9 @@ impl AppendQueue {
                 if let Some(change) = section.change {
                     self.producers.undo_change(change);
                 }
+            }
+            if let Some(resize) = sealed.resize.take() {
+                self.set_routes(resize.from);
             }
             self.log_number = sealed.first_log_number;
             if let Some(roll) = sealed.roll.take() {
@@ -440,6 +485,7 @@ impl AppendQueue {
             salt: self.position.salt,
             ends: self.next.clone(),
             roll: open.roll,
+            resize: None,
         });
     }
 }

@@ -23,8 +23,8 @@ pub(crate) fn validate(
 ) -> Option<Error> {
     let operation = || format!("append to log \"{}\"", stream.info.name);
     let (size, max) = (record.size_bytes(), stream.info.record_bytes_max);
-    let error = if partition.get() >= stream.info.partitions.get() {
-        let hint = no_such_partition(stream.info.partitions.get() as usize);
+    let error = if partition.get() as usize >= stream.width() {
+        let hint = no_such_partition(stream.width());
         Error::new(ErrorKind::NotFound, operation()).with_hint(hint)
     } else if size > max && !fits_as_letter(stream, record) {
         let hint = format!(
@@ -48,7 +48,7 @@ pub(crate) fn validate(
 
 fn fits_as_letter(stream: &SegmentStream, record: &Record) -> bool {
     // It may get a write group of its own, but must fit into a segment after the producer table.
-    let header = SegmentHeader::size(stream.info.partitions.get() as usize) as u64;
+    let header = SegmentHeader::size(stream.width()) as u64;
     let room = stream.folder.segment_bytes.saturating_sub(header) / 4 * 3;
     record.size_bytes() <= stream.info.record_bytes_max.saturating_add(LETTER_HEADROOM)
         && frame::length(record) as u64 <= room

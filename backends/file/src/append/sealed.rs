@@ -10,6 +10,7 @@ use super::write_group::{Entry, WriteGroup, WriteOutcome};
 use crate::format::Salt;
 use crate::format::batch::BatchStamp;
 use crate::segment::groups::Rolled;
+use crate::segment::routes::Routes;
 
 /// A write group that accepts no more records.
 #[derive(Debug)]
@@ -29,6 +30,15 @@ pub(crate) struct SealedWrite {
     pub(crate) ends: Vec<u64>,
     /// Set if the segment begins with this write group.
     pub(crate) roll: Option<SegmentRoll>,
+    /// Set if the write group is the mark of a resize.
+    pub(crate) resize: Option<RouteChange>,
+}
+
+/// The routes before and after a resize.
+#[derive(Debug)]
+pub(crate) struct RouteChange {
+    pub(crate) from: Arc<Routes>,
+    pub(crate) to: Arc<Routes>,
 }
 
 impl SealedWrite {

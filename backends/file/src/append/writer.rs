@@ -12,6 +12,7 @@ use procession_core::{Durability, Error, ErrorKind};
 use super::appender::Appender;
 use super::layout::{self, Layout};
 use super::queue::{State, WritePosition};
+use super::resize;
 use super::sealed::{SealedWrite, SegmentRoll};
 use super::write_group::WriteOutcome;
 use crate::disk::{DiskFile, write_all};
@@ -19,12 +20,14 @@ use crate::errors::{is_full, poisoned, system};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, QUIET, StreamPosition};
 use crate::format::codec::Codec;
 use crate::format::segment::SegmentHeader;
+use crate::requests::mailbox::Reply;
 use crate::requests::maintenance::{Job, MaintenanceQueue};
 use crate::retention::policy::RetentionRules;
 use crate::segment::checkpoint::{Checkpoint, Extent};
 use crate::segment::file::Segment;
-use crate::segment::folder::wipe;
+use crate::segment::folder::{META, wipe};
 use crate::segment::index::IndexEntry;
+use crate::segment::routes::Routes;
 use crate::segment::stream::SegmentStream;
 use crate::worker::{Parker, StepOutcome, Worker};
 
@@ -60,6 +63,10 @@ pub(crate) struct Writer {
     checkpointed: u64,
     log_number: u64,
     time: i64,
+    /// The routing epoch of the next batch.
+    routing: u32,
+    /// Set while the mark of a resize is queued.
+    resizing: Option<Reply<()>>,
     stopped: bool,
     #[cfg(feature = "metrics")]
     timed_sync: timed_sync::TimedSync,
@@ -92,6 +99,8 @@ impl Writer {
         Self {
             checkpoint: Checkpoint::of_segments(&stream.folder, stream.log),
             checkpointed: byte,
+            routing: stream.info.routing.get(),
+            resizing: None,
             #[cfg(feature = "metrics")]
             timed_sync: timed_sync::TimedSync::new(&stream.info.name),
             config,
@@ -127,6 +136,13 @@ impl Writer {
                     return self.poison(error, SealedWrite::refuse, Some(sealed));
                 }
             }
+        }
+        // The metadata will name the end offsets, so the records must be durable first.
+        if sealed.resize.is_some()
+            && let Err(e) = self.sync()
+        {
+            let error = poisoned(operation(), &self.segment.path, e);
+            return self.poison(error, SealedWrite::refuse, Some(sealed));
         }
         debug_assert_eq!(
             sealed.salt, self.segment.salt,
@@ -164,7 +180,7 @@ impl Writer {
         } else {
             Durability::Flushed
         };
-        let SealedWrite { write_group, bytes, entries, permits, .. } = sealed;
+        let SealedWrite { write_group, bytes, entries, permits, resize, .. } = sealed;
         let update = self.appender.with_queue(|queue| {
             queue.written(bytes);
             queue.shrunk(self.segment.id(), saved);
@@ -176,6 +192,28 @@ impl Writer {
         write_group.resolve(WriteOutcome::Stored(entries, level));
         // Releases the producer's byte budget, which may trigger further appends.
         drop(permits);
+        if let Some(resize) = resize {
+            self.commit_resize(resize.to);
+        }
+    }
+
+    fn commit_resize(&mut self, routes: Arc<Routes>) {
+        let (partitions, routing) = (routes.meta().count().get(), routes.meta().epoch().get());
+        if let Err(e) = resize::commit(&self.stream, routes) {
+            let operation = resize::operation(&self.stream, partitions);
+            let error = poisoned(operation, &self.stream.folder.at(META), e);
+            return self.poison(error, |_, _| {}, None);
+        }
+        self.routing = routing;
+        tracing::info!(log = self.stream.info.name, partitions, routing, "resized the log");
+        self.end_resize(Ok(()));
+    }
+
+    fn end_resize(&mut self, result: Result<(), Error>) {
+        if let Some(reply) = self.resizing.take() {
+            // The caller may have dropped its future.
+            let _ = reply.send(result);
+        }
     }
 
     /// Adds the written frames to the segment's sparse index.
@@ -199,7 +237,7 @@ impl Writer {
             open_count: self.config.open_count,
             log_time: self.time,
             synced: self.synced,
-            routing: self.stream.info.routing.get(),
+            routing: self.routing,
             flags: 0,
             codec: 0,
             stamp: None,
@@ -288,7 +326,7 @@ impl Writer {
     }
 
     /// Handles a full disk: refuses everything unwritten. The log stays usable.
-    fn refuse(&self, sealed: SealedWrite, cause: io::Error) {
+    fn refuse(&mut self, sealed: SealedWrite, cause: io::Error) {
         let operation = format!("append to log \"{}\"", self.stream.info.name);
         let mut error = system(operation, &self.segment.path, cause);
         let segment_bytes = self.stream.folder.segment_bytes;
@@ -315,6 +353,7 @@ impl Writer {
             write_group.refuse(error.clone());
         }
         backlog.refuse(&error);
+        self.end_resize(Err(error));
         // A change to the producer table may be waiting for room in the queue.
         self.stream.notify();
     }
@@ -336,6 +375,7 @@ impl Writer {
             sealed.refuse(error.clone());
         }
         backlog.refuse(&error);
+        self.end_resize(Err(error.clone()));
         self.stream.close(error);
     }
 
@@ -409,6 +449,9 @@ impl Worker for Writer {
     fn step(&mut self) -> StepOutcome {
         if self.stopped {
             return StepOutcome::Stop;
+        }
+        if self.resizing.is_none() {
+            self.resizing = self.appender.next_resize();
         }
         let (sealed, state) = self.appender.next_write();
         if let Some(sealed) = sealed {

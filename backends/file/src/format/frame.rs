@@ -18,7 +18,8 @@
 //! `crc` is the CRC-32C of everything after it, started with the segment's salt. `previous` is the
 //! offset of the group's record before this one, all ones if there is none. Flags: 1 the key is
 //! absent (and the sequence means nothing), 2 the payload is absent, 4 the sequence restarted at
-//! the record's log number because the group's past was trimmed away.
+//! the record's log number because the group's past was trimmed away. After a resize, `previous` may
+//! be in another partition: the upper 24 bits of the flags are then its number plus one.
 
 use std::ops::Range;
 
@@ -32,6 +33,9 @@ pub(crate) const NO_KEY: u32 = 1;
 pub(crate) const NO_PAYLOAD: u32 = 2;
 pub(crate) const RESTARTED: u32 = 4;
 const FLAGS: u32 = NO_KEY | NO_PAYLOAD | RESTARTED;
+const MOVED_SHIFT: u32 = 8;
+/// A frame can link to this many partitions.
+pub(crate) const LINKED_PARTITIONS_MAX: u32 = u32::MAX >> MOVED_SHIFT;
 /// `previous` of a group's first record.
 pub(crate) const NO_PREVIOUS: u64 = u64::MAX;
 
@@ -42,7 +46,23 @@ pub(crate) struct RecordPosition {
     pub(crate) offset: u64,
     pub(crate) sequence: u64,
     pub(crate) previous: u64,
+    /// The partition of `previous`, if it is another one.
+    pub(crate) moved_from: Option<u32>,
     pub(crate) restarted: bool,
+}
+
+impl RecordPosition {
+    /// The position of a record without a predecessor.
+    pub(crate) const fn first(partition: u32, offset: u64) -> Self {
+        Self {
+            partition,
+            offset,
+            sequence: 0,
+            previous: NO_PREVIOUS,
+            moved_from: None,
+            restarted: false,
+        }
+    }
 }
 
 /// Bytes the record takes on disk.
@@ -61,7 +81,7 @@ pub(crate) fn encode(
     let key = record.key().map_or(&[][..], AsRef::as_ref);
     let payload = record.payload().map_or(&[][..], AsRef::as_ref);
     let headers = &record.headers().encoded()[..];
-    let mut flags = 0;
+    let mut flags = place.moved_from.map_or(0, |from| (from + 1) << MOVED_SHIFT);
     if record.key().is_none() {
         flags |= NO_KEY;
     }
@@ -143,7 +163,8 @@ impl Frame {
         let parts = FRAME_HEADER.checked_add(key_len)?.checked_add(headers_len)?;
         let absent_but_there =
             (flags & NO_KEY != 0 && key_len > 0) || (flags & NO_PAYLOAD != 0 && parts != length);
-        if parts > length || length > limit || flags & !FLAGS != 0 || absent_but_there {
+        let unknown_flags = flags & !FLAGS & ((1 << MOVED_SHIFT) - 1) != 0;
+        if parts > length || length > limit || unknown_flags || absent_but_there {
             return None;
         }
         let place = RecordPosition {
@@ -151,8 +172,12 @@ impl Frame {
             offset: u64_at(bytes, 24),
             sequence: u64_at(bytes, 32),
             previous: u64_at(bytes, 40),
+            moved_from: (flags >> MOVED_SHIFT).checked_sub(1),
             restarted: flags & RESTARTED != 0,
         };
+        if place.moved_from.is_some() && place.previous > COUNTER_MAX {
+            return None;
+        }
         if place.offset > COUNTER_MAX || (place.sequence > COUNTER_MAX && flags & NO_KEY == 0) {
             return None;
         }

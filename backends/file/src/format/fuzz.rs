@@ -5,7 +5,7 @@ use procession_core::{Headers, Record, RouterId, Timestamp};
 use procession_fuzz::Fuzzer;
 
 use super::batch::{BATCH_HEADER, BatchHeader, BatchStamp, StreamPosition};
-use super::frame::{self, Frame, NO_PREVIOUS, RecordPosition};
+use super::frame::{self, Frame, RecordPosition};
 use super::meta::Meta;
 use super::producers::{self, ProducerEntry, StampedRecord};
 use super::segment::SegmentHeader;
@@ -40,7 +40,8 @@ fn frames() -> [Vec<u8>; 3] {
         partition: 1,
         offset: 5,
         sequence: 2,
-        previous: NO_PREVIOUS,
+        previous: 3,
+        moved_from: Some(2),
         restarted: false,
     };
     let headers = Headers::EMPTY.with("trace", Some(b"00-4bf9")).with("größe", None);
@@ -164,7 +165,7 @@ fn fuzz_segment_headers() {
     // Without the padding, which would take most of the mutations.
     Fuzzer::new([&header.encode()[..END + 4]]).repair(|bytes| seal_at(bytes, END)).run(|input| {
         let Ok(header) = SegmentHeader::decode(input, PARTITIONS) else { return false };
-        assert_eq!(header.base.len(), PARTITIONS);
+        assert!((1..=PARTITIONS).contains(&header.base.len()));
         assert_eq!(SegmentHeader::decode(&header.encode(), PARTITIONS), Ok(header));
         true
     });
@@ -173,14 +174,18 @@ fn fuzz_segment_headers() {
 #[test]
 fn fuzz_meta() {
     let router = RouterId { name: "siphash-größe".to_owned(), seed: 5 };
-    Fuzzer::new([Meta { log: 7, partitions: 8, routing: 1, router }.encode()])
+    let plain = Meta { log: 7, partitions: 2, routing: 1, router, resizes: Vec::new() };
+    let mut resized = plain.clone();
+    resized.push(3.try_into().unwrap(), &[5, 0]);
+    resized.push(1.try_into().unwrap(), &[5, 2, 9]);
+    Fuzzer::new([plain.encode(), resized.encode()])
         .repair(|bytes| {
             let end = bytes.len().saturating_sub(4);
             seal_at(bytes, end);
         })
         .run(|input| {
             let Ok(meta) = Meta::decode(input) else { return false };
-            assert!(meta.partitions > 0);
+            assert!(meta.partitions > 0 && meta.size() == input.len());
             assert_eq!(Meta::decode(&meta.encode()), Ok(meta));
             true
         });

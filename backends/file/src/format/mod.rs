@@ -9,7 +9,8 @@ pub(crate) mod meta;
 pub(crate) mod producers;
 pub(crate) mod segment;
 
-/// The version of every file of a log, except its segments. A build refuses newer ones.
+/// The version of every file of a log, except its segments and the metadata after a resize.
+/// A build refuses newer ones.
 pub(crate) const VERSION: u16 = 1;
 
 /// No log counts this far. A higher offset, sequence or id is damage even under a valid

@@ -13,6 +13,9 @@
 //!  ..  crc of all that, then zeros up to a multiple of 4,096; batches follow
 //! ```
 //!
+//! A resize does not start a segment, so a segment may hold records of partitions that its header
+//! does not list. Those begin at offset 0.
+//!
 //! The codecs are those that its batches may be compressed with, one bit each.
 //!
 //! `previous end` says how many bytes of the segment before count. What lies after them is the rest
@@ -60,6 +63,26 @@ impl SegmentHeader {
         (FIXED + 8 * partitions + 4).next_multiple_of(BLOCK)
     }
 
+    /// Where the first batch of this segment begins.
+    pub(crate) const fn start(&self) -> usize {
+        Self::size(self.base.len())
+    }
+
+    /// The next offset of a partition when the segment began.
+    pub(crate) fn base_of(&self, partition: u32) -> u64 {
+        self.base.get(partition as usize).copied().unwrap_or(0)
+    }
+
+    /// The next offsets of a log that has `partitions` partitions by now.
+    pub(crate) fn bases(&self, partitions: usize) -> Vec<u64> {
+        (0..partitions as u32).map(|partition| self.base_of(partition)).collect()
+    }
+
+    /// The partition count that the header at the start of `bytes` claims to list.
+    pub(crate) fn listed(bytes: &[u8]) -> usize {
+        bytes.get(..FIXED).map_or(0, |head| u32_at(head, 12) as usize)
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; Self::size(self.base.len())];
         put(&mut out, 0, &MAGIC);
@@ -81,8 +104,9 @@ impl SegmentHeader {
         out
     }
 
-    /// `bytes` is the start of a file, at least as long as the header of `partitions` partitions.
-    pub(crate) fn decode(bytes: &[u8], partitions: usize) -> Result<Self, BadSegment> {
+    /// `bytes` is the start of a file, with a header of at most `partitions_max` partitions.
+    pub(crate) fn decode(bytes: &[u8], partitions_max: usize) -> Result<Self, BadSegment> {
+        let partitions = Self::listed(bytes).min(partitions_max).max(1);
         let end = FIXED + 8 * partitions;
         if bytes.len() < end + 4 || bytes[..8] != MAGIC {
             return Err(BadSegment::Damaged);

@@ -26,6 +26,8 @@ pub(crate) struct RetentionContext {
     pub(crate) maintenance: Arc<MaintenanceQueue>,
     /// The earliest offsets after the last retention decision.
     pub(crate) earliest: Vec<u64>,
+    /// The count that the log was created with. Resizes have added the partitions from here on.
+    pub(crate) first_added: u32,
 }
 
 impl RetentionContext {
@@ -80,11 +82,13 @@ impl RetentionContext {
     }
 
     /// The progress of every subscription of this log, by name. Undecodable progress counts as
-    /// nothing finished.
+    /// nothing finished. So does missing progress in a partition below `partitions` that a resize
+    /// has added: the subscription may have been stopped since.
     pub(super) fn subscriptions(
         &self,
         contents: &Contents,
         staged: &Staged,
+        partitions: usize,
     ) -> Vec<SubscriptionProgress> {
         let mut subscriptions: BTreeMap<Arc<str>, SubscriptionProgress> = BTreeMap::new();
         let new = staged.entries.keys().filter(|key| !contents.entries.contains_key(*key));
@@ -107,9 +111,16 @@ impl RetentionContext {
             subscription.partitions.push((key.partition.get(), Finished::of(&progress)));
         }
         let mut subscriptions: Vec<_> = subscriptions.into_values().collect();
-        subscriptions
-            .iter_mut()
-            .for_each(|s| s.partitions.sort_by_key(|(partition, _)| *partition));
+        for subscription in &mut subscriptions {
+            let list = &mut subscription.partitions;
+            list.extend((self.first_added..partitions as u32).map(|added| {
+                let earliest = self.earliest.get(added as usize).copied().unwrap_or(0);
+                (added, Finished::of(&Progress::at(Offset::new(earliest))))
+            }));
+            // The sort is stable, so stored progress comes first and stays.
+            list.sort_by_key(|(partition, _)| *partition);
+            list.dedup_by_key(|(partition, _)| *partition);
+        }
         subscriptions
     }
 
@@ -123,7 +134,7 @@ impl RetentionContext {
         if self.rules.expire.is_none() {
             return (Vec::new(), Vec::new());
         }
-        let subscriptions = self.subscriptions(contents, staged);
+        let subscriptions = self.subscriptions(contents, staged, 0);
         let expired = policy::expired(&subscriptions, &self.rules, now);
         (expired, policy::to_refresh(&subscriptions, &self.rules, now))
     }
@@ -136,7 +147,8 @@ impl RetentionContext {
         trims: &Trims,
         now: i64,
     ) -> Decision {
-        let subscriptions = self.subscriptions(contents, staged);
+        let partitions = segments.last().map_or(0, |active| active.header.base.len());
+        let subscriptions = self.subscriptions(contents, staged, partitions);
         // Log time never decreases, even if the clock does.
         let now = segments.last().map_or(now, |active| now.max(active.header.log_time));
         policy::decide(segments, &self.rules, &subscriptions, trims, now)

@@ -152,7 +152,8 @@ impl ProgressWriter {
                     replies.push(PendingReply::Trim(then, decision, expired));
                 }
                 ProgressRequest::Subscriptions(segments, ends, reply) => {
-                    let subscriptions = self.context.subscriptions(&self.contents, &staged);
+                    let subscriptions =
+                        self.context.subscriptions(&self.contents, &staged, ends.len());
                     let _ = reply.send(Ok(context::describe(&subscriptions, &segments, &ends)));
                 }
             }

@@ -10,27 +10,27 @@ use crate::segment::index::IndexEntry;
 const CURSORS_MAX: usize = 4;
 
 /// For each partition: a segment id, and the position from which to read the entry's offset.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Cursors(Vec<VecDeque<(u64, IndexEntry)>>);
 
 impl Cursors {
-    pub(super) fn new(partitions: usize) -> Self {
-        Self(vec![VecDeque::new(); partitions])
-    }
-
     pub(super) fn take(
         &mut self,
         partition: Partition,
         segment: u64,
         offset: u64,
     ) -> Option<IndexEntry> {
-        let cursors = &mut self.0[partition.get() as usize];
+        let cursors = self.0.get_mut(partition.get() as usize)?;
         let at = cursors.iter().position(|(id, entry)| (*id, entry.offset) == (segment, offset))?;
         cursors.remove(at).map(|(_, entry)| entry)
     }
 
     pub(super) fn put(&mut self, partition: Partition, segment: u64, entry: IndexEntry) {
-        let cursors = &mut self.0[partition.get() as usize];
+        let at = partition.get() as usize;
+        if at >= self.0.len() {
+            self.0.resize_with(at + 1, VecDeque::new);
+        }
+        let cursors = &mut self.0[at];
         cursors.truncate(CURSORS_MAX - 1);
         cursors.push_front((segment, entry));
     }

@@ -9,6 +9,9 @@
 //! The writer syncs before it writes a header's synced position, so the position is valid as soon
 //! as it is readable. Proven data is scanned once and then published. A next segment proves all of
 //! the previous one, and stores where it ends.
+//!
+//! A resize replaces the metadata before any record of the new epoch is written. The metadata is
+//! therefore checked after the proven position is known, and before the data is scanned.
 
 use std::cell::RefCell;
 use std::io;
@@ -26,8 +29,9 @@ use crate::progress::removed_segments;
 use crate::recovery::inspect::Inspector;
 use crate::segment::checkpoint::Extent;
 use crate::segment::file::{Cached, Segment};
-use crate::segment::folder::Folder;
+use crate::segment::folder::{Folder, META};
 use crate::segment::index::{IndexEntry, SparseIndex};
+use crate::segment::routes::Routes;
 use crate::segment::stream::SegmentStream;
 use crate::segment::trims::Trims;
 
@@ -45,6 +49,8 @@ pub(crate) struct Follower {
     checked: RefCell<Option<(Vec<u64>, Listing)>>,
     /// What the writer reported as synced through its socket, before a header proves it.
     synced: Extent,
+    /// The highest routing epoch of a batch so far.
+    routing: u32,
 }
 
 /// How often a folder is listed again if it changes during the listing.
@@ -56,7 +62,8 @@ impl Follower {
     pub(crate) fn open(stream: Arc<SegmentStream>) -> Result<Self, Error> {
         let sparse_index = SparseIndex::default();
         let (checked, synced) = (RefCell::default(), Extent::default());
-        let mut this = Self { stream, at: 0, ends: Vec::new(), sparse_index, checked, synced };
+        let mut this =
+            Self { stream, at: 0, ends: Vec::new(), sparse_index, checked, synced, routing: 0 };
         // Before the segments are listed: a writer only adds to what these say.
         let reached = this.inspector().reached()?;
         let durable = this.inspector().checkpoint().read().unwrap_or_default();
@@ -141,7 +148,8 @@ impl Follower {
         }
         let ends = ids.iter().zip(headers.iter().skip(1));
         let ends = ends.map(|(id, next)| trims.end_of(*id).unwrap_or(next.previous_end));
-        let start = SegmentHeader::size(headers[0].base.len()) as u64;
+        self.load_resizes()?;
+        let start = headers[headers.len() - 1].start() as u64;
         let ends: Vec<u64> = ends.chain([start]).collect();
         for (id, end) in ids.iter().zip(&ends) {
             let folder = &self.stream.folder;
@@ -164,6 +172,16 @@ impl Follower {
         }
         self.stream.reset(segments, self.ends.clone());
         Ok(())
+    }
+
+    /// Publishes the resizes that the writer has made since the last call. Returns whether there were any.
+    fn load_resizes(&self) -> Result<bool, Error> {
+        let (folder, known) = (&self.stream.folder, self.stream.routes());
+        let newer =
+            folder.newer_meta(known.meta()).map_err(|e| system(OPERATION, &folder.at(META), e))?;
+        let Some(meta) = newer else { return Ok(false) };
+        self.stream.publish_routes(Arc::new(Routes::new(known.info(), meta)));
+        Ok(true)
     }
 
     /// Removed segments leave the list. If all are gone, reading continues with what is there.
@@ -262,11 +280,11 @@ impl Follower {
     }
 
     fn inspector(&self) -> Inspector<'_> {
-        let SegmentStream { folder, log, skip_corruption, info, .. } = &*self.stream;
+        let SegmentStream { folder, log, skip_corruption, .. } = &*self.stream;
         Inspector {
             folder,
             log: *log,
-            partitions: info.partitions.get() as usize,
+            partitions: self.stream.width(),
             skip_corruption: *skip_corruption,
         }
     }
@@ -276,6 +294,8 @@ impl Follower {
         match self.inspector().header(id) {
             Ok((header, _)) => Ok(Some(header)),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+            // It lists partitions that were added meanwhile.
+            Err(_) if self.load_resizes()? => self.header(id),
             // Removed and used again while it was read.
             Err(e) => match self.listing()?.ids.binary_search(&id) {
                 Ok(_) => Err(e),
@@ -326,8 +346,14 @@ impl Follower {
 
     /// Scans the newly proven data and makes it readable.
     fn publish(&mut self, segment: &Arc<Segment>, proven: u64) -> Result<(), Error> {
+        self.load_resizes()?;
+        self.ends.resize(self.stream.width(), 0);
         if proven > self.at {
-            self.walk(segment, proven)?;
+            let walked = self.walk(segment, proven);
+            if self.routing > self.stream.current_info().routing.get() {
+                return Err(self.inspector().outdated_meta());
+            }
+            walked?;
             self.at = proven;
         }
         segment.publish(self.at.max(segment.start()));
@@ -379,6 +405,7 @@ impl Follower {
         sparse_index: &mut SparseIndex,
     ) -> Result<(), ScanError> {
         while let Some(header) = scan.header()? {
+            self.routing = self.routing.max(header.routing);
             let batch = scan.at;
             let (mut at, end) = scan.frames(&header)?;
             while at < end {
@@ -400,7 +427,7 @@ impl Follower {
     }
 
     fn start_segment(&mut self, next: SegmentHeader) {
-        let start = SegmentHeader::size(next.base.len()) as u64;
+        let start = next.start() as u64;
         // The base offsets are higher if recovery found progress ahead of the log.
         for (end, base) in self.ends.iter_mut().zip(&next.base) {
             *end = (*end).max(*base);

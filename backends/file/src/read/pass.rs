@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
-use procession_core::{Budget, Partition, RoutingEpoch, Stored, Timestamp};
+use procession_core::{
+    Barrier, Budget, GroupKey, Offset, Partition, RoutingEpoch, Stored, Timestamp,
+};
 
 use super::copier::Copier;
 use super::scan::{Scan, ScanError};
 use crate::format::batch::BatchHeader;
-use crate::format::frame::Frame;
+use crate::format::frame::{Frame, NO_PREVIOUS};
 use crate::segment::file::Segment;
 use crate::segment::index::IndexEntry;
+use crate::segment::stream::SegmentStream;
 
 /// A pass that has found something stops after so many bytes.
 const PASS_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1 << 23 };
@@ -24,10 +27,22 @@ pub(super) struct Track {
     pub(super) end: u64,
     pub(super) left: Budget,
     pub(super) records: Vec<Stored>,
+    /// For the records whose predecessor is in another partition.
+    pub(super) links: Vec<Barrier>,
     pub(super) next: u64,
     /// No record from `next` on precedes this.
     pub(super) start: Start,
     pub(super) done: bool,
+}
+
+/// A record whose predecessor may have been removed, although older segments are kept. It must wait for its group's
+/// last record in those, which only the indexes know.
+pub(super) struct Orphan {
+    pub(super) track: usize,
+    pub(super) offset: Offset,
+    pub(super) key: GroupKey,
+    /// The number in the list of the last segment before the removed ones.
+    pub(super) segment: usize,
 }
 
 /// Where a pass may begin: number of the segment in the list, batch header, frame.
@@ -59,8 +74,18 @@ impl Track {
 
 /// The number in the list of the last segment that begins at or before an offset.
 pub(super) fn segment_of(segments: &[Arc<Segment>], partition: Partition, offset: u64) -> usize {
-    let at = partition.get() as usize;
-    segments.partition_point(|s| s.header.base[at] <= offset).saturating_sub(1)
+    segments.partition_point(|s| s.header.base_of(partition.get()) <= offset).saturating_sub(1)
+}
+
+/// The number of the segment that holds an offset or held its predecessors, if removed segments follow it.
+fn before_gap(segments: &[Arc<Segment>], partition: Partition, offset: Offset) -> Option<usize> {
+    let (first, last) = (segments.first()?, segments.last()?);
+    let has_gaps = last.id() - first.id() >= segments.len() as u64;
+    if !has_gaps || offset.get() < first.header.base_of(partition.get()) {
+        return None;
+    }
+    let number = segment_of(segments, partition, offset.get());
+    (segments.get(number + 1)?.id() > segments[number].id() + 1).then_some(number)
 }
 
 /// The state of one pass.
@@ -72,8 +97,10 @@ pub(super) struct Pass<'a> {
     pub(super) found: bool,
     pub(super) scanned: u64,
     pub(super) at: Start,
+    pub(super) orphans: Vec<Orphan>,
     /// Tracks that are not done.
     open: usize,
+    stream: &'a SegmentStream,
     copier: &'a mut Copier,
 }
 
@@ -82,11 +109,11 @@ const UNWANTED: u32 = u32::MAX;
 impl<'a> Pass<'a> {
     pub(super) fn new(
         tracks: &'a mut [Track],
-        partitions: usize,
+        stream: &'a SegmentStream,
         max: Budget,
         copier: &'a mut Copier,
     ) -> Self {
-        let mut by_partition = vec![UNWANTED; partitions];
+        let mut by_partition = vec![UNWANTED; stream.width()];
         for (number, track) in tracks.iter_mut().enumerate() {
             let place = &mut by_partition[track.partition.get() as usize];
             if *place == UNWANTED {
@@ -98,7 +125,18 @@ impl<'a> Pass<'a> {
         }
         let at = Start { segment: 0, frame: 0, batch: 0 };
         let open = tracks.iter().filter(|t| !t.done).count();
-        Self { tracks, by_partition, left: max, found: false, scanned: 0, at, open, copier }
+        Self {
+            tracks,
+            by_partition,
+            left: max,
+            found: false,
+            scanned: 0,
+            at,
+            orphans: Vec::new(),
+            open,
+            stream,
+            copier,
+        }
     }
 
     /// Where to continue: at the current position, or later if no track needs the data in between.
@@ -126,7 +164,7 @@ impl<'a> Pass<'a> {
                 None => track.next = track.end.max(track.next),
                 // Between the two there may be segments that retention removed.
                 Some(next) if track.start.segment <= segment => {
-                    let base = next.header.base[track.partition.get() as usize];
+                    let base = next.header.base_of(track.partition.get());
                     if track.next < base {
                         let (partition, from) = (track.partition.get(), track.next);
                         tracing::info!(file = ?next.path, partition, from, to = base, "skipped offsets that retention removed");
@@ -165,7 +203,11 @@ impl<'a> Pass<'a> {
                 self.at = Start { segment: start.segment, batch: scan.at, frame: after };
                 self.scanned += frame.length as u64;
                 let before = gap;
-                gap = if self.take(scan, &frame, &header, at)? { 0 } else { gap + frame.length };
+                gap = if self.take(scan, &frame, &header, at, segments)? {
+                    0
+                } else {
+                    gap + frame.length
+                };
                 if self.is_over() {
                     return Ok(());
                 }
@@ -191,9 +233,14 @@ impl<'a> Pass<'a> {
         frame: &Frame,
         header: &BatchHeader,
         at: u64,
+        segments: &[Arc<Segment>],
     ) -> Result<bool, ScanError> {
-        let number =
-            *self.by_partition.get(frame.place.partition as usize).ok_or(ScanError::Damaged(at))?;
+        let number = match self.by_partition.get(frame.place.partition as usize) {
+            Some(number) => *number,
+            // A resize has added the partition during this pass.
+            None if (frame.place.partition as usize) < self.stream.width() => UNWANTED,
+            None => return Err(ScanError::Damaged(at)),
+        };
         if number == UNWANTED {
             return Ok(false);
         }
@@ -222,6 +269,23 @@ impl<'a> Pass<'a> {
         track.left = track.left.minus(used);
         self.found = true;
         track.next = frame.place.offset + 1;
+        if header.routing > RoutingEpoch::FIRST.get()
+            && frame.place.previous != NO_PREVIOUS
+            && let Some(key) = record.key()
+        {
+            let (offset, previous) = (frame.offset(), Offset::new(frame.place.previous));
+            let from = frame.place.moved_from.map_or(track.partition, Partition::new);
+            if let Some(segment) = before_gap(&segments[..=self.at.segment], from, previous) {
+                self.orphans.push(Orphan {
+                    track: number as usize,
+                    offset,
+                    key: key.clone(),
+                    segment,
+                });
+            } else if from != track.partition {
+                track.links.push(Barrier::after_record(offset, from, previous));
+            }
+        }
         track.records.push(Stored {
             offset: frame.offset(),
             sequence: frame.sequence(),

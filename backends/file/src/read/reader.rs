@@ -1,9 +1,10 @@
 //! The reader: one pass over the segments serves all requested partitions.
 
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
 
 use procession_core::{
-    Budget, Chunk, Error, ErrorKind, Offset, Partition, PartitionId, Timestamp, Want,
+    Barrier, Budget, Chunk, Error, ErrorKind, Offset, Partition, PartitionId, Timestamp, Want,
 };
 
 use super::blocks::Blocks;
@@ -14,12 +15,14 @@ use super::pass::{Pass, Start, Track, segment_of};
 use super::scan::{Scan, ScanError};
 use super::source::{ReadError, Source};
 use crate::errors::{no_such_partition, system};
+use crate::requests::links::Links;
 use crate::requests::mailbox::{Mailbox, Reply};
 use crate::requests::read::{ReadClient, ReadRequest};
 use crate::segment::file::Segment;
 use crate::segment::index::IndexEntry;
 use crate::segment::stream::SegmentStream;
 use crate::segment::watermarks::Watermarks;
+use crate::sync::IgnorePoison;
 use crate::worker::{Parker, StepOutcome, Worker};
 
 /// A read of a single partition.
@@ -32,6 +35,7 @@ pub(crate) struct Reader {
     last_offset: Option<LastOffset>,
     blocks: Blocks,
     cursors: Cursors,
+    links: Arc<Mutex<Links>>,
     copier: Copier,
 }
 
@@ -40,14 +44,14 @@ impl Reader {
     pub(crate) fn new(client: &ReadClient, last_offset: Option<LastOffset>) -> Self {
         let stream = Arc::clone(client.stream());
         let source = Source::new(Arc::clone(&stream), last_offset.is_none());
-        let cursors = Cursors::new(stream.info.partitions.get() as usize);
         Self {
             stream,
             mailbox: Arc::clone(client.mailbox()),
             source,
             last_offset,
             blocks: Blocks::default(),
-            cursors,
+            cursors: Cursors::default(),
+            links: Arc::clone(client.links()),
             copier: Copier::default(),
         }
     }
@@ -98,6 +102,10 @@ impl Worker for Reader {
                 let _ = reply.send(history.page(&wanted, &mut self.blocks));
                 StepOutcome::More
             }
+            Some(ReadRequest::Links(partition, offsets, reply)) if !reply.is_canceled() => {
+                let _ = reply.send(self.read_links(partition, offsets));
+                StepOutcome::More
+            }
             Some(_) => StepOutcome::More,
             None if closed => StepOutcome::Stop,
             None => StepOutcome::Idle(None),
@@ -124,6 +132,31 @@ impl Reader {
                 None => self.read(&[want], max),
             });
         }
+    }
+
+    /// Reads records again for their links. Those that retention has removed meanwhile have none.
+    fn read_links(
+        &mut self,
+        partition: Partition,
+        offsets: Range<u64>,
+    ) -> Result<Vec<Barrier>, Error> {
+        let (mut from, mut links) = (offsets.start, Vec::new());
+        while from < offsets.end {
+            let max = Budget::new(offsets.end - from, 1 << 20);
+            let next = match self.read(&[Want { partition, from: Offset::new(from), max }], max) {
+                Ok(chunks) => chunks.first().map_or(offsets.end, |chunk| chunk.next.get()),
+                Err(error) => {
+                    let earliest =
+                        self.stream.watermarks().earliest().get(partition.get() as usize).copied();
+                    earliest.filter(|earliest| *earliest > from).ok_or(error)?
+                }
+            };
+            let read =
+                self.links.lock().ignore_poison().get(partition, from..next.min(offsets.end));
+            links.extend(read.unwrap_or_default());
+            from = next;
+        }
+        Ok(links)
     }
 
     /// Reads, and retries if a segment was removed meanwhile. Each retry has one segment fewer.
@@ -155,8 +188,7 @@ impl Reader {
         self.position(&mut tracks, &segments)?;
         // An error drops the cache, so that a restored file is read again.
         let mut blocks = std::mem::take(&mut self.blocks);
-        let mut pass =
-            Pass::new(&mut tracks, self.stream.info.partitions.get() as usize, max, copier);
+        let mut pass = Pass::new(&mut tracks, &self.stream, max, copier);
         while let Some(start) = pass.next_start() {
             let segment = &segments[start.segment];
             let file = self.source.open(segment)?;
@@ -184,11 +216,27 @@ impl Reader {
                 }
             }
         }
+        let orphans = pass.orphans;
         self.blocks = blocks;
+        if !orphans.is_empty() {
+            let history = HistoryReader::new(&self.stream, &self.source, None);
+            history.link_orphans(&segments, orphans, &mut tracks)?;
+        }
         for Track { partition, next, start, .. } in tracks.iter().filter(|t| t.from < t.end) {
             if let (Ok(batch), Ok(frame)) = (start.batch.try_into(), start.frame.try_into()) {
                 let entry = IndexEntry { offset: *next, batch, frame };
                 self.cursors.put(*partition, segments[start.segment].id(), entry);
+            }
+        }
+        if self.stream.routes().is_resized() {
+            let mut links = self.links.lock().ignore_poison();
+            links.prepare(segments.last().map_or(0, |last| last.id()) - segments.len() as u64);
+            for track in tracks.iter_mut().filter(|t| t.next != t.from) {
+                links.add(
+                    track.partition,
+                    track.from..track.next,
+                    std::mem::take(&mut track.links),
+                );
             }
         }
         let chunk = |t: Track| Chunk {
@@ -247,6 +295,7 @@ impl Reader {
                     end,
                     left: want.max,
                     records: Vec::new(),
+                    links: Vec::new(),
                     next: from,
                     start: Start { segment: 0, frame: 0, batch: 0 },
                     done: from == end,
@@ -284,7 +333,8 @@ impl Reader {
         let (time, mut blocks) = (time.as_millis(), Blocks::default());
         let segments = self.stream.segments();
         let after = segments.partition_point(|s| s.header.log_time < time);
-        let mut offsets = segments[after.saturating_sub(1)].header.base.clone();
+        let partitions = self.stream.readable().get() as usize;
+        let mut offsets = segments[after.saturating_sub(1)].header.bases(partitions);
         for segment in &segments[after.saturating_sub(1)..] {
             if segment.header.log_time >= time {
                 break;
@@ -292,8 +342,10 @@ impl Reader {
             let file = self.source.open(segment)?;
             let mut scan = Scan::new(segment, &*file, &mut blocks, segment.start());
             let walked = scan.walk(|header, frame, _| {
-                if header.log_time < time {
-                    offsets[frame.place.partition as usize] = frame.place.offset + 1;
+                if header.log_time < time
+                    && let Some(offset) = offsets.get_mut(frame.place.partition as usize)
+                {
+                    *offset = frame.place.offset + 1;
                 }
                 header.log_time < time
             });

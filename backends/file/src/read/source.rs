@@ -39,7 +39,7 @@ impl Source {
             return Ok(());
         }
         let stream = &*self.stream;
-        let (path, partitions) = (stream.folder.index(segment.id()), segment.header.base.len());
+        let (path, partitions) = (stream.folder.index(segment.id()), stream.width());
         let disk = &stream.folder.disk;
         let read = index::read(disk, &path, stream.log, segment.id(), segment.end(), partitions)
             .map_err(|e| self.system(e, &path))?;

@@ -2,6 +2,7 @@
 
 use super::scan::{for_each, prove, scan, used};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, StreamPosition};
+use crate::format::meta::Meta;
 use crate::format::segment::SegmentHeader;
 
 /// How far the bytes of a segment are valid, and a batch header that may follow them.
@@ -14,19 +15,19 @@ pub(crate) struct VerifiedSegment {
 }
 
 /// Reads the bytes of a segment, its header included.
-pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, routing: u32) -> VerifiedSegment {
-    let start = SegmentHeader::size(header.base.len());
-    let scanned = scan(bytes, header, start, header.log_number);
+pub(crate) fn check_segment(bytes: &[u8], header: &SegmentHeader, meta: &Meta) -> VerifiedSegment {
+    let partitions = meta.width().get() as usize;
+    let scanned = scan(bytes, header, partitions, header.start(), header.log_number);
     let numbers = scanned.batches.iter().map(|p| p.first_log_number + u64::from(p.records));
     let next = BatchHeader {
         log_number: numbers.max().unwrap_or(header.log_number),
         open_count: scanned.open_count,
         log_time: scanned.time,
         synced: StreamPosition { segment: header.id, byte: scanned.end as u64 },
-        routing,
+        routing: meta.epoch().get(),
         ..BatchHeader::default()
     };
-    let mut ends = header.base.clone();
+    let mut ends = header.bases(partitions);
     for_each(bytes, header.salt(), &scanned.batches, |_, _, frame, _| {
         let place = frame.place;
         ends[place.partition as usize] = ends[place.partition as usize].max(place.offset + 1);
@@ -55,14 +56,20 @@ pub(crate) struct Tail {
 }
 
 /// Applies the rules of recovery to the bytes of a segment. The checkpoint says that `durable` bytes were synced.
-pub(crate) fn check_tail(bytes: &[u8], header: &SegmentHeader, durable: u64) -> Tail {
-    let (start, used) = (SegmentHeader::size(header.base.len()), used(bytes));
-    let scanned = scan(bytes, header, start, header.log_number);
+pub(crate) fn check_tail(
+    bytes: &[u8],
+    header: &SegmentHeader,
+    partitions: usize,
+    durable: u64,
+) -> Tail {
+    let (start, used) = (header.start(), used(bytes));
+    let scanned = scan(bytes, header, partitions, start, header.log_number);
     // A header may end in zeros.
     let readable = &bytes[..(used + BATCH_HEADER).min(bytes.len())];
     let proven = prove(readable, header, &scanned, start).max(durable as usize);
     // The scan stops at damage, but the batches after the proven bytes may be valid.
-    let scanned = if scanned.end < proven { scan(bytes, header, proven, 0) } else { scanned };
+    let scanned =
+        if scanned.end < proven { scan(bytes, header, partitions, proven, 0) } else { scanned };
     let unproven = scanned.batches.iter().filter(|batch| batch.at >= proven);
     Tail {
         proven: proven as u64,

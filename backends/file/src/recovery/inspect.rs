@@ -12,7 +12,7 @@ use crate::format::codec;
 use crate::format::segment::{self, BadSegment, SegmentHeader};
 use crate::progress;
 use crate::segment::checkpoint::Checkpoint;
-use crate::segment::folder::Folder;
+use crate::segment::folder::{Folder, META};
 use crate::segment::index;
 
 pub(super) const OPERATION: &str = "recover the log";
@@ -22,6 +22,7 @@ pub(super) const OPERATION: &str = "recover the log";
 pub(crate) struct Inspector<'a> {
     pub(crate) folder: &'a Folder,
     pub(crate) log: u128,
+    /// The highest count that the log has had.
     pub(crate) partitions: usize,
     pub(crate) skip_corruption: bool,
 }
@@ -41,6 +42,11 @@ impl Inspector<'_> {
                      upgrade the program",
                     segment::VERSION
                 )));
+            }
+            Err(BadSegment::Damaged)
+                if is_wider(&*file, SegmentHeader::listed(&bytes), self.partitions) =>
+            {
+                return Err(self.outdated_meta());
             }
             Err(BadSegment::Damaged) => {
                 return Err(self.error(ErrorKind::Corrupt).at_path(path).with_hint(
@@ -100,8 +106,8 @@ impl Inspector<'_> {
     fn was_sealed(&self, id: u64) -> Option<bool> {
         let (header, size) = self.header(id).ok()?;
         let bytes = read_whole(&*self.open(id).ok()?).ok()?;
-        let start = SegmentHeader::size(self.partitions);
-        let scanned = scan(&bytes, &header, start, header.log_number);
+        let start = header.start();
+        let scanned = scan(&bytes, &header, self.partitions, start, header.log_number);
         let (path, end) = (self.folder.index(id), scanned.end as u64);
         index::read(&self.folder.disk, &path, self.log, id, end, self.partitions).ok()??;
         // A recovery shortens the old segment only once the new one exists.
@@ -121,8 +127,8 @@ impl Inspector<'_> {
         }
         let bytes = read_whole(&*self.open(id)?)
             .map_err(|e| system(OPERATION, &self.folder.segment(id), e))?;
-        let start = SegmentHeader::size(self.partitions);
-        let scanned = scan(&bytes, &header, start, header.log_number);
+        let start = header.start();
+        let scanned = scan(&bytes, &header, self.partitions, start, header.log_number);
         if scanned.closed {
             return Ok(());
         }
@@ -139,6 +145,14 @@ impl Inspector<'_> {
             "the segment is truncated to {size} of at least {end} bytes; restore the file from a \
              backup, or open with `skip_corruption(true)` to continue without the lost records"
         )))
+    }
+
+    /// The segments were written after a resize that the metadata does not list.
+    pub(crate) fn outdated_meta(&self) -> Error {
+        self.error(ErrorKind::Corrupt).at_path(self.folder.at(META)).with_hint(
+            "the file is older than the log's last resize; restore it from a backup that was made after the \
+             resize, or restore a whole backup",
+        )
     }
 
     pub(crate) fn missing(&self, id: u64) -> Error {
@@ -161,4 +175,11 @@ impl Inspector<'_> {
              them from a backup, or move the folder away to start an empty log",
         )
     }
+}
+
+/// Whether `file` has an intact header that lists `listed` partitions, and these are more than `known`.
+fn is_wider(file: &dyn DiskFile, listed: usize, known: usize) -> bool {
+    // The count is not verified yet, so it must not decide the size of an allocation.
+    listed > known
+        && read_whole(file).is_ok_and(|bytes| SegmentHeader::decode(&bytes, listed).is_ok())
 }

@@ -99,8 +99,7 @@ fn valid_end(files: &Inspector<'_>, found: &Inventory, number: usize) -> Result<
     let file = files.open(id)?;
     let bytes = read_whole(&*file).map_err(|e| system(OPERATION, &files.folder.segment(id), e))?;
     let header = &found.headers[number];
-    let start = SegmentHeader::size(files.partitions);
-    Ok(scan(&bytes, header, start, header.log_number).end as u64)
+    Ok(scan(&bytes, header, files.partitions, header.start(), header.log_number).end as u64)
 }
 
 /// The sealed segments with their groups.

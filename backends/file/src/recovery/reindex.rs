@@ -48,15 +48,14 @@ pub(super) fn load_sealed(
             .with_hint(format!("the file is damaged at byte {at}; restore it from a backup"))
     };
     let bytes = &bytes[..bytes.len().min(end as usize)];
-    let start = SegmentHeader::size(files.partitions);
-    let scanned = scan(bytes, &header, start, header.log_number);
+    let scanned = scan(bytes, &header, files.partitions, header.start(), header.log_number);
     if scanned.end < bytes.len() && !files.skip_corruption {
         return Err(damaged(scanned.end));
     }
     let mut batches = scanned.batches;
     let mut at = scanned.end;
     while let Some((found, next)) = BatchHeader::search(bytes, header.salt(), at) {
-        let mut more = scan(bytes, &header, found, next.log_number);
+        let mut more = scan(bytes, &header, files.partitions, found, next.log_number);
         batches.append(&mut more.batches);
         at = more.end.max(found + 1);
     }

@@ -31,6 +31,7 @@ use crate::segment::trims::Trims;
 #[derive(Debug)]
 pub(crate) struct Recovery<'a> {
     pub(crate) files: Inspector<'a>,
+    /// The current routing epoch.
     pub(crate) routing: u32,
     pub(crate) groups_max: usize,
 
@@ -81,8 +82,11 @@ impl Recovery<'_> {
         let path = self.files.folder.segment(last);
         let file = self.files.open(last)?;
         let bytes = read_whole(&*file).map_err(|e| system(OPERATION, &path, e))?;
-        let start = SegmentHeader::size(self.files.partitions);
-        let mut scanned = scan(&bytes, &header, start, header.log_number);
+        let start = header.start();
+        let mut scanned = scan(&bytes, &header, self.files.partitions, start, header.log_number);
+        if scanned.batches.iter().any(|batch| batch.header.routing > self.routing) {
+            return Err(self.files.outdated_meta());
+        }
         let used = used(&bytes);
         let durable = self.files.checkpoint().bytes_of(last);
         self.files.check_size(last, bytes.len() as u64, durable)?;
@@ -333,7 +337,7 @@ impl Recovery<'_> {
         groups: &mut Groups,
     ) -> (Vec<u64>, u64) {
         let hash = GroupHash::of(self.files.log);
-        let mut next = header.base.clone();
+        let mut next = header.bases(self.files.partitions);
         let mut log_number = header.log_number;
         for batch in parsed {
             log_number = log_number.max(batch.first_log_number + u64::from(batch.records));
@@ -346,6 +350,9 @@ impl Recovery<'_> {
             if frame.has_key() {
                 let key = &bytes[frame.key()];
                 groups.recovered(hash.hash(place.partition, key), key, place);
+                if let Some(from) = place.moved_from {
+                    groups.set_moved(hash.hash(from, key), from, key, true);
+                }
             }
         });
         (next, log_number)
@@ -416,7 +423,6 @@ impl Recovery<'_> {
                 log_number: batch.first_log_number,
                 open_count,
                 synced,
-                routing: self.routing,
                 ..batch.header
             };
             header.encode(&mut out[header_at..], salt, at as u64);
@@ -463,7 +469,7 @@ impl Recovery<'_> {
             let rest = bytes.get(to..).unwrap_or_default();
             let expected = BatchHeader::check(rest, header.salt(), to as u64)
                 .map_or(u64::MAX, |found| found.log_number);
-            let mut more = scan(bytes, header, to, expected);
+            let mut more = scan(bytes, header, self.files.partitions, to, expected);
             scanned.batches.append(&mut more.batches);
             scanned.end = more.end.max(to);
             scanned.open_count = scanned.open_count.max(more.open_count);

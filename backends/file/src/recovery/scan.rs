@@ -48,8 +48,15 @@ pub(super) struct Scanned {
     pub(super) time: i64,
 }
 
-/// Reads valid batches from `at`. The first one must not start below log number `expected`.
-pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expected: u64) -> Scanned {
+/// Reads valid batches from `at`. The first one must not start below log number `expected`. The log has
+/// `partitions` partitions, which may be more than the segment's header lists.
+pub(super) fn scan(
+    bytes: &[u8],
+    segment: &SegmentHeader,
+    partitions: usize,
+    at: usize,
+    mut expected: u64,
+) -> Scanned {
     let salt = segment.salt();
     let mut scanned = Scanned {
         end: at,
@@ -74,14 +81,14 @@ pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expecte
         if packed {
             // All of it or nothing.
             let here = scanned.end as u64;
-            let valid =
-                body.len() == header.body as usize && is_sound(&header, body, segment, here);
+            let valid = body.len() == header.body as usize
+                && is_sound(&header, body, salt, partitions, here);
             (at, records) = if valid { (body.len(), header.records) } else { (0, 0) };
         }
         while !packed
             && records < header.records
             && let Some(frame) = body.get(at..).and_then(|bytes| Frame::check(bytes, salt))
-            && (frame.place.partition as usize) < segment.base.len()
+            && (frame.place.partition as usize) < partitions
         {
             at += frame.length;
             records += 1;
@@ -114,15 +121,14 @@ pub(super) fn scan(bytes: &[u8], segment: &SegmentHeader, at: usize, mut expecte
 }
 
 /// Whether the compressed frames of a batch are whole and valid.
-fn is_sound(header: &BatchHeader, body: &[u8], segment: &SegmentHeader, here: u64) -> bool {
-    let salt = segment.salt();
+fn is_sound(header: &BatchHeader, body: &[u8], salt: Salt, partitions: usize, here: u64) -> bool {
     let Some(frames) = codec::unpack(header.codec, body, salt, here, BytesMut::zeroed) else {
         return false;
     };
     let (mut at, mut records) = (0, 0);
     while at < frames.len()
         && let Some(frame) = Frame::check(&frames[at..], salt)
-        && (frame.place.partition as usize) < segment.base.len()
+        && (frame.place.partition as usize) < partitions
     {
         at += frame.length;
         records += 1;

@@ -1,19 +1,26 @@
 //! Requests to the reader, and the client that sends them.
 
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
 
 use procession_core::{
-    Budget, Chunk, Error, ErrorKind, GroupKey, Offset, Partition, Position, Stored, Timestamp, Want,
+    Barrier, Budget, Chunk, Error, ErrorKind, GroupKey, Offset, Partition, Position, RoutingEpoch,
+    Stored, Timestamp, Want,
 };
 
+use super::links::Links;
 use super::mailbox::{Mailbox, Reply};
+use crate::format::frame::{NO_PREVIOUS, RecordPosition};
 use crate::segment::stream::SegmentStream;
+use crate::sync::IgnorePoison;
 
 #[derive(Debug)]
 pub(crate) enum ReadRequest {
     Read(Vec<Want>, Budget, Reply<Vec<Chunk>>),
     OffsetsAt(Timestamp, Reply<Vec<Offset>>),
     History(PageRequest, Reply<Page>),
+    /// The links to other partitions among the records at these offsets.
+    Links(Partition, Range<u64>, Reply<Vec<Barrier>>),
 }
 
 /// The read operations of a log, whether it is open for writing or read-only.
@@ -21,11 +28,13 @@ pub(crate) enum ReadRequest {
 pub(crate) struct ReadClient {
     stream: Arc<SegmentStream>,
     mailbox: Arc<Mailbox<ReadRequest>>,
+    /// Filled by the reader.
+    links: Arc<Mutex<Links>>,
 }
 
 impl ReadClient {
     pub(crate) fn new(stream: Arc<SegmentStream>) -> Self {
-        Self { stream, mailbox: Arc::default() }
+        Self { stream, mailbox: Arc::default(), links: Arc::default() }
     }
 
     pub(crate) const fn stream(&self) -> &Arc<SegmentStream> {
@@ -34,6 +43,35 @@ impl ReadClient {
 
     pub(crate) const fn mailbox(&self) -> &Arc<Mailbox<ReadRequest>> {
         &self.mailbox
+    }
+
+    pub(crate) const fn links(&self) -> &Arc<Mutex<Links>> {
+        &self.links
+    }
+
+    /// The barriers of the records in `chunk` whose predecessor is in another partition.
+    pub(crate) async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        let Some((first, last)) = chunk.records.first().zip(chunk.records.last()) else {
+            return Ok(Vec::new());
+        };
+        if last.routing <= RoutingEpoch::FIRST || last.offset < first.offset {
+            return Ok(Vec::new());
+        }
+        let (partition, offsets) =
+            (chunk.partition, first.offset.get()..last.offset.get().saturating_add(1));
+        let cached = self.links.lock().ignore_poison().get(partition, offsets.clone());
+        let mut links = match cached {
+            Some(links) => links,
+            None => {
+                let request = |reply| ReadRequest::Links(partition, offsets, reply);
+                self.mailbox.request(request, || self.closed()).await?
+            }
+        };
+        // The caller may have kept only some of the records.
+        links.retain(|link| {
+            chunk.records.binary_search_by_key(&link.records.start, |it| it.offset).is_ok()
+        });
+        Ok(links)
     }
 
     pub(crate) async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
@@ -80,17 +118,18 @@ pub enum HistoryEnd {
 pub(crate) enum HistoryCursor {
     /// At the group's newest record.
     Newest,
-    At(u64),
+    /// At a partition and offset.
+    At(u32, u64),
     End(HistoryEnd),
 }
 
 impl HistoryCursor {
     /// From a record to the one before it.
-    pub(crate) const fn before(previous: Option<Offset>, restarted: bool) -> Self {
-        match previous {
-            Some(offset) => Self::At(offset.get()),
-            None if restarted => Self::End(HistoryEnd::Trimmed),
-            None => Self::End(HistoryEnd::First),
+    pub(crate) fn before(place: RecordPosition) -> Self {
+        match place.previous {
+            NO_PREVIOUS if place.restarted => Self::End(HistoryEnd::Trimmed),
+            NO_PREVIOUS => Self::End(HistoryEnd::First),
+            offset => Self::At(place.moved_from.unwrap_or(place.partition), offset),
         }
     }
 }
@@ -98,7 +137,8 @@ impl HistoryCursor {
 /// A request for one page of a history.
 #[derive(Debug)]
 pub(crate) struct PageRequest {
-    pub(crate) partition: Partition,
+    /// Where the newest record is looked for; `None` for wherever the key has been routed.
+    pub(crate) partition: Option<Partition>,
     pub(crate) key: GroupKey,
     pub(crate) cursor: HistoryCursor,
     pub(crate) page: Budget,

@@ -60,7 +60,7 @@ impl RetentionRules {
     }
 }
 
-/// The progress of a subscription in every partition that it has claimed.
+/// The progress of a subscription in every partition that it has claimed or that a resize has added.
 #[derive(Clone, Debug)]
 pub(crate) struct SubscriptionProgress {
     pub(crate) name: Arc<str>,
@@ -108,8 +108,7 @@ impl SubscriptionProgress {
     /// Its lowest unfinished record in a sealed segment; `next` is the segment after it.
     pub(crate) fn pin(&self, segment: &Segment, next: &Segment) -> Option<(Partition, Offset)> {
         self.partitions.iter().find_map(|(partition, finished)| {
-            let at = *partition as usize;
-            let (from, to) = (*segment.header.base.get(at)?, *next.header.base.get(at)?);
+            let (from, to) = (segment.header.base_of(*partition), next.header.base_of(*partition));
             let offset = finished.first_unfinished(from, to)?;
             Some((Partition::new(*partition), Offset::new(offset)))
         })

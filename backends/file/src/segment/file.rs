@@ -80,7 +80,7 @@ impl Segment {
 
     /// The position of the first batch.
     pub(crate) fn start(&self) -> u64 {
-        SegmentHeader::size(self.header.base.len()) as u64
+        self.header.start() as u64
     }
 
     pub(super) fn mark_removed(&self) {

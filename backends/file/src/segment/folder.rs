@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use procession_core::{Error, ErrorKind};
 
 use super::file::{Cached, Segment};
-use crate::disk::{Disk, DiskFile, Kind, parent, read_full, write_all, zero_fill};
+use crate::disk::{Disk, DiskFile, Kind, parent, read_full, read_whole, write_all, zero_fill};
 use crate::errors::{is_full, system};
+use crate::format::meta::Meta;
 use crate::format::segment::SegmentHeader;
 use crate::segment::index::SparseIndex;
 use crate::sync::IgnorePoison;
@@ -176,13 +177,44 @@ impl Folder {
 
     /// Writes a small file atomically.
     pub(crate) fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = self.disk.open(&path.with_extension("new"), true)?;
+        file.set_size(0)?;
+        self.replace_with(&*file, path, bytes)
+    }
+
+    /// Allocates the space for [`replace_reserved`](Self::replace_reserved).
+    pub(crate) fn reserve(&self, path: &Path, bytes: usize) -> io::Result<()> {
         let unfinished = path.with_extension("new");
         let file = self.disk.open(&unfinished, true)?;
-        file.set_size(0)?;
-        write_all(&*file, bytes, 0)?;
+        let reserved = file.set_size(0).and_then(|()| write_all(&*file, &vec![0; bytes], 0));
+        // Free the space. The original error matters more than a failure here.
+        reserved.inspect_err(|_| drop(self.disk.unlink(&unfinished)))
+    }
+
+    /// Like [`replace`](Self::replace), for exactly as many bytes as were reserved.
+    pub(crate) fn replace_reserved(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.replace_with(&*self.disk.open(&path.with_extension("new"), false)?, path, bytes)
+    }
+
+    fn replace_with(&self, file: &dyn DiskFile, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        write_all(file, bytes, 0)?;
         file.sync()?;
-        self.disk.rename(&unfinished, path)?;
+        self.disk.rename(&path.with_extension("new"), path)?;
         self.disk.sync_dir(&self.path)
+    }
+
+    /// The metadata on disk, if a writer has resized the log since `known` was read.
+    pub(crate) fn newer_meta(&self, known: &Meta) -> io::Result<Option<Meta>> {
+        let file = match self.disk.open_read(&self.at(META)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        // Each resize lengthens the file.
+        if file.size()? <= known.size() as u64 {
+            return Ok(None);
+        }
+        let meta = Meta::decode(&read_whole(&*file)?).ok();
+        Ok(meta.filter(|meta| meta.log == known.log && meta.resizes.starts_with(&known.resizes)))
     }
 }
 

@@ -55,6 +55,17 @@ struct Slot {
     offset: u64,
     segment: u64,
     partition: u32,
+    /// The group has continued in another partition.
+    moved: bool,
+}
+
+/// The last record of a group in one partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Last {
+    pub(crate) partition: u32,
+    pub(crate) offset: u64,
+    sequence: u64,
+    moved: bool,
 }
 
 const NOTHING: u64 = u64::MAX;
@@ -119,7 +130,63 @@ impl Groups {
             slot.segment = current;
             self.touched.push(at as u32);
         }
-        Ok(RecordPosition { partition, offset, sequence, previous, restarted })
+        Ok(RecordPosition { partition, offset, sequence, previous, moved_from: None, restarted })
+    }
+
+    /// The last record of a group in one partition, for an append.
+    ///
+    /// # Errors
+    /// If the group is not in memory and an index file cannot be read.
+    pub(crate) fn find(
+        &mut self,
+        hash: u64,
+        partition: u32,
+        key: &[u8],
+    ) -> io::Result<Option<Last>> {
+        if let Some(at) = self.at(hash, partition, key) {
+            let Slot { sequence, offset, moved, .. } = self.slots[at];
+            return Ok((sequence != NOTHING).then_some(Last {
+                partition,
+                offset,
+                sequence,
+                moved,
+            }));
+        }
+        self.probes += self.summary.uncovered(&self.older).len() as u64;
+        let found = self.look_up(hash, partition, key)?;
+        Ok(found.map(|(sequence, offset)| Last { partition, offset, sequence, moved: false }))
+    }
+
+    /// The position of a record whose group's newest known record, in any partition, is `last`.
+    pub(crate) fn after(
+        &self,
+        last: Option<Last>,
+        partition: u32,
+        offset: u64,
+        log_number: u64,
+    ) -> RecordPosition {
+        let first = RecordPosition::first(partition, offset);
+        // If the newest known record has a successor, retention removed that and the table has evicted it.
+        match last.filter(|last| !last.moved) {
+            Some(last) => RecordPosition {
+                sequence: last.sequence + 1,
+                previous: last.offset,
+                moved_from: (last.partition != partition).then_some(last.partition),
+                ..first
+            },
+            None if self.trimmed => {
+                RecordPosition { sequence: log_number, restarted: true, ..first }
+            }
+            None => first,
+        }
+    }
+
+    /// Records whether a group has continued in another partition. Indexes need no such flag, because they are
+    /// dropped oldest first.
+    pub(crate) fn set_moved(&mut self, hash: u64, partition: u32, key: &[u8], moved: bool) {
+        if let Some(at) = self.at(hash, partition, key) {
+            self.slots[at].moved = moved;
+        }
     }
 
     /// Undoes the group's last record, which had this position.
@@ -127,12 +194,12 @@ impl Groups {
         if let Some(at) = self.at(hash, place.partition, key) {
             let slot = &mut self.slots[at];
             slot.offset = place.previous;
-            slot.sequence =
-                if place.previous == NO_PREVIOUS { NOTHING } else { place.sequence - 1 };
+            let is_first = place.previous == NO_PREVIOUS || place.moved_from.is_some();
+            slot.sequence = if is_first { NOTHING } else { place.sequence - 1 };
         }
     }
 
-    /// A record found by recovery.
+    /// Stores a record that is already numbered, by recovery or by [`after`](Self::after).
     pub(crate) fn recovered(&mut self, hash: u64, key: &[u8], place: RecordPosition) {
         let at = match self.at(hash, place.partition, key) {
             Some(at) => at,
@@ -142,6 +209,7 @@ impl Groups {
         let slot = &mut self.slots[at];
         slot.sequence = place.sequence;
         slot.offset = place.offset;
+        slot.moved = false;
         if slot.segment != current {
             slot.segment = current;
             self.touched.push(at as u32);
@@ -278,7 +346,7 @@ impl Groups {
             _ => key.into(),
         };
         // Segment 0 does not exist: the slot counts as untouched.
-        let slot = Slot { hash, key, sequence, offset, segment: 0, partition };
+        let slot = Slot { hash, key, sequence, offset, segment: 0, partition, moved: false };
         let at = match free {
             Some(at) => {
                 self.slots[at] = slot;

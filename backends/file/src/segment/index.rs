@@ -57,6 +57,10 @@ impl SparseIndex {
 
     /// Adds an entry if it is far enough from the partition's last one.
     pub(crate) fn add(&mut self, partition: u32, entry: IndexEntry) {
+        if partition as usize >= self.0.len() {
+            // A resize has added the partition.
+            self.0.resize_with(partition as usize + 1, Vec::new);
+        }
         let sparse_index = &mut self.0[partition as usize];
         if sparse_index.last().is_none_or(|last| entry.frame >= last.frame.saturating_add(SPACING))
         {

@@ -9,6 +9,7 @@ use procession_core::{Error, Version};
 pub(crate) struct Watermarks {
     earliest: Vec<u64>,
     ends: Vec<u64>,
+    width: usize,
     version: u64,
     wakers: Vec<Waker>,
     /// Set once no more records will become readable.
@@ -32,12 +33,21 @@ impl Watermarks {
 
     pub(super) fn set_earliest(&mut self, earliest: &[u64]) {
         earliest.clone_into(&mut self.earliest);
+        self.widen(0);
     }
 
     /// Sets the ends and starts a new version, without waking any task.
     pub(super) fn set_ends(&mut self, ends: Vec<u64>) {
         self.ends = ends;
+        self.widen(0);
         self.version += 1;
+    }
+
+    /// Adds empty partitions until there are at least `partitions`. The number never decreases.
+    pub(super) fn widen(&mut self, partitions: usize) {
+        self.width = self.width.max(partitions).max(self.ends.len());
+        self.ends.resize(self.width, 0);
+        self.earliest.resize(self.width, 0);
     }
 
     /// Starts a new version, with new ends if given.

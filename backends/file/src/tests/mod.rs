@@ -23,6 +23,7 @@ mod progress;
 mod read_only;
 mod reading;
 mod recycling;
+mod resizing;
 mod retained;
 mod retention;
 mod space;

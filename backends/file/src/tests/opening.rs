@@ -117,7 +117,7 @@ fn a_newer_format_is_a_version_error_in_every_file() {
     stored(&log, 0, "a", "b");
     block_on(log.close()).unwrap();
     let image = image(&disk);
-    for (name, version) in [("meta", 2), ("1.seg", 3), ("progress.a", 3)] {
+    for (name, version) in [("meta", 3), ("1.seg", 3), ("progress.a", 3)] {
         let mut newer = image.clone();
         file_of(&mut newer, name)[8] = version;
         let says = format!("version {version}");

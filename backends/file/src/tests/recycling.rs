@@ -462,6 +462,7 @@ fn stale_frames_of_a_file_that_is_used_again_never_decode() {
 #[test]
 fn a_frame_of_another_segment_or_of_an_earlier_life_of_its_file_is_none() {
     let place = RecordPosition {
+        moved_from: None,
         partition: 0,
         offset: 3,
         sequence: 1,

@@ -8,11 +8,31 @@ pub(super) struct Findings {
     report: VerifyReport,
     /// For each partition: its next offset if known, and the number of damaged places before its last record.
     partitions: Vec<(Option<u64>, usize)>,
+    /// The highest routing epoch of a batch.
+    routing: u32,
 }
 
 impl Findings {
     pub(super) fn new(partitions: usize) -> Self {
-        Self { report: VerifyReport::default(), partitions: vec![(Some(0), 0); partitions] }
+        Self {
+            report: VerifyReport::default(),
+            partitions: vec![(Some(0), 0); partitions],
+            routing: 0,
+        }
+    }
+
+    /// A resize has added partitions.
+    pub(super) fn widen(&mut self, partitions: usize) {
+        self.partitions.resize(partitions, (Some(0), self.report.damage.len()));
+    }
+
+    /// An intact batch header.
+    pub(super) fn batch(&mut self, routing: u32) {
+        self.routing = self.routing.max(routing);
+    }
+
+    pub(super) const fn routing(&self) -> u32 {
+        self.routing
     }
 
     /// An intact record. Returns `false` if its partition does not exist.

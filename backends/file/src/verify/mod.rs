@@ -18,7 +18,7 @@ use crate::format::segment::SegmentHeader;
 use crate::progress::Snapshot;
 use crate::recovery::check::check_tail;
 use crate::recovery::inspect::Inspector;
-use crate::segment::folder::Folder;
+use crate::segment::folder::{Folder, META};
 use crate::segment::index;
 use crate::segment::trims::Trims;
 
@@ -29,7 +29,7 @@ pub(crate) fn verify(
     meta: &Meta,
     on_progress: &mut dyn FnMut(u64, u64),
 ) -> Result<VerifyReport, Error> {
-    let (log, partitions) = (meta.log, meta.partitions as usize);
+    let (log, partitions) = (meta.log, meta.width().get() as usize);
     let files = Inspector { folder, log, partitions, skip_corruption: false };
     // In this order, a segment that a later step misses was removed before the progress is read. The second listing
     // has any segment that the first one missed because it was created meanwhile.
@@ -41,8 +41,12 @@ pub(crate) fn verify(
     let reached = reached.max(store.trims.last().map_or(0, |removed| removed + 1));
     ids.retain(|id| *id <= newest.max(reached) && !store.trims.contains(*id));
 
-    let mut verifier =
-        Verifier { files, trims: store.trims.clone(), findings: Findings::new(partitions) };
+    let mut verifier = Verifier {
+        files,
+        meta: meta.clone(),
+        trims: store.trims.clone(),
+        findings: Findings::new(partitions),
+    };
     let mut previous = 0_u64;
     for (done, id) in (1..).zip(&ids) {
         verifier.check_gap(previous.saturating_add(1), *id);
@@ -53,6 +57,10 @@ pub(crate) fn verify(
     verifier.check_gap(previous.saturating_add(1), reached.saturating_add(1));
     for id in list(folder, Folder::parse_index)? {
         verifier.check_index(id);
+    }
+    if verifier.findings.routing() > verifier.meta.epoch().get() {
+        let cause = "the metadata is older than the log's last resize";
+        verifier.findings.damage(Damage::new(folder.at(META), None, cause));
     }
     // A log that has never had a segment has no progress files yet.
     if let Some((file, at, cause)) = store.damage.filter(|_| reached > 0 || newest > 0) {
@@ -71,11 +79,21 @@ fn list(folder: &Folder, parse: fn(&str) -> Option<u64>) -> Result<Vec<u64>, Err
 
 struct Verifier<'a> {
     files: Inspector<'a>,
+    meta: Meta,
     trims: Trims,
     findings: Findings,
 }
 
 impl Verifier<'_> {
+    /// Follows a writer that resizes the log. Call it after choosing the bytes to check.
+    fn load_resizes(&mut self) {
+        if let Ok(Some(meta)) = self.files.folder.newer_meta(&self.meta) {
+            self.files.partitions = meta.width().get() as usize;
+            self.findings.widen(self.files.partitions);
+            self.meta = meta;
+        }
+    }
+
     /// The segments `from..to` were not listed.
     fn check_gap(&mut self, from: u64, to: u64) {
         let folder = self.files.folder;
@@ -107,6 +125,7 @@ impl Verifier<'_> {
         let before = (report.damage.len(), report.damage_omitted);
         report.segments += 1;
         let path = self.files.folder.segment(id);
+        self.load_resizes();
         let checked = self.files.header(id).and_then(|(header, _)| {
             self.check_frames(&header, is_newest).map_err(|e| system(OPERATION, &path, e))
         });
@@ -147,13 +166,16 @@ impl Verifier<'_> {
             Some(end) => end,
             None => {
                 let durable = self.files.checkpoint().bytes_of(id);
-                let tail = check_tail(&read_whole(&*file)?, header, durable);
+                let bytes = read_whole(&*file)?;
+                self.load_resizes();
+                let tail = check_tail(&bytes, header, self.files.partitions, durable);
                 let report = self.findings.report();
                 report.records += tail.records;
                 report.torn_bytes += if is_newest { tail.torn_bytes } else { 0 };
                 tail.proven
             }
         };
+        self.load_resizes();
         self.findings.report().bytes += end;
         segment::check((&*file, &path), header, end, &mut self.findings);
         Ok(())
@@ -171,6 +193,7 @@ impl Verifier<'_> {
 
     /// A missing index is not damage: it is written in the background, and rebuilt when the log opens.
     fn check_index(&mut self, id: u64) {
+        self.load_resizes();
         let Inspector { folder, log, partitions, .. } = self.files;
         let path = folder.index(id);
         let found =

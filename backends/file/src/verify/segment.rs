@@ -26,7 +26,7 @@ pub(super) fn check(
 ) {
     let mut walk = Walk { path, salt: header.salt(), findings };
     let mut window = Window { file, end, buffer: Vec::new(), filled: 0..0 };
-    let mut at = SegmentHeader::size(header.base.len()) as u64;
+    let mut at = header.start() as u64;
     while at < end {
         match walk.step(&mut window, at) {
             Ok(next) => at = next,
@@ -52,6 +52,7 @@ impl Walk<'_> {
             self.damage(at..next, "a batch header is damaged");
             return Ok(next);
         };
+        self.findings.batch(header.routing);
         let body_at = at + BATCH_HEADER as u64;
         let next = body_at + u64::from(header.body);
         let body = window.get(body_at, header.body as usize)?;

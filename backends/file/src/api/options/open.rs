@@ -1,12 +1,10 @@
 //! The steps of opening a log: folder, lock, metadata, recovery and progress store.
 
 use std::hash::{BuildHasher, RandomState};
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use procession_core::{
-    Durability, Error, ErrorKind, LocalMembership, LogInfo, LogUuid, Offset, Router, RoutingEpoch,
-    SipRouter,
+    Durability, Error, ErrorKind, LocalMembership, LogInfo, LogUuid, Offset, Router, SipRouter,
 };
 
 use super::{OpenOptions, PARTITIONS};
@@ -47,11 +45,11 @@ impl OpenOptions {
         let names =
             self.disk.list(&self.path).map_err(|e| system("open the log", &self.path, e))?;
         let (meta, router) = self.meta(&folder, &names)?;
-        self.check(meta.partitions)?;
+        self.check(meta.width().get())?;
         let mut ids: Vec<u64> = names.iter().filter_map(|name| Folder::parse(name)).collect();
         ids.sort_unstable();
         let has_progress = NAMES.iter().any(|name| names.iter().any(|n| n == name));
-        let partitions = meta.partitions as usize;
+        let partitions = meta.width().get() as usize;
         folder.wipe_spare().map_err(|e| system("open the log", &folder.path, e))?;
         let files = Inspector {
             folder: &folder,
@@ -61,7 +59,7 @@ impl OpenOptions {
         };
         let mut recovery = Recovery {
             files,
-            routing: meta.routing,
+            routing: meta.epoch().get(),
             groups_max: self.groups_max.max(1),
             codec: self.compression.codec(),
             now: self.clock.wall().as_millis(),
@@ -89,6 +87,7 @@ impl OpenOptions {
             membership: membership.clone(),
             maintenance: Arc::clone(&maintenance),
             earliest: recovered.segments[0].header.base.clone(),
+            first_added: meta.partitions,
         };
         let mut progress_writer = ProgressWriter::open(
             &folder,
@@ -120,6 +119,10 @@ impl OpenOptions {
                 });
                 next[partition] = floor;
             }
+        }
+        // Offsets below the ends of the last resize belong to earlier epochs, even if their records were lost.
+        for (next, end) in next.iter_mut().zip(meta.resizes.last().map_or(&[][..], |it| &it.ends)) {
+            *next = end.get().max(*next);
         }
         let position =
             WritePosition { segment: active.id(), salt: active.salt, byte: recovered.byte };
@@ -182,8 +185,8 @@ impl OpenOptions {
         let info = LogInfo {
             uuid: LogUuid::from_u128(meta.log),
             name: self.name.clone().unwrap_or_else(|| self.path.display().to_string()),
-            partitions: NonZeroU32::new(meta.partitions).unwrap_or(NonZeroU32::MIN),
-            routing: RoutingEpoch::new(meta.routing),
+            partitions: meta.count(),
+            routing: meta.epoch(),
             router,
             delivers: Durability::Synced,
             sequences: true,
@@ -191,7 +194,7 @@ impl OpenOptions {
             absorbs: writable,
             record_bytes_max: self.record_bytes_max,
         };
-        SegmentStream::new(info, folder, self.skip_corruption, self.open_files_max)
+        SegmentStream::new(&info, meta.clone(), folder, self.skip_corruption, self.open_files_max)
     }
 
     pub(super) fn check(&self, partitions: u32) -> Result<(), Error> {
@@ -316,8 +319,8 @@ impl OpenOptions {
             |name: &String| Folder::parse(name).is_some() || NAMES.contains(&name.as_str());
         if names.iter().any(of_log) {
             return Err(self.error(ErrorKind::Corrupt).at_path(self.path.join(META)).with_hint(
-                "the file \"meta\" is missing; restore it from any backup of this log (it never \
-                 changes)",
+                "the file \"meta\" is missing; restore it from any backup that was made after the \
+                 last resize",
             ));
         }
         Ok(())
@@ -346,7 +349,8 @@ impl OpenOptions {
             let router = self.router.clone().unwrap_or_else(|| Arc::new(SipRouter::new(draw(0))));
             let log = (u128::from(draw(1)) << 64) | u128::from(draw(2));
             let partitions = self.partitions.unwrap_or(PARTITIONS);
-            let meta = Meta { log, partitions, routing: 1, router: router.id() };
+            let meta =
+                Meta { log, partitions, routing: 1, router: router.id(), resizes: Vec::new() };
             if meta.router.name.len() > 255 {
                 let hint = "the router's name is longer than 255 bytes; use a shorter one";
                 return Err(self.error(ErrorKind::Config).with_hint(hint));
@@ -355,7 +359,7 @@ impl OpenOptions {
             written.map_err(|e| system("create the log", &path, e))?;
             return Ok((meta, router));
         }
-        let read = || read_whole(&*self.disk.open(&path, false)?);
+        let read = || read_whole(&*self.disk.open_read(&path)?);
         let bytes = read().map_err(|e| system("open the log", &path, e))?;
         let meta = Meta::decode(&bytes).map_err(|bad| match bad {
             BadMeta::Foreign => self
@@ -366,19 +370,22 @@ impl OpenOptions {
                 self.error(ErrorKind::Version).at_path(&path).with_hint(format!(
                     "the file has format version {version}, but this build reads only up to {}; \
                      upgrade the program",
-                    crate::format::VERSION
+                    crate::format::meta::VERSION
                 ))
             }
             BadMeta::Damaged => self.error(ErrorKind::Corrupt).at_path(&path).with_hint(
-                "the metadata is damaged; restore the file from any backup of this log (it never \
-                 changes)",
+                "the metadata is damaged; restore the file from any backup that was made after \
+                 the last resize",
             ),
         })?;
-        if let Some(asked) = self.partitions.filter(|asked| *asked != meta.partitions) {
+        // An application must still start with its old setting after an operator's resize.
+        if let Some(asked) =
+            self.partitions.filter(|asked| meta.counts().all(|had| had.get() != *asked))
+        {
             return Err(self.error(ErrorKind::Mismatch).with_hint(format!(
-                "the log has {} partitions, but {asked} were requested; the count cannot be \
-                 changed, so omit `partitions` or create a new log",
-                meta.partitions
+                "the log has {} partitions, but {asked} were requested; omit `partitions`, or \
+                 change the count with `resize` first",
+                meta.count()
             )));
         }
         let router = match &self.router {

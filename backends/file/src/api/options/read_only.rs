@@ -41,7 +41,7 @@ impl OpenOptions {
         names: &[String],
         meta: &Meta,
     ) -> Result<(), Error> {
-        let header = SegmentHeader::size(meta.partitions as usize) as u64;
+        let header = SegmentHeader::size(meta.width().get() as usize) as u64;
         let fits =
             |name: &String| folder.file_size(&folder.at(name)).is_ok_and(|size| size >= header);
         if header <= 1 << 20 || names.iter().any(fits) {
@@ -50,7 +50,7 @@ impl OpenOptions {
         Err(self.error(ErrorKind::Corrupt).with_hint(format!(
             "the file \"meta\" names {} partitions, but no segment is large enough for them; \
              restore it from a backup",
-            meta.partitions
+            meta.width()
         )))
     }
 }
