@@ -1,7 +1,7 @@
 //! The public handle of a log that is open for writing.
 
 use std::fmt;
-
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
-    Appending, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, Log, LogInfo, Offset,
-    Partition, Position, Version, Want,
+    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, Growth, Log, LogInfo,
+    Offset, Partition, Position, Resize, RoutingEpoch, Version, Want,
 };
 
 use super::handles::Handles;
@@ -161,7 +161,7 @@ impl fmt::Debug for FileLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FileLog")
             .field("path", &self.path())
-            .field("info", &self.0.handles.stream.info)
+            .field("info", &self.info())
             .finish_non_exhaustive()
     }
 }
@@ -170,7 +170,7 @@ impl fmt::Debug for FileLog {
 #[deny(clippy::missing_trait_methods)]
 impl Log for FileLog {
     fn info(&self) -> Arc<LogInfo> {
-        Arc::clone(&self.0.handles.stream.info)
+        self.0.handles.stream.current_info()
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
@@ -196,6 +196,30 @@ impl Log for FileLog {
 
     async fn enlist(&self, name: &str) -> Result<Enlisted, Error> {
         enlist(&self.0.handles.appender, name).await
+    }
+
+    async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        self.0.handles.appender.resize(partitions).await
+    }
+
+    fn growth(&self) -> Growth {
+        Growth::Coordinated
+    }
+
+    fn readable_partitions(&self) -> NonZeroU32 {
+        self.0.handles.stream.readable()
+    }
+
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        Ok(self.0.handles.stream.resizes())
+    }
+
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
+    }
+
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        self.0.handles.reads.barriers(chunk).await
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {

@@ -96,8 +96,8 @@ impl OpenOptions {
         }
     }
 
-    /// Sets the partition count of a new log. Default: 8. If set, an existing log must have the
-    /// same count.
+    /// Sets the partition count of a new log. Default: 8. If set, an existing log must have
+    /// this count, or have had it before a [resize](procession_core::Log::resize).
     pub const fn partitions(mut self, partitions: u32) -> Self {
         self.partitions = Some(partitions);
         self
