@@ -51,8 +51,8 @@ pub use consumer::{
 pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};
 pub use executor::{
-    Chains, ChainsOptions, Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next,
-    OffsetWindow, Order, PartitionExplain, Rest, Revoke, Scope, Stall, Turn, TurnId, Verdict,
+    BarrierWait, Chains, ChainsOptions, Completed, Explain, GroupExecutor, GroupState, Hold, Load,
+    Next, OffsetWindow, Order, PartitionExplain, Rest, Revoke, Scope, Stall, Turn, TurnId, Verdict,
 };
 pub use failure::{BoxError, Class, Failure};
 pub use inspect::Unfinished;

@@ -25,6 +25,7 @@ mod progress;
 mod queues;
 mod record_ids;
 mod reporting;
+mod resize;
 mod room;
 mod seek;
 mod slots;

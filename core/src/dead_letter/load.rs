@@ -8,13 +8,13 @@ use futures::FutureExt;
 
 use super::batcher::Batcher;
 use super::control::ControlRecord;
-use super::index::PartitionIndex;
+use super::index::{Group, PartitionIndex};
 use super::letter::Letter;
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use crate::log::{Log, Position};
 use crate::store::Key;
-use crate::types::{Epoch, Offset, Partition, Stored};
+use crate::types::{Epoch, Marks, Offset, Partition, Progress, Stored};
 use crate::{Error, ErrorKind};
 
 /// The minimum number of offsets in the first step of a backward search. Each step doubles it.
@@ -51,6 +51,69 @@ impl Loader {
         let found = self.loading.submit(request.clone(), |requests| load(log, requests).boxed());
         found.await.map_err(retry_if_trimmed)
     }
+
+    /// Reads the held groups of a partition without claiming it; `None` if its `progress` says that it has none in
+    /// this log. `last` is an earlier result, which is reused if the log has not changed.
+    pub(crate) async fn held_groups(
+        &self,
+        key: &Arc<Key>,
+        progress: &Progress,
+        last: Option<HeldGroups>,
+    ) -> Result<Option<HeldGroups>, Error> {
+        let info = self.log.info();
+        if !Marks::from_bytes(&progress.marks)?.letters.contains(&info.uuid.into()) {
+            return Ok(None);
+        }
+        let reconciler = Reconciler::new(progress, info.uuid.into())?;
+        let partition = match reconciler.partition().or(last.as_ref().map(|it| it.read_to.0)) {
+            Some(partition) => partition,
+            None => self.locate(key).await?,
+        };
+        let read_to = (partition, end_of(&*self.log, partition, Position::End).await?);
+        if let Some(last) = last.filter(|last| last.read_to == read_to) {
+            return Ok(Some(last));
+        }
+        // As if the partition were claimed at the end of the log.
+        let request = LoadRequest {
+            key: Arc::clone(key),
+            epoch: Epoch::LAST,
+            partition,
+            claimed: read_to.1,
+            reconciler,
+            control_records: Vec::new(),
+            is_foreign: Arc::new(|_| false),
+        };
+        let mut groups = HashMap::new();
+        for loaded in load(Arc::clone(&self.log), vec![request]).await.map_err(retry_if_trimmed)? {
+            if loaded.loss == Some(Loss::HeldRecords) {
+                // The partition's owner decides what happens to their groups.
+                let operation = format!("find the held groups of {key} in log \"{}\"", info.name);
+                return Err(Error::new(ErrorKind::Unavailable, operation).with_hint(
+                    "parked or cascaded records are missing; check the log's retention",
+                ));
+            }
+            let held = loaded.index.groups().filter(|(_, entry)| entry.kind.holds());
+            groups.extend(held.map(|(group, entry)| {
+                let is_redriving = loaded.index.is_redriving(group);
+                (group.clone(), HeldGroup { source: entry.source, is_redriving })
+            }));
+        }
+        Ok(Some(HeldGroups { groups: Arc::new(groups), read_to }))
+    }
+}
+
+/// The parked and cascading groups of a source partition in one log.
+pub(crate) struct HeldGroups {
+    pub(crate) groups: Arc<HashMap<Group, HeldGroup>>,
+    read_to: (Partition, Offset),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HeldGroup {
+    /// A lower bound for the source offset of its first unfinished letter.
+    pub(crate) source: Offset,
+    /// A redrive or a discard was requested.
+    pub(crate) is_redriving: bool,
 }
 
 /// Compares uncovered dead letters with `partition` of their source log.

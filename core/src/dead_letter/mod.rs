@@ -32,6 +32,8 @@ pub(crate) use control::ControlRecord;
 pub(crate) use control::Target as CommandTarget;
 pub(crate) use index::{Group, Offer, PartitionIndex, RedriveScan, finished_records};
 pub(crate) use letter::Cause;
-pub(crate) use load::{LoadRequest, LoadedIndex, Loader, read_offsets, resolve};
+pub(crate) use load::{
+    HeldGroup, HeldGroups, LoadRequest, LoadedIndex, Loader, read_offsets, resolve,
+};
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, read_next};

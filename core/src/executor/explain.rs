@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::hold::Hold;
 use super::turn::Scope;
-use crate::types::{Budget, Claim, Offset};
+use crate::types::{Budget, Claim, Offset, Partition};
 
 /// The current state of a group, for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +68,7 @@ impl fmt::Display for Explain {
                 let left = until.saturating_duration_since(now).as_millis();
                 write!(f, "waiting {left} ms for the group interval")?;
             }
+            GroupState::AtBarrier(barrier) => write!(f, "waiting for {barrier}")?,
             GroupState::Paused => f.write_str("paused")?,
             GroupState::CircuitOpen => f.write_str("waiting for the circuit breaker to close")?,
             GroupState::Loading => f.write_str("waiting for the record to be read again")?,
@@ -129,6 +130,32 @@ pub enum GroupState {
     Paused,
     /// Waiting because the [circuit breaker](crate::CircuitBreaker) is open.
     CircuitOpen,
+    /// Waiting for earlier records in another partition, after a [resize](crate::Log::resize).
+    AtBarrier(BarrierWait),
+}
+
+/// What a group waits for in another partition, after a [resize](crate::Log::resize).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct BarrierWait {
+    /// That partition, in the same log.
+    pub partition: Partition,
+    /// The offset of the group's previous record, or the one below which all records must be finished.
+    pub offset: Offset,
+    /// Whether it waits for all records below `offset`, instead of the one at it.
+    pub all_below: bool,
+    /// Whether the group is parked or cascading there. It then waits until those records are redriven or discarded.
+    pub parked: bool,
+}
+
+/// Formats as "offset 18 of partition 2". The wording is not stable.
+impl fmt::Display for BarrierWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = if self.all_below { "the records below offset" } else { "offset" };
+        write!(f, "{what} {} of partition {}", self.offset, self.partition)?;
+        if self.parked { f.write_str(" (the group is parked there)") } else { Ok(()) }
+    }
 }
 
 /// The current state of an owned partition; see [`Handle::explain_partition`](crate::Handle::explain_partition).

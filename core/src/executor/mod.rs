@@ -10,7 +10,7 @@ mod turn;
 mod window;
 
 pub use chains::{Chains, ChainsOptions};
-pub use explain::{Explain, GroupState, PartitionExplain, Stall};
+pub use explain::{BarrierWait, Explain, GroupState, PartitionExplain, Stall};
 pub use hold::Hold;
 pub(crate) use lag::LagEvent;
 pub use order::Order;

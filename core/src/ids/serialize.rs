@@ -5,11 +5,17 @@ use std::fmt::Write;
 use serde::{Serialize, Serializer};
 
 use super::key::GroupKey;
-use super::numbers::Offset;
+use super::numbers::{Offset, Partition};
 
 impl Serialize for Offset {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u64(self.get())
+    }
+}
+
+impl Serialize for Partition {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u32(self.get())
     }
 }
 

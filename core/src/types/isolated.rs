@@ -89,6 +89,11 @@ impl IsolatedProgress {
         self.ordering <= 1
     }
 
+    /// The offset below which every record of the group `key` is finished.
+    pub(crate) fn next_of(&self, key: Option<&GroupKey>) -> Offset {
+        self.position(key).map_or(self.others.next, |index| self.cursors[index].next)
+    }
+
     fn position(&self, key: Option<&GroupKey>) -> Option<usize> {
         let group = GroupCursor::hash(key.map(AsRef::as_ref));
         self.cursors.iter().position(|cursor| cursor.group == group)

@@ -16,6 +16,7 @@ const STATES = {
   progress_full: ["Progress full", "warn", "The progress of its partition is at the size limit. Fix the oldest groups of that partition."],
   paused: ["Paused", "warn", "The consumer, the partition or this key is paused. Each pause needs its own resume."],
   circuit_open: ["Circuit open", "warn", "It waits for the circuit breaker. Fix the dependency; it then continues by itself."],
+  at_barrier: ["At a barrier", "warn", "Its key moved to this partition in a resize, and its earlier records in another partition are unfinished or parked. It continues by itself when they are done."],
   blocked: ["Blocked", "bad", "Its first record failed, and its newer records wait. Fix the cause, then release it to retry that record."],
   parked: ["Parked", "bad", "A record failed, and the newer records of this key are parked behind it. Fix the cause, then redrive to run them in order."],
   cascading: ["Cascading", "bad", "A record failed, and the newer records of this key follow it to the dead-letter log. Fix the cause, then redrive to run them in order."],

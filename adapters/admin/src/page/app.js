@@ -174,7 +174,7 @@ function groupsNeedingAttention() {
   const isFailing = (group) => group.last_error || isHanging(group) || isBehind(group) || group.isolated;
   const others = [...status.slowest, ...status.oldest, ...status.most_backlogged].filter(isFailing);
   const id = (group) => `${group.partition} ${keyHex(group.key)}`;
-  const all = [...withLetters.filter((it) => it.kind !== "dead"), ...status.blocked, ...others, ...withLetters];
+  const all = [...withLetters.filter((it) => it.kind !== "dead"), ...status.blocked, ...others, ...status.at_barrier, ...withLetters];
   const groups = all.filter((group, at) => all.findIndex((it) => id(it) === id(group)) === at);
   const paused = status.paused_groups.filter((key) => !groups.some((group) => keyHex(group.key) === keyHex(key)));
   return [...groups, ...paused.map((key) => ({ key, state: "paused" }))];
@@ -214,6 +214,7 @@ function renderGroups() {
     letters.error && `Cannot list the dead letters: ${letters.error}.`,
     tab === "attention" && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} groups with dead letters.`,
     tab === "attention" && status.groups.blocked > status.blocked.length && `Showing ${status.blocked.length} of ${count(status.groups.blocked)} blocked groups.`,
+    tab === "attention" && status.groups.at_barrier > status.at_barrier.length && `Showing ${status.at_barrier.length} of ${count(status.groups.at_barrier)} groups at a barrier.`,
   ];
   byId("groups-note").textContent = notes.filter(Boolean).join(" ");
 }
@@ -225,6 +226,7 @@ function renderPartitions() {
     it.draining && badge("Draining"),
     it.stall && badge(it.stall === "budget" ? "Budget full" : "Progress full", "warn"),
     it.isolated > 0 && badge(`${it.isolated} isolated`),
+    it.at_barrier > 0 && badge(`${count(it.at_barrier)} at a barrier`, "warn"),
     it.dead_letters > 0 && badge(plural(it.dead_letters, "dead letter"), "bad"),
   ];
   showTable(byId("partitions"), [
@@ -250,6 +252,10 @@ function renderExplained() {
   show(byId("explanation"), groups && !error ? groups.map(explanation) : message);
 }
 
+function barrierText({ partition, offset, all_below, parked }) {
+  return `${all_below ? "Everything below offset" : "Offset"} ${count(offset)} of partition ${count(partition)}${parked ? ", where it is parked" : ""}`;
+}
+
 function explanation(group) {
   const [label, tone, advice] = describeGroup(group);
   const item = ([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value));
@@ -262,6 +268,7 @@ function explanation(group) {
     group.head && ["Attempts", count(group.attempts)],
     group.records > 0 && ["Unfinished records", count(group.records) + (group.isolated ? "+ (isolated)" : "")],
     group.dead_letters > 0 && [group.state === "parked" ? "Parked records" : "Dead letters", count(group.dead_letters)],
+    group.barrier && ["Waits for", barrierText(group.barrier)],
     group.waits_for && ["Waits for the group", keyLink(group.waits_for.key)],
   ];
   const record = group.head?.record;

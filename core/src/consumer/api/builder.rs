@@ -398,7 +398,7 @@ impl ConsumerBuilder {
 
     /// Runs all records one at a time, in log order. [`build`](Self::build) rejects this unless
     /// there is exactly one partition, because records of different partitions have no order. This
-    /// and [`order`](Self::order) override each other.
+    /// and [`order`](Self::order) override each other. If the log is resized, the consumer stops with an error.
     pub const fn global_order(mut self) -> Self {
         self.options.order = Order::PerPartition;
         self.options.global_order = true;
@@ -561,6 +561,10 @@ impl ConsumerBuilder {
 
     /// Stops the consumer when it has finished, in the partitions that it owns, all records that
     /// were readable at its start. Partitions that are added later count as empty.
+    ///
+    /// After a [resize](crate::Log::resize), it does not wait for a group whose earlier records are parked or
+    /// blocked, or are in another member's partition that makes no progress for 30 s. It reports
+    /// [`Warning::BarrierWaits`](crate::Warning::BarrierWaits) and counts the group as blocked.
     ///
     /// A member without partitions (there are more members than partitions) cannot see the others'
     /// progress. It stays on standby until it inherits a partition and finishes it, or is [shut

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 
+use super::barrier::look_up;
 use super::wait::{RETRY_AFTER, changed_before, sleep, until};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
@@ -101,6 +102,9 @@ async fn read(
             claim.partition.partition == chunk.partition && *from < chunk.next
         };
         let Some(&(claim, from, _)) = reads.iter().find(is_answered) else { continue };
+        if !engine.locked(|state| state.barriers().knows_from(claim, from)) {
+            look_up(engine, claim, &chunk).await?;
+        }
         unserved.remove(&claim);
         engine.config.rekey(&mut chunk.records);
         let now = engine.runtime.now();

@@ -2,6 +2,7 @@
 //!
 //! Each concern is a small loop. All of them run in one future, and wait on `Engine::changed`.
 
+mod barrier;
 mod catch_up;
 mod claim;
 mod commit;
@@ -74,6 +75,7 @@ impl Driver {
                     claim::claim_loop(engine, &known),
                     reload::reload_loop(engine),
                     catch_up::run(engine),
+                    barrier::run(engine),
                     wake_up_loop(engine),
                     dead_letter::run(engine),
                     watchdog_loop(engine),

@@ -26,7 +26,8 @@ pub(super) async fn stop_at_end(engine: &Engine, seat: &dyn Seat) {
         let changed = until(engine, || (ends_of_others().as_ref() != Some(&ends)).then_some(()));
         let finished = ends.is_empty()
             || matches!(select(seat.others_end(&ends), pin!(changed)).await, Either::Left(_));
-        if finished && engine.update(|state, effects| state.stop_at_end(effects)) {
+        let now = engine.runtime.now();
+        if finished && engine.update(|state, effects| state.stop_at_end(now, effects)) {
             return;
         }
     }

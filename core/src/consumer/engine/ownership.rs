@@ -26,7 +26,16 @@ impl Engine {
         self.locked(|state| state.assignment().partitions())
     }
 
-    pub(crate) fn admit(&self, claim: Claim, mut chunk: Chunk) {
+    pub(crate) fn admit(&self, claim: Claim, chunk: Chunk) {
+        let has_barriers = self.log(claim.partition).has_barriers(&chunk);
+        match self.locked(|state| state.queue_for_barriers(claim, chunk, has_barriers)) {
+            Some(chunk) => self.admit_now(claim, chunk),
+            None => self.changed.notify(),
+        }
+    }
+
+    /// Admits records whose barriers are known.
+    pub(crate) fn admit_now(&self, claim: Claim, mut chunk: Chunk) {
         let added = self.config.rekey(&mut chunk.records);
         self.reject_absent_key(claim, &mut chunk);
         let warnings = lock(&self.key_sampler).sample(&chunk);

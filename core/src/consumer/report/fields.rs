@@ -51,6 +51,10 @@ impl<'a> WarningFields<'a> {
             Warning::StartWaits { .. } => plain("start_waits"),
             Warning::MemberWaits { .. } => plain("member_waits"),
             Warning::PartitionsChanged { .. } => plain("partitions_changed"),
+            Warning::BarrierWaits { group, offset, .. } => {
+                of_record("barrier_waits", group, offset)
+            }
+            Warning::BarrierUnavailable { .. } => plain("barrier_unavailable"),
             Warning::NothingAssigned => plain("nothing_assigned"),
             Warning::CommitFailed { .. } => plain("commit_failed"),
             Warning::ProgressFull { .. } => plain("progress_full"),

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::executor::BarrierWait;
 use crate::types::{GroupKey, Offset, PartitionId};
 
 /// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
@@ -150,6 +151,33 @@ pub enum Warning {
         /// Whether [barriers](crate::Log::barriers) keep the order of those keys. If not, a key's new records can
         /// overtake its unfinished older ones.
         ordered: bool,
+    },
+    /// After a [resize](crate::Log::resize), groups have waited for another partition for 30 s. Reported for the one
+    /// that has waited longest, again each time its wait has doubled, and when
+    /// [`until_end`](crate::ConsumerBuilder::until_end) stops without them.
+    #[non_exhaustive]
+    BarrierWaits {
+        /// The partition of the waiting record.
+        partition: PartitionId,
+        /// Its group.
+        group: Option<GroupKey>,
+        /// Its offset.
+        offset: Offset,
+        /// What it waits for.
+        barrier: BarrierWait,
+        /// How many groups of this member wait for the same partition.
+        groups: usize,
+        /// How long it has waited.
+        for_how_long: Duration,
+    },
+    /// The barriers of a partition, or the progress that they wait for, cannot be read. The records wait, and the
+    /// read is retried. Reported again only after a read has succeeded.
+    #[non_exhaustive]
+    BarrierUnavailable {
+        /// The partition that cannot be queried.
+        partition: PartitionId,
+        /// The error.
+        error: String,
     },
     /// This member has no partitions, because there are more members than partitions.
     NothingAssigned,
@@ -324,6 +352,8 @@ impl Warning {
         match self {
             Self::ClaimWaits { partition, .. }
             | Self::BacklogSkipped { partition, .. }
+            | Self::BarrierWaits { partition, .. }
+            | Self::BarrierUnavailable { partition, .. }
             | Self::GroupParked { partition, .. }
             | Self::GroupHot { partition, .. }
             | Self::GroupIsolated { partition, .. }
@@ -380,6 +410,25 @@ impl fmt::Display for Warning {
                     "their new records can overtake older ones that are unfinished or parked; to keep the \
                      order, stop the producers and drain the subscription before such a change, or use a barrier"
                 })
+            }
+            Self::BarrierWaits { partition, group, offset, barrier, groups, for_how_long } => {
+                write!(
+                    f,
+                    "partition {partition}: after a resize, {} has waited at offset {offset} for {for_how_long:.0?}, \
+                 behind {barrier}; groups that wait for that partition: {groups}; {}",
+                    GroupName(group),
+                    if barrier.parked {
+                        "redrive or discard the group"
+                    } else {
+                        "check why it does not advance"
+                    }
+                )
+            }
+            Self::BarrierUnavailable { partition, error } => {
+                write!(
+                    f,
+                    "partition {partition}: cannot check the barriers of a resize, retrying: {error}"
+                )
             }
             Self::NothingAssigned => f.write_str(
                 "this member has no partitions: there are more members than partitions; it \

@@ -5,6 +5,7 @@
 
 mod admission;
 mod assignment;
+mod barriers;
 mod commit;
 mod crash_guard;
 mod dead_letter;
@@ -24,6 +25,7 @@ mod suspect_lease;
 mod timings;
 
 pub(crate) use admission::{Blame, PauseTarget};
+pub(crate) use barriers::{Applies, View};
 pub(crate) use commit::CommitDue;
 pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, WriteResult};
 pub(crate) use effects::{Effects, HookCall};

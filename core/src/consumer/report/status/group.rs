@@ -5,7 +5,7 @@ use std::time::Duration;
 
 #[cfg(feature = "serde")]
 use super::serialize;
-use crate::executor::{GroupState, Hold};
+use crate::executor::{BarrierWait, GroupState, Hold};
 use crate::types::{GroupKey, Offset, PartitionId, Stored, Timestamp};
 
 /// What a group is doing; see [`Handle::explain_group`](crate::Handle::explain_group).
@@ -41,6 +41,8 @@ pub struct GroupStatus {
     pub records_per_second: Option<f64>,
     /// For a group that has not been read yet, the group that keeps its partition from being read further.
     pub waits_for: Option<Box<Self>>,
+    /// For a group [at a barrier](GroupCondition::AtBarrier), what it waits for.
+    pub barrier: Option<BarrierWait>,
 }
 
 /// The first unfinished record of a group.
@@ -94,6 +96,8 @@ pub enum GroupCondition {
     Cascading,
     /// Its dead letters are being redriven.
     Redriving,
+    /// It has moved to this partition in a [resize](crate::Log::resize), and waits for its earlier records.
+    AtBarrier,
 }
 
 impl GroupStatus {
@@ -112,6 +116,7 @@ impl GroupStatus {
             isolated: false,
             records_per_second: None,
             waits_for: None,
+            barrier: None,
         }
     }
 }
@@ -137,6 +142,7 @@ impl From<GroupState> for GroupCondition {
             GroupState::Held(Hold::Blocked) => Self::Blocked,
             GroupState::Held(Hold::Parked) => Self::Parked,
             GroupState::Held(Hold::Cascading) => Self::Cascading,
+            GroupState::AtBarrier(_) => Self::AtBarrier,
             GroupState::Paused => Self::Paused,
             GroupState::CircuitOpen => Self::CircuitOpen,
         }
@@ -162,6 +168,7 @@ impl fmt::Display for GroupCondition {
             Self::Parked => "parked",
             Self::Cascading => "cascading",
             Self::Redriving => "being redriven",
+            Self::AtBarrier => "waiting at a barrier",
         })
     }
 }
@@ -194,6 +201,9 @@ impl fmt::Display for GroupStatus {
         }
         if let Some(error) = &self.last_error {
             write!(f, ", last error: {}", GroupKey::from(error.as_str()))?;
+        }
+        if let Some(barrier) = &self.barrier {
+            write!(f, "; behind {barrier}")?;
         }
         match &self.waits_for {
             Some(other) => write!(f, "; behind {other}"),

@@ -47,6 +47,8 @@ pub struct Status {
     pub oldest: Vec<GroupStatus>,
     /// Up to ten of the groups that wait for [`Handle::release`](crate::Handle::release).
     pub blocked: Vec<GroupStatus>,
+    /// Up to ten of the groups that wait [at a barrier](GroupCondition::AtBarrier).
+    pub at_barrier: Vec<GroupStatus>,
     /// Up to 100 of the keys that are [paused](crate::Handle::pause_group), whether or not they have records.
     pub paused_groups: Vec<GroupKey>,
 }
@@ -87,6 +89,8 @@ pub struct GroupCounts {
     pub deferred: usize,
     /// [Blocked](crate::Policy::Block) until they are released.
     pub blocked: usize,
+    /// Waiting [at a barrier](GroupCondition::AtBarrier) for their earlier records in another partition.
+    pub at_barrier: usize,
     /// Parked or cascading until they are redriven.
     pub parked: usize,
     /// [Isolated](crate::ConsumerBuilder::isolated_groups_max). They also count in one of the other states.
@@ -129,6 +133,8 @@ pub struct PartitionStatus {
     pub commit_age: Duration,
     /// Its isolated groups.
     pub isolated: usize,
+    /// Its groups that wait [at a barrier](GroupCondition::AtBarrier).
+    pub at_barrier: usize,
     /// Its dead letters and parked records that have not been redriven or discarded.
     pub dead_letters: u64,
     /// Why it is not read further. A partition whose groups all run is often at its budget, which is normal.

@@ -102,19 +102,26 @@ impl Holds {
         self.blocked.len() + self.oversized.difference(&self.blocked).count()
     }
 
-    /// Whether every record in the executor is blocked.
-    pub(super) fn is_idle(&self, executor: &dyn GroupExecutor) -> bool {
+    /// Whether every record in the executor is blocked, or belongs to one of the `count` groups `at_barriers`.
+    pub(super) fn is_idle(
+        &self,
+        executor: &dyn GroupExecutor,
+        (count, at_barriers): (usize, impl Iterator<Item = Scope>),
+    ) -> bool {
         let load = executor.load();
         if load.held.records == 0 || load.open > 0 {
             return load.held.records == 0;
         }
         // This runs after every change, so the common answer must not take a scan.
-        if load.groups > self.blocked.len() + self.blocked_records.len() + self.oversized.len() {
+        if load.groups
+            > self.blocked.len() + self.blocked_records.len() + self.oversized.len() + count
+        {
             return false;
         }
-        let records = |scope| executor.explain(scope).map_or(0, |explain| explain.records);
+        let records = |scope: &Scope| executor.explain(scope).map_or(0, |explain| explain.records);
         let blocked: usize = self.blocked.union(&self.oversized).map(records).sum();
-        (blocked + self.blocked_records.len()) as u64 == load.held.records
+        let waiting: usize = at_barriers.map(|scope| records(&scope)).sum();
+        (blocked + waiting + self.blocked_records.len()) as u64 == load.held.records
     }
 
     /// Forgets a partition, and returns its blocked groups.
@@ -338,8 +345,11 @@ mod tests {
     fn a_consumer_is_idle_while_all_its_records_are_blocked() {
         let (mut holds, chains) = two_blocked_groups(Instant::now());
         holds.block_oversized(scope("a"));
-        assert_eq!((holds.blocked_count(), holds.is_idle(&chains)), (2, true));
+        assert_eq!((holds.blocked_count(), holds.is_idle(&chains, (0, [].into_iter()))), (2, true));
         assert_eq!(holds.unblock(&"b".into()), [scope("b")]);
-        assert_eq!((holds.blocked_count(), holds.is_idle(&chains)), (1, false));
+        assert_eq!(
+            (holds.blocked_count(), holds.is_idle(&chains, (0, [].into_iter()))),
+            (1, false)
+        );
     }
 }

@@ -96,6 +96,7 @@ impl State {
         let Snapshot { claim, progress, .. } = snapshot;
         let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
         self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));
+        self.barriers.committed(*claim, progress.next);
         self.summary.commits += 1;
         effects.wake_workers = true;
         if self.assignment.committed(*claim, progress.next, now)

@@ -107,7 +107,8 @@ impl State {
                 self.count_blocked();
             }
             let head = || self.executor.explain(scope).map(|explain| explain.head);
-            let blocked = self.holds.is_blocked(scope).then_some(Hold::Blocked);
+            let is_blocked = self.holds.is_blocked(scope) || self.barriers.waiter(scope).is_some();
+            let blocked = is_blocked.then_some(Hold::Blocked);
             let hold = blocked.or_else(|| self.dead_letters.hold(scope, head));
             self.executor.hold(scope, hold);
         }

@@ -122,7 +122,7 @@ impl State {
         let mut explain =
             self.executor.chains()?.explain_claim(self.assignment.claim(partition)?)?;
         for (scope, group) in explain.cause.iter_mut().chain(&mut explain.isolated) {
-            *group = self.admission.explain(scope, group.clone());
+            *group = self.refine(scope, group.clone());
         }
         Some(explain)
     }

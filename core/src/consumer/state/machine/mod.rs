@@ -1,6 +1,7 @@
 //! Coordinates the components with the executor. Each file handles one kind of event, and changes the
 //! components only through their methods.
 
+mod barriers;
 mod commits;
 mod control;
 mod crashes;
@@ -26,6 +27,7 @@ use std::time::Instant;
 use self::commits::CommitFuture;
 use super::admission::Admission;
 use super::assignment::Assignment;
+use super::barriers::Barriers;
 use super::commit::CommitSchedule;
 use super::crash_guard::CrashGuard;
 use super::dead_letter::DeadLetterState;
@@ -55,6 +57,7 @@ pub(crate) struct State {
     admission: Admission,
     commits: CommitSchedule,
     holds: Holds,
+    barriers: Barriers,
     retries: Retries,
     reloads: Reloads,
     dead_letters: DeadLetterState,
@@ -92,6 +95,7 @@ impl State {
             admission: Admission::new(options),
             commits: CommitSchedule::default(),
             holds: Holds::default(),
+            barriers: Barriers::default(),
             retries: Retries::default(),
             reloads: Reloads::default(),
             dead_letters: DeadLetterState::new(log_names, options.seed),
@@ -135,6 +139,10 @@ impl State {
 
     pub(crate) const fn admission(&mut self) -> &mut Admission {
         &mut self.admission
+    }
+
+    pub(crate) const fn barriers(&mut self) -> &mut Barriers {
+        &mut self.barriers
     }
 
     pub(crate) const fn commits(&mut self) -> &mut CommitSchedule {

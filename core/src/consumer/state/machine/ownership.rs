@@ -209,7 +209,8 @@ impl State {
         let open = self.revoke(claim, Revoke::Fence);
         let held =
             self.holds.release(partition).into_iter().chain(self.dead_letters.release(partition));
-        held.for_each(|scope| self.executor.hold(&scope, None));
+        held.chain(self.barriers.release(partition))
+            .for_each(|scope| self.executor.hold(&scope, None));
         self.retries.release(claim);
         self.admission.release(claim);
         self.commits.release(claim);

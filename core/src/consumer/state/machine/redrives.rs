@@ -24,6 +24,7 @@ impl State {
         let changed = self.dead_letters.apply(log, chunk, self.config.log_count());
         self.update_holds(&changed);
         if !changed.is_empty() {
+            self.barriers.note_stored();
             self.commits.mark_dirty();
         }
         effects.wake_all();
@@ -87,6 +88,7 @@ impl State {
             effects.wake_driver = true;
         } else if let Some(resumed) = self.dead_letters.finish_control_write(write) {
             self.update_holds(&resumed);
+            self.barriers.note_stored();
             // The next commit no longer has to name the log.
             self.commits.mark_dirty();
             effects.wake_all();

@@ -30,13 +30,15 @@ impl State {
             return;
         }
         let is_idle = || {
-            self.holds.is_idle(&*self.executor)
+            let at_barriers = (self.barriers.count(), self.barriers.waiters().map(|(it, _)| it));
+            self.holds.is_idle(&*self.executor, at_barriers)
                 && !self.executor.chains().is_some_and(Chains::awaits_backlog)
         };
         // Once the end was reached, a dead-letter write is for a later record and does not delay the stop.
         let at_end = self.assignment.is_at_end(is_idle)
             && (self.lifecycle.is_at_end() || self.dead_letters.writes() == 0)
-            && !self.dead_letters.has_redrives();
+            && !self.dead_letters.has_redrives()
+            && (self.barriers.is_empty() || !self.awaits_barriers(is_idle));
         effects.wake_driver |= self.lifecycle.set_at_end(at_end);
     }
 
@@ -46,8 +48,9 @@ impl State {
     }
 
     /// Stops, unless more work was assigned meanwhile. Returns whether the consumer is stopping.
-    pub(crate) fn stop_at_end(&mut self, effects: &mut Effects) -> bool {
+    pub(crate) fn stop_at_end(&mut self, now: Instant, effects: &mut Effects) -> bool {
         if self.lifecycle.is_at_end() {
+            self.report_left_at_barriers(now, effects);
             self.stop(StopReason::End, effects);
         }
         self.lifecycle.stop_reason().is_some()

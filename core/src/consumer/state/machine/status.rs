@@ -10,7 +10,7 @@ use crate::consumer::report::{
 };
 use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
-use crate::executor::{ClaimOverview, Explain, GroupState, Order, Scope};
+use crate::executor::{ClaimOverview, Explain, GroupState, Hold, Order, Scope};
 use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 
 /// The length of each list of groups.
@@ -72,6 +72,7 @@ impl State {
             waiting: overview.waiting,
             deferred: self.admission.deferred(),
             blocked: self.holds.blocked_count(),
+            at_barrier: self.barriers.count(),
             parked: owned.iter().map(|partition| self.dead_letters.counts(*partition).1).sum(),
             isolated: partitions.iter().map(|partition| partition.isolated).sum(),
             near_retry_limit: self.holds.near_retry_limit(),
@@ -112,6 +113,7 @@ impl State {
             most_backlogged: describe(overview.longest),
             oldest: describe(overview.oldest),
             blocked: describe(self.holds.blocked().take(TOP_GROUPS).cloned().collect()),
+            at_barrier: describe(self.barriers.waiters().take(TOP_GROUPS).map(|it| it.0).collect()),
             paused_groups: self
                 .admission
                 .paused_groups()
@@ -147,6 +149,7 @@ impl State {
             oldest_age: overview.oldest.map(|time| wall.since(time)),
             commit_age: now.saturating_duration_since(committed_at),
             isolated: overview.isolated,
+            at_barrier: self.barriers.count_in(partition),
             dead_letters: self.dead_letters.counts(partition).0,
             stall: overview.stall,
             paused: self.admission.is_partition_paused(partition),
@@ -159,7 +162,10 @@ impl State {
         let log = self.config.name_of(scope.partition).to_owned();
         let mut status = GroupStatus::new(log, scope.partition, scope.key.clone());
         if let Some(explain) = self.executor.explain(scope) {
-            let explain = self.admission.explain(scope, explain);
+            let explain = self.refine(scope, explain);
+            if let GroupState::AtBarrier(barrier) = explain.state {
+                status.barrier = Some(barrier);
+            }
             let time = self.executor.chains().and_then(|chains| chains.head_time(scope));
             status.state = explain.state.into();
             status.state_age = Some(now.saturating_duration_since(explain.since));
@@ -212,11 +218,21 @@ impl State {
         now: Instant,
     ) -> Option<Explain> {
         let scopes = self.scopes_of(key, routed);
-        let in_memory = |scope| Some(self.admission.explain(scope, self.executor.explain(scope)?));
+        let in_memory = |scope| Some(self.refine(scope, self.executor.explain(scope)?));
         scopes
             .iter()
             .find_map(in_memory)
             .or_else(|| scopes.iter().find_map(|scope| self.explain_held(scope, now)))
+    }
+
+    /// Adds the reasons for a wait that the executor does not know.
+    pub(super) fn refine(&self, scope: &Scope, explain: Explain) -> Explain {
+        let barrier = (explain.state == GroupState::Held(Hold::Blocked))
+            .then(|| self.barrier_of(scope, explain.head));
+        match barrier.flatten() {
+            Some(barrier) => Explain { state: GroupState::AtBarrier(barrier), ..explain },
+            None => self.admission.explain(scope, explain),
+        }
     }
 
     fn explain_held(&self, scope: &Scope, now: Instant) -> Option<Explain> {

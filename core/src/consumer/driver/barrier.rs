@@ -1,0 +1,182 @@
+//! Asks the logs for the barriers of new records, and watches the partitions that groups wait for.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+
+use super::dead_letter::check_held_logs;
+use super::wait::{retry, run_jobs, sleep};
+use crate::consumer::engine::Engine;
+use crate::consumer::report::Warning;
+use crate::consumer::state::{Applies, View};
+use crate::dead_letter::HeldGroups;
+use crate::executor::Order;
+use crate::log::Chunk;
+use crate::resize::{Barrier, Predecessor, Resize};
+use crate::store::Key;
+use crate::types::{AbsentKey, Claim, Offset, Partition, PartitionId, RoutingEpoch};
+use crate::{Error, ErrorKind};
+
+/// The interval between reads of an awaited partition's progress: while it changes, and at most.
+const POLL_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
+/// A read may scan a large park log, so reads take at most one part in this many of the time.
+const POLL_SHARE: u32 = 4;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Job {
+    Admit(Claim),
+    Watch(PartitionId),
+}
+
+pub(super) async fn run(engine: &Engine) {
+    let mut busy = HashSet::new();
+    run_jobs(engine, |jobs, finished: Option<Job>| {
+        if let Some(job) = finished {
+            busy.remove(&job);
+        }
+        let (queued, awaited) = engine.locked(|state| {
+            let barriers = state.barriers();
+            let queued = barriers.take_queued(|claim| busy.contains(&Job::Admit(claim)));
+            let awaited = barriers.awaited().filter(|it| !busy.contains(&Job::Watch(*it)));
+            (queued, awaited.collect::<Vec<_>>())
+        });
+        for (claim, chunk) in queued {
+            busy.insert(Job::Admit(claim));
+            jobs.push(admit(engine, claim, chunk).map(move |()| Job::Admit(claim)).boxed());
+        }
+        for source in awaited {
+            busy.insert(Job::Watch(source));
+            jobs.push(watch(engine, source).map(move |()| Job::Watch(source)).boxed());
+        }
+    })
+    .await;
+}
+
+async fn admit(engine: &Engine, claim: Claim, chunk: Chunk) {
+    let wanted = || !engine.is_cancelled(claim);
+    let warning = |error| Warning::BarrierUnavailable { partition: claim.partition, error };
+    match retry(engine, wanted, warning, || look_up(engine, claim, &chunk).boxed()).await {
+        Ok(()) => engine.admit_now(claim, chunk),
+        Err(error) if wanted() => {
+            engine.fail(engine.config.in_partition(error, claim.partition));
+            // Admitting the next chunk would move the progress past this one.
+            std::future::pending().await
+        }
+        Err(_) => {}
+    }
+}
+
+/// Adds the barriers of records that are about to be admitted. They must have their own keys.
+pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Result<(), Error> {
+    let (log, options) = (engine.log(claim.partition), engine.options());
+    if !log.has_barriers(chunk) {
+        return Ok(());
+    }
+    if options.global_order && log.readable_partitions().get() > 1 {
+        return Err(engine.config.error(ErrorKind::Config).with_hint(
+            "the log was resized, and `global_order` requires exactly one partition; use \
+             `Order::PerGroup` or `Order::PerPartition`",
+        ));
+    }
+    let by_record_key =
+        options.extractor.is_none() && engine.locked(|state| state.ordering()) == Order::PerGroup;
+    let mut barriers = Vec::new();
+    for barrier in log.barriers(chunk).await? {
+        let applies = match barrier.until {
+            Predecessor::Below(_) => Applies::Reported,
+            Predecessor::Record(_) if !by_record_key => continue,
+            Predecessor::Record(_) => {
+                let index =
+                    chunk.records.binary_search_by_key(&barrier.records.start, |it| it.offset);
+                let Ok(index) = index else { continue };
+                Applies::Record(chunk.records[index].key().cloned())
+            }
+        };
+        barriers.push((barrier, applies));
+    }
+    // The log knows the predecessors only under its own keys.
+    let has_keyless_group = || {
+        options.absent_key == AbsentKey::Serial && chunk.records.iter().any(|it| it.key().is_none())
+    };
+    let is_resized = chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST);
+    if is_resized && (!by_record_key || has_keyless_group()) {
+        let applies = if by_record_key { Applies::Keyless } else { Applies::Epoch };
+        let resizes = log.resizes().await?;
+        barriers.extend(between_epochs(chunk, &resizes).map(|it| (it, applies.clone())));
+    }
+    barriers.retain(|(it, _)| it.partition != chunk.partition && it.until.end() > Offset::ZERO);
+    engine.locked(|state| state.add_barriers(claim, barriers));
+    Ok(())
+}
+
+/// The records of each routing epoch wait for those of all earlier ones.
+fn between_epochs(chunk: &Chunk, resizes: &[Resize]) -> impl Iterator<Item = Barrier> {
+    chunk.records.chunk_by(|a, b| a.routing == b.routing).flat_map(|run| {
+        let records = run[0].offset..run[run.len() - 1].offset.after();
+        let resize = resizes.iter().rfind(|resize| resize.routing <= run[0].routing);
+        let ends = (0..).map(Partition::new).zip(resize.into_iter().flat_map(|it| &it.ends));
+        ends.map(move |(partition, end)| Barrier::after_all(records.clone(), partition, *end))
+    })
+}
+
+/// Reads the progress of a partition until no group waits for it. Stores do not announce commits.
+async fn watch(engine: &Engine, source: PartitionId) {
+    let (mut interval, mut failing, mut cache) = (POLL_EVERY.0, false, HashMap::new());
+    while let Some(generation) = engine.locked(|state| state.barriers().begin_view(source)) {
+        let started = engine.runtime.now();
+        let result = read_view(engine, source, &mut cache).await;
+        let (now, was_failing) =
+            (engine.runtime.now(), std::mem::replace(&mut failing, result.is_err()));
+        interval = (2 * interval).min(POLL_EVERY.1);
+        match result {
+            Ok(view) => {
+                if engine.update(|state, effects| {
+                    state.set_view(source, (view, generation), now, effects)
+                }) {
+                    interval = POLL_EVERY.0;
+                }
+            }
+            Err(error) if !error.is_transient() => {
+                engine.fail(engine.config.in_partition(error, source));
+                return std::future::pending().await;
+            }
+            Err(_) if was_failing => {}
+            Err(error) => engine
+                .warn(&Warning::BarrierUnavailable { partition: source, error: error.to_string() }),
+        }
+        let took = if failing { Duration::ZERO } else { now.saturating_duration_since(started) };
+        sleep(engine, interval.max(took * (POLL_SHARE - 1))).await;
+    }
+}
+
+/// `cache` has the held groups as last read, by dead-letter log.
+async fn read_view(
+    engine: &Engine,
+    source: PartitionId,
+    cache: &mut HashMap<usize, HeldGroups>,
+) -> Result<View, Error> {
+    let (config, options) = (&engine.config, engine.options());
+    let (subscription, log) = (Arc::clone(&config.subscription), config.log_uuid(source));
+    let key = Arc::new(Key { subscription, log, partition: source.partition });
+    let progress = engine.store.read(&key).await.map_err(|error| match error.kind() {
+        ErrorKind::Unsupported => error.with_hint(
+            "after a resize, records wait for the progress of other partitions; implement \
+             `OffsetStore::read` for this store",
+        ),
+        _ => error,
+    })?;
+    // The owner of a partition without progress is about to claim it.
+    let Some(progress) = progress else { return Ok(View::default()) };
+    check_held_logs(config, &progress)?;
+    let mut held = Vec::new();
+    // After the progress, so that every parked record that it covers is found.
+    for (number, loader) in engine.loaders.iter().enumerate() {
+        if let Some(groups) = loader.held_groups(&key, &progress, cache.remove(&number)).await? {
+            held.push(Arc::clone(&groups.groups));
+            cache.insert(number, groups);
+        }
+    }
+    Ok(View::new(&progress, options.ordering_id(), held))
+}

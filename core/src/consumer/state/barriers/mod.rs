@@ -1,0 +1,300 @@
+//! Tracks the records that wait for another partition after a resize.
+//!
+//! ```text
+//!  chunk ─> queue ─(Log::barriers)─> table and executor ─> turn ─┬─> runs
+//!                                                                └─> its group waits ─(a new view)─> executor
+//! ```
+
+mod table;
+mod view;
+
+pub(crate) use table::{Applies, Wait};
+pub(crate) use view::{Obstacle, View};
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use self::table::Table;
+use crate::dead_letter::Group;
+use crate::executor::{Scope, Turn};
+use crate::log::Chunk;
+use crate::resize::Barrier;
+use crate::runtime::later;
+use crate::types::{Claim, Offset, Partition, PartitionId};
+
+/// A wait of this length is reported, and again each time it has doubled.
+const LONG_WAIT: Duration = Duration::from_secs(30);
+
+/// Empty, and skipped on the hot path, unless a log has reported barriers.
+#[derive(Default)]
+pub(crate) struct Barriers {
+    claims: BTreeMap<PartitionId, Claimed>,
+    /// The partitions that barriers refer to, whoever owns them.
+    sources: BTreeMap<PartitionId, Source>,
+    /// Increases when this member changes what a view would show.
+    generation: u64,
+    /// The view of a partition that has not been read.
+    unknown: View,
+}
+
+struct Claimed {
+    claim: Claim,
+    /// Records whose barriers are not known yet. The claim's credit bounds them.
+    queued: Option<Chunk>,
+    /// Every record from here on goes through the queue.
+    queued_from: Option<Offset>,
+    table: Table,
+    waiting: BTreeMap<Group, Waiter>,
+}
+
+/// A group that waits at a barrier.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Waiter {
+    pub(crate) offset: Offset,
+    pub(crate) since: Instant,
+    pub(crate) wait: Wait,
+}
+
+#[derive(Default)]
+struct Source {
+    view: View,
+    /// The number of groups that wait for it.
+    waiters: usize,
+    /// The generation at which the view was requested.
+    generation: Option<u64>,
+    /// Since when groups have waited without any change of the view.
+    unchanged_since: Option<Instant>,
+    is_stalled: bool,
+    report_at: Option<Instant>,
+}
+
+impl Barriers {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.claims.is_empty()
+    }
+
+    /// Whether the claim's chunks must be queued, so that none overtakes another.
+    pub(super) fn queues(&self, claim: Claim) -> bool {
+        self.claims.get(&claim.partition).is_some_and(|it| it.queued_from.is_some())
+    }
+
+    pub(super) fn queue(&mut self, claim: Claim, mut chunk: Chunk) {
+        let claimed = self.claimed(claim);
+        claimed.queued_from.get_or_insert(chunk.records.first().map_or(chunk.next, |it| it.offset));
+        match &mut claimed.queued {
+            Some(queued) => {
+                queued.records.append(&mut chunk.records);
+                queued.next = queued.next.max(chunk.next);
+            }
+            queued => *queued = Some(chunk),
+        }
+    }
+
+    /// Takes the queued records of the claims that are not `busy`.
+    pub(crate) fn take_queued(&mut self, busy: impl Fn(Claim) -> bool) -> Vec<(Claim, Chunk)> {
+        let idle = self.claims.values_mut().filter(|it| it.queued.is_some() && !busy(it.claim));
+        idle.filter_map(|it| Some((it.claim, it.queued.take()?))).collect()
+    }
+
+    /// Whether the barriers of the admitted records from `offset` on have been added.
+    pub(crate) fn knows_from(&self, claim: Claim, offset: Offset) -> bool {
+        let claimed = self.claims.get(&claim.partition).filter(|it| it.claim == claim);
+        claimed.and_then(|it| it.queued_from).is_some_and(|from| from <= offset)
+    }
+
+    pub(super) fn add(&mut self, claim: Claim, barriers: Vec<(Barrier, Applies)>) {
+        let claimed = self.claims.entry(claim.partition).or_insert_with(|| Claimed::new(claim));
+        for (barrier, applies) in barriers {
+            let source = self.sources.get(&sibling(claim.partition, barrier.partition));
+            claimed.table.add(barrier, applies, source.map_or(&self.unknown, |it| &it.view));
+        }
+    }
+
+    /// The index of the turn's first record that must wait, and for what.
+    pub(super) fn first_wait(&self, turn: &Turn) -> Option<(usize, Wait)> {
+        let table = &self.claims.get(&turn.partition()).filter(|it| !it.table.is_empty())?.table;
+        let view =
+            |partition| view_of(&self.sources, &self.unknown, sibling(turn.partition(), partition));
+        turn.records().iter().enumerate().find_map(|(index, stored)| {
+            Some((index, table.wait((stored.offset, &stored.key().cloned()), view)?))
+        })
+    }
+
+    /// The turn's group waits at its head. Returns true if no other group waits for that partition.
+    pub(super) fn add_waiter(&mut self, turn: &Turn, wait: Wait, now: Instant) -> bool {
+        let waiter = Waiter { offset: turn.offset(), since: now, wait };
+        let before = self.claimed(turn.claim()).waiting.insert(turn.group().cloned(), waiter);
+        if let Some(before) = before {
+            leave(&mut self.sources, turn.partition(), before.wait);
+        }
+        enter(&mut self.sources, turn.partition(), wait)
+    }
+
+    pub(super) fn waiter(&self, scope: &Scope) -> Option<&Waiter> {
+        self.claims.get(&scope.partition)?.waiting.get(&scope.key)
+    }
+
+    pub(super) fn waiters(&self) -> impl Iterator<Item = (Scope, &Waiter)> {
+        self.claims.iter().flat_map(|(partition, claimed)| {
+            let scope = |key: &Group| Scope { partition: *partition, key: key.clone() };
+            claimed.waiting.iter().map(move |(key, waiter)| (scope(key), waiter))
+        })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.claims.values().map(|it| it.waiting.len()).sum()
+    }
+
+    pub(super) fn count_in(&self, partition: PartitionId) -> usize {
+        self.claims.get(&partition).map_or(0, |it| it.waiting.len())
+    }
+
+    /// The partitions that groups wait for.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = PartitionId> {
+        self.sources.iter().filter(|(_, source)| source.waiters > 0).map(|(id, _)| *id)
+    }
+
+    /// The generation to pass to [`set_view`](Self::set_view), if any group waits for the partition.
+    pub(crate) fn begin_view(&self, source: PartitionId) -> Option<u64> {
+        self.sources.get(&source).filter(|it| it.waiters > 0).map(|_| self.generation)
+    }
+
+    /// Returns `None` if nothing has changed, and otherwise the groups that may continue with their heads.
+    pub(super) fn set_view(
+        &mut self,
+        id: PartitionId,
+        (view, generation): (View, u64),
+        now: Instant,
+    ) -> Option<Vec<(Scope, Offset)>> {
+        let source = self.sources.get_mut(&id)?;
+        source.generation = Some(generation);
+        if source.view == view {
+            source.is_stalled = later(*source.unchanged_since.get_or_insert(now), LONG_WAIT) <= now;
+            return None;
+        }
+        (source.view, source.unchanged_since, source.is_stalled) = (view, None, false);
+        let Self { claims, sources, unknown, .. } = self;
+        let mut released = Vec::new();
+        for (&partition, claimed) in claims.iter_mut().filter(|(it, _)| it.log == id.log) {
+            claimed.table.prune(id.partition, view_of(sources, unknown, id));
+            claimed.waiting.retain(|key, waiter| {
+                if waiter.wait.partition != id.partition {
+                    return true;
+                }
+                let view = |other| view_of(sources, unknown, sibling(partition, other));
+                let wait = claimed.table.wait((waiter.offset, key), view);
+                match wait {
+                    Some(wait) => _ = enter(sources, partition, wait),
+                    None => released.push((Scope { partition, key: key.clone() }, waiter.offset)),
+                }
+                leave(sources, partition, waiter.wait);
+                waiter.wait = wait.unwrap_or(waiter.wait);
+                wait.is_some()
+            });
+        }
+        Some(released)
+    }
+
+    /// The group that has waited longest for `source`, and the number of groups that wait for it.
+    pub(super) fn longest(&self, source: PartitionId) -> Option<(Scope, Waiter, usize)> {
+        let waiters = self.waiters().filter(|(scope, it)| it.source(scope) == source);
+        let (scope, waiter) = waiters.min_by_key(|(_, it)| (it.since, it.offset))?;
+        Some((scope, *waiter, self.sources.get(&source)?.waiters))
+    }
+
+    /// The [`longest`](Self::longest) wait, if it is due to be reported.
+    pub(super) fn long_wait(
+        &mut self,
+        id: PartitionId,
+        now: Instant,
+    ) -> Option<(Scope, Waiter, usize)> {
+        if self.sources.get(&id)?.report_at.is_some_and(|at| now < at) {
+            return None;
+        }
+        let longest = self.longest(id)?;
+        let waited = now.saturating_duration_since(longest.1.since);
+        let next = if waited < LONG_WAIT { LONG_WAIT } else { 2 * waited };
+        self.sources.get_mut(&id)?.report_at = Some(later(longest.1.since, next));
+        (waited >= LONG_WAIT).then_some(longest)
+    }
+
+    /// Whether the partition's view shows all that this member has stored.
+    pub(super) fn is_current(&self, source: PartitionId) -> bool {
+        self.sources.get(&source).is_some_and(|it| it.generation == Some(self.generation))
+    }
+
+    /// Whether groups have waited for the partition for a long time, in which it made no progress.
+    pub(super) fn is_stalled(&self, source: PartitionId) -> bool {
+        self.sources.get(&source).is_some_and(|it| it.is_stalled)
+    }
+
+    /// This member has changed its progress or its held groups.
+    pub(super) const fn note_stored(&mut self) {
+        self.generation += 1;
+    }
+
+    pub(super) fn committed(&mut self, claim: Claim, next: Offset) {
+        self.note_stored();
+        if let Some(claimed) = self.claims.get_mut(&claim.partition).filter(|it| it.claim == claim)
+        {
+            claimed.table.finished(next);
+        }
+    }
+
+    /// Forgets a partition, and returns its waiting groups.
+    pub(super) fn release(&mut self, partition: PartitionId) -> Vec<Scope> {
+        let Some(Claimed { waiting, .. }) = self.claims.remove(&partition) else {
+            return Vec::new();
+        };
+        waiting.values().for_each(|it| leave(&mut self.sources, partition, it.wait));
+        if self.claims.is_empty() {
+            // The subscription may be reset while this member owns nothing.
+            self.sources.clear();
+        }
+        waiting.into_keys().map(|key| Scope { partition, key }).collect()
+    }
+
+    fn claimed(&mut self, claim: Claim) -> &mut Claimed {
+        self.claims.entry(claim.partition).or_insert_with(|| Claimed::new(claim))
+    }
+}
+
+impl Claimed {
+    fn new(claim: Claim) -> Self {
+        let (table, waiting) = (Table::default(), BTreeMap::new());
+        Self { claim, queued: None, queued_from: None, table, waiting }
+    }
+}
+
+impl Waiter {
+    /// The partition that the group `scope` waits for.
+    pub(super) const fn source(&self, scope: &Scope) -> PartitionId {
+        sibling(scope.partition, self.wait.partition)
+    }
+}
+
+type Sources = BTreeMap<PartitionId, Source>;
+
+fn view_of<'a>(sources: &'a Sources, unknown: &'a View, id: PartitionId) -> &'a View {
+    sources.get(&id).map_or(unknown, |source| &source.view)
+}
+
+/// A group of `partition` starts to wait. Returns whether it is the only one that waits for that source.
+fn enter(sources: &mut Sources, partition: PartitionId, wait: Wait) -> bool {
+    let source = sources.entry(sibling(partition, wait.partition)).or_default();
+    source.waiters += 1;
+    source.waiters == 1
+}
+
+fn leave(sources: &mut Sources, partition: PartitionId, wait: Wait) {
+    let Some(source) = sources.get_mut(&sibling(partition, wait.partition)) else { return };
+    source.waiters -= 1;
+    if source.waiters == 0 {
+        *source = Source { view: std::mem::take(&mut source.view), ..Source::default() };
+    }
+}
+
+const fn sibling(of: PartitionId, partition: Partition) -> PartitionId {
+    PartitionId::new(of.log, partition)
+}

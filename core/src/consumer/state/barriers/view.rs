@@ -1,0 +1,67 @@
+//! What is durably finished in a partition that barriers refer to.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use crate::dead_letter::{Group, HeldGroup};
+use crate::resize::Predecessor;
+use crate::types::{IsolatedProgress, Progress};
+
+/// The committed progress of a partition, and the groups that were held in it afterwards. A barrier that a view
+/// has let pass stays passed, so an old view causes only waits.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct View {
+    progress: Progress,
+    isolated: Option<IsolatedProgress>,
+    /// One map for each dead-letter log that holds groups.
+    held: Vec<Arc<HashMap<Group, HeldGroup>>>,
+}
+
+/// Why a record cannot pass a barrier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Unfinished,
+    /// Its group is parked or cascading.
+    Parked,
+    Redriving,
+}
+
+impl View {
+    /// `ordering` identifies the consumer's rule for assigning records to groups.
+    pub(crate) fn new(
+        progress: &Progress,
+        ordering: u32,
+        held: Vec<Arc<HashMap<Group, HeldGroup>>>,
+    ) -> Self {
+        let isolated = progress.isolated().filter(|it| it.ordering == ordering);
+        Self { progress: Progress::with_done(progress.next, progress.done.clone()), isolated, held }
+    }
+
+    pub(super) fn obstacle(&self, until: Predecessor, group: &Group) -> Option<Obstacle> {
+        // Progress passes a parked record. Later records of the group may be parked too, if it has moved back.
+        let mut held = self.held.iter().filter_map(|groups| groups.get(group));
+        if let Some(held) = held.find(|held| held.source < until.end()) {
+            return Some(if held.is_redriving { Obstacle::Redriving } else { Obstacle::Parked });
+        }
+        let (isolated, key) = (self.isolated.as_ref(), group.as_ref());
+        let is_finished = match until {
+            Predecessor::Record(offset) => {
+                self.progress.covers(offset) || isolated.is_some_and(|it| it.covers(offset, key))
+            }
+            Predecessor::Below(end) => {
+                end <= self.progress.next || isolated.is_some_and(|it| end <= it.next_of(key))
+            }
+        };
+        (!is_finished).then_some(Obstacle::Unfinished)
+    }
+
+    /// Whether only isolated and held groups can be unfinished up to `until`.
+    pub(super) fn passes_most(&self, until: Predecessor) -> bool {
+        until.end() <= self.isolated.as_ref().map_or(self.progress.next, |it| it.others.next)
+    }
+
+    pub(super) fn passes_all(&self, until: Predecessor) -> bool {
+        let mut held = self.held.iter().flat_map(|groups| groups.values());
+        until.end() <= self.progress.next && held.all(|held| until.end() <= held.source)
+    }
+}

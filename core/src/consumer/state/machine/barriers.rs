@@ -1,0 +1,174 @@
+//! Holds a group whose next record waits for another partition, and releases it.
+
+use std::time::Instant;
+
+use super::State;
+use crate::consumer::report::Warning;
+use crate::consumer::state::barriers::{Applies, Obstacle, View, Waiter};
+use crate::consumer::state::commit::CommitDue;
+use crate::consumer::state::effects::Effects;
+use crate::executor::{BarrierWait, Hold, Order, Scope, Turn};
+use crate::log::Chunk;
+use crate::resize::{Barrier, Predecessor};
+use crate::types::{Claim, Offset, PartitionId};
+
+impl State {
+    /// The order that the executor keeps.
+    pub(crate) fn ordering(&self) -> Order {
+        self.executor.ordering()
+    }
+
+    /// Returns the chunk if it can be admitted without looking up its barriers.
+    pub(crate) fn queue_for_barriers(
+        &mut self,
+        claim: Claim,
+        chunk: Chunk,
+        has_barriers: bool,
+    ) -> Option<Chunk> {
+        if !(has_barriers && self.ordering() != Order::Unordered) && !self.barriers.queues(claim) {
+            return Some(chunk);
+        }
+        if self.assignment.owns(claim) {
+            self.barriers.queue(claim, chunk);
+        }
+        None
+    }
+
+    /// Call this before the records are admitted.
+    pub(crate) fn add_barriers(&mut self, claim: Claim, barriers: Vec<(Barrier, Applies)>) {
+        if self.assignment.owns(claim) {
+            self.barriers.add(claim, barriers);
+        }
+    }
+
+    /// Returns the part of the turn that is in front of any barrier.
+    #[inline]
+    pub(super) fn pass_barriers(
+        &mut self,
+        turn: Turn,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Option<Turn> {
+        if self.barriers.is_empty() || turn.is_redriven() {
+            return Some(turn);
+        }
+        self.stop_at_barrier(turn, now, effects)
+    }
+
+    #[inline(never)]
+    fn stop_at_barrier(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
+        match self.barriers.first_wait(&turn) {
+            None => Some(turn),
+            Some((0, wait)) => {
+                effects.wake_driver |= self.barriers.add_waiter(&turn, wait, now);
+                self.executor.hold(&turn.scope(), Some(Hold::Blocked));
+                self.return_turn(&turn, now, effects);
+                None
+            }
+            Some((index, _)) => Some(turn.into_first(index)),
+        }
+    }
+
+    /// Applies what was read about a partition that groups wait for. Returns whether it has changed.
+    pub(crate) fn set_view(
+        &mut self,
+        source: PartitionId,
+        view: (View, u64),
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        let released = self.barriers.set_view(source, view, now);
+        for (scope, offset) in released.iter().flatten() {
+            self.update_holds(std::slice::from_ref(scope));
+            if self.assignment.end_of(scope.partition).is_some_and(|end| *offset < end) {
+                self.assignment.reopen(scope.partition);
+            }
+        }
+        if released.is_some() {
+            effects.wake_all();
+        } else if self.assignment.claim(source).is_some() && self.commits.due() != CommitDue::No {
+            // The commit interval may be long.
+            self.commit_now(effects);
+        }
+        effects.warnings.extend(self.barriers.long_wait(source, now).map(|it| warning(it, now)));
+        released.is_some()
+    }
+
+    /// Whether `until_end` must keep running for a group that waits at a barrier. `is_idle`: no record of this
+    /// member can run.
+    pub(super) fn awaits_barriers(&self, is_idle: impl Fn() -> bool) -> bool {
+        let mut is_quiet = None;
+        let mut is_quiet = || {
+            *is_quiet.get_or_insert_with(|| {
+                self.commits.due() == CommitDue::No
+                    && self.commit_in_flight.as_ref().is_none_or(|it| it.peek().is_some())
+                    && is_idle()
+            })
+        };
+        self.waiters_before_end().any(|(scope, waiter)| {
+            let (source, end) = (waiter.source(&scope), waiter.wait.until.end());
+            let (is_parked, is_stalled) =
+                (waiter.wait.obstacle == Obstacle::Parked, self.barriers.is_stalled(source));
+            let Some(admitted) = self.assignment.admitted(source) else {
+                // If its owner is only slow, that member inherits the partitions of this one.
+                return !is_parked && !is_stalled;
+            };
+            // A redrive may have completed since the view was read.
+            let letters = self.dead_letters.letters_of(&Scope { partition: source, ..scope });
+            let is_stuck = is_parked
+                && letters.is_some_and(|it| it.kind.holds() && it.source < end)
+                || self.barriers.is_current(source)
+                    && (end <= admitted || is_stalled)
+                    && is_quiet();
+            !is_stuck
+        })
+    }
+
+    /// `until_end` stops although these groups wait.
+    pub(super) fn report_left_at_barriers(&mut self, now: Instant, effects: &mut Effects) {
+        let left = self.waiters_before_end().count();
+        if left > 0 {
+            self.summary.groups_blocked = self.holds.blocked_count() + left;
+            let longest = self.barriers.awaited().filter_map(|it| self.barriers.longest(it));
+            effects.warnings.extend(longest.map(|it| warning(it, now)));
+        }
+    }
+
+    fn waiters_before_end(&self) -> impl Iterator<Item = (Scope, &Waiter)> {
+        self.barriers.waiters().filter(|(scope, waiter)| {
+            self.assignment.end_of(scope.partition).is_some_and(|end| waiter.offset < end)
+        })
+    }
+
+    /// What the group waits for, if its `head` is at a barrier.
+    pub(super) fn barrier_of(&self, scope: &Scope, head: Offset) -> Option<BarrierWait> {
+        let waiter = match self.ordering() {
+            // Any scope refers to the whole partition.
+            Order::PerPartition => {
+                self.barriers.waiters().find(|(it, _)| it.partition == scope.partition)?.1
+            }
+            _ => self.barriers.waiter(scope)?,
+        };
+        (waiter.offset == head).then(|| describe(waiter))
+    }
+}
+
+fn describe(Waiter { wait, .. }: &Waiter) -> BarrierWait {
+    let (offset, all_below) = match wait.until {
+        Predecessor::Record(offset) => (offset, false),
+        Predecessor::Below(end) => (end, true),
+    };
+    let parked = wait.obstacle != Obstacle::Unfinished;
+    BarrierWait { partition: wait.partition, offset, all_below, parked }
+}
+
+fn warning((scope, waiter, groups): (Scope, Waiter, usize), now: Instant) -> Warning {
+    Warning::BarrierWaits {
+        partition: scope.partition,
+        group: scope.key,
+        offset: waiter.offset,
+        barrier: describe(&waiter),
+        groups,
+        for_how_long: now.saturating_duration_since(waiter.since),
+    }
+}
