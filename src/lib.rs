@@ -129,12 +129,12 @@ pub mod consumer {
     #[cfg(feature = "json")]
     pub use procession_core::Json;
     pub use procession_core::{
-        AbsentKey, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer, ConsumerBuilder,
-        Deliveries, Delivery, Drain, Explain, Failure, GroupCondition, GroupCounts, GroupState,
-        GroupStatus, Handle, HeadRecord, Health, HealthProblem, Load, Order, OutOfRange,
-        PartitionExplain, PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status,
-        Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage, Warning, typed,
-        typed_batch, typed_blocking,
+        AbsentKey, BarrierWait, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer,
+        ConsumerBuilder, Deliveries, Delivery, Drain, Explain, Failure, GroupCondition,
+        GroupCounts, GroupState, GroupStatus, Handle, HeadRecord, Health, HealthProblem, Load,
+        Order, OutOfRange, PartitionExplain, PartitionStatus, RecordId, Retry, SCHEMA_HEADER,
+        Stall, Start, Status, Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage,
+        Warning, typed, typed_batch, typed_blocking,
     };
 }
 
