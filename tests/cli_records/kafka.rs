@@ -7,12 +7,12 @@ use procession::KafkaLog;
 
 use crate::support::Folder;
 
-fn variable(name: &str) -> String {
+pub(crate) fn variable(name: &str) -> String {
     std::env::var(name).expect("run under `scripts/kafka run --`")
 }
 
 /// Creates a topic and returns its name.
-fn topic(prefix: &str) -> String {
+pub(crate) fn topic(prefix: &str) -> String {
     let name = format!("{prefix}-{:016x}", fastrand::u64(..));
     let options = KafkaLog::connect(variable("PROCESSION_KAFKA"), &name);
     let options = options.create(NonZeroU32::new(2).unwrap(), 1).topic_config("retention.ms", "-1");

@@ -8,6 +8,7 @@ mod cat;
 mod consume;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod resize;
 mod send;
 mod support;
 

@@ -12,13 +12,18 @@ use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 use super::log::KafkaLog;
 use crate::cluster::{MirrorEvidence, identifies};
 use crate::config::check_subscription;
-use crate::native::{CommittedOffset, Consumer, PartitionOffset, committed, topic_ids};
+use crate::native::{
+    CommittedOffset, Consumer, PartitionOffset, committed, committed_by, topic_ids,
+};
 use crate::offsets::{CommitMetadata, DecodedCommit, Ignored};
-use crate::support::errors::{error, kind_of};
+use crate::support::errors::{error, from_code, is_no_response, kind_of};
 use crate::support::{lock, spawn_blocking};
 
 /// The timeout of one request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a request for commits may go unanswered before the access to the group is checked.
+const ACCESS_CHECK_AFTER: Duration = Duration::from_secs(2);
 
 /// The partitions of `topics` in which the subscription has progress. Queries only its group.
 pub(super) async fn keys_of(
@@ -215,9 +220,28 @@ impl OffsetClient {
         list: TopicPartitionList,
     ) -> Result<Vec<(Partition, DecodedCommit)>, Error> {
         let failed = |cause| error(self.operation, cause);
-        let found = self.consumer.committed_offsets(list, REQUEST_TIMEOUT).map_err(failed)?;
+        let found = match self.consumer.committed_offsets(list.clone(), ACCESS_CHECK_AFTER) {
+            Err(cause) if cause.rdkafka_error_code().is_some_and(is_no_response) => {
+                self.check_access(&list)?;
+                self.consumer.committed_offsets(list, REQUEST_TIMEOUT - ACCESS_CHECK_AFTER)
+            }
+            found => found,
+        };
+        let found = found.map_err(failed)?;
         let refused = |(partition, code)| self.error(kind_of(code), partition);
         decode_commits(committed(&found)).map(|metadata| metadata.map_err(refused)).collect()
+    }
+
+    /// If the group may not be described, librdkafka looks for its coordinator until the request times out. Only its
+    /// admin API reports the refusal.
+    fn check_access(&self, list: &TopicPartitionList) -> Result<(), Error> {
+        match committed_by(&self.consumer, &[&self.group], list, ACCESS_CHECK_AFTER) {
+            Err(code) if kind_of(code) == ErrorKind::Denied => Err(from_code(
+                format!("{} of subscription \"{}\"", self.operation, self.group),
+                code,
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn add(
