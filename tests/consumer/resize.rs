@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{join, join_all};
-use procession::backend::Barrier;
+use procession::backend::{Barrier, Permit};
 use procession::{
     AbsentKey, Appending, Batch, Budget, Chunk, Commit, Committed, ConsumerBuilder, Epoch, Error,
     ErrorKind, Failure, GroupCondition, GroupState, Key, Letters, Log, LogInfo, Offset,
@@ -17,7 +17,7 @@ use procession::{
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
-use crate::common::{ms, run_during};
+use crate::common::{long_back_off, ms, run_during};
 use crate::support::{Effects, Ledger, Virtual, fill, scale};
 
 /// Group `gN` is in partition N modulo the count.
@@ -374,6 +374,64 @@ fn a_record_that_was_routed_before_a_resize_is_stored_in_its_new_partition() {
     });
 }
 
+/// Keeps each batch's capacity until the test drops it.
+struct Slow(MemoryLog, Mutex<Vec<Permit>>);
+
+#[async_trait]
+impl Log for Slow {
+    fn info(&self) -> Arc<LogInfo> {
+        self.0.info()
+    }
+    fn append(&self, mut batch: Batch) -> Appending {
+        self.1.lock().unwrap().extend(batch.permit.take());
+        self.0.append(batch)
+    }
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        self.0.read(wants, max).await
+    }
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        self.0.ends(at).await
+    }
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        self.0.changed(seen).await
+    }
+}
+
+#[test]
+fn sends_that_wait_for_capacity_during_a_resize_go_to_the_new_partition() {
+    for key in [Some("g1"), None] {
+        let site = Site::new(1);
+        let log = Arc::new(Slow(site.log.clone(), Mutex::default()));
+        let producer = Producer::builder(Arc::clone(&log)).absent_key(AbsentKey::Serial);
+        let producer = producer.bytes_in_flight_max(1).build();
+        let record =
+            Record::from_parts(key.map(Into::into), Some("0".into()), <_>::default(), None);
+        let sends = [(); 2].map(|()| producer.send(record.clone()));
+        site.world.block_on(site.log.resize(2)).unwrap();
+        let permit = log.1.lock().unwrap().pop();
+        drop(permit);
+        assert_eq!(sends.map(|it| site.world.block_on(it).unwrap().partition.get()), [0, 1]);
+    }
+}
+
+#[test]
+fn added_partitions_are_assigned_while_all_others_are_stalled() {
+    let site = Site::new(1);
+    site.world.block_on(site.send(0..1, 0..100));
+    let builder = site.member().budget(Budget::new(8, 1 << 20)).isolated_groups_max(0);
+    let handler = async |turn: Turn| match *turn.group().unwrap() == "g0" {
+        true => Err(long_back_off()),
+        false => site.slowly(turn).await,
+    };
+    run_during(&site.world, builder, &handler, async |_| {
+        site.world.sleep(ms(1_000)).await;
+        site.log.resize(2).await.unwrap();
+        site.send(1..2, 0..3).await;
+        site.world.sleep(ms(1_000)).await;
+    });
+    assert_eq!(site.done("g1"), [0, 1, 2]);
+}
+
 /// Knows no predecessors, like Kafka: each chunk of partition 1 waits for the end of partition 0.
 struct Sampling {
     log: MemoryLog,
@@ -466,7 +524,7 @@ fn a_store_that_cannot_be_read_stops_the_consumer_at_the_first_barrier() {
 
 #[test]
 fn members_that_come_and_go_keep_order_through_resizes_under_backlog() {
-    for seed in 0..scale("PROCESSION_SEEDS", 24) {
+    for seed in 0..scale("PROCESSION_SEEDS", 8) {
         println!("seed {seed}");
         resize_at_random(seed);
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::num::NonZeroU32;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::SystemTime;
@@ -45,6 +46,8 @@ pub struct MemoryLog(Arc<Shared>);
 struct Shared {
     /// As of the creation. The state has the current partition count and routing epoch.
     info: Arc<LogInfo>,
+    /// Until this is set, `info` needs no lock.
+    is_resized: AtomicBool,
     capacity_bytes: u64,
     clock: Clock,
     state: Mutex<State>,
@@ -99,6 +102,7 @@ impl MemoryLog {
         let state = Mutex::new(state);
         Self(Arc::new(Shared {
             info,
+            is_resized: AtomicBool::new(false),
             capacity_bytes,
             clock,
             state,
@@ -214,7 +218,10 @@ impl MemoryLog {
 #[async_trait]
 impl Log for MemoryLog {
     fn info(&self) -> Arc<LogInfo> {
-        Arc::clone(&self.lock().info)
+        match self.0.is_resized.load(Ordering::Acquire) {
+            true => Arc::clone(&self.lock().info),
+            false => Arc::clone(&self.0.info),
+        }
     }
 
     fn append(&self, batch: Batch) -> Appending {
@@ -299,6 +306,7 @@ impl Log for MemoryLog {
         if to == state.info.partitions {
             return Ok(());
         }
+        self.0.is_resized.store(true, Ordering::Release);
         state.resize(to);
         let waiters = state.waiters.take();
         drop(state);

@@ -57,7 +57,7 @@ fn log_thread(log: &Arc<Quiet>, holds: bool, enough: fn(&Numbers) -> bool) -> Jo
 fn sends_keep_the_order_of_their_thread_whoever_makes_room_for_them() {
     explore(5_000, || {
         let log = Quiet::new();
-        let queue = SendQueue::new(Arc::<Quiet>::clone(&log), 20);
+        let queue = SendQueue::new(Arc::<Quiet>::clone(&log), 20, crate::AbsentKey::Reject);
         let takes = log_thread(&log, false, |[first, _]| first.len() == 4);
         let gives_up = {
             let queue = Arc::clone(&queue);
@@ -82,7 +82,7 @@ fn sends_keep_the_order_of_their_thread_whoever_makes_room_for_them() {
 fn a_send_that_is_given_up_lets_those_behind_it_go() {
     explore(5_000, || {
         let log = Quiet::new();
-        let queue = SendQueue::new(Arc::<Quiet>::clone(&log), 20);
+        let queue = SendQueue::new(Arc::<Quiet>::clone(&log), 20, crate::AbsentKey::Reject);
         let sends = (send(&queue, 0, 0, 10), send(&queue, 0, 1, 20), send(&queue, 0, 2, 10));
         let takes = log_thread(&log, true, |[first, _]| first.len() == 2);
         let drops = thread::spawn(move || drop(sends.1));

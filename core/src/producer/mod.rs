@@ -157,7 +157,7 @@ impl ProducerBuilder {
 
     fn build_with(self, enlisted: Option<Enlisted>) -> Producer {
         let Self { log, absent_key, durability, bytes_max, .. } = self;
-        let queue = SendQueue::new(Arc::clone(&log), bytes_max);
+        let queue = SendQueue::new(Arc::clone(&log), bytes_max, absent_key);
         let next_spread = AtomicU32::new(0);
         let shared = Shared {
             log,

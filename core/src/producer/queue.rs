@@ -8,13 +8,14 @@ use std::task::{Context, Poll, Waker};
 use crate::log::{Appending, Batch, Log};
 use crate::signal::{Seen, Signal};
 use crate::sync::{Mutex, lock};
-use crate::types::{Credit, Permit};
+use crate::types::{AbsentKey, Credit, OneOrMany, Partition, Permit};
 
 /// Passes batches to the log in call order, while they fit into `bytes_max`.
 pub(super) struct SendQueue {
     permit_source: Arc<dyn Credit>,
     log: Arc<dyn Log>,
     bytes_max: u64,
+    absent_key: AbsentKey,
     state: Mutex<QueueState>,
     idle: Signal,
 }
@@ -37,11 +38,12 @@ pub(super) enum Submitted {
 }
 
 impl SendQueue {
-    pub(super) fn new(log: Arc<dyn Log>, bytes_max: u64) -> Arc<Self> {
+    pub(super) fn new(log: Arc<dyn Log>, bytes_max: u64, absent_key: AbsentKey) -> Arc<Self> {
         Arc::new_cyclic(|queue| Self {
             permit_source: Arc::new(PermitSource(Weak::clone(queue))),
             log,
             bytes_max,
+            absent_key,
             state: Mutex::default(),
             idle: Signal::default(),
         })
@@ -79,6 +81,19 @@ impl SendQueue {
         self.log.append(batch)
     }
 
+    /// The log may have been resized while the send waited. It reroutes records that have a key, but it cannot
+    /// know that those without one are a group.
+    fn reroute(&self, mut batch: Batch) -> Batch {
+        if self.absent_key == AbsentKey::Serial
+            && let OneOrMany::One((partition, record)) = &mut batch.records
+            && record.key().is_none()
+        {
+            let info = self.log.info();
+            *partition = Partition::new(info.router.route(b"", info.partitions));
+        }
+        batch
+    }
+
     const fn fits(&self, state: &QueueState, bytes: u64) -> bool {
         state.in_flight_bytes == 0 || state.in_flight_bytes.saturating_add(bytes) <= self.bytes_max
     }
@@ -100,7 +115,7 @@ impl SendQueue {
             };
             state.in_flight_bytes += first.bytes;
             drop(state);
-            first.set_appended(self.append(batch, first.bytes));
+            first.set_appended(self.append(self.reroute(batch), first.bytes));
             state = lock(&self.state);
         }
         state.dispatching = false;

@@ -41,12 +41,8 @@ pub(super) async fn fetch(
         }
         let mut wants = member.wants(id);
         if wants.is_empty() {
-            // The log may be resized meanwhile. Its errors are reported by the next read.
-            match select(pin!(member.positions_changed(&mut seen)), log.changed(version)).await {
-                Either::Left(_) => {}
-                Either::Right((Ok(newer), _)) => version = newer,
-                Either::Right((Err(_), positions_changed)) => positions_changed.await,
-            }
+            let has_grown = pin!(grows_beyond(log, partitions, version));
+            select(pin!(member.positions_changed(&mut seen)), has_grown).await;
             continue;
         }
         let is_unserved =
@@ -93,6 +89,16 @@ pub(super) async fn fetch(
             Either::Left((Ok(newer), _)) => version = newer,
             Either::Left((Err(error), _)) => return error,
             Either::Right(((), _)) => {}
+        }
+    }
+}
+
+/// Resolves when the log has more than this many partitions. Its errors are left to the next read.
+async fn grows_beyond(log: &dyn Log, partitions: u32, mut version: Version) {
+    while log.readable_partitions().get() <= partitions {
+        match log.changed(version).await {
+            Ok(newer) if newer > version => version = newer,
+            _ => std::future::pending().await,
         }
     }
 }

@@ -139,6 +139,7 @@ impl Series {
             ("deferred", groups.deferred),
             ("blocked", groups.blocked),
             ("parked", groups.parked),
+            ("at_barrier", groups.at_barrier),
         ] {
             updates.set(names::GROUPS, &self.member.with(label::STATE, state), count as f64);
         }
