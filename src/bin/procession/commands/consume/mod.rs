@@ -176,7 +176,9 @@ fn report(summary: &Summary, args: &Args) -> Result<(), CliError> {
     match (summary.turns_open, summary.groups_blocked) {
         (0, 0) => Ok(()),
         (0, blocked) => {
-            Err(format!("groups blocked by a record that cannot be parked: {blocked}").into())
+            let cause =
+                "by a record that cannot be parked, or by parked records from before a resize";
+            Err(format!("groups blocked {cause}: {blocked}").into())
         }
         (open, _) => Err(format!(
             "records that did not finish within the shutdown timeout, and will run again: {open}"
