@@ -1,0 +1,204 @@
+//! Deliveries that run in other processes. The transport and the expiry are the lease server's.
+
+use std::fmt;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::delivery::Delivery;
+use super::handle::Handle;
+use super::stream::Deliveries;
+use crate::Error;
+use crate::consumer::attempt::{Ended, with_end};
+use crate::consumer::engine::Engine;
+use crate::consumer::report::{Warning, WorkerStatus};
+use crate::executor::{Order, Turn};
+use crate::failure::Failure;
+use crate::observe::TurnEnd;
+use crate::types::AbsentKey;
+
+/// Tells a consumer which workers run its turns, for its status and its warnings. It is for implementing a lease
+/// server, such as `procession::leases::LeaseServer`; applications do not need it.
+pub struct WorkerRegistry(Arc<Engine>);
+
+/// A worker in a [`WorkerRegistry`]. Dropping it removes the worker.
+pub struct RegisteredWorker {
+    engine: Arc<Engine>,
+    id: NonZeroU64,
+    name: Arc<str>,
+}
+
+/// A [`Delivery`] that a [`RegisteredWorker`] holds. Dropping it is like dropping the delivery.
+#[must_use = "a lease that is dropped without a verdict is delivered again"]
+pub struct Lease {
+    /// First, so that it is removed before the group can be leased again.
+    entry: Entry,
+    delivery: Delivery,
+}
+
+/// How a [`Lease`] ended.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum LeaseEnd {
+    /// The handler returned.
+    Returned(Result<(), Failure>),
+    /// The handler panicked with this message.
+    Panicked(String),
+    /// The handler was cancelled or never started. This is not an attempt.
+    Released,
+    /// The handler exceeded the turn timeout.
+    TimedOut,
+    /// The worker is gone, for this reason. Like a panic, this is an attempt and never an outage.
+    Lost(String),
+}
+
+/// Removes a lease from the status when it is dropped.
+struct Entry {
+    engine: Arc<Engine>,
+    worker: NonZeroU64,
+    worker_name: Arc<str>,
+    serial: NonZeroU64,
+}
+
+impl WorkerRegistry {
+    /// From now on the consumer is not ready while it has no worker.
+    #[must_use]
+    pub fn new(deliveries: &Deliveries) -> Self {
+        let engine = Arc::clone(deliveries.engine());
+        engine.locked(|state| state.leases().enable());
+        Self(engine)
+    }
+
+    /// Adds a worker.
+    #[must_use]
+    pub fn register(&self, name: &str) -> RegisteredWorker {
+        let id = self.0.locked(|state| state.leases().add_worker(name.to_owned()));
+        RegisteredWorker { engine: Arc::clone(&self.0), id, name: name.into() }
+    }
+
+    /// Returns a delivery for which there is no worker after all. This is not an attempt.
+    pub fn release(&self, delivery: Delivery) {
+        let ended = Ended::cancelled(delivery.id(), self.0.runtime.now());
+        // An error means that the records run again anyway.
+        let _ = delivery.end(ended);
+    }
+
+    /// Reports [`Warning::NoWorkers`].
+    pub fn warn_no_workers(&self) {
+        self.0.warn(&Warning::NoWorkers);
+    }
+
+    /// The consumer's [`turn_timeout`](crate::ConsumerBuilder::turn_timeout), which the server must apply.
+    #[must_use]
+    pub fn turn_timeout(&self) -> Option<Duration> {
+        self.0.options().turn_timeout
+    }
+}
+
+impl RegisteredWorker {
+    /// Records that this worker holds the delivery. Returns the lease, and the turn with its
+    /// [fencing token](Turn::fencing_token).
+    pub fn lease(&self, mut delivery: Delivery) -> (Lease, Turn) {
+        // The server applies the turn timeout.
+        delivery.unwatch();
+        let (engine, mut turn) = (Arc::clone(&self.engine), delivery.turn().clone());
+        let (now, options) = (engine.runtime.now(), engine.options());
+        let serial = engine.locked(|state| state.leases().grant(self.id, &turn, now));
+        let is_ordered = match options.order {
+            Order::PerGroup => turn.group().is_some() || options.absent_key != AbsentKey::Spread,
+            Order::PerPartition => true,
+            Order::Unordered => false,
+        };
+        turn.set_lease(is_ordered.then_some(serial));
+        let entry = Entry { engine, worker: self.id, worker_name: Arc::clone(&self.name), serial };
+        (Lease { entry, delivery }, turn)
+    }
+}
+
+impl Lease {
+    /// Whether the handler must be cancelled, because the partition was lost, its drain timed out or the consumer has
+    /// stopped. The task that polls the [`Deliveries`] is woken when this changes.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.entry.engine.is_cancelled(self.delivery.claim())
+    }
+
+    /// Finishes the delivery.
+    ///
+    /// # Errors
+    /// As [`Delivery::finish`].
+    pub fn end(self, end: LeaseEnd) -> Result<(), Error> {
+        let Self { entry, delivery } = self;
+        let (engine, worker) = (Arc::clone(&entry.engine), Arc::clone(&entry.worker_name));
+        drop(entry);
+        let failed = |why: String, end| (Failure::transient(why), end);
+        let failure = match end {
+            LeaseEnd::Returned(Ok(())) => return delivery.ack(),
+            LeaseEnd::Released => {
+                let ended = Ended::cancelled(delivery.id(), engine.runtime.now());
+                return delivery.end(ended);
+            }
+            LeaseEnd::Returned(Err(failure)) => with_end(failure),
+            LeaseEnd::Panicked(message) => {
+                failed(format!("the handler panicked: {message}"), TurnEnd::Panicked)
+            }
+            LeaseEnd::TimedOut => {
+                let limit = engine.options().turn_timeout.unwrap_or_default();
+                let why = format!("the turn ran on worker {worker} for longer than {limit:?}");
+                failed(why, TurnEnd::TimedOut)
+            }
+            LeaseEnd::Lost(cause) => {
+                let why = format!("worker {worker} lost its lease: {cause}");
+                engine.warn(&Warning::LeaseLost {
+                    partition: delivery.partition(),
+                    offset: delivery.offset(),
+                    group: delivery.group().cloned(),
+                    worker: worker.to_string(),
+                    cause,
+                });
+                failed(why, TurnEnd::Panicked)
+            }
+        };
+        delivery.fail_as(failure)
+    }
+}
+
+impl Handle {
+    /// The worker processes that lease turns from this consumer, in the order in which they connected. It does no I/O.
+    #[must_use]
+    pub fn workers(&self) -> Vec<WorkerStatus> {
+        let Some(engine) = self.engine() else { return Vec::new() };
+        let now = engine.runtime.now();
+        engine.locked(|state| state.leases().status(now))
+    }
+}
+
+impl Drop for RegisteredWorker {
+    fn drop(&mut self) {
+        self.engine.locked(|state| state.leases().remove_worker(self.id));
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.engine.locked(|state| state.leases().end(self.worker, self.serial));
+    }
+}
+
+impl fmt::Debug for WorkerRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("WorkerRegistry").field(&self.0.config.subscription).finish()
+    }
+}
+
+impl fmt::Debug for RegisteredWorker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RegisteredWorker").field(&self.name).finish()
+    }
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Lease").field(&self.entry.worker_name).field(self.delivery.turn()).finish()
+    }
+}
