@@ -25,7 +25,7 @@ fn eight_workers_share_one_kafka_partition_and_a_kill_repeats_only_the_victims_t
     let sends = children::backlog().map(|(key, payload)| producer.send(Record::new(key, payload)));
     block_on(futures::future::try_join_all(sends)).unwrap();
 
-    let deliveries = log.subscribe(&topic).stream().unwrap();
+    let deliveries = log.subscribe(&*topic).stream().unwrap();
     let server = LeaseServer::bind(folder.path(), deliveries).unwrap();
     let (handle, run) = (server.handle(), server.lease_duration(Duration::from_secs(3600)).run());
     let serving = std::thread::spawn(|| block_on(run));
@@ -34,6 +34,6 @@ fn eight_workers_share_one_kafka_partition_and_a_kill_repeats_only_the_victims_t
     serving.join().unwrap().unwrap();
 
     // Everything was committed.
-    let rest = log.subscribe(&topic).until_end().run(|_| async { Ok::<_, std::io::Error>(()) });
+    let rest = log.subscribe(&*topic).until_end().run(|_| async { Ok::<_, std::io::Error>(()) });
     assert_eq!(block_on(rest).unwrap().records_done, 0);
 }

@@ -47,7 +47,9 @@ crate::on_each_database! {
             let inbox = setup(&db.pool).await;
             let log = log_of([Record::new("other", "c"), plain("a"), plain("b")]).await;
             let server = serve(&db, &inbox, &log, Retry::never());
-            let ((older, first), (stale, second)) = (lease(&db).await, lease(&db).await);
+            let mut leases = [lease(&db).await, lease(&db).await];
+            leases.sort_by_key(|(turn, _)| turn.offset());
+            let [(other, first), (stale, second)] = leases;
             first.abort();
             second.abort();
             // `a` is skipped and has no mark, so only the lease keeps it from being applied after `b`.
@@ -57,7 +59,8 @@ crate::on_each_database! {
             let zombie = inbox.handler("s", insert).await.unwrap();
             let failure = zombie(stale).await.unwrap_err();
             assert!(failure.is_unavailable() && format!("{failure:?}").contains("newer lease"), "{failure:?}");
-            zombie(older).await.unwrap();
+            // No newer lease of this group has reached the database, so its record is still in order.
+            zombie(other).await.unwrap();
             assert_eq!(effects(&db.pool).await, ["b", "c"]);
 
             execute(&db.pool, "UPDATE procession_inbox_leases SET seen_at_ms = 0").await;
