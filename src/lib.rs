@@ -37,6 +37,7 @@
 //! | Use typed payloads | [`Codec`], [`typed`], `Json` |
 //! | Retry, dead-letter, park or redrive | [`Failure`], [`Retry`], [`Policy`], [`Letters`] |
 //! | Monitor or shut down a consumer | [`Handle`], [`Warning`], [`Summary`] |
+//! | Run turns in more processes than there are partitions | `leases` |
 //! | Seek a subscription or skip a record | [`SubscriptionOffsets`] |
 //! | Change database rows once per record, or send from a transaction | `sql::Inbox`, `sql::Outbox` |
 //! | Commit progress to your own database | [`OffsetStore`], [`Fence`] |
@@ -98,6 +99,8 @@ pub use procession_admin as admin;
 pub use procession_core::{Error, ErrorKind};
 #[cfg(feature = "file")]
 pub use procession_file::FileLog;
+#[cfg(all(feature = "file", unix))]
+pub use procession_file::leases;
 #[cfg(feature = "kafka")]
 pub use procession_kafka::KafkaLog;
 #[cfg(feature = "memory")]
@@ -136,6 +139,7 @@ pub mod consumer {
         Stall, Start, Status, Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage,
         Warning, typed, typed_batch, typed_blocking,
     };
+    pub use procession_core::{FencingToken, LeaseStatus, WorkerStatus};
 }
 
 /// Committed progress: reading it, seeking a subscription and skipping a record.
@@ -204,6 +208,7 @@ pub mod backend {
         Position, Predecessor, Progress, Ranges, Resize, RoutingEpoch, Runtime, Seat, Stamp,
         Stored, Subscription, Timer, Version, Want,
     };
+    pub use procession_core::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
     #[cfg(feature = "memory")]
     pub use procession_memory::{MemoryLog, MemoryLogBuilder, MemoryStore};
 }
@@ -255,6 +260,10 @@ mod manual {
 
     #[doc = include_str!("../docs/hot-keys.md")]
     struct HotKeys;
+
+    #[cfg(all(unix, feature = "postgres", feature = "tokio"))]
+    #[doc = include_str!("../docs/leases.md")]
+    struct Leases;
 
     #[doc = include_str!("../docs/keys.md")]
     struct Keys;

@@ -48,6 +48,7 @@ pub use consumer::{
     GroupStatus, Handle, HeadRecord, Health, HealthProblem, PartitionStatus, Policy, Retry, Start,
     Status, Summary, Usage, Warning,
 };
+pub use consumer::{Lease, LeaseEnd, LeaseStatus, RegisteredWorker, WorkerRegistry, WorkerStatus};
 pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};
 pub use executor::{
@@ -55,6 +56,7 @@ pub use executor::{
     Next, OffsetWindow, Order, PartitionExplain, Rest, Revoke, Scope, Stall, Turn, TurnId, Verdict,
 };
 pub use failure::{BoxError, Class, Failure};
+pub use ids::FencingToken;
 pub use inspect::Unfinished;
 pub use log::{
     Appending, Batch, Chunk, CleanupPolicy, Durability, Enlisted, Log, LogInfo, Outcome, Position,

@@ -30,7 +30,8 @@ pub fn migrations<DB: Database>() -> Vec<Migration> {
             ),
         )),*]};
     }
-    let files = files!("0001_migrations", "0002_inbox", "0003_outbox", "0004_versions");
+    let files =
+        files!("0001_migrations", "0002_inbox", "0003_outbox", "0004_versions", "0005_leases");
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }
 

@@ -20,7 +20,7 @@
 
 // Layers, lowest first. A module imports only from earlier layers:
 // `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
-// < `append`, `progress` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`.
+// < `append`, `progress` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`, `leases`.
 mod api;
 mod append;
 pub mod disk;
@@ -28,6 +28,8 @@ mod errors;
 mod format;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
+#[cfg(unix)]
+pub mod leases;
 mod maintenance;
 mod progress;
 mod read;

@@ -26,8 +26,10 @@ mod state;
 mod worker;
 
 pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, Handle};
+pub use api::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
 pub use config::{CircuitBreaker, Policy, Retry, Start};
 pub use report::{
     GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
     Status, Summary, Usage, Warning,
 };
+pub use report::{LeaseStatus, WorkerStatus};

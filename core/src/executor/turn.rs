@@ -1,8 +1,9 @@
 //! Turns, their ids and their scopes.
 
 use std::fmt;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 
+use crate::ids::FencingToken;
 use crate::types::{
     Claim, Epoch, GroupKey, Headers, LogUuid, Offset, OneOrMany, OneOrManyIntoIter, PartitionId,
     RecordId, Sequence, Stored,
@@ -60,6 +61,7 @@ pub struct Turn {
     claim: Claim,
     attempt: NonZeroU32,
     log: LogUuid,
+    lease: Option<NonZeroU64>,
     records: OneOrMany<Stored>,
 }
 
@@ -79,13 +81,18 @@ impl Turn {
         attempt: NonZeroU32,
         records: OneOrMany<Stored>,
     ) -> Self {
-        Self { id, claim, attempt, log: LogUuid::from_u128(0), records }
+        Self { id, claim, attempt, log: LogUuid::from_u128(0), lease: None, records }
     }
 
     /// Sets the log that [`record_id`](Self::record_id) names, which is zero in a new turn. The consumer
     /// does this before a handler sees the turn; call it when you build turns yourself, as in a test.
     pub const fn set_log(&mut self, log: LogUuid) {
         self.log = log;
+    }
+
+    /// Sets the serial number of the [`fencing_token`](Self::fencing_token), for lease servers and tests.
+    pub const fn set_lease(&mut self, serial: Option<NonZeroU64>) {
+        self.lease = serial;
     }
 
     /// Keeps only the head record. The others run again after the turn ends.
@@ -133,6 +140,13 @@ impl Turn {
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.claim.epoch
+    }
+
+    /// The token of the lease under which a worker process runs this turn. `None` in the consumer's own process, and
+    /// for records that run in any order.
+    #[must_use]
+    pub fn fencing_token(&self) -> Option<FencingToken> {
+        self.lease.map(|serial| FencingToken { epoch: self.epoch(), serial })
     }
 
     /// The group of the head record; `None` for a record without a key. It is the record's key, or the one that
@@ -218,8 +232,8 @@ impl Turn {
 
     /// Splits the turn into one turn per record.
     pub(crate) fn singly(self) -> Singly {
-        let Self { id, claim, attempt, log, records } = self;
-        Singly { id, claim, attempt, log, records: records.into_iter() }
+        let Self { id, claim, attempt, log, lease, records } = self;
+        Singly { id, claim, attempt, log, lease, records: records.into_iter() }
     }
 }
 
@@ -230,6 +244,7 @@ pub(crate) struct Singly {
     claim: Claim,
     attempt: NonZeroU32,
     log: LogUuid,
+    lease: Option<NonZeroU64>,
     records: OneOrManyIntoIter<Stored>,
 }
 
@@ -240,7 +255,7 @@ impl Iterator for Singly {
         let record = self.records.next()?;
         // Only the head can have earlier attempts.
         let attempt = std::mem::replace(&mut self.attempt, NonZeroU32::MIN);
-        let Self { id, claim, log, .. } = *self;
-        Some(Turn { id, claim, attempt, log, records: OneOrMany::One(record) })
+        let Self { id, claim, log, lease, .. } = *self;
+        Some(Turn { id, claim, attempt, log, lease, records: OneOrMany::One(record) })
     }
 }

@@ -33,6 +33,7 @@ const PROBLEMS = {
   session_lost: "The consumer has no contact with the coordinator.",
   commits_failing: "Progress cannot be committed. Check the offset store and the free disk space.",
   circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
+  no_workers: "No worker is connected, so no turn runs. Start a worker with the folder of the lease server.",
   paused: "The consumer is paused.",
   shutting_down: "The consumer is shutting down.",
 };

@@ -244,6 +244,17 @@ function renderPartitions() {
   byId("partitions-note").textContent = status.partitions.length ? "" : "This member owns no partitions.";
 }
 
+function renderWorkers() {
+  byId("workers-card").hidden = status.workers.length === 0;
+  showTable(byId("workers"), [
+    ["Worker", "name", (it) => html("span", { title: it.name }, it.name)],
+    ["Leases granted", "number", (it) => count(it.leases_granted), "Since it connected"],
+    ["Leases held", "number", (it) => count(it.leases_held)],
+    ["Oldest lease", "number", (it) => duration(it.leases[0]?.age)],
+    ["Groups", "wide", (it) => it.leases.flatMap((lease) => [keyLink(lease.key), " "]), "Up to ten, oldest first"],
+  ], status.workers);
+}
+
 function renderExplained() {
   byId("explained").hidden = !explained;
   if (!explained || !status) return;
@@ -265,6 +276,7 @@ function explanation(group) {
     group.head && ["First unfinished offset", count(group.head.offset)],
     group.head && ["Age of that record", duration(group.head.age)],
     group.state_age != null && ["In this state for", duration(group.state_age)],
+    group.worker && ["Leased to", group.worker],
     group.head && ["Attempts", count(group.attempts)],
     group.records > 0 && ["Unfinished records", count(group.records) + (group.isolated ? "+ (isolated)" : "")],
     group.dead_letters > 0 && [group.state === "parked" ? "Parked records" : "Dead letters", count(group.dead_letters)],
@@ -355,7 +367,7 @@ async function refresh() {
   status = answer;
   document.body.classList.remove("unloaded");
   addSample(previous);
-  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderPartitions, renderExplained]) render();
+  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderPartitions, renderWorkers, renderExplained]) render();
   refreshLetters();
   refreshExplained();
 }

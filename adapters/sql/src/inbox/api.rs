@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use procession_core::{
-    BoxError, BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Key, Log, LogUuid, Offset,
-    OffsetStore, Partition, Record, Stored, Summary, Turn,
+    BoxError, BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Failure, Key, Log, LogUuid,
+    Offset, OffsetStore, Partition, Record, Stored, Summary, Turn,
 };
 use sqlx::{Pool, Transaction};
 
@@ -160,13 +160,54 @@ impl<DB: Database> Inbox<DB> {
     /// or of [`ConsumerBuilder::build`].
     pub async fn build(&self, builder: ConsumerBuilder) -> Result<InboxConsumer<DB>, Error> {
         schema::check(self.pool()).await?;
-        let builder = self.breaker.into_iter().fold(builder, ConsumerBuilder::circuit_breaker);
-        let consumer = builder.fence(Arc::clone(&self.shared)).build()?;
+        let consumer = self.for_workers(builder).build()?;
         let handle = consumer.handle();
         handle
             .set_concurrency(handle.status().await.usage.turns_max.min(self.shared.turns_max()))?;
         let (shared, identity) = (Arc::clone(&self.shared), self.identity.clone());
         Ok(InboxConsumer::new(consumer, Applier::new(shared, identity, handle.subscription())))
+    }
+
+    /// Adds this inbox's fence and circuit breaker to a consumer that leases its turns to worker processes. The
+    /// workers run a [`handler`](Self::handler).
+    pub fn for_workers(&self, builder: ConsumerBuilder) -> ConsumerBuilder {
+        let builder = self.breaker.into_iter().fold(builder, ConsumerBuilder::circuit_breaker);
+        builder.fence(Arc::clone(&self.shared))
+    }
+
+    /// Checks the tables, and returns a handler for a worker process that leases the turns of `subscription`.
+    ///
+    /// It works like [`run`](Self::run), and also fences each group by the turn's
+    /// [token](procession_core::Turn::fencing_token): once a newer lease has reached the database, no transaction of an
+    /// older one commits. That takes two more statements per turn, and a row per group, which
+    /// [`prune`](Self::prune) deletes once the group has been idle for its `keep` and for at least a day.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// As [`build`](Self::build).
+    pub async fn handler<H>(
+        &self,
+        subscription: &str,
+        handler: H,
+    ) -> Result<impl Fn(Turn) -> BoxFuture<'static, Result<(), Failure>> + use<DB, H>, Error>
+    where
+        H: for<'t> Fn(
+                &'t mut Transaction<'static, DB>,
+                Turn,
+            ) -> BoxFuture<'t, Result<(), BoxError>>
+            + Send
+            + Sync
+            + 'static,
+    {
+        schema::check(self.pool()).await?;
+        let applier = Applier::new(Arc::clone(&self.shared), self.identity.clone(), subscription);
+        let both = Arc::new((applier, handler));
+        Ok(move |turn| -> BoxFuture<'static, _> {
+            let both = Arc::clone(&both);
+            Box::pin(async move { both.0.apply(&turn, &both.1).await })
+        })
     }
 
     /// How many records this inbox and its clones have skipped as duplicates. With the feature `metrics`, the
@@ -204,6 +245,7 @@ impl<DB: Database> Inbox<DB> {
         keep: Duration,
     ) -> Result<u64, Error> {
         schema::check(self.pool()).await?;
+        super::lease::prune(&self.shared, subscription, keep).await?;
         prune::prune(&self.shared, subscription, log, store, keep).await
     }
 

@@ -14,6 +14,7 @@ use procession_core::{BoxError, BoxFuture, Error, ErrorKind, Failure, Key, Offse
 use sqlx::Transaction;
 
 use super::identity::{Identity, is_event};
+use super::lease;
 use super::shared::Shared;
 use super::tables;
 use crate::database::{Database, Dialect, begin_write};
@@ -54,6 +55,7 @@ impl<DB: Database> Applier<DB> {
         turn: &Turn,
         handler: &Handler<'_, DB>,
     ) -> Result<(), Failure> {
+        lease::raise(&self.shared, &self.subscription, turn).await?;
         let records = turn.records();
         if records.len() > 1 {
             match AssertUnwindSafe(self.transact(turn, records, handler)).catch_unwind().await {
@@ -108,6 +110,7 @@ impl<DB: Database> Applier<DB> {
         let begun = begin_write(&self.shared.pool).await;
         let mut tx = begun.map_err(|error| outage("begin the inbox's transaction", error))?;
         let work = async {
+            lease::hold::<DB>(&mut tx, &self.subscription, turn).await?;
             let new = mark::<DB>(&mut tx, turn, key, marks).await?;
             if !new.is_empty() {
                 handler(&mut tx, with_only(turn, &new)).await.map_err(classify)?;
@@ -178,6 +181,7 @@ fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
     let attempt = attempt.unwrap_or(NonZeroU32::MIN);
     let mut part = Turn::new(turn.id(), turn.claim(), attempt, records.cloned().collect());
     part.set_log(turn.record_id().log);
+    part.set_lease(turn.fencing_token().map(|token| token.serial));
     part
 }
 

@@ -5,6 +5,7 @@ mod apply;
 mod consumer;
 mod fence;
 mod identity;
+mod lease;
 mod prune;
 mod shared;
 mod tables;

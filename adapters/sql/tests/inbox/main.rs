@@ -6,6 +6,7 @@ mod applying;
 mod faults;
 mod fencing;
 mod fixtures;
+mod leases;
 mod maintenance;
 mod proxy;
 #[path = "../support/mod.rs"]

@@ -40,7 +40,7 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    fn bind(folder: &Path) -> io::Result<Self> {
+    pub(crate) fn bind(folder: &Path) -> io::Result<Self> {
         let staging = folder.join(STAGING);
         // Left only by a crash. If it cannot be removed, creating it fails.
         let _ = fs::remove_dir_all(&staging);
@@ -64,7 +64,7 @@ impl Listener {
         Ok(Self { socket, path, file: id(&file), folder: id(&parent) })
     }
 
-    pub(super) const fn socket(&self) -> &UnixListener {
+    pub(crate) const fn socket(&self) -> &UnixListener {
         &self.socket
     }
 

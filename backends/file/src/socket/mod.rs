@@ -14,7 +14,7 @@ pub(crate) mod protocol;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;
-mod wire;
+pub(crate) mod wire;
 
 pub(crate) use self::address::{Listener, bind};
 pub(crate) use self::server::{Server, Service};

@@ -17,7 +17,7 @@ const READ_BYTES: usize = 64 << 10;
 /// A stream with its input and output buffers. The owner bounds them, by decoding before it reads again and by
 /// watching [`unsent`](Self::unsent).
 #[derive(Debug)]
-pub(super) struct Wire {
+pub(crate) struct Wire {
     stream: UnixStream,
     input: Vec<u8>,
     /// The length of the prefix of `input` that is decoded.
@@ -26,13 +26,13 @@ pub(super) struct Wire {
 }
 
 impl Wire {
-    pub(super) fn new(stream: UnixStream) -> io::Result<Self> {
+    pub(crate) fn new(stream: UnixStream) -> io::Result<Self> {
         stream.set_nonblocking(true)?;
         Ok(Self { stream, input: Vec::new(), decoded: 0, output: Vec::new() })
     }
 
     /// Reads what has arrived. Returns whether there was anything; the end of the stream is an error.
-    pub(super) fn read(&mut self) -> io::Result<bool> {
+    pub(crate) fn read(&mut self) -> io::Result<bool> {
         self.input.drain(..std::mem::take(&mut self.decoded));
         let start = self.input.len();
         if start == 0 {
@@ -50,19 +50,19 @@ impl Wire {
     }
 
     /// The next frame that has been read completely.
-    pub(super) fn next<M: Message>(&mut self, max: usize) -> Result<Option<Frame<M>>, BadFrame> {
+    pub(crate) fn next<M: Message>(&mut self, max: usize) -> Result<Option<Frame<M>>, BadFrame> {
         let frame = decode::<M>(&self.input[self.decoded..], max)?;
         self.decoded += frame.as_ref().map_or(0, |frame| frame.bytes);
         Ok(frame)
     }
 
     /// Buffers a frame until [`flush`](Self::flush).
-    pub(super) fn send(&mut self, id: u64, message: &impl Message) {
+    pub(crate) fn send(&mut self, id: u64, message: &impl Message) {
         encode(&mut self.output, id, message);
     }
 
     /// Writes as much as the stream takes. Returns whether it took anything.
-    pub(super) fn flush(&mut self) -> io::Result<bool> {
+    pub(crate) fn flush(&mut self) -> io::Result<bool> {
         if self.output.is_empty() {
             return Ok(false);
         }
@@ -79,12 +79,12 @@ impl Wire {
         }
     }
 
-    pub(super) const fn unsent(&self) -> usize {
+    pub(crate) const fn unsent(&self) -> usize {
         self.output.len()
     }
 
     /// What to wait for: room for unsent bytes and, with `read`, input.
-    pub(super) fn interest(&self, read: bool) -> PollFd<'_> {
+    pub(crate) fn interest(&self, read: bool) -> PollFd<'_> {
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::IN, read);
         flags.set(PollFlags::OUT, !self.output.is_empty());
@@ -98,7 +98,7 @@ fn is_not_ready(error: &io::Error) -> bool {
 
 /// Interrupts the thread in [`wait`](Self::wait), from any other.
 #[derive(Debug)]
-pub(super) struct Wakeup {
+pub(crate) struct Wakeup {
     sender: UnixStream,
     receiver: UnixStream,
     /// Saves the system call while a wake-up is already pending.
@@ -106,7 +106,7 @@ pub(super) struct Wakeup {
 }
 
 impl Wakeup {
-    pub(super) fn new() -> io::Result<Arc<Self>> {
+    pub(crate) fn new() -> io::Result<Arc<Self>> {
         let (sender, receiver) = UnixStream::pair()?;
         sender.set_nonblocking(true)?;
         receiver.set_nonblocking(true)?;
@@ -115,7 +115,7 @@ impl Wakeup {
 
     /// Blocks until a wake-up, an event of `fds` or the deadline, and returns the events of each of `fds`. It may
     /// return early.
-    pub(super) fn wait<'a>(
+    pub(crate) fn wait<'a>(
         &'a self,
         fds: impl IntoIterator<Item = PollFd<'a>>,
         deadline: Option<Instant>,

@@ -116,12 +116,22 @@ impl Delivery {
     }
 
     fn fail(self, why: Failure) -> Result<(), Error> {
-        let ended =
-            self.engine.judge_failure(&self.running, with_end(why), &mut fastrand::Rng::new());
+        self.fail_as(with_end(why))
+    }
+
+    pub(super) fn fail_as(self, failure: (Failure, TurnEnd)) -> Result<(), Error> {
+        let ended = self.engine.judge_failure(&self.running, failure, &mut fastrand::Rng::new());
         self.end(ended)
     }
 
-    fn end(mut self, ended: Ended) -> Result<(), Error> {
+    /// Stops watching for the turn timeout.
+    pub(super) fn unwatch(&mut self) {
+        if let Some(since) = self.since.take() {
+            self.engine.unwatch_delivery(&self.running, since);
+        }
+    }
+
+    pub(super) fn end(mut self, ended: Ended) -> Result<(), Error> {
         self.judged = true;
         let now = self.engine.runtime.now();
         self.engine.update(|state, effects| state.end_delivery(&self.running, ended, now, effects))
@@ -138,9 +148,7 @@ impl Deref for Delivery {
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        if let Some(since) = self.since {
-            self.engine.unwatch_delivery(&self.running, since);
-        }
+        self.unwatch();
         if !self.judged {
             if let Some(span) = &self.running.span {
                 span::record_failure(span, TurnEnd::Released, "the delivery was dropped");

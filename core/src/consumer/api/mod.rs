@@ -5,6 +5,7 @@ mod consumer;
 mod control;
 mod delivery;
 mod handle;
+mod lease;
 #[cfg(feature = "tower")]
 mod service;
 mod status;
@@ -14,4 +15,5 @@ pub use builder::ConsumerBuilder;
 pub use consumer::Consumer;
 pub use delivery::Delivery;
 pub use handle::Handle;
+pub use lease::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
 pub use stream::Deliveries;

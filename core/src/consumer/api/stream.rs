@@ -119,6 +119,17 @@ impl Deliveries {
         Handle::new(&self.guard.0)
     }
 
+    /// Does the [background work](Self#background-work) without taking a turn, for a caller that has no room for
+    /// one. Ready with the consumer's result once it has stopped.
+    pub fn poll_stopped(&mut self, cx: &Context<'_>) -> Poll<Result<Summary, Error>> {
+        self.guard.0.set_waker(0, cx.waker());
+        self.poll_driver(cx)
+    }
+
+    pub(super) const fn engine(&self) -> &Arc<Engine> {
+        &self.guard.0
+    }
+
     fn begin(&mut self) {
         let DriverTask::Idle(driver) = &mut self.work else { return };
         let Some(driver) = driver.take() else { return };

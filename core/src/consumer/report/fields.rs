@@ -28,6 +28,8 @@ impl<'a> WarningFields<'a> {
             }
             Warning::Failed { group, offset, .. } => of_record("failed", group, offset),
             Warning::TurnStuck { group, offset, .. } => of_record("turn_stuck", group, offset),
+            Warning::LeaseLost { group, offset, .. } => of_record("lease_lost", group, offset),
+            Warning::NoWorkers => plain("no_workers"),
             Warning::GroupParked { group, offset, .. } => of_record("group_parked", group, offset),
             Warning::GroupIsolated { group, offset, .. } => {
                 of_record("group_isolated", group, offset)

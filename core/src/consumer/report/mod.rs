@@ -10,5 +10,6 @@ pub use status::{
     GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
     Status, Usage,
 };
+pub use status::{LeaseStatus, WorkerStatus};
 pub use summary::Summary;
 pub use warning::Warning;

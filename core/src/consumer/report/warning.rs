@@ -342,6 +342,23 @@ pub enum Warning {
         /// The number of retired dead letters.
         records: u64,
     },
+    /// The consumer leases its turns, and has had no worker process for the duration of a lease. Reported again only
+    /// after a worker has connected.
+    NoWorkers,
+    /// A worker process disconnected or stopped renewing its leases while it held this turn. It counts as an attempt.
+    #[non_exhaustive]
+    LeaseLost {
+        /// The partition.
+        partition: PartitionId,
+        /// The first record of the turn.
+        offset: Offset,
+        /// Its group.
+        group: Option<GroupKey>,
+        /// The worker's name.
+        worker: String,
+        /// What happened.
+        cause: String,
+    },
 }
 
 impl Warning {
@@ -367,6 +384,7 @@ impl Warning {
             | Self::Skipped { partition, .. }
             | Self::ProgressGrows { partition, .. }
             | Self::HeldBack { partition, .. }
+            | Self::LeaseLost { partition, .. }
             | Self::KeepsFailing { partition, .. }
             | Self::Failed { partition, .. }
             | Self::TurnStuck { partition, .. } => Some(*partition),
@@ -376,6 +394,7 @@ impl Warning {
             | Self::CommitFailed { .. }
             | Self::StartWaits { .. }
             | Self::MemberWaits { .. }
+            | Self::NoWorkers
             | Self::NothingAssigned
             | Self::PartitionsChanged { .. }
             | Self::CircuitOpened { .. }
@@ -430,6 +449,14 @@ impl fmt::Display for Warning {
                     "partition {partition}: cannot check the barriers of a resize, retrying: {error}"
                 )
             }
+            Self::NoWorkers => f.write_str(
+                "no worker is connected, so no turn runs; start a worker with the lease server's folder",
+            ),
+            Self::LeaseLost { partition, offset, worker, cause, .. } => write!(
+                f,
+                "partition {partition}: worker {worker} lost its lease on offset {offset}, which counts as an \
+                 attempt: {cause}"
+            ),
             Self::NothingAssigned => f.write_str(
                 "this member has no partitions: there are more members than partitions; it \
                  stays on standby",

@@ -15,6 +15,7 @@ mod executor;
 pub(super) mod fixtures;
 mod holds;
 mod key_sampler;
+mod leases;
 mod lifecycle;
 mod machine;
 mod rates;

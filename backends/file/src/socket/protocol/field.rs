@@ -69,7 +69,7 @@ macro_rules! encode_as {
         }
     )*};
 }
-pub(super) use encode_as;
+pub(crate) use encode_as;
 
 /// The position in these lists is the encoding, so add only at their ends.
 const LEVELS: [Durability; 4] =

@@ -47,6 +47,7 @@ macro_rules! tagged {
         }
     };
 }
+pub(crate) use tagged;
 
 tagged! {
     /// A message from a client.

@@ -12,9 +12,9 @@
 //!
 //! The frame header, `Hello` and `Goodbye` are the same in every version, so that a mismatch can be reported.
 
-mod field;
+pub(crate) mod field;
 mod frame;
-mod message;
+pub(crate) mod message;
 #[cfg(test)]
 mod tests;
 

@@ -29,6 +29,8 @@ pub struct GroupStatus {
     pub head: Option<HeadRecord>,
     /// The attempts of that record, including a running one.
     pub attempts: u32,
+    /// The worker process that holds the lease on its turn.
+    pub worker: Option<String>,
     /// The last failure of that record, with its sources. It may be truncated.
     pub last_error: Option<String>,
     /// Its unfinished records in the source log, as far as they have been read.
@@ -110,6 +112,7 @@ impl GroupStatus {
             state_age: None,
             head: None,
             attempts: 0,
+            worker: None,
             last_error: None,
             records: 0,
             dead_letters: 0,
@@ -195,6 +198,9 @@ impl fmt::Display for GroupStatus {
         }
         if self.isolated {
             f.write_str(", isolated")?;
+        }
+        if let Some(worker) = &self.worker {
+            write!(f, ", leased to {worker}")?;
         }
         if self.attempts > 0 {
             write!(f, ", attempts: {}", self.attempts)?;

@@ -46,6 +46,8 @@ pub enum HealthProblem {
     Paused,
     /// It is draining for a shutdown.
     ShuttingDown,
+    /// It leases its turns to worker processes, and none is connected.
+    NoWorkers,
 }
 
 impl Health {
@@ -68,6 +70,7 @@ impl fmt::Display for HealthProblem {
             Self::SessionLost => "no contact with the coordinator",
             Self::CommitsFailing => "progress cannot be committed",
             Self::CircuitOpen => "the circuit breaker is open",
+            Self::NoWorkers => "no worker is connected",
             Self::Paused => "paused",
             Self::ShuttingDown => "shutting down",
         })

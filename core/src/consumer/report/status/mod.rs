@@ -7,9 +7,11 @@ mod group;
 mod health;
 #[cfg(feature = "serde")]
 mod serialize;
+mod worker;
 
 pub use group::{GroupCondition, GroupStatus, HeadRecord};
 pub use health::{Health, HealthProblem};
+pub use worker::{LeaseStatus, WorkerStatus};
 
 use std::time::Duration;
 
@@ -36,6 +38,8 @@ pub struct Status {
     pub groups: GroupCounts,
     /// The owned partitions, ascending.
     pub partitions: Vec<PartitionStatus>,
+    /// The worker processes that lease its turns. Empty if it runs them itself.
+    pub workers: Vec<WorkerStatus>,
     /// Up to ten groups with the most records read in the last 10 to 20 seconds, estimated from a sample.
     pub hottest: Vec<GroupStatus>,
     /// Up to ten groups whose current turn has run longest.

@@ -34,6 +34,7 @@ use super::dead_letter::DeadLetterState;
 use super::effects::Effects;
 use super::executor::Executor;
 use super::holds::Holds;
+use super::leases::Leases;
 use super::lifecycle::Lifecycle;
 use super::reloads::Reloads;
 use super::retries::Retries;
@@ -64,6 +65,7 @@ pub(crate) struct State {
     /// `None` if every policy stops the consumer, as a crash does anyway.
     crash_guard: Option<CrashGuard<Turn>>,
     suspect_lease: SuspectLease,
+    leases: Leases,
     lifecycle: Lifecycle,
     summary: Summary,
     /// Set once a recorder is installed.
@@ -101,6 +103,7 @@ impl State {
             dead_letters: DeadLetterState::new(log_names, options.seed),
             crash_guard: options.guards().then(guard),
             suspect_lease: SuspectLease::new(process, lease_released),
+            leases: Leases::default(),
             lifecycle: Lifecycle::default(),
             summary: Summary::default(),
             #[cfg(feature = "metrics")]
@@ -155,6 +158,10 @@ impl State {
 
     pub(crate) const fn dead_letters(&mut self) -> &mut DeadLetterState {
         &mut self.dead_letters
+    }
+
+    pub(crate) const fn leases(&mut self) -> &mut Leases {
+        &mut self.leases
     }
 
     pub(crate) const fn lifecycle(&mut self) -> &mut Lifecycle {

@@ -46,6 +46,7 @@ impl State {
             ),
             (HealthProblem::CommitsFailing, self.commits.pending_for(now) >= COMMITS_FAILING_AFTER),
             (HealthProblem::CircuitOpen, self.admission.is_circuit_open()),
+            (HealthProblem::NoWorkers, self.leases.lacks_workers()),
             (HealthProblem::Paused, self.admission.is_paused()),
             (HealthProblem::ShuttingDown, self.lifecycle.stop_reason().is_some()),
         ];
@@ -110,6 +111,7 @@ impl State {
                 .map(with_rate)
                 .collect(),
             slowest,
+            workers: self.leases.status(now.0),
             most_backlogged: describe(overview.longest),
             oldest: describe(overview.oldest),
             blocked: describe(self.holds.blocked().take(TOP_GROUPS).cloned().collect()),
@@ -161,6 +163,7 @@ impl State {
     pub(crate) fn group_status(&self, scope: &Scope, (now, wall): Now) -> GroupStatus {
         let log = self.config.name_of(scope.partition).to_owned();
         let mut status = GroupStatus::new(log, scope.partition, scope.key.clone());
+        status.worker = self.leases.holder(scope).map(str::to_owned);
         if let Some(explain) = self.executor.explain(scope) {
             let explain = self.refine(scope, explain);
             if let GroupState::AtBarrier(barrier) = explain.state {
