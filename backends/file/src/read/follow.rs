@@ -354,6 +354,13 @@ impl Follower {
                 return Err(self.inspector().outdated_meta());
             }
             walked?;
+            // Records that were lost before a resize leave a gap; their offsets are not assigned again.
+            let routes = self.stream.routes();
+            let passed = routes.meta().resizes.iter().rfind(|it| it.routing.get() <= self.routing);
+            for (end, at_resize) in self.ends.iter_mut().zip(passed.map_or(&[][..], |it| &it.ends))
+            {
+                *end = at_resize.get().max(*end);
+            }
             self.at = proven;
         }
         segment.publish(self.at.max(segment.start()));
