@@ -258,6 +258,9 @@ mod manual {
     #[doc = include_str!("../docs/kafka.md")]
     struct Kafka;
 
+    #[doc = include_str!("../docs/resizing.md")]
+    struct Resizing;
+
     #[doc = include_str!("../docs/hot-keys.md")]
     struct HotKeys;
 

@@ -9,6 +9,7 @@ mod consume;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod resize;
+mod resized;
 mod send;
 mod support;
 

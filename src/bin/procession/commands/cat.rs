@@ -15,7 +15,7 @@ use crate::stop;
 /// The limit of one read, and so of the memory in use.
 const READ: Budget = Budget::new(10_000, 4 << 20);
 
-/// Print the records of a log, in order per partition
+/// Print the records of a log, in order per partition and key
 ///
 /// Each line has PARTITION:OFFSET, the key and the payload. It changes nothing, and works while
 /// another process writes the log.
@@ -56,14 +56,16 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
 async fn print(log: &impl Log, args: &Args, out: Output) -> Result<(), CliError> {
     let mut next = log.ends(Position::Earliest).await?;
     let ends = if args.follow { None } else { Some(log.ends(Position::End).await?) };
-    let end =
-        |index: usize| ends.as_ref().map(|ends| ends.get(index).copied().unwrap_or(Offset::new(0)));
-    let is_wanted = |index: usize, offset: Offset| end(index).is_none_or(|end| offset < end);
     let (mut seen, mut round) = (Version::NEVER, 0);
     loop {
-        if args.follow && log.info().partitions.get() as usize > next.len() {
+        let routing = log.info().routing;
+        if args.follow && log.readable_partitions().get() as usize > next.len() {
             next.extend(log.ends(Position::Earliest).await?.into_iter().skip(next.len()));
         }
+        let limits = epoch_ends(log, &next, ends.as_deref()).await?;
+        let end =
+            |index: usize| limits.as_ref().map(|it| it.get(index).copied().unwrap_or_default());
+        let is_wanted = |index: usize, offset: Offset| end(index).is_none_or(|end| offset < end);
         let mut wants: Vec<_> = (0..)
             .zip(&next)
             .filter(|(number, from)| is_wanted(*number as usize, **from))
@@ -85,11 +87,15 @@ async fn print(log: &impl Log, args: &Args, out: Output) -> Result<(), CliError>
             }
             chunks => chunks?,
         };
+        if log.info().routing != routing {
+            // The chunks may reach into an epoch that `limits` does not know.
+            continue;
+        }
         let (mut lines, mut advanced) = (String::new(), false);
         for chunk in &chunks {
             let index = chunk.partition.get() as usize;
             advanced |= chunk.next > next[index];
-            next[index] = chunk.next;
+            next[index] = end(index).map_or(chunk.next, |end| end.min(chunk.next));
             for stored in &chunk.records {
                 let matches = args.key.as_ref().is_none_or(|key| stored.key() == Some(key));
                 if matches && is_wanted(index, stored.offset) {
@@ -104,6 +110,21 @@ async fn print(log: &impl Log, args: &Args, out: Output) -> Result<(), CliError>
             seen = log.changed(seen).await?;
         }
     }
+}
+
+/// Where to stop for now: at the first resize with unprinted records before it, so that a key that has moved is
+/// printed in order, and otherwise at `ends`.
+async fn epoch_ends(
+    log: &impl Log,
+    next: &[Offset],
+    ends: Option<&[Offset]>,
+) -> Result<Option<Vec<Offset>>, CliError> {
+    let mut limits = log.resizes().await?.into_iter().map(|resize| match ends {
+        Some(ends) => resize.ends.iter().zip(ends).map(|(a, b)| *a.min(b)).collect(),
+        None => resize.ends,
+    });
+    let unprinted = limits.find(|limits| next.iter().zip(limits).any(|(next, end)| next < end));
+    Ok(unprinted.or_else(|| ends.map(<[_]>::to_vec)))
 }
 
 /// Moves past records that retention has deleted. Returns whether there were any.

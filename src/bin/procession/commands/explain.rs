@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use procession::backend::RoutingEpoch;
 use procession::{
     GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Partition, Progress, Timestamp,
     Unfinished,
@@ -59,7 +60,8 @@ struct Explanation<'a> {
     subscription: &'a str,
     key: String,
     partition: u32,
-    /// Where the log's router sends the key. It differs from `partition` if the producer uses another one.
+    /// Where the log's router sends the key. It differs from `partition` if the producer uses another one, or
+    /// if the group has unfinished records from before a resize.
     routed_partition: u32,
     /// The partition's committed offset.
     committed: u64,
@@ -82,6 +84,8 @@ struct Explanation<'a> {
 struct Head {
     offset: u64,
     age_ms: u64,
+    #[serde(skip)]
+    routing: RoutingEpoch,
 }
 
 /// From this many unfinished records on, the advice mentions a hot key.
@@ -103,8 +107,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         )
         .into());
     }
-    if let Some(number) = args.partition.filter(|number| *number >= info.partitions.get()) {
-        let last = info.partitions.get() - 1;
+    let last = log.readable_partitions().get() - 1;
+    if let Some(number) = args.partition.filter(|number| *number > last) {
         return Err(format!("partition {number} does not exist; use one from 0 to {last}").into());
     }
     let mut entries = Vec::new();
@@ -115,19 +119,51 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     }
     // Groups that wait come before plain dead letters.
     entries.sort_by_key(|(_, group)| group.kind == LetterKind::Dead);
-    let routed = info.router.route(args.key.as_ref(), info.partitions);
+    let route = |count| Partition::new(info.router.route(args.key.as_ref(), count));
+    // The key's partitions under every count that the log has had, the current one first.
+    let mut routes = vec![route(info.partitions)];
+    for resize in log.resizes().await? {
+        if !routes.contains(&route(resize.from)) {
+            routes.push(route(resize.from));
+        }
+    }
     for name in &names {
         let entries = entries.iter().filter(|(_, it)| it.origin.subscription == *name);
         // A dead letter knows the partition better than the router.
         let own = entries.clone().find(|(_, it)| it.group.as_ref() == Some(&args.key));
-        let known = args.partition.or_else(|| own.map(|(_, it)| it.origin.partition.get()));
-        let partition = Partition::new(known.unwrap_or(routed));
-        let entries: Vec<_> = entries.filter(|(_, it)| it.origin.partition == partition).collect();
-        let progress = subscriptions.offsets(name).progress(partition).await?.unwrap_or_default();
-        let explanation = explain(&args, &log, (name, partition), &progress, &entries).await?;
-        out.report(&explanation, &text(&args.key, &explanation))?;
+        let unrouted = own.map(|(_, it)| it.origin.partition).filter(|it| !routes.contains(it));
+        let known = args.partition.map(Partition::new).or(unrouted);
+        let mut parts = Vec::new();
+        for partition in known.map_or_else(|| routes.clone(), |known| vec![known]) {
+            let entries: Vec<_> =
+                entries.clone().filter(|(_, it)| it.origin.partition == partition).collect();
+            let progress =
+                subscriptions.offsets(name).progress(partition).await?.unwrap_or_default();
+            parts.push(explain(&args, &log, (name, partition), &progress, &entries).await?);
+        }
+        if let Some(explanation) = merge(parts) {
+            out.report(&explanation, &text(&args.key, &explanation))?;
+        }
     }
     Ok(())
+}
+
+/// After a resize, a group may have records in several partitions. The oldest that is not done decides its state.
+fn merge(mut parts: Vec<Explanation<'_>>) -> Option<Explanation<'_>> {
+    parts.sort_by_key(|it| {
+        let head = it.head.as_ref().map(|head| head.routing);
+        (head.is_none(), head, it.state == State::Idle, it.letters == 0)
+    });
+    parts.into_iter().reduce(|mut first, later| {
+        if later.unfinished > 0 {
+            let (records, partition) = (count(later.unfinished, "record"), later.partition);
+            first.advice += &format!("\nThe log was resized: {records} of the group in partition {partition} must wait too.");
+        }
+        first.unfinished += later.unfinished;
+        first.letters += later.letters;
+        first.is_complete &= later.is_complete;
+        first
+    })
 }
 
 /// `entries` are those of all groups in the partition.
@@ -211,6 +247,7 @@ async fn explain<'a>(
         head: head.map(|head| Head {
             offset: head.offset.get(),
             age_ms: now.saturating_sub(head.log_time.as_millis()).max(0).unsigned_abs(),
+            routing: head.routing,
         }),
         unfinished: found.records,
         is_complete: found.is_complete,
@@ -258,7 +295,7 @@ fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
     };
     let (group, Explanation { subscription, partition, .. }) = (names::quoted(Some(key)), it);
     let mut lines = vec![match it.head {
-        Some(Head { offset, age_ms }) => {
+        Some(Head { offset, age_ms, .. }) => {
             format!(
                 "write:   the head record is at offset {offset}, {} old",
                 duration(age_ms / 1_000)

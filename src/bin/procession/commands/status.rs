@@ -33,6 +33,8 @@ struct Row<'a> {
     end: u64,
     committed: Option<u64>,
     lag: Option<u64>,
+    /// Whether the log has shrunk, so that no new records are routed to the partition.
+    is_retired: bool,
     has_parked_groups: bool,
     isolated: Vec<Isolated>,
 }
@@ -54,7 +56,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let mut all = Vec::new();
     for name in &names {
         let (offsets, mut progress) = (subscriptions.offsets(name), Vec::new());
-        for partition in (0..log.info().partitions.get()).map(Partition::new) {
+        for partition in (0..log.readable_partitions().get()).map(Partition::new) {
             progress.push(offsets.progress(partition).await?);
         }
         all.push((Some(&**name), progress));
@@ -79,6 +81,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 end: end.get(),
                 committed: progress.map(|progress| progress.next.get()),
                 lag: subscription.map(|_| progress.unwrap_or(&no_progress).lag(*earliest, *end)),
+                is_retired: partition >= log.info().partitions.get(),
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
                 isolated,
             });
@@ -122,9 +125,10 @@ fn text(subscription: Option<&str>, rows: &[Row<'_>]) -> String {
             [Some(row.partition.into()), Some(row.earliest), Some(row.end), row.committed, row.lag];
         let [a, b, c, d, e] =
             numbers.map(|number| number.map_or_else(|| "-".to_owned(), |it| it.to_string()));
-        let parked = if row.has_parked_groups { "has parked groups" } else { "" };
+        let notes = [(row.is_retired, "retired"), (row.has_parked_groups, "has parked groups")];
+        let notes: Vec<_> = notes.into_iter().filter_map(|(is, note)| is.then_some(note)).collect();
         let isolated = |it: &Isolated| format!("{} is isolated at offset {}", it.name, it.cursor);
-        table.row([a, b, c, d, e, parked.to_owned()], row.isolated.iter().map(isolated).collect());
+        table.row([a, b, c, d, e, notes.join(", ")], row.isolated.iter().map(isolated).collect());
     }
     let lag: u64 = rows.iter().filter_map(|row| row.lag).sum();
     let title = match subscription {

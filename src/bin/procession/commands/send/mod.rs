@@ -55,7 +55,10 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let if_locked = "Nothing was sent. Stop that process first, or send from inside it.";
     let mut log = args.log.share(IfMissing::Create(args.partitions), if_locked).await?;
     let (info, location) = (log.log().info(), &args.log.location);
-    if let Some(wanted) = args.partitions.filter(|wanted| *wanted != info.partitions) {
+    // A script keeps working with the count from before a resize.
+    let resizes = log.log().resizes().await?;
+    let has_had = |count| count == info.partitions || resizes.iter().any(|it| it.from == count);
+    if let Some(wanted) = args.partitions.filter(|wanted| !has_had(*wanted)) {
         let found = count(info.partitions.get().into(), "partition");
         return Err(format!("{location} has {found}, not {wanted}; omit --partitions").into());
     }
