@@ -65,10 +65,11 @@ impl Loader {
             return Ok(None);
         }
         let reconciler = Reconciler::new(progress, info.uuid.into())?;
-        let partition = match reconciler.partition().or(last.as_ref().map(|it| it.read_to.0)) {
-            Some(partition) => partition,
-            None => self.locate(key).await?,
-        };
+        let partition =
+            match reconciler.partition().or_else(|| last.as_ref().map(|it| it.read_to.0)) {
+                Some(partition) => partition,
+                None => self.locate(key).await?,
+            };
         let read_to = (partition, end_of(&*self.log, partition, Position::End).await?);
         if let Some(last) = last.filter(|last| last.read_to == read_to) {
             return Ok(Some(last));

@@ -62,7 +62,7 @@ async fn admit(engine: &Engine, claim: Claim, chunk: Chunk) {
         Err(error) if wanted() => {
             engine.fail(engine.config.in_partition(error, claim.partition));
             // Admitting the next chunk would move the progress past this one.
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
         Err(_) => {}
     }

@@ -81,7 +81,8 @@ impl Barriers {
 
     pub(super) fn queue(&mut self, claim: Claim, mut chunk: Chunk) {
         let claimed = self.claimed(claim);
-        claimed.queued_from.get_or_insert(chunk.records.first().map_or(chunk.next, |it| it.offset));
+        let first = chunk.records.first().map_or(chunk.next, |it| it.offset);
+        claimed.queued_from.get_or_insert(first);
         match &mut claimed.queued {
             Some(queued) => {
                 queued.records.append(&mut chunk.records);

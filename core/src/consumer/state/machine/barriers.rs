@@ -25,7 +25,8 @@ impl State {
         chunk: Chunk,
         has_barriers: bool,
     ) -> Option<Chunk> {
-        if !(has_barriers && self.ordering() != Order::Unordered) && !self.barriers.queues(claim) {
+        let may_wait = has_barriers && self.ordering() != Order::Unordered;
+        if !may_wait && !self.barriers.queues(claim) {
             return Some(chunk);
         }
         if self.assignment.owns(claim) {
