@@ -59,5 +59,5 @@ impl KnownPartitions {
 /// A new subscription starts with all partitions that exist.
 fn count(info: &LogInfo, keys: &[Key]) -> u32 {
     let partitions = keys.iter().filter(|key| key.log == info.uuid).map(|key| key.partition.get());
-    partitions.max().map_or(info.partitions.get(), |last| last.saturating_add(1))
+    partitions.max().map_or_else(|| info.partitions.get(), |last| last.saturating_add(1))
 }
