@@ -33,6 +33,10 @@ fn main() -> Result<(), Failure> {
 }
 
 fn measure(log: &FileLog, name: &str) -> Result<(), Failure> {
+    // Preallocating the next segment delays every sync, with or without a resize.
+    while !log.path().join("spare.seg").exists() {
+        thread::sleep(Duration::from_millis(10));
+    }
     let (stop, mut receipts) = (AtomicBool::new(false), Vec::new());
     let resizes = thread::scope(|scope| {
         let resizer = scope.spawn(|| {

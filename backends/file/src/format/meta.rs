@@ -54,13 +54,13 @@ impl Meta {
 
     /// The number of partitions that are written now.
     pub(crate) fn count(&self) -> NonZeroU32 {
-        self.resizes.last().map_or(self.first_count(), |resize| resize.to)
+        self.resizes.last().map_or_else(|| self.first_count(), |resize| resize.to)
     }
 
     /// The number of partitions that can be read: the highest count so far.
     pub(crate) fn width(&self) -> NonZeroU32 {
         let before = self.resizes.last().map_or(0, |resize| resize.ends.len() as u32);
-        NonZeroU32::new(before).map_or(self.count(), |before| before.max(self.count()))
+        NonZeroU32::new(before).map_or_else(|| self.count(), |before| before.max(self.count()))
     }
 
     /// The current routing epoch.

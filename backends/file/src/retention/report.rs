@@ -42,7 +42,7 @@ pub struct SubscriptionState {
     /// The name of the subscription.
     pub name: Arc<str>,
     /// Its partitions, in ascending order. A partition that was never claimed is omitted and pins
-    /// nothing.
+    /// nothing, unless a resize added it: then all its records count as unfinished.
     pub partitions: Vec<PartitionState>,
     /// Bytes on disk of the sealed segments in which it has unfinished records.
     pub pinned_bytes: u64,

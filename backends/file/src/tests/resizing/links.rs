@@ -27,7 +27,7 @@ fn a_group_names_its_predecessor_across_resizes_evictions_reopens_and_index_rebu
         for _ in 0..4 {
             // Most keys skip some epochs.
             let keys = keys(300).filter(|_| random() < 32).collect::<Vec<_>>();
-            let payload: String = (0..400).map(|_| char::from(b'!' + random() % 90)).collect();
+            let payload: String = (0..700).map(|_| char::from(b'!' + random() % 90)).collect();
             sent += receipts(block_on(log.append(batch(&log, keys, &payload)))).len();
         }
         resize(&log, count);
