@@ -13,10 +13,18 @@ use procession_core::{BoxError, Error, ErrorKind, Failure};
 /// | A permanent or corrupt `Failure` | Unchanged |
 pub fn classify(error: impl Into<BoxError>) -> Failure {
     Failure::unavailable_if(error, |error| {
-        let sources = std::iter::successors(Some(error), |error| (*error).source());
-        let kind = sources.filter_map(|error| error.downcast_ref()).map(kind_of).next();
-        matches!(kind, Some(ErrorKind::Unavailable | ErrorKind::Full))
+        matches!(kind_among_sources(error), Some(ErrorKind::Unavailable | ErrorKind::Full))
     })
+}
+
+/// Whether the same work may succeed unchanged: after an outage, a deadlock or a wait for a lock.
+pub(crate) fn is_temporary(failure: &Failure) -> bool {
+    failure.is_unavailable() || kind_among_sources(failure) == Some(ErrorKind::Timeout)
+}
+
+fn kind_among_sources(error: &(dyn std::error::Error + 'static)) -> Option<ErrorKind> {
+    let sources = std::iter::successors(Some(error), |error| (*error).source());
+    sources.filter_map(|error| error.downcast_ref()).map(kind_of).next()
 }
 
 /// Wraps an error of one of this crate's own statements.

@@ -20,8 +20,8 @@ mod versions;
 
 pub use database::Database;
 pub use errors::classify;
-pub use inbox::{Inbox, InboxConsumer, InboxDelivery};
+pub use inbox::{Inbox, InboxConsumer, InboxDelivery, InboxHandler};
 pub use outbox::{HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary};
 pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};
 pub use schema::{Migration, migrate, migrations};
-pub use versions::{GapBuffer, VersionCheck, VersionGap, Versions};
+pub use versions::{GapBuffer, VersionCheck, VersionGap, VersionHandler, Versions};

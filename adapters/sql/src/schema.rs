@@ -30,8 +30,14 @@ pub fn migrations<DB: Database>() -> Vec<Migration> {
             ),
         )),*]};
     }
-    let files =
-        files!("0001_migrations", "0002_inbox", "0003_outbox", "0004_versions", "0005_leases");
+    let files = files!(
+        "0001_migrations",
+        "0002_inbox",
+        "0003_outbox",
+        "0004_versions",
+        "0005_leases",
+        "0006_faster_statements"
+    );
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }
 
@@ -72,8 +78,7 @@ pub async fn migrate<DB: Database>(pool: &Pool<DB>) -> Result<(), Error> {
 pub(crate) async fn check<DB: Database>(pool: &Pool<DB>) -> Result<(), Error> {
     const OPERATION: &str = "check procession's tables";
     let read = async { version::<DB>(&mut *pool.acquire().await?).await };
-    let (found, known) =
-        (read.await.map_err(|error| failed(OPERATION, error))?, migrations::<DB>().len() as i64);
+    let (found, known) = (read.await.map_err(|error| failed(OPERATION, error))?, known::<DB>());
     match found.cmp(&known) {
         std::cmp::Ordering::Equal => Ok(()),
         std::cmp::Ordering::Less => {
@@ -83,6 +88,20 @@ pub(crate) async fn check<DB: Database>(pool: &Pool<DB>) -> Result<(), Error> {
             format!("they have version {found}, and this program knows only {known}; upgrade it"),
         )),
     }
+}
+
+/// The version of this release's tables.
+pub(crate) fn known<DB: Database>() -> i64 {
+    migrations::<DB>().len() as i64
+}
+
+/// The error for a statement that has changed nothing because it found a migration above [`known`]. Statements in
+/// the application's transaction check that themselves, which saves a round trip.
+pub(crate) fn newer<DB: Database>(operation: String) -> Error {
+    Error::new(ErrorKind::Version, operation).with_hint(format!(
+        "a newer release has migrated procession's tables, and this program knows only version {}; upgrade it",
+        known::<DB>()
+    ))
 }
 
 /// 0 if there are no tables. No statement may fail for that, because it would abort the transaction.

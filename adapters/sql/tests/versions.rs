@@ -7,10 +7,12 @@ mod support;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use procession_core::{Error, ErrorKind, GroupKey, Headers, Record, Timestamp};
+use procession_core::{
+    BoxError, BoxFuture, Error, ErrorKind, Failure, GroupKey, Headers, Record, Timestamp,
+};
 use procession_sql::VersionCheck::{self, Applied, Duplicate, Gap, Stale};
-use procession_sql::{GapBuffer, Versions, migrate};
-use sqlx::Pool;
+use procession_sql::{GapBuffer, Versions, classify, migrate};
+use sqlx::{AssertSqlSafe, Pool, Transaction};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 fn buffered(buffer: GapBuffer) -> (Versions, UnboundedReceiver<Error>) {
@@ -211,6 +213,72 @@ on_each_database! {
             }
         }
 
+        async fn a_buffered_record_that_fails_stays_buffered_and_spares_the_record_that_fills_its_gap() {
+            let (db, (versions, mut warnings)) = (migrated().await, buffered(GapBuffer::default().timeout(Duration::ZERO)));
+            for (version, payload) in [(2, ""), (3, "invalid"), (4, ""), (1, "")] {
+                handle(&db.pool, &versions, version, payload).await.unwrap();
+            }
+            assert_eq!(history(&db.pool).await, [1, 2]);
+            let warning = warnings.try_recv().unwrap();
+            assert_eq!((warning.kind(), warning.group()), (ErrorKind::Exhausted, Some(&"a".into())));
+            assert!(warning.to_string().contains("buffered version 3"), "{warning}");
+            let gaps = versions.gaps(&db.pool).await.unwrap();
+            assert_eq!((&gaps[0].missing, gaps[0].buffered), (&(3..3), 2));
+            let overdue = tokio::select! { _ = versions.watch(&db.pool) => None, it = warnings.recv() => it };
+            assert!(overdue.unwrap().to_string().contains("buffered version 3"));
+
+            // Its successors wait, and a corrected record replaces it.
+            handle(&db.pool, &versions, 5, "").await.unwrap();
+            assert_eq!(history(&db.pool).await, [1, 2]);
+            handle(&db.pool, &versions, 3, "").await.unwrap();
+            assert_eq!(history(&db.pool).await, [1, 2, 3, 4, 5]);
+            assert_eq!(versions.gaps(&db.pool).await.unwrap(), []);
+        }
+
+        async fn a_buffered_record_that_failed_is_tried_again_by_resume_and_by_the_next_record() {
+            let (db, (versions, _)) = (migrated().await, buffered(GapBuffer::default()));
+            let execute = async |sql: &'static str| sqlx::query(sql).execute(&db.pool).await.unwrap();
+            for (version, payload) in [(2, "INSERT INTO first VALUES (1)"), (3, "INSERT INTO second VALUES (1)"), (1, "")] {
+                handle(&db.pool, &versions, version, payload).await.unwrap();
+            }
+            execute("CREATE TABLE first (n BIGINT)").await;
+            let mut tx = db.pool.begin().await.unwrap();
+            assert_eq!(versions.resume(&mut tx, "a", store).await.unwrap(), 2);
+            tx.commit().await.unwrap();
+            assert_eq!(history(&db.pool).await, [1, 2]);
+            execute("CREATE TABLE second (n BIGINT)").await;
+            handle(&db.pool, &versions, 4, "").await.unwrap();
+            assert_eq!(history(&db.pool).await, [1, 2, 3, 4]);
+        }
+
+        async fn apply_returns_the_failure_of_its_own_record_and_an_outage() {
+            let (db, (versions, warnings)) = (migrated().await, buffered(GapBuffer::default()));
+            handle(&db.pool, &versions, 2, "outage").await.unwrap();
+            assert!(!classify(handle(&db.pool, &versions, 1, "invalid").await.unwrap_err()).is_unavailable());
+            assert!(classify(handle(&db.pool, &versions, 1, "").await.unwrap_err()).is_unavailable());
+            assert!(history(&db.pool).await.is_empty() && warnings.is_empty());
+        }
+
+        async fn newer_tables_are_refused_and_left_unchanged() {
+            let (db, (versions, _)) = (migrated().await, buffered(GapBuffer::default()));
+            apply(&db.pool, &versions, "a", 1).await.unwrap();
+            sqlx::raw_sql("INSERT INTO procession_migrations VALUES (99)").execute(&db.pool).await.unwrap();
+            let mut tx = db.pool.begin().await.unwrap();
+            let errors = [
+                versions.compare_and_set(&mut tx, "a", 2).await.unwrap_err(),
+                versions.accept(&mut tx, 3, Record::new("b", "")).await.unwrap_err(),
+                versions.skip_to(&mut tx, "a", 5).await.unwrap_err(),
+                versions.gaps(&db.pool).await.unwrap_err(),
+            ];
+            for error in errors {
+                assert_eq!(error.kind(), ErrorKind::Version);
+                assert!(error.to_string().contains("upgrade"), "{error}");
+            }
+            tx.commit().await.unwrap();
+            let stored = sqlx::query_scalar::<_, i64>("SELECT version FROM procession_versions");
+            assert_eq!(stored.fetch_all(&db.pool).await.unwrap(), [1]);
+        }
+
         async fn invalid_versions_missing_keys_and_missing_tables_are_errors() {
             let (db, versions) = (test_db().await, Versions::new("orders"));
             let mut tx = db.pool.begin().await.unwrap();
@@ -247,6 +315,26 @@ on_each_database! {
             }
             tx.commit().await.unwrap();
             Ok(ready)
+        }
+
+        /// Appends the version to `history`, and then runs the payload as SQL.
+        fn store<'t>(tx: &'t mut Transaction<'static, Db>, version: u64, record: Record) -> BoxFuture<'t, Result<(), BoxError>> {
+            Box::pin(async move {
+                let insert = sqlx::query("INSERT INTO history SELECT count(*), $1 FROM history");
+                insert.bind(version as i64).execute(&mut **tx).await?;
+                match str::from_utf8(record.payload().unwrap())? {
+                    "" => {}
+                    "outage" => return Err(Failure::unavailable("a service is down").into()),
+                    sql => drop(sqlx::query(AssertSqlSafe(sql.to_owned())).execute(&mut **tx).await?),
+                }
+                Ok(())
+            })
+        }
+
+        async fn handle(pool: &Pool<Db>, versions: &Versions, version: u64, payload: &'static str) -> Result<(), BoxError> {
+            let mut tx = pool.begin().await?;
+            versions.apply(&mut tx, version, Record::new("a", payload), store).await?;
+            Ok(tx.commit().await?)
         }
 
         async fn history(pool: &Pool<Db>) -> Vec<i64> {

@@ -6,7 +6,7 @@ use procession_file::FileLog;
 use procession_sql::Outbox;
 use sqlx::PgPool;
 
-use crate::report::{rate, row};
+use crate::report::{Rate, rate, row};
 
 const ROWS: i64 = 100_000;
 const KEYS: i64 = 10_000;
@@ -46,7 +46,7 @@ pub(crate) async fn run(pool: &PgPool) -> Result<()> {
     Ok(())
 }
 
-async fn ours(pool: &PgPool, rows: i64, keys: i64) -> Result<f64> {
+async fn ours(pool: &PgPool, rows: i64, keys: i64) -> Result<Rate> {
     empty_outbox(pool).await?;
     fill(pool, "key-", rows, keys).await?;
     rate(rows, drain(pool, rows)).await
@@ -76,7 +76,7 @@ async fn drain(pool: &PgPool, rows: i64) -> Result<()> {
     Ok(())
 }
 
-async fn bare(pool: &PgPool, rows: i64) -> Result<f64> {
+async fn bare(pool: &PgPool, rows: i64) -> Result<Rate> {
     sqlx::raw_sql("TRUNCATE plain_outbox").execute(pool).await?;
     let sql = "INSERT INTO plain_outbox (key, payload) SELECT ('key-' || n % $2)::BYTEA, $3 FROM generate_series(1, $1) n";
     sqlx::query(sql).bind(rows).bind(KEYS).bind(&[b'x'; 200][..]).execute(pool).await?;

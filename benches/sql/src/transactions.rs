@@ -30,7 +30,7 @@ pub(crate) async fn create_tables(pool: &PgPool) -> Result<()> {
 
 pub(crate) async fn enqueue(pool: &PgPool) -> Result<()> {
     let outbox = Outbox::new("enqueue");
-    let (mut beside_none, mut beside_insert) = (Vec::new(), Vec::new());
+    let (mut beside_none, mut beside_insert, mut round_trip) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let bare = rate(RECORDS, transactions(pool, async |_, _| Ok(()))).await?;
         let ours = transactions(pool, async |tx, account| {
@@ -45,9 +45,14 @@ pub(crate) async fn enqueue(pool: &PgPool) -> Result<()> {
         });
         beside_insert.push((ours, rate(RECORDS, plain).await?));
         beside_none.push((ours, bare));
+        let empty = transactions(pool, async |tx, _| {
+            Ok(sqlx::query("SELECT").execute(&mut **tx).await.map(drop)?)
+        });
+        round_trip.push((rate(RECORDS, empty).await?, bare));
     }
     row("`enqueue`, beside the transaction without it", &beside_none);
     row("`enqueue`, beside a plain `INSERT` in its place", &beside_insert);
+    row("An empty statement, beside the transaction without it", &round_trip);
     Ok(())
 }
 

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use procession_core::{
-    BoxError, BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Failure, Key, Log, LogUuid,
-    Offset, OffsetStore, Partition, Record, Stored, Summary, Turn,
+    CircuitBreaker, ConsumerBuilder, Error, Failure, Key, Log, LogUuid, Offset, OffsetStore,
+    Partition, Record, Stored, Summary, Turn,
 };
-use sqlx::{Pool, Transaction};
+use sqlx::Pool;
 
-use super::apply::Applier;
+use super::apply::{Applier, InboxHandler};
 use super::consumer::InboxConsumer;
 use super::identity::Identity;
 use super::prune;
@@ -54,7 +54,7 @@ use crate::schema;
 /// [`forget`](Self::forget) them. Marks stay until you [`prune`](Self::prune) them.
 ///
 /// # Batches
-/// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`].
+/// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`](procession_core::Turn::records).
 /// If it fails or panics, it is rolled back and repeated with one transaction per record, up to the record that
 /// fails. The handler's [`after_first`](procession_core::Failure::after_first) is not needed, and is ignored.
 /// A [turn timeout](ConsumerBuilder::turn_timeout) is attributed to the first record.
@@ -136,16 +136,11 @@ impl<DB: Database> Inbox<DB> {
     ///
     /// # Errors
     /// As [`build`](Self::build) and [`InboxConsumer::run`].
-    pub async fn run<H>(&self, builder: ConsumerBuilder, handler: H) -> Result<Summary, Error>
-    where
-        H: for<'t> Fn(
-                &'t mut Transaction<'static, DB>,
-                Turn,
-            ) -> BoxFuture<'t, Result<(), BoxError>>
-            + Send
-            + Sync
-            + 'static,
-    {
+    pub async fn run(
+        &self,
+        builder: ConsumerBuilder,
+        handler: impl InboxHandler<DB> + 'static,
+    ) -> Result<Summary, Error> {
         self.build(builder).await?.run(handler).await
     }
 
@@ -230,7 +225,8 @@ impl<DB: Database> Inbox<DB> {
     /// a record after a seek or after lost progress, and a duplicate that is redriven or is in another partition or log.
     ///
     /// It scans all marks of the subscription, 1,000 per step, so call it about hourly. A partition without progress
-    /// is not pruned, and one with a blocked record is pruned only up to that record.
+    /// is not pruned, and one with a blocked record is pruned only up to that record. On a
+    /// [resized](Log::resize) file log a key can move, so the oldest unfinished record of any partition counts.
     ///
     /// # Cancel safety
     /// If the future is dropped, some marks may have been deleted. The call can be repeated.

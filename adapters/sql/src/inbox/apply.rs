@@ -1,6 +1,5 @@
 //! Runs a turn in a transaction, and decides which record a failure belongs to.
 
-use std::any::Any;
 use std::collections::HashMap;
 use std::error::Error as StdError;
 use std::num::NonZeroU32;
@@ -24,10 +23,20 @@ use crate::errors::{classify, failed};
 /// as an attempt.
 const CONFLICT_RETRIES: u32 = 4;
 
-/// The user's function.
-pub(super) type Handler<'h, DB> = dyn for<'t> Fn(&'t mut Transaction<'static, DB>, Turn) -> BoxFuture<'t, Result<(), BoxError>>
+/// The function that an [`Inbox`](crate::Inbox) calls: `|tx, turn| Box::pin(async move { … })`.
+pub trait InboxHandler<DB: Database>:
+    for<'t> Fn(&'t mut Transaction<'static, DB>, Turn) -> BoxFuture<'t, Result<(), BoxError>>
+    + Send
     + Sync
-    + 'h;
+{
+}
+
+impl<DB: Database, H> InboxHandler<DB> for H where
+    H: for<'t> Fn(&'t mut Transaction<'static, DB>, Turn) -> BoxFuture<'t, Result<(), BoxError>>
+        + Send
+        + Sync
+{
+}
 
 /// Applies the turns of one subscription.
 pub(super) struct Applier<DB: Database> {
@@ -53,7 +62,7 @@ impl<DB: Database> Applier<DB> {
     pub(super) async fn apply(
         &self,
         turn: &Turn,
-        handler: &Handler<'_, DB>,
+        handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
         lease::raise(&self.shared, &self.subscription, turn).await?;
         let records = turn.records();
@@ -71,7 +80,7 @@ impl<DB: Database> Applier<DB> {
                 Ok(result) => result,
                 // The consumer attributes a panic to the first record of the turn.
                 Err(panic) if done == 0 => resume_unwind(panic),
-                Err(panic) => Err(panicked(&*panic)),
+                Err(panic) => Err(Failure::panic(&*panic)),
             };
             result.map_err(|failure| failure.after_first(done))?;
         }
@@ -83,7 +92,7 @@ impl<DB: Database> Applier<DB> {
         &self,
         turn: &Turn,
         records: &[Stored],
-        handler: &Handler<'_, DB>,
+        handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
         let id = turn.record_id();
         let subscription = Arc::clone(&self.subscription);
@@ -105,7 +114,7 @@ impl<DB: Database> Applier<DB> {
         turn: &Turn,
         key: &Key,
         marks: &[(&[u8], Offset)],
-        handler: &Handler<'_, DB>,
+        handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
         let begun = begin_write(&self.shared.pool).await;
         let mut tx = begun.map_err(|error| outage("begin the inbox's transaction", error))?;
@@ -188,9 +197,10 @@ fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
 /// Commits, and fails if the transaction was aborted.
 async fn commit<DB: Database>(mut tx: Transaction<'static, DB>) -> Result<(), Failure> {
     if DB::DIALECT == Dialect::Postgres {
-        // In an aborted transaction COMMIT reports success, but SELECT fails. The chained transaction is empty.
-        // It is there for the ROLLBACK that sqlx adds to its next message when `tx` is dropped.
-        return DB::script(&mut tx, "SELECT; COMMIT AND CHAIN").await.map_err(commit_failure::<DB>);
+        // In an aborted transaction COMMIT reports success, but any other statement fails; this one needs no plan. The
+        // chained transaction is empty. It is there for the ROLLBACK that sqlx adds to its next message when `tx` is dropped.
+        let sql = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT AND CHAIN";
+        return DB::script(&mut tx, sql).await.map_err(commit_failure::<DB>);
     }
     if reopen::<DB>(&mut tx).await {
         return Err(aborted());
@@ -244,10 +254,4 @@ fn is_conflict(failure: &Failure) -> bool {
     let mut errors = sources.filter_map(|error| error.downcast_ref::<sqlx::Error>());
     let code = errors.next().and_then(|error| error.as_database_error()?.code());
     matches!(code.as_deref(), Some("40001" | "40P01"))
-}
-
-fn panicked(payload: &(dyn Any + Send)) -> Failure {
-    let message = payload.downcast_ref::<String>().map(String::as_str);
-    let message = message.or_else(|| payload.downcast_ref().copied()).unwrap_or("(no message)");
-    Failure::transient(format!("the handler panicked: {message}"))
 }

@@ -5,11 +5,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt};
-use procession_core::{BoxError, BoxFuture, Consumer, Delivery, Error, Handle, Summary, Turn};
-use sqlx::Transaction;
+use procession_core::{Consumer, Delivery, Error, Handle, Summary, Turn};
 use tracing::Instrument;
 
-use super::apply::Applier;
+use super::apply::{Applier, InboxHandler};
 use crate::database::Database;
 
 /// A [`Consumer`] whose turns go through an [`Inbox`](crate::Inbox). Built by [`Inbox::build`](crate::Inbox::build).
@@ -37,16 +36,7 @@ impl<DB: Database> InboxConsumer<DB> {
     ///
     /// # Errors
     /// As [`Consumer::run`].
-    pub async fn run<H>(self, handler: H) -> Result<Summary, Error>
-    where
-        H: for<'t> Fn(
-                &'t mut Transaction<'static, DB>,
-                Turn,
-            ) -> BoxFuture<'t, Result<(), BoxError>>
-            + Send
-            + Sync
-            + 'static,
-    {
+    pub async fn run(self, handler: impl InboxHandler<DB> + 'static) -> Result<Summary, Error> {
         let both = Arc::new((self.applier, handler));
         let apply = move |turn| {
             let both = Arc::clone(&both);
@@ -103,15 +93,7 @@ impl<DB: Database> InboxDelivery<DB> {
     ///
     /// # Errors
     /// As [`Delivery::finish`]. The handler's errors go to the consumer, which retries or applies its policy.
-    pub async fn apply<H>(self, handler: H) -> Result<(), Error>
-    where
-        H: for<'t> Fn(
-                &'t mut Transaction<'static, DB>,
-                Turn,
-            ) -> BoxFuture<'t, Result<(), BoxError>>
-            + Send
-            + Sync,
-    {
+    pub async fn apply(self, handler: impl InboxHandler<DB>) -> Result<(), Error> {
         let work = self.applier.apply(&self.delivery, &handler);
         let result = work.instrument(self.delivery.span()).await;
         self.delivery.finish(result)

@@ -11,5 +11,6 @@ mod shared;
 mod tables;
 
 pub use api::Inbox;
+pub use apply::InboxHandler;
 pub use consumer::{InboxConsumer, InboxDelivery};
 pub(crate) use tables::{Mark, find_marks, pruned_below};

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use procession_core::{
-    Budget, Error, Key, Log, LogUuid, Offset, OffsetStore, Partition, Position, Timestamp, Want,
+    Budget, Error, Key, Log, LogUuid, Offset, OffsetStore, Partition, Position, RoutingEpoch,
+    Timestamp, Want,
 };
 
 use super::shared::Shared;
@@ -47,14 +48,15 @@ pub(super) async fn prune<DB: Database>(
 ) -> Result<u64, Error> {
     let (info, now) = (log.info(), Timestamp::from(SystemTime::now()));
     let keep_ms = i64::try_from(keep.as_millis()).unwrap_or(i64::MAX);
-    let mut selections = HashMap::new();
+    let (mut backlogs, mut oldest) = (Vec::new(), now);
     for (partition, earliest) in (0..).map(Partition::new).zip(log.ends(Position::Earliest).await?)
     {
         let key = Key { subscription: subscription.into(), log: info.uuid, partition };
-        let Some(progress) = store.read(&key).await? else { continue };
+        let committed = store.read(&key).await?.map(|progress| progress.next);
         // A duplicate may wait in the backlog, so the age of a mark is measured from the start of the backlog.
         let one = Budget::new(1, u64::MAX);
-        let mut want = Want { partition, from: progress.next.max(earliest), max: one };
+        let mut want =
+            Want { partition, from: committed.unwrap_or(earliest).max(earliest), max: one };
         let reached = loop {
             match log.read(&[want], one).await?.pop() {
                 Some(chunk) if !chunk.records.is_empty() => {
@@ -64,11 +66,26 @@ pub(super) async fn prune<DB: Database>(
                 _ => break now,
             }
         };
-        let before = Timestamp::from_millis(reached.as_millis().saturating_sub(keep_ms));
-        selections.insert(partition, Selection::Expired { committed: progress.next, before });
+        oldest = oldest.min(reached);
+        backlogs.extend(committed.map(|committed| (key, committed, reached)));
     }
-    let deleted = delete(shared, subscription.into(), info.uuid, &selections).await;
-    deleted.map_err(|error| failed(format!("prune the inbox of {subscription:?}"), error))
+    let before =
+        |reached: Timestamp| Timestamp::from_millis(reached.as_millis().saturating_sub(keep_ms));
+    let failed = |error| failed(format!("prune the inbox of {subscription:?}"), error);
+    let mut selections = HashMap::new();
+    for (key, committed, mut reached) in backlogs {
+        // After a resize, a mark's duplicates can be in any partition. Those of an expired mark are older than it.
+        if info.routing > RoutingEpoch::FIRST {
+            reached = oldest;
+            let end = log.end(key.partition, Position::Time(before(oldest))).await?;
+            let _access = shared.write_access().await;
+            let mut connection = shared.pool.acquire().await.map_err(failed)?;
+            let end = end.unwrap_or(Offset::ZERO).min(committed);
+            tables::raise_pruned_below::<DB>(&mut connection, &key, end).await.map_err(failed)?;
+        }
+        selections.insert(key.partition, Selection::Expired { committed, before: before(reached) });
+    }
+    delete(shared, subscription.into(), info.uuid, &selections).await.map_err(failed)
 }
 
 pub(super) async fn forget<DB: Database>(

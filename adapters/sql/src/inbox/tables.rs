@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use procession_core::{Epoch, Key, LogUuid, Offset, Partition, RecordId, Timestamp};
 
-use crate::database::{Database, Param, by_dialect};
+use crate::database::{Database, Dialect, Param, by_dialect};
 
 /// A row of `procession_inbox`.
 pub(crate) struct Mark {
@@ -57,6 +57,12 @@ pub(super) async fn mark<DB: Database>(
     epoch: Epoch,
     records: &[(&[u8], Offset)],
 ) -> sqlx::Result<Vec<Offset>> {
+    if let (Dialect::Postgres, [(id, offset)]) = (DB::DIALECT, records) {
+        let sql = "SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7)";
+        let params = [int(epoch.get()), Param::Bytes(Some(id)), int(offset.get()), now()];
+        let new = numbers::<DB>(connection, sql, key, &params).await?;
+        return Ok(new.into_iter().map(Offset::new).collect());
+    }
     let sql = by_dialect::<DB>(
         "SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7)",
         "INSERT INTO procession_inbox
@@ -81,14 +87,15 @@ pub(super) async fn extend_marks<DB: Database>(
     duplicates: &HashMap<&[u8], Offset>,
 ) -> sqlx::Result<()> {
     let sql = by_dialect::<DB>(
-        "UPDATE procession_inbox SET last_offset = seen.at, seen_at_ms = $6
+        "UPDATE procession_inbox
+         SET last_offset = CASE partition_id WHEN $3 THEN seen.at ELSE last_offset END, seen_at_ms = $6
          FROM unnest($4, $5) AS seen (event, at)
-         WHERE subscription = $1 AND id = seen.event AND log_id = $2 AND partition_id = $3
-             AND last_offset < seen.at",
-        "UPDATE procession_inbox SET last_offset = seen.at, seen_at_ms = $6
+         WHERE subscription = $1 AND id = seen.event AND log_id = $2 AND (partition_id <> $3 OR last_offset < seen.at)",
+        "UPDATE procession_inbox
+         SET last_offset = CASE partition_id WHEN $3 THEN seen.at ELSE last_offset END, seen_at_ms = $6
          FROM (SELECT unhex(value) AS event, $5 ->> key AS at FROM json_each($4)) AS seen
          WHERE subscription = $1 AND id IN (SELECT unhex(value) FROM json_each($4)) AND id = seen.event
-             AND log_id = $2 AND partition_id = $3 AND last_offset < seen.at",
+             AND log_id = $2 AND (partition_id <> $3 OR last_offset < seen.at)",
     );
     let (ids, offsets): (Vec<_>, Vec<_>) =
         duplicates.iter().map(|(id, offset)| (Some(*id), offset.get() as i64)).unzip();

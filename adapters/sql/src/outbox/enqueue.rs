@@ -8,9 +8,10 @@ use std::time::SystemTime;
 
 use procession_core::{EVENT_ID_HEADER, Error, ErrorKind, Record, Timestamp};
 
-use super::statement::{bytes, key_hash, unsigned_at};
+use super::statement::{bytes, int, key_hash, unsigned_at};
 use crate::database::{Database, Dialect, Param, by_dialect};
 use crate::errors::failed;
+use crate::schema;
 
 pub(super) async fn one<DB: Database>(
     outbox: &str,
@@ -18,7 +19,7 @@ pub(super) async fn one<DB: Database>(
     record: Record,
 ) -> Result<u64, Error> {
     let row = NewRow::new(outbox, record)?;
-    insert::<DB>(outbox, connection, &row).await.map_err(|error| failed(operation(outbox), error))
+    insert::<DB>(outbox, connection, &row).await
 }
 
 pub(super) async fn all<DB: Database>(
@@ -28,16 +29,13 @@ pub(super) async fn all<DB: Database>(
 ) -> Result<(), Error> {
     let rows: Vec<_> =
         records.into_iter().map(|record| NewRow::new(outbox, record)).collect::<Result<_, _>>()?;
-    let insert = async {
-        if DB::DIALECT == Dialect::Postgres && rows.len() > 1 {
-            return insert_arrays::<DB>(outbox, connection, &rows).await;
-        }
-        for row in &rows {
-            insert::<DB>(outbox, connection, row).await?;
-        }
-        Ok(())
-    };
-    insert.await.map_err(|error| failed(operation(outbox), error))
+    if DB::DIALECT == Dialect::Postgres && rows.len() > 1 {
+        return insert_arrays::<DB>(outbox, connection, &rows).await;
+    }
+    for row in &rows {
+        insert::<DB>(outbox, connection, row).await?;
+    }
+    Ok(())
 }
 
 struct NewRow {
@@ -78,36 +76,42 @@ async fn insert<DB: Database>(
     outbox: &str,
     connection: &mut DB::Connection,
     row: &NewRow,
-) -> sqlx::Result<u64> {
+) -> Result<u64, Error> {
     let sql = by_dialect::<DB>(
         "WITH counter AS (
-            INSERT INTO procession_outbox_keys AS k VALUES ($1, $2, 1)
+            INSERT INTO procession_outbox_keys AS k
+            SELECT $1, $2, 1 WHERE NOT EXISTS (SELECT FROM procession_migrations WHERE version > $7)
             ON CONFLICT (outbox, key_hash) DO UPDATE SET sequence = k.sequence + 1 RETURNING sequence
         )
         INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
         SELECT $1, $2, $3, $4, $5, $6, sequence FROM counter RETURNING sequence",
         "INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
-        VALUES ($1, $2, $3, $4, $5, $6,
-            1 + coalesce((SELECT sequence FROM procession_outbox_keys WHERE outbox = $1 AND key_hash = $2), 0))
+        SELECT $1, $2, $3, $4, $5, $6,
+            1 + coalesce((SELECT sequence FROM procession_outbox_keys WHERE outbox = $1 AND key_hash = $2), 0)
+        WHERE NOT EXISTS (SELECT 1 FROM procession_migrations WHERE version > $7)
         RETURNING sequence",
     );
     let [_, key, headers, payload] = row.byte_columns().map(Param::Bytes);
     let (name, time) = (Param::Text(Some(outbox)), Param::Int(Some(row.timestamp_ms())));
-    let params = [name, bytes(&row.key_hash), key, headers, payload, time];
-    let rows = DB::fetch(connection, sql, &params).await?;
-    unsigned_at::<DB>(rows.first().ok_or(sqlx::Error::RowNotFound)?, 0)
+    let params =
+        [name, bytes(&row.key_hash), key, headers, payload, time, int(schema::known::<DB>())];
+    let failed = |error| failed(operation(outbox), error);
+    let rows = DB::fetch(connection, sql, &params).await.map_err(failed)?;
+    let row = rows.first().ok_or_else(|| schema::newer::<DB>(operation(outbox)))?;
+    unsigned_at::<DB>(row, 0).map_err(failed)
 }
 
 async fn insert_arrays<DB: Database>(
     outbox: &str,
     connection: &mut DB::Connection,
     rows: &[NewRow],
-) -> sqlx::Result<()> {
+) -> Result<(), Error> {
     // The counters are matched to the records by a window instead of a join: a cached plan expects short arrays, and
     // would join long ones with a nested loop.
     const SQL: &str = "WITH input AS (
             SELECT * FROM unnest($2::BYTEA[], $3::BYTEA[], $4::BYTEA[], $5::BYTEA[], $6::BIGINT[])
             WITH ORDINALITY AS t (key_hash, key, headers, payload, timestamp_ms, n)
+            WHERE NOT EXISTS (SELECT FROM procession_migrations WHERE version > $7)
         ), counters AS (
             INSERT INTO procession_outbox_keys AS k
             SELECT $1, key_hash, count(*) FROM input GROUP BY key_hash ORDER BY key_hash
@@ -127,8 +131,13 @@ async fn insert_arrays<DB: Database>(
         std::array::from_fn(|column| rows.iter().map(|row| row.byte_columns()[column]).collect());
     let [hashes, keys, headers, payloads] = columns.each_ref().map(|it| Param::ByteStrings(it));
     let times: Vec<_> = rows.iter().map(NewRow::timestamp_ms).collect();
-    let params = [Param::Text(Some(outbox)), hashes, keys, headers, payloads, Param::Ints(&times)];
-    DB::execute(connection, SQL, &params).await.map(drop)
+    let (name, known) = (Param::Text(Some(outbox)), int(schema::known::<DB>()));
+    let params = [name, hashes, keys, headers, payloads, Param::Ints(&times), known];
+    match DB::execute(connection, SQL, &params).await {
+        Ok(0) => Err(schema::newer::<DB>(operation(outbox))),
+        Ok(_) => Ok(()),
+        Err(error) => Err(failed(operation(outbox), error)),
+    }
 }
 
 /// 128 random bits in hexadecimal. They do not depend on the database, which may be restored or recreated.

@@ -3,6 +3,8 @@
 //! The relay moves the rows of a held key from the main queue to the key's own queue, so that later pages do not read
 //! them. Such a queue exists only while its key has a hold. Only the relay with the current epoch moves rows and adds or
 //! removes holds; an operator only sets a hold's action.
+//!
+//! A hot key gets its own queue in the same way, through a hold that is released from the start.
 
 use std::time::Duration;
 
@@ -28,7 +30,7 @@ pub struct HeldRecord {
     pub held_for: Duration,
 }
 
-/// A hold for which an operator has chosen an action.
+/// A hold that has an action, so that its queue is published.
 pub(super) struct Released {
     pub(super) key_hash: Vec<u8>,
     pub(super) discard: Option<i64>,
@@ -78,6 +80,21 @@ pub(super) async fn add<DB: Database>(
     let (hash, error) = (key_hash(key), Param::Text(Some(&error)));
     let params = [int(epoch), bytes(&hash), bytes(key), int(entry.id), int(entry.sequence), error];
     table.any("hold a key of", sql, &params).await
+}
+
+/// Gives the key of `entry` its own queue, unless the epoch is stale.
+pub(super) async fn add_released<DB: Database>(
+    table: &Table<DB>,
+    epoch: i64,
+    entry: &Entry,
+) -> Result<Released, Error> {
+    let sql = sql!("INSERT INTO procession_outbox_holds (outbox, key_hash, key, id, sequence, error, held_at_ms, action)
+        SELECT $1, $3, $4, $5, $6, 'none: the key has a long backlog', " now ", 'retry' WHERE " is_leader "
+        ON CONFLICT (outbox, key_hash) DO NOTHING");
+    let (key, hash) = (entry.key.as_ref(), key_hash(entry.key.as_ref()));
+    let params = [int(epoch), bytes(&hash), bytes(key), int(entry.id), int(entry.sequence)];
+    table.any("move a hot key of", sql, &params).await?;
+    Ok(Released { key_hash: hash.to_vec(), discard: None })
 }
 
 /// Moves rows of held keys out of the main queue, unless the epoch is stale.

@@ -8,6 +8,7 @@ mod metered;
 mod publisher;
 mod queue;
 mod relay;
+mod round;
 mod schedule;
 mod statement;
 mod status;
@@ -124,7 +125,8 @@ impl Outbox {
     ///
     /// # Errors
     /// - [`Unsupported`](procession_core::ErrorKind::Unsupported) if the record has no key.
-    /// - [`NotFound`](procession_core::ErrorKind::NotFound) if the tables are missing.
+    /// - [`NotFound`](procession_core::ErrorKind::NotFound) if the tables are missing, and
+    ///   [`Version`](procession_core::ErrorKind::Version) if they are newer than this release.
     /// - [`Timeout`](procession_core::ErrorKind::Timeout) for a deadlock, a serialization failure or `SQLITE_BUSY`.
     ///   Retry the transaction.
     /// - Any other error of the database.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use procession_core::{Error, GroupKey, Headers, Record, Timestamp};
 
 use super::statement::{Table, bytes, int, int_at};
-use crate::database::{Database, Param, by_dialect};
+use crate::database::{Database, Dialect, Param, by_dialect};
 
 /// The header with a record's number among the records of its key in its [`Outbox`](crate::Outbox), in decimal.
 ///
@@ -14,10 +14,10 @@ pub const OUTBOX_SEQUENCE_HEADER: &str = "procession-outbox-sequence";
 /// The queue that `enqueue` adds to. A held key has a queue of its own, named by its hash.
 pub(super) const MAIN: &[u8] = b"";
 
-/// The most rows of a page. It is also the most records that a crash of the relay repeats.
+/// The most rows of a page. A crash of the relay repeats at most two pages.
 pub(super) const PAGE_ROWS: i64 = 4096;
 /// A page ends with the row that reaches this size.
-const PAGE_BYTES: i64 = 4 << 20;
+pub(super) const PAGE_BYTES: i64 = 4 << 20;
 
 /// A row of the outbox.
 pub(super) struct Entry {
@@ -31,30 +31,49 @@ pub(super) struct Entry {
     pub(super) is_held: bool,
 }
 
-/// Reads the lowest visible ids of a queue. There is no cursor, because a lower id may commit later.
+impl Entry {
+    /// At least the size by which a page is limited.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.record.as_ref().map_or(0, Record::size_bytes)
+    }
+}
+
+/// Reads the lowest visible ids of a queue that are not in `except`, which is ascending. It reads one of `shares`
+/// equal parts of a page, and at least one row. There is no cursor, because a lower id may commit later.
 pub(super) async fn page<DB: Database>(
     table: &Table<DB>,
     queue: &[u8],
-    rows_max: i64,
+    shares: i64,
+    except: &[i64],
 ) -> Result<Vec<Entry>, Error> {
     let sql = by_dialect::<DB>(
-        "SELECT * FROM procession_outbox_page($1, $2, $3, $4)",
+        "SELECT * FROM procession_outbox_page($1, $2, $3, $4, $5)",
         "SELECT id, sequence, enqueued_at_ms, timestamp_ms, key, headers, payload,
             (SELECT h.id FROM procession_outbox_holds h WHERE $2 = x'' AND h.outbox = $1 AND h.key_hash = o.key_hash)
-        FROM procession_outbox o WHERE outbox = $1 AND queue = $2 AND id <= (
+        FROM procession_outbox o WHERE outbox = $1 AND queue = $2 AND id NOT IN (SELECT value FROM json_each($5))
+        AND id <= (
             SELECT max(id) FROM (
                 SELECT id, sum(size) OVER (ORDER BY id ROWS UNBOUNDED PRECEDING) - size AS bytes_before
                 FROM (
                     SELECT id, length(key) + length(headers) + coalesce(length(payload), 0) AS size
-                    FROM procession_outbox WHERE outbox = $1 AND queue = $2 ORDER BY id LIMIT $3
+                    FROM procession_outbox WHERE outbox = $1 AND queue = $2
+                        AND id NOT IN (SELECT value FROM json_each($5))
+                    ORDER BY id LIMIT $3
                 )
             ) WHERE bytes_before < $4
         ) ORDER BY id",
     );
-    table.query("read", sql, &[bytes(queue), int(rows_max), int(PAGE_BYTES)], decode::<DB>).await
+    let except = id_set::<DB>(except);
+    let (rows_max, bytes_max) = (int((PAGE_ROWS / shares).max(1)), int(PAGE_BYTES / shares));
+    let params = [bytes(queue), rows_max, bytes_max, Param::Ints(&except)];
+    table.query("read", sql, &params, decode::<DB>).await
 }
 
-/// Deletes exactly these rows. It needs no lease: any relay may delete a row for which it has a receipt.
+pub(super) async fn is_empty<DB: Database>(table: &Table<DB>, queue: &[u8]) -> Result<bool, Error> {
+    Ok(page(table, queue, PAGE_ROWS, &[]).await?.is_empty())
+}
+
+/// Deletes exactly these rows, whose ids are ascending. It needs no lease: any relay may delete a row for which it has a receipt.
 pub(super) async fn delete<DB: Database>(
     table: &Table<DB>,
     queue: &[u8],
@@ -62,12 +81,24 @@ pub(super) async fn delete<DB: Database>(
     enqueued_by_ms: i64,
 ) -> Result<(), Error> {
     let sql = by_dialect::<DB>(
-        "SELECT FROM procession_outbox_delete($1, $2, $3, $4)",
+        "SELECT FROM procession_outbox_delete_runs($1, $2, $3, $4)",
         "DELETE FROM procession_outbox
         WHERE outbox = $1 AND queue = $2 AND id IN (SELECT value FROM json_each($3)) AND enqueued_at_ms <= $4",
     );
-    let params = [bytes(queue), Param::Ints(ids), int(enqueued_by_ms)];
+    let ids = id_set::<DB>(ids);
+    let params = [bytes(queue), Param::Ints(&ids), int(enqueued_by_ms)];
     table.any("delete from", sql, &params).await.map(drop)
+}
+
+/// The form in which statements take ascending ids: on PostgreSQL, the start and the end of each run.
+fn id_set<DB: Database>(ids: &[i64]) -> Vec<i64> {
+    match DB::DIALECT {
+        Dialect::Postgres => {
+            let runs = ids.chunk_by(|id, next| id + 1 == *next);
+            runs.flat_map(|run| [run[0], run[run.len() - 1] + 1]).collect()
+        }
+        Dialect::Sqlite => ids.to_vec(),
+    }
 }
 
 fn decode<DB: Database>(row: &DB::Row) -> sqlx::Result<Entry> {

@@ -14,7 +14,7 @@ use crate::database::Database;
 /// Publishes an [`Outbox`](crate::Outbox) to a log. It needs no particular runtime.
 ///
 /// The relay reads up to 4,096 rows or 4 MiB at a time, appends them, and deletes those that have a receipt. A crash
-/// repeats at most one such page. Run a relay in as many processes as you like: one has the lease, and the others wait.
+/// repeats at most two such pages. Run a relay in as many processes as you like: one has the lease, and the others wait.
 ///
 /// # Ordering
 /// A record is stored only after the previous record of its key. That also holds for a relay that was suspended and has
@@ -22,7 +22,9 @@ use crate::database::Database;
 /// an operator has discarded while such a relay still had it in flight.
 ///
 /// A file log takes all records of a key at once. On Kafka one record per key is in flight, so a single key is limited
-/// to one record per acknowledgement; lower `linger.ms` (5 ms by default) to raise its rate.
+/// to one record per acknowledgement; lower `linger.ms` (5 ms by default) to raise its rate. A key
+/// that has 1/32 of a full page is moved to a queue of its own, so that its backlog does not delay the other keys. Up
+/// to 48 keys can have one for this reason.
 ///
 /// # Durability
 /// A row is deleted once its record has reached the level at which the log delivers: synced for a file log, and

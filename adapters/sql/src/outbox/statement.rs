@@ -4,13 +4,14 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use procession_core::{Bare, Error, ErrorKind, Runtime};
 use sha2::{Digest, Sha256};
 use sqlx::Pool;
+use sqlx::pool::PoolConnection;
 
 use crate::database::{Database, Param};
 use crate::errors::failed;
@@ -37,11 +38,19 @@ pub(super) use sql;
 pub(super) struct Table<DB: Database> {
     name: Arc<str>,
     pool: Pool<DB>,
+    /// The connection for the next statement.
+    reserved: Mutex<Option<PoolConnection<DB>>>,
 }
 
 impl<DB: Database> Table<DB> {
     pub(super) const fn new(name: Arc<str>, pool: Pool<DB>) -> Self {
-        Self { name, pool }
+        Self { name, pool, reserved: Mutex::new(None) }
+    }
+
+    /// Returns a table whose first statement is sent in its first poll, because it has a connection already.
+    pub(super) async fn reserve(&self) -> sqlx::Result<Self> {
+        let reserved = Mutex::new(Some(self.pool.acquire().await?));
+        Ok(Self { name: Arc::clone(&self.name), pool: self.pool.clone(), reserved })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -62,9 +71,12 @@ impl<DB: Database> Table<DB> {
     ) -> Result<Vec<T>, Error> {
         let params = [&[Param::Text(Some(&self.name))], params].concat();
         let operation = || format!("{verb} outbox \"{}\"", self.name);
-        let mut connection = None;
+        let mut connection = self.reserved.lock().unwrap_or_else(PoisonError::into_inner).take();
         let run = async {
-            let connection = connection.insert(self.pool.acquire().await?);
+            let connection = match &mut connection {
+                Some(reserved) => reserved,
+                none => none.insert(self.pool.acquire().await?),
+            };
             DB::fetch(connection, sql, &params).await?.iter().map(decode).collect()
         };
         let result: Option<sqlx::Result<_>> = timeout(STATEMENT_TIMEOUT, run).await;
@@ -72,7 +84,7 @@ impl<DB: Database> Table<DB> {
             return result.map_err(|error| failed(operation(), error));
         }
         // The pool would wait for the answer before it reuses the connection.
-        drop(connection.map(sqlx::pool::PoolConnection::detach));
+        drop(connection.map(PoolConnection::detach));
         Err(Error::new(ErrorKind::Timeout, operation())
             .with_hint(format!("the database did not answer within {STATEMENT_TIMEOUT:?}")))
     }

@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use futures::future::{BoxFuture, FutureExt, Shared};
+use futures::future::{BoxFuture, FutureExt, Shared, join3};
 use futures::select_biased;
 use procession_core::{Error, ErrorKind, Log};
 
-use super::holds::{self, Released};
+use super::holds;
 use super::lease::Lease;
 #[cfg(feature = "metrics")]
 use super::metered::RelayMetrics;
 use super::publisher::{Context, Publisher};
-use super::queue::{self, Entry, MAIN, PAGE_ROWS};
+use super::queue::{self, Entry, MAIN};
+use super::round::{Receipts, Round};
 use super::statement::{Table, sleep, timeout};
 use super::status;
 use crate::database::Database;
@@ -26,8 +27,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 const REMIND_EVERY: Duration = Duration::from_secs(60);
 const STATUS_EVERY: Duration =
     if cfg!(feature = "metrics") { Duration::from_secs(2) } else { REMIND_EVERY };
-/// How many released keys get a page for each page of the main queue.
-const RELEASED_MAX: i64 = 16;
 
 /// What a [`Relay`](crate::Relay) did before it stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,8 +97,8 @@ struct Task<'a, DB: Database> {
 struct Term {
     epoch: i64,
     publisher: Publisher,
-    /// A transient failure of the log in the current round of pages.
-    failure: Option<Error>,
+    /// Published rows that are not deleted yet.
+    receipts: Vec<Receipts>,
 }
 
 impl<DB: Database> Task<'_, DB> {
@@ -128,7 +127,7 @@ impl<DB: Database> Task<'_, DB> {
             self.failures.store(0, Relaxed);
             // In this order, because a released key's records may move from the main queue to its own.
             if self.settings.until_empty
-                && queue::page(&self.table, MAIN, 1).await?.is_empty()
+                && queue::is_empty(&self.table, MAIN).await?
                 && holds::released(&self.table, 1).await?.is_empty()
             {
                 return Ok(true);
@@ -148,76 +147,85 @@ impl<DB: Database> Task<'_, DB> {
     /// Publishes while the lease is valid. Returns whether a drain is complete.
     async fn lead(&self, epoch: i64) -> Result<bool, Error> {
         let publisher = Publisher::new(Arc::clone(&self.log), self.table.name());
-        let mut term = Term { epoch, publisher, failure: None };
-        while self.may_send() {
-            let page = queue::page(&self.table, MAIN, PAGE_ROWS).await?;
-            let mut is_idle = page.is_empty();
-            self.publish(&mut term, MAIN, page).await?;
-            for released in holds::released(&self.table, RELEASED_MAX).await? {
-                is_idle = false;
-                self.resume(&mut term, &released).await?;
-            }
-            match term.failure.take() {
-                Some(error) => self.back_off(&error).await,
-                None => self.failures.store(0, Relaxed),
-            }
-            if is_idle && self.settings.until_empty {
-                return Ok(true);
-            } else if is_idle {
-                self.pause(self.settings.poll_interval).await;
-            }
-        }
-        if !self.is_stopping() {
+        let mut term = Term { epoch, publisher, receipts: Vec::new() };
+        let result = self.publish_rounds(&mut term).await;
+        self.delete(&mut term.receipts).await?;
+        if matches!(result, Ok(false)) && !self.is_stopping() {
             let hint = "the lease expired before it was renewed, so records may be repeated; \
                 if this recurs, raise `lease` or the size of the pool";
             self.warn(&self.error(ErrorKind::Fenced).with_hint(hint));
         }
+        result
+    }
+
+    async fn publish_rounds(&self, term: &mut Term) -> Result<bool, Error> {
+        let mut ahead = None;
+        while self.may_send() {
+            let page = match ahead {
+                Some(page) => page,
+                None => queue::page(&self.table, MAIN, 1, &[]).await?,
+            };
+            let round =
+                Round::plan(&self.table, term.epoch, page, !self.log.info().absorbs).await?;
+            ahead = self.publish(term, &round).await?;
+            if round.is_idle && self.settings.until_empty {
+                return Ok(true);
+            } else if round.is_idle {
+                self.pause(self.settings.poll_interval).await;
+            }
+        }
         Ok(false)
     }
 
-    /// Publishes a page of a released key's queue, and removes the hold once the queue is empty.
-    async fn resume(&self, term: &mut Term, released: &Released) -> Result<(), Error> {
-        let own = &released.key_hash[..];
-        if let Some(id) = released.discard {
-            for queue in [MAIN, own] {
-                queue::delete(&self.table, queue, &[id], i64::MAX).await?;
+    /// While the log stores a round, deletes the rows of the previous one and reads the next page. Returns that page
+    /// if the whole round is stored; the round's rows are then left in `term.receipts`.
+    async fn publish(&self, term: &mut Term, round: &Round) -> Result<Option<Vec<Entry>>, Error> {
+        // An error that persists is reported by the next read.
+        let reader = match round.read_ahead(&term.receipts) {
+            Some(except) => self.table.reserve().await.ok().map(|table| (table, except)),
+            None => None,
+        };
+        let read = async {
+            let (table, except) = reader?;
+            queue::page(&table, MAIN, 1, &except).await.ok()
+        };
+        // The read is polled first, so that the database works while this task encodes the records.
+        let publish = term.publisher.publish(&round.records, self);
+        let (ahead, deleted, published) =
+            join3(read, self.delete(&mut term.receipts), publish).await;
+        deleted?;
+        let is_complete = published.stored.len() == round.records.len();
+        self.count_published(published.stored.len() as u64);
+        term.receipts.extend(round.receipts(published.stored));
+        if published.failure.is_none() {
+            self.failures.store(0, Relaxed);
+        }
+        if let Some(page) = ahead.filter(|_| is_complete) {
+            return Ok(Some(page));
+        }
+        self.delete(&mut term.receipts).await?;
+        let refused = published.refused.iter().map(|(index, error)| (round.entry(*index), error));
+        let damaged = round.damaged.iter().filter_map(|it| Some((it, it.record.as_ref().err()?)));
+        for (entry, error) in refused.chain(damaged).collect::<Vec<_>>() {
+            self.hold(term, entry, error).await?;
+        }
+        for released in &round.released {
+            if queue::is_empty(&self.table, &released.key_hash).await? {
+                holds::remove(&self.table, term.epoch, &released.key_hash).await?;
             }
-        }
-        self.publish(term, own, queue::page(&self.table, own, PAGE_ROWS).await?).await?;
-        if queue::page(&self.table, own, 1).await?.is_empty() {
-            holds::remove(&self.table, term.epoch, own).await?;
-        }
-        Ok(())
-    }
-
-    async fn publish(&self, term: &mut Term, queue: &[u8], page: Vec<Entry>) -> Result<(), Error> {
-        let (held, entries): (Vec<_>, Vec<_>) = page.into_iter().partition(|entry| entry.is_held);
-        if !held.is_empty() {
-            let ids: Vec<_> = held.iter().map(|entry| entry.id).collect();
-            holds::set_aside(&self.table, term.epoch, &ids).await?;
-        }
-        // A damaged row ends the page, and holds its key once it is the first.
-        if let Some(entry @ Entry { record: Err(error), .. }) = entries.first() {
-            return self.hold(term, entry, error).await;
-        }
-        let records: Vec<_> = entries.iter().map_while(|entry| entry.record.clone().ok()).collect();
-        let published = term.publisher.publish(&records, self).await;
-        let stored = || published.stored.iter().map(|&index| &entries[index]);
-        if let Some(enqueued_by_ms) = stored().map(|entry| entry.enqueued_at_ms).max() {
-            let ids: Vec<_> = stored().map(|entry| entry.id).collect();
-            self.count_published(ids.len() as u64);
-            self.retry(is_survivable, || queue::delete(&self.table, queue, &ids, enqueued_by_ms))
-                .await?;
-        }
-        for (index, error) in &published.refused {
-            self.hold(term, &entries[*index], error).await?;
         }
         match published.failure {
-            Some(error) if !is_survivable(&error) => {
-                return Err(error);
-            }
-            Some(error) => term.failure = Some(error),
+            Some(error) if is_survivable(&error) => self.back_off(&error).await,
+            Some(error) => return Err(error),
             None => {}
+        }
+        Ok(None)
+    }
+
+    async fn delete(&self, receipts: &mut Vec<Receipts>) -> Result<(), Error> {
+        for Receipts { queue, ids, enqueued_by_ms } in std::mem::take(receipts) {
+            let delete = || queue::delete(&self.table, &queue, &ids, enqueued_by_ms);
+            self.retry(is_survivable, delete).await?;
         }
         Ok(())
     }
@@ -307,7 +315,9 @@ impl<DB: Database> Task<'_, DB> {
     }
 
     fn count_published(&self, records: u64) {
-        self.failures.store(0, Relaxed);
+        if records > 0 {
+            self.failures.store(0, Relaxed);
+        }
         self.published.fetch_add(records, Relaxed);
         #[cfg(feature = "metrics")]
         self.metrics.count_published(records);

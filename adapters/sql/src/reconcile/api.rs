@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use procession_core::{
@@ -9,7 +10,7 @@ use procession_core::{
     RecordId, Stored, Want,
 };
 
-use super::keys::{Difference, DifferenceKind, Keys};
+use super::keys::{Difference, DifferenceKind, Finding, Keys};
 use crate::database::Database;
 use crate::errors::failed;
 use crate::inbox::{Inbox, Mark, find_marks, pruned_below};
@@ -32,6 +33,9 @@ type Extract = dyn Fn(&Record) -> Option<GroupKey> + Send + Sync;
 ///
 /// It only reads, and consumers may keep running. It checks that each record's transaction was committed, not what the
 /// handler wrote, and it does not look for marks whose records are no longer in the log.
+///
+/// On a [resized](Log::resize) file log it follows each key from partition to partition, and reports it once. On Kafka,
+/// it does not compare the order across partitions.
 #[must_use]
 pub struct Reconcile<DB: Database> {
     inbox: Inbox<DB>,
@@ -79,8 +83,8 @@ impl<DB: Database> Reconcile<DB> {
         self
     }
 
-    /// Limits the memory for keys. The default of 64 MiB holds about 260,000. A partition with more is read once
-    /// for each such set.
+    /// Limits the memory for keys. The default of 64 MiB holds about 260,000. A partition with more, or a
+    /// resized log with more, is read once for each such set.
     pub const fn memory_bytes_max(mut self, bytes: usize) -> Self {
         self.memory_bytes_max = bytes;
         self
@@ -102,56 +106,91 @@ impl<DB: Database> Reconcile<DB> {
     ) -> Result<ReconcileSummary, Error> {
         schema::check(self.inbox.pool()).await?;
         let mut summary = ReconcileSummary::default();
-        for (partition, end) in (0..).map(Partition::new).zip(log.ends(Position::End).await?) {
-            let subscription = Arc::clone(&self.subscription);
-            let key = Key { subscription, log: log.info().uuid, partition };
-            self.compare(log, store, &key, end, &mut summary, &mut report).await?;
+        // In this order, so that every resize below the ends is listed.
+        let (ends, resizes) = (log.ends(Position::End).await?, log.resizes().await?);
+        let mut stretches = Vec::new();
+        let mut starts = vec![Offset::ZERO; ends.len()];
+        for limits in resizes.iter().map(|resize| &resize.ends).chain([&ends]) {
+            for (number, ((start, limit), end)) in
+                (0..).zip(starts.iter_mut().zip(limits).zip(&ends))
+            {
+                let subscription = Arc::clone(&self.subscription);
+                let key =
+                    Key { subscription, log: log.info().uuid, partition: Partition::new(number) };
+                let end = *limit.min(end);
+                stretches.push((key, std::mem::replace(start, end)..end));
+            }
+        }
+        // Without a resize, no key spans partitions.
+        let together = if resizes.is_empty() { 1 } else { stretches.len() };
+        for stretches in stretches.chunks(together) {
+            self.compare(log, store, stretches, &mut summary, &mut report).await?;
         }
         Ok(summary)
     }
 
+    /// Checks parts of partitions, which are in the order of their routing epochs.
     async fn compare(
         &self,
         log: &dyn Log,
         store: &dyn OffsetStore,
-        key: &Key,
-        end: Offset,
+        stretches: &[(Key, Range<Offset>)],
         summary: &mut ReconcileSummary,
         report: &mut (dyn FnMut(Difference) + Send),
     ) -> Result<(), Error> {
-        // Read before the marks: a record that it covers had committed its mark by then.
-        let progress = store.read(key).await?.unwrap_or_default();
         // Only the first pass counts, so only it looks up every record.
         let (mut pass, mut counts) = (Some(Keys::new(self.memory_bytes_max)), true);
         while let Some(mut keys) = pass {
-            let mut from = Offset::ZERO;
-            while let Some(records) = read_page(log, key.partition, &mut from, end).await? {
-                let records: Vec<_> = (records.iter())
-                    .map(|stored| (stored, (self.extract)(&stored.record)))
-                    .filter(|(_, group)| counts || group.as_ref().is_some_and(|it| keys.tracks(it)))
-                    .map(|(stored, group)| (stored.offset, group, self.inbox.id_of(key, stored)))
-                    .collect();
-                let ids: Vec<_> = records.iter().map(|(.., id)| Some(&id[..])).collect();
-                let (marks, pruned_below) = self.look_up(key, &ids).await?;
-                for (offset, group, id) in records {
-                    let record = RecordId::new(key.log, key.partition, offset);
-                    let (count, serial) = match marks.get(&id) {
-                        Some(mark) if mark.applied == record => {
-                            (&mut summary.applied, Some(Some(mark.serial)))
+            for (key, offsets) in stretches.iter().filter(|(_, offsets)| !offsets.is_empty()) {
+                // Read before the marks: a record that it covers had committed its mark by then.
+                let progress = store.read(key).await?.unwrap_or_default();
+                let mut from = offsets.start;
+                while let Some(records) =
+                    read_page(log, key.partition, &mut from, offsets.end).await?
+                {
+                    let records: Vec<_> = (records.iter())
+                        .map(|stored| (stored, (self.extract)(&stored.record)))
+                        .filter(|(_, group)| {
+                            counts || group.as_ref().is_some_and(|it| keys.tracks(it))
+                        })
+                        .map(|(stored, group)| (stored, group, self.inbox.id_of(key, stored)))
+                        .collect();
+                    let ids: Vec<_> = records.iter().map(|(.., id)| Some(&id[..])).collect();
+                    let (marks, pruned_below) = self.look_up(key, &ids).await?;
+                    for (&Stored { offset, routing, .. }, group, id) in records {
+                        let record = RecordId::new(key.log, key.partition, offset);
+                        let (count, finding) = match marks.get(&id) {
+                            Some(mark) if mark.applied == record => {
+                                (&mut summary.applied, Some(Finding::Applied(mark.serial)))
+                            }
+                            Some(&Mark { serial, applied, .. }) => {
+                                let in_same_log = applied.log == key.log;
+                                (
+                                    &mut summary.duplicates,
+                                    Some(Finding::Duplicate { serial, in_same_log }),
+                                )
+                            }
+                            None if offset < pruned_below => (&mut summary.pruned, None),
+                            None if progress.covers(offset) => {
+                                (&mut summary.missing, Some(Finding::Missing))
+                            }
+                            None => (&mut summary.pending, None),
+                        };
+                        *count += u64::from(counts);
+                        match (group, finding) {
+                            (Some(group), Some(finding)) => {
+                                keys.add(&group, record, routing, finding)
+                            }
+                            (None, Some(Finding::Missing)) => {
+                                summary.differences += 1;
+                                report(Difference {
+                                    key: None,
+                                    record,
+                                    kind: DifferenceKind::Missing,
+                                });
+                            }
+                            _ => {}
                         }
-                        Some(_) => (&mut summary.duplicates, None),
-                        None if offset < pruned_below => (&mut summary.pruned, None),
-                        None if progress.covers(offset) => (&mut summary.missing, Some(None)),
-                        None => (&mut summary.pending, None),
-                    };
-                    *count += u64::from(counts);
-                    match (group, serial) {
-                        (Some(group), Some(serial)) => keys.add(&group, record, serial),
-                        (None, Some(None)) => {
-                            summary.differences += 1;
-                            report(Difference { key: None, record, kind: DifferenceKind::Missing });
-                        }
-                        _ => {}
                     }
                 }
             }

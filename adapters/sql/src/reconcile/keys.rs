@@ -1,16 +1,18 @@
-//! Finds the first difference of each key in one partition, in bounded memory.
+//! Finds the first difference of each key, in bounded memory.
 //!
-//! A pass over the partition tracks the keys of one range of hashes. When they exceed the memory, the range
+//! A pass over the records tracks the keys of one range of hashes. When they exceed the memory, the range
 //! shrinks, and the next pass starts where it ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use procession_core::{GroupKey, Offset, RecordId};
+use procession_core::{GroupKey, RecordId, RoutingEpoch};
 use sha2::{Digest, Sha256};
 
 /// An estimate of the memory for one key, without its bytes.
 const ENTRY_BYTES: usize = 256;
+/// The same for an element of `early`.
+const EARLY_BYTES: usize = 64;
 
 /// The first record of a key on which a log and the inbox disagree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,10 +33,11 @@ pub enum DifferenceKind {
     /// The subscription has finished the record, but it was not applied. It was skipped, dead-lettered or parked,
     /// it precedes the subscription's start, or the database has lost it.
     Missing,
-    /// The record was applied before an earlier one of its key, as when a dead letter is redriven late.
+    /// The record was applied before an earlier one of its key, as when a dead letter is redriven late, or a skipped
+    /// event is sent again.
     OutOfOrder {
-        /// The offset of the earlier record.
-        overtook: Offset,
+        /// The earlier record.
+        overtook: RecordId,
     },
 }
 
@@ -47,27 +50,85 @@ impl fmt::Display for Difference {
         match self.kind {
             DifferenceKind::Missing => f.write_str("not applied"),
             DifferenceKind::OutOfOrder { overtook } => {
-                write!(f, "applied before offset {overtook}")
+                write!(
+                    f,
+                    "applied before partition {}, offset {}",
+                    overtook.partition, overtook.offset
+                )
             }
         }
     }
 }
 
-enum State {
-    /// The newest applied record.
-    InOrder {
-        offset: Offset,
+/// What the inbox says about a record. The numbers are the serial numbers of marks.
+#[derive(Clone, Copy)]
+pub(super) enum Finding {
+    Applied(i64),
+    /// Its event was applied from another record, which this pass may still reach if it is `in_same_log`.
+    Duplicate {
         serial: i64,
+        in_same_log: bool,
+    },
+    Missing,
+}
+
+enum State {
+    InOrder {
+        /// The first record of the event that was applied last.
+        record: RecordId,
+        routing: RoutingEpoch,
+        serial: i64,
+        /// The events that were checked at their first record, and were applied from a later one.
+        early: BTreeSet<i64>,
     },
     Differs(Difference),
 }
 
 impl State {
     fn bytes(&self) -> usize {
-        match self {
-            Self::Differs(Difference { key: Some(key), .. }) => ENTRY_BYTES + key.as_ref().len(),
-            _ => ENTRY_BYTES,
-        }
+        ENTRY_BYTES
+            + match self {
+                Self::InOrder { early, .. } => early.len() * EARLY_BYTES,
+                Self::Differs(it) => it.key.as_ref().map_or(0, |key| key.as_ref().len()),
+            }
+    }
+
+    /// The state after the next record of `key`. An event's place in the order is that of its first record.
+    fn next(
+        state: Option<Self>,
+        key: &GroupKey,
+        record: RecordId,
+        routing: RoutingEpoch,
+        finding: Finding,
+    ) -> Self {
+        // The key is copied, because it shares the buffer of a whole read.
+        let differs = |kind| {
+            Self::Differs(Difference { key: Some(key.as_ref().to_vec().into()), record, kind })
+        };
+        let (last, mut early) = match state {
+            Some(differs @ Self::Differs(_)) => return differs,
+            // Two partitions are ordered only across a resize.
+            Some(Self::InOrder { record: last, routing: epoch, serial, early })
+                if last.partition == record.partition || epoch < routing =>
+            {
+                (Some((last, epoch, serial)), early)
+            }
+            _ => (None, BTreeSet::new()),
+        };
+        let (record, routing, serial) = match (finding, last) {
+            (Finding::Missing, _) => return differs(DifferenceKind::Missing),
+            (Finding::Applied(serial), Some(last)) if early.remove(&serial) => last,
+            (Finding::Applied(serial), Some((overtook, _, earlier))) if serial < earlier => {
+                return differs(DifferenceKind::OutOfOrder { overtook });
+            }
+            (Finding::Applied(serial), _) => (record, routing, serial),
+            (Finding::Duplicate { serial, .. }, Some(last)) if serial <= last.2 => last,
+            (Finding::Duplicate { serial, in_same_log }, _) => {
+                early.extend(in_same_log.then_some(serial));
+                (record, routing, serial)
+            }
+        };
+        Self::InOrder { record, routing, serial, early }
     }
 }
 
@@ -90,26 +151,23 @@ impl Keys {
         self.covers(hash(key))
     }
 
-    /// Adds the next record of a key, with the serial number of its mark, or `None` if it is missing.
-    pub(super) fn add(&mut self, key: &GroupKey, record: RecordId, serial: Option<i64>) {
+    /// Adds the next record of a key.
+    pub(super) fn add(
+        &mut self,
+        key: &GroupKey,
+        record: RecordId,
+        routing: RoutingEpoch,
+        finding: Finding,
+    ) {
         let hash = hash(key);
-        // The key is copied, because it shares the buffer of a whole read.
-        let differs = |kind| {
-            State::Differs(Difference { key: Some(key.as_ref().to_vec().into()), record, kind })
-        };
-        let state = match (self.states.get(&hash), serial) {
-            _ if !self.covers(hash) => return,
-            (Some(State::Differs(_)), _) => return,
-            (_, None) => differs(DifferenceKind::Missing),
-            (Some(&State::InOrder { offset, serial: earlier }), Some(serial))
-                if serial < earlier =>
-            {
-                differs(DifferenceKind::OutOfOrder { overtook: offset })
-            }
-            (_, Some(serial)) => State::InOrder { offset: record.offset, serial },
-        };
+        if !self.covers(hash) {
+            return;
+        }
+        let old = self.states.remove(&hash);
+        self.bytes -= old.as_ref().map_or(0, State::bytes);
+        let state = State::next(old, key, record, routing, finding);
         self.bytes += state.bytes();
-        self.bytes -= self.states.insert(hash, state).map_or(0, |old| old.bytes());
+        self.states.insert(hash, state);
         // One key always stays, so that every pass makes progress.
         while self.bytes > self.bytes_max
             && self.states.len() > 1
@@ -141,7 +199,7 @@ fn hash(key: &GroupKey) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    use procession_core::{LogUuid, Partition};
+    use procession_core::{LogUuid, Offset, Partition};
 
     use super::*;
 
@@ -153,7 +211,12 @@ mod tests {
                 for offset in 0..150 {
                     let (key, at) = (format!("k{}", offset % 50).into(), Offset::new(offset));
                     let record = RecordId::new(LogUuid::from_u128(1), Partition::new(0), at);
-                    keys.add(&key, record, (offset < 50).then_some(offset as i64));
+                    let finding = if offset < 50 {
+                        Finding::Applied(offset as i64)
+                    } else {
+                        Finding::Missing
+                    };
+                    keys.add(&key, record, RoutingEpoch::FIRST, finding);
                     assert!(keys.bytes <= bytes_max || keys.states.len() == 1);
                 }
                 let (differences, rest) = keys.finish();

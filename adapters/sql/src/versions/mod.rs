@@ -10,13 +10,17 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Bare, Error, ErrorKind, GroupKey, Record, Runtime};
+use procession_core::{Bare, BoxError, Error, ErrorKind, GroupKey, Record, Runtime};
 use sqlx::{Pool, Transaction};
 
-use self::table::KeyRows;
-pub use self::types::{GapBuffer, VersionCheck, VersionGap};
+use self::table::{Before, KeyRows};
+pub use self::types::{GapBuffer, VersionCheck, VersionGap, VersionHandler};
 use crate::database::Database;
-use crate::errors::failed;
+use crate::errors::{classify, failed, is_temporary};
+use crate::schema;
+
+const RESOLVE_HINT: &str =
+    "fix the cause and call `Versions::resume`, or send a corrected record with that version";
 
 type WarningHook = dyn Fn(&Error) + Send + Sync;
 
@@ -32,10 +36,11 @@ type WarningHook = dyn Fn(&Error) + Send + Sync;
 ///
 /// let versions = Versions::new("orders").buffer(GapBuffer::default());
 /// let mut tx = pool.begin().await?;
-/// for (_version, record) in versions.accept(&mut tx, version, record).await? {
+/// versions.apply(&mut tx, version, record, |tx, _version, record| Box::pin(async move {
 ///     let payload = record.payload().map(|payload| payload.to_vec());
-///     sqlx::query("INSERT INTO history VALUES ($1)").bind(payload).execute(&mut *tx).await?;
-/// }
+///     sqlx::query("INSERT INTO history VALUES ($1)").bind(payload).execute(&mut **tx).await?;
+///     Ok(())
+/// })).await?;
 /// tx.commit().await?;
 /// # Ok(()) }
 /// ```
@@ -47,7 +52,8 @@ type WarningHook = dyn Fn(&Error) + Send + Sync;
 ///
 /// # Storage
 /// Each key has one row in `procession_versions`, which is never deleted. Keys may be binary and of any length.
-/// Call [`migrate`](crate::migrate) first.
+/// Call [`migrate`](crate::migrate) first. Tables that are newer than this release are refused with
+/// [`Version`](ErrorKind::Version).
 ///
 /// # Cancel safety
 /// If a method that takes a transaction is cancelled or fails, roll the transaction back.
@@ -64,7 +70,7 @@ impl Versions {
         Self { name: name.into().into(), buffer: None, on_warning: None }
     }
 
-    /// Makes [`accept`](Self::accept) store early records in the database instead of rejecting them.
+    /// Makes [`apply`](Self::apply) and [`accept`](Self::accept) store early records in the database instead of rejecting them.
     ///
     /// Run [`watch`](Self::watch) as well, or a gap that never fills is not reported.
     #[must_use]
@@ -74,7 +80,8 @@ impl Versions {
     }
 
     /// Calls `hook` when the buffer is full ([`Full`](ErrorKind::Full)), when a record exceeds its timeout
-    /// ([`NotYetWritten`](ErrorKind::NotYetWritten)), and when [`watch`](Self::watch) cannot read the buffer.
+    /// ([`NotYetWritten`](ErrorKind::NotYetWritten)), when a buffered record fails
+    /// ([`Exhausted`](ErrorKind::Exhausted)), and when [`watch`](Self::watch) cannot read the buffer.
     /// These are also logged with `tracing`. The hook must not block.
     #[must_use]
     pub fn on_warning(mut self, hook: impl Fn(&Error) + Send + Sync + 'static) -> Self {
@@ -84,7 +91,7 @@ impl Versions {
 
     /// Sets the key's version to `version` if that is the next one, in one round trip.
     ///
-    /// It neither stores nor releases buffered records. With a buffer, use [`accept`](Self::accept).
+    /// It neither stores nor releases buffered records. With a buffer, use [`apply`](Self::apply).
     ///
     /// # Errors
     /// [`Config`](ErrorKind::Config) unless `version` is from 1 to `i64::MAX`; any error of the database.
@@ -95,9 +102,55 @@ impl Versions {
         version: u64,
     ) -> Result<VersionCheck, Error> {
         let key = key.into();
-        let mut rows = self.rows(transaction, &key, version)?;
-        let before = rows.advance(version - 1, version).await.map_err(self.failed(&key))?;
+        let before = self.advance(transaction, &key, version.saturating_sub(1), version).await?;
         Ok(VersionCheck::of(version, before.version))
+    }
+
+    /// Checks the version of the record's key, and calls `handler` for each record that can be applied now, in order.
+    /// Those are the records that [`accept`](Self::accept) would return.
+    ///
+    /// A buffered record is applied in a savepoint. If it fails, only its own writes are undone: it stays in the
+    /// buffer with its successors, a [warning](Self::on_warning) names it, and this call succeeds. It is tried again by
+    /// each later call for its key and by [`resume`](Self::resume). A record with the same version replaces it.
+    ///
+    /// # Errors
+    /// As for [`accept`](Self::accept), and the handler's error for `record`. For a buffered record, only an outage
+    /// by [`classify`](crate::classify), a conflict between transactions or a timeout is returned. A panic, or a
+    /// deferred constraint at the commit, fails the whole transaction.
+    pub async fn apply<'c, DB: Database>(
+        &self,
+        transaction: &mut Transaction<'c, DB>,
+        version: u64,
+        record: Record,
+        mut handler: impl VersionHandler<'c, DB>,
+    ) -> Result<(), BoxError> {
+        let (key, before) = self.admit(transaction, version, &record).await?;
+        let mut current = before.version;
+        if version == current + 1 {
+            handler(transaction, version, record).await?;
+            current = version;
+        }
+        if before.has_buffered {
+            self.apply_buffered(transaction, &key, current, handler).await?;
+        }
+        Ok(())
+    }
+
+    /// Tries the key's failed buffered record again, as [`apply`](Self::apply) does, and then its successors. Returns
+    /// the key's version.
+    ///
+    /// # Errors
+    /// As for a buffered record in [`apply`](Self::apply); any error of the database.
+    pub async fn resume<'c, DB: Database>(
+        &self,
+        transaction: &mut Transaction<'c, DB>,
+        key: impl Into<GroupKey> + Send,
+        handler: impl VersionHandler<'c, DB>,
+    ) -> Result<u64, BoxError> {
+        let key = key.into();
+        // No version is in this range, so it only locks the key.
+        let before = self.advance(transaction, &key, 1, 1).await?;
+        self.apply_buffered(transaction, &key, before.version, handler).await
     }
 
     /// Checks the version of the record's key, and returns the records to apply now, with their versions, in order.
@@ -111,9 +164,8 @@ impl Versions {
     /// Apply all of them in this transaction, which also removes them from the buffer. Of several buffered
     /// records with the same version, the first is kept. It takes one round trip unless the key has a gap.
     ///
-    /// Decode and validate a record before this call. If a buffered record cannot be applied, the failure is
-    /// attributed to the record that filled its gap. To resolve that, make the handler pass over the bad version,
-    /// for example by storing it in a table of rejected events, and retry or redrive the blamed record.
+    /// If one of them fails, the whole transaction does, so a buffered record can fail the record that filled its
+    /// gap. [`apply`](Self::apply) keeps them apart.
     ///
     /// # Errors
     /// - [`NotYetWritten`](ErrorKind::NotYetWritten) for a gap without a buffer, and [`Full`](ErrorKind::Full) if
@@ -127,42 +179,22 @@ impl Versions {
         version: u64,
         record: Record,
     ) -> Result<Vec<(u64, Record)>, Error> {
-        let Some(key) = record.key().cloned() else {
-            let error = Error::new(ErrorKind::Config, self.operation());
-            return Err(error.with_hint("the record has no key; versions are kept per key"));
-        };
-        let mut rows = self.rows(transaction, &key, version)?;
-        let before = rows.advance(version - 1, version).await.map_err(self.failed(&key))?;
-        match (VersionCheck::of(version, before.version), self.buffer) {
-            (VersionCheck::Duplicate | VersionCheck::Stale { .. }, _) => Ok(Vec::new()),
-            (VersionCheck::Applied, _) => {
-                let mut ready = vec![(version, record)];
-                if before.has_buffered {
-                    let released = rows.release(version).await.map_err(self.failed(&key))?;
-                    // `compare_and_set` may have applied a buffered version.
-                    ready.extend(released.into_iter().filter(|(later, _)| *later > version));
-                }
-                Ok(ready)
-            }
-            (VersionCheck::Gap { current }, None) => {
-                let next = current + 1;
-                let hint = format!(
-                    "version {version} arrived before version {next}; deliver the missing versions first, or use `Versions::buffer`"
-                );
-                Err(self.error(ErrorKind::NotYetWritten, &key, hint))
-            }
-            (VersionCheck::Gap { .. }, Some(GapBuffer { records_max, .. })) => {
-                if rows.buffer(version, &record, records_max).await.map_err(self.failed(&key))? {
-                    return Ok(Vec::new());
-                }
-                let hint = format!(
-                    "version {version} is early, and the buffer has reached its limit of {records_max} records; fill the gaps that `Versions::gaps` lists, or raise `records_max`"
-                );
-                let error = self.error(ErrorKind::Full, &key, hint);
-                self.warn(&error);
-                Err(error)
-            }
+        let (key, before) = self.admit(transaction, version, &record).await?;
+        if version != before.version + 1 {
+            return Ok(Vec::new());
         }
+        let mut ready = vec![(version, record)];
+        if before.has_buffered {
+            let released = self.rows(transaction, &key).release(version, u64::MAX).await;
+            // `compare_and_set` may have applied a buffered version.
+            ready.extend(
+                released
+                    .map_err(self.failed(&key))?
+                    .into_iter()
+                    .filter(|(later, _)| *later > version),
+            );
+        }
+        Ok(ready)
     }
 
     /// Raises the key's version to `version`: to start from an existing entity, or to give up on missing versions.
@@ -180,9 +212,10 @@ impl Versions {
         version: u64,
     ) -> Result<Vec<(u64, Record)>, Error> {
         let key = key.into();
-        let mut rows = self.rows(transaction, &key, version)?;
-        let before = rows.advance(0, version).await.map_err(self.failed(&key))?.version;
-        let mut released = rows.release(before.max(version)).await.map_err(self.failed(&key))?;
+        let before = self.advance(transaction, &key, 0, version).await?.version;
+        let mut rows = self.rows(transaction, &key);
+        let mut released =
+            rows.release(before.max(version), u64::MAX).await.map_err(self.failed(&key))?;
         released.retain(|(version, _)| *version > before);
         Ok(released)
     }
@@ -192,6 +225,7 @@ impl Versions {
     /// # Errors
     /// Any error of the database.
     pub async fn gaps<DB: Database>(&self, pool: &Pool<DB>) -> Result<Vec<VersionGap>, Error> {
+        schema::check(pool).await?;
         let read = async { table::gaps::<DB>(&mut *pool.acquire().await?, &self.name).await };
         read.await.map_err(|error| failed(format!("list the gaps of \"{}\"", self.name), error))
     }
@@ -223,25 +257,119 @@ impl Versions {
         }
     }
 
+    /// Sets the key's version if `version` is the next one, and buffers or rejects an early record.
+    async fn admit<DB: Database>(
+        &self,
+        transaction: &mut Transaction<'_, DB>,
+        version: u64,
+        record: &Record,
+    ) -> Result<(GroupKey, Before), Error> {
+        let Some(key) = record.key().cloned() else {
+            let error = Error::new(ErrorKind::Config, self.operation());
+            return Err(error.with_hint("the record has no key; versions are kept per key"));
+        };
+        let before = self.advance(transaction, &key, version.saturating_sub(1), version).await?;
+        let next = before.version + 1;
+        if version <= next {
+            return Ok((key, before));
+        }
+        let Some(GapBuffer { records_max, .. }) = self.buffer else {
+            let hint = format!(
+                "version {version} arrived before version {next}; deliver the missing versions first, or use `Versions::buffer`"
+            );
+            return Err(self.error(ErrorKind::NotYetWritten, &key, hint));
+        };
+        let stored = self.rows(transaction, &key).buffer(version, record, records_max).await;
+        if stored.map_err(self.failed(&key))? {
+            return Ok((key, before));
+        }
+        let hint = format!(
+            "version {version} is early, and the buffer has reached its limit of {records_max} records; fill the gaps that `Versions::gaps` lists, or raise `records_max`"
+        );
+        let error = self.error(ErrorKind::Full, &key, hint);
+        self.warn(&error);
+        Err(error)
+    }
+
+    /// Applies the buffered records that follow `current`, up to a gap or a failure. Returns the key's version.
+    async fn apply_buffered<'c, DB: Database>(
+        &self,
+        transaction: &mut Transaction<'c, DB>,
+        key: &GroupKey,
+        mut current: u64,
+        mut handler: impl VersionHandler<'c, DB>,
+    ) -> Result<u64, BoxError> {
+        // Deletes the records that were replaced.
+        self.rows(transaction, key).release(current, current).await.map_err(self.failed(key))?;
+        while self
+            .rows(transaction, key)
+            .is_buffered(current + 1)
+            .await
+            .map_err(self.failed(key))?
+        {
+            DB::script(transaction, "SAVEPOINT procession_version")
+                .await
+                .map_err(self.failed(key))?;
+            let step = async {
+                let released = self.rows(transaction, key).release(current, current + 1).await?;
+                for (version, record) in released {
+                    handler(transaction, version, record).await?;
+                }
+                // This fails if the handler has ignored an error that aborted the transaction.
+                Ok::<_, BoxError>(DB::script(transaction, "RELEASE procession_version").await?)
+            };
+            let Err(failure) = step.await.map_err(classify) else {
+                current += 1;
+                continue;
+            };
+            if is_temporary(&failure) {
+                return Err(failure.into());
+            }
+            let undo = "ROLLBACK TO procession_version; RELEASE procession_version";
+            DB::script(transaction, undo).await.map_err(self.failed(key))?;
+            let hint =
+                format!("buffered version {} failed: {failure}; {RESOLVE_HINT}", current + 1);
+            self.warn(&self.error(ErrorKind::Exhausted, key, hint));
+            break;
+        }
+        Ok(current)
+    }
+
+    /// Locks the key, and sets its version to `to` if it is at least `from` and below `to`.
+    async fn advance<DB: Database>(
+        &self,
+        transaction: &mut Transaction<'_, DB>,
+        key: &GroupKey,
+        from: u64,
+        to: u64,
+    ) -> Result<Before, Error> {
+        // Version 0 would count as a duplicate, so the first event of a source that counts from 0 would be lost.
+        if to == 0 || i64::try_from(to).is_err() {
+            let hint = format!("version {to} is out of range; use 1 to {}", i64::MAX);
+            return Err(self.error(ErrorKind::Config, key, hint));
+        }
+        let before = self.rows(transaction, key).advance(from, to).await;
+        before.map_err(self.failed(key))?.ok_or_else(|| schema::newer::<DB>(self.operation()))
+    }
+
     fn rows<'a, DB: Database>(
         &'a self,
         transaction: &'a mut Transaction<'_, DB>,
         key: &'a GroupKey,
-        version: u64,
-    ) -> Result<KeyRows<'a, DB>, Error> {
-        // Version 0 would count as a duplicate, so the first event of a source that counts from 0 would be lost.
-        if version == 0 || i64::try_from(version).is_err() {
-            let hint = format!("version {version} is out of range; use 1 to {}", i64::MAX);
-            return Err(self.error(ErrorKind::Config, key, hint));
-        }
-        Ok(KeyRows::new(&mut **transaction, &self.name, key.as_ref()))
+    ) -> KeyRows<'a, DB> {
+        KeyRows::new(&mut **transaction, &self.name, key.as_ref())
     }
 
     fn overdue(&self, gap: &VersionGap) -> Error {
-        let hint = format!(
-            "version {} has been missing for {:.1?} (buffered records: {}); send it again, or call `Versions::skip_to`",
-            gap.missing.start, gap.age, gap.buffered
-        );
+        let (version, age, buffered) = (gap.missing.start, gap.age, gap.buffered);
+        let hint = match gap.missing.is_empty() {
+            true => format!(
+                "buffered version {version} is not applied after {age:.1?} (buffered records: {buffered}); {RESOLVE_HINT}"
+            ),
+            false => format!(
+                "version {version} has been missing for {age:.1?} (buffered records: {buffered}); send it again, or call `Versions::skip_to`"
+            ),
+        };
         self.error(ErrorKind::NotYetWritten, &gap.key, hint)
     }
 

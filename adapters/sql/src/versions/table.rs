@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::types::VersionGap;
 use crate::database::{Database, Param, by_dialect};
+use crate::schema;
 
 /// Chooses a statement that contains the database's clock, in milliseconds, between two parts.
 macro_rules! with_clock {
@@ -44,17 +45,21 @@ impl<'a, DB: Database> KeyRows<'a, DB> {
     ///
     /// The row is written in every case. That orders a transaction that buffers a record and one that
     /// fills its gap, so the record cannot be left behind at any isolation level.
-    pub(super) async fn advance(&mut self, from: u64, to: u64) -> sqlx::Result<Before> {
+    ///
+    /// Returns `None` if the tables are newer than this release.
+    pub(super) async fn advance(&mut self, from: u64, to: u64) -> sqlx::Result<Option<Before>> {
         let sql = "INSERT INTO procession_versions AS v (id, name, key, version)
-            VALUES ($1, $2, $3, CASE WHEN $4 = 0 THEN $5 ELSE 0 END)
+            SELECT $1, $2, $3, CASE WHEN $4 = 0 THEN $5 ELSE 0 END
+            WHERE NOT EXISTS (SELECT 1 FROM procession_migrations WHERE version > $6)
             ON CONFLICT (id) DO UPDATE SET previous = v.version,
                 version = CASE WHEN v.version >= $4 AND v.version < $5 THEN $5 ELSE v.version END
             RETURNING previous, buffered";
         let (name, key) = (Param::Text(Some(self.name)), Param::Bytes(Some(self.key)));
-        let params = [Param::Bytes(Some(&self.id)), name, key, int(from), int(to)];
+        let known = Param::Int(Some(schema::known::<DB>()));
+        let params = [Param::Bytes(Some(&self.id)), name, key, int(from), int(to), known];
         let rows = DB::fetch(self.connection, sql, &params).await?;
-        let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
-        Ok(Before { version: number::<DB>(row, 0)?, has_buffered: number::<DB>(row, 1)? > 0 })
+        let Some(row) = rows.first() else { return Ok(None) };
+        Ok(Some(Before { version: number::<DB>(row, 0)?, has_buffered: number::<DB>(row, 1)? > 0 }))
     }
 
     /// Stores an early record, unless its version is stored already. Returns false if there is no room.
@@ -81,21 +86,30 @@ impl<'a, DB: Database> KeyRows<'a, DB> {
             int(records_max),
         ];
         if DB::execute(self.connection, sql, &params).await? == 0 {
-            let sql = "SELECT 1 FROM procession_version_buffer WHERE id = $1 AND version = $2";
-            return Ok(!DB::fetch(self.connection, sql, &params[..2]).await?.is_empty());
+            return self.is_buffered(version).await;
         }
         let sql = "UPDATE procession_versions SET buffered = buffered + 1 WHERE id = $1";
         DB::execute(self.connection, sql, &params[..1]).await?;
         Ok(true)
     }
 
+    pub(super) async fn is_buffered(&mut self, version: u64) -> sqlx::Result<bool> {
+        let sql = "SELECT 1 FROM procession_version_buffer WHERE id = $1 AND version = $2";
+        let params = [Param::Bytes(Some(&self.id)), int(version)];
+        Ok(!DB::fetch(self.connection, sql, &params).await?.is_empty())
+    }
+
     /// Removes and returns, in order, the buffered records up to `current` and those that follow it
-    /// without a gap. Sets the key's version to the last of them.
-    pub(super) async fn release(&mut self, current: u64) -> sqlx::Result<Vec<(u64, Record)>> {
+    /// without a gap, up to `limit`. Sets the key's version to the last of them.
+    pub(super) async fn release(
+        &mut self,
+        current: u64,
+        limit: u64,
+    ) -> sqlx::Result<Vec<(u64, Record)>> {
         let id = Param::Bytes(Some(&self.id));
-        let sql = "SELECT version FROM procession_version_buffer WHERE id = $1 ORDER BY version";
+        let sql = "SELECT version FROM procession_version_buffer WHERE id = $1 AND version <= $2 ORDER BY version";
         let (mut last, mut count) = (current, 0);
-        for row in &DB::fetch(self.connection, sql, &[id]).await? {
+        for row in &DB::fetch(self.connection, sql, &[id, int(limit)]).await? {
             let version = number::<DB>(row, 0)?;
             if version > last + 1 {
                 break;

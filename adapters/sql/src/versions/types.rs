@@ -4,7 +4,28 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::time::Duration;
 
-use procession_core::GroupKey;
+use procession_core::{BoxError, BoxFuture, GroupKey, Record};
+use sqlx::Transaction;
+
+use crate::database::Database;
+
+/// The function that [`Versions::apply`](crate::Versions::apply) calls:
+/// `|tx, version, record| Box::pin(async move { … })`.
+pub trait VersionHandler<'c, DB: Database>:
+    for<'t> FnMut(&'t mut Transaction<'c, DB>, u64, Record) -> BoxFuture<'t, Result<(), BoxError>>
+    + Send
+{
+}
+
+impl<'c, DB: Database, H> VersionHandler<'c, DB> for H where
+    H: for<'t> FnMut(
+            &'t mut Transaction<'c, DB>,
+            u64,
+            Record,
+        ) -> BoxFuture<'t, Result<(), BoxError>>
+        + Send
+{
+}
 
 /// The result of [`Versions::compare_and_set`](crate::Versions::compare_and_set).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +100,8 @@ impl GapBuffer {
 pub struct VersionGap {
     /// The key.
     pub key: GroupKey,
-    /// The versions between the key's version and its first buffered record.
+    /// The versions between the key's version and its first buffered record. It is empty if that record has
+    /// [failed](crate::Versions::apply).
     pub missing: Range<u64>,
     /// The number of the key's buffered records.
     pub buffered: u64,

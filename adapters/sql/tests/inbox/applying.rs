@@ -69,6 +69,26 @@ crate::on_each_database! {
             assert_eq!(effects(&db.pool).await, ["a", "c", "b"]);
         }
 
+        /// The service is the only part that is not rolled back, and it deduplicates by the key that it is given.
+        async fn an_external_call_is_repeated_with_the_same_idempotency_key() {
+            let db = test_db().await;
+            let (inbox, log) = (setup(&db.pool).await, log_of([event("1", "a"), event("2", "b"), event("1", "a")]).await);
+            let calls = Arc::new(Mutex::new(Vec::new()));
+            let service = Arc::clone(&calls);
+            let summary = inbox.run(log.subscribe("s").until_end(), move |tx, turn| {
+                let service = Arc::clone(&service);
+                Box::pin(async move {
+                    insert(tx, turn.clone()).await?;
+                    let key = turn.headers().get(procession_core::EVENT_ID_HEADER).unwrap();
+                    service.lock().unwrap().push(String::from_utf8(key.to_vec())?);
+                    if turn.attempt() == 1 { Err("the response was lost".into()) } else { Ok(()) }
+                })
+            });
+            assert_eq!(summary.await.unwrap().turns_failed, 2);
+            assert_eq!(*calls.lock().unwrap(), ["1", "1", "2", "2"]);
+            assert_eq!(effects(&db.pool).await, ["a", "b"]);
+        }
+
         async fn the_users_unique_violation_is_not_a_duplicate() {
             let db = test_db().await;
             let (inbox, log) = (setup(&db.pool).await, log_of([plain("bad")]).await);

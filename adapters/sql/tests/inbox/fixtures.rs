@@ -11,6 +11,10 @@ use procession_sql::{Database, Inbox, migrate};
 use sqlx::{AssertSqlSafe, Pool, Transaction};
 use tokio::sync::Notify;
 
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const AGE_BY_TWO_HOURS: &str =
+    "UPDATE procession_inbox SET seen_at_ms = seen_at_ms - 7200000";
+
 pub(crate) type Applying<'t> = BoxFuture<'t, Result<(), BoxError>>;
 
 pub(crate) trait App: Database {

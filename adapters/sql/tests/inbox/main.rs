@@ -8,6 +8,9 @@ mod fencing;
 mod fixtures;
 mod leases;
 mod maintenance;
+#[path = "../support/proxy.rs"]
 mod proxy;
+mod resizing;
 #[path = "../support/mod.rs"]
 mod support;
+mod traces;

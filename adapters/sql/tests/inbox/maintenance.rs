@@ -2,14 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
-use procession_core::{AbsentKey, Letters, Log, Offset, Partition, Policy, Record, SeekTo};
+use procession_core::{
+    AbsentKey, Letters, Log, Offset, Partition, Policy, Record, RecordId, SeekTo,
+};
 use procession_memory::MemoryLog;
 use procession_sql::{DifferenceKind, Reconcile, ReconcileSummary};
 
 use crate::fixtures::*;
-
-const HOUR: Duration = Duration::from_secs(3600);
-const AGE_BY_TWO_HOURS: &str = "UPDATE procession_inbox SET seen_at_ms = seen_at_ms - 7200000";
 
 /// The differences by offset, and the counts in the order of their fields.
 async fn compare<DB: App>(
@@ -23,6 +22,11 @@ async fn compare<DB: App>(
     assert_eq!(differences, found.len() as u64);
     found.sort_by_key(|it| it.0);
     (found, [applied, duplicates, pending, pruned, missing])
+}
+
+fn overtook(log: &MemoryLog, partition: u32, offset: u64) -> DifferenceKind {
+    let overtook = RecordId::new(log.info().uuid, Partition::new(partition), Offset::new(offset));
+    DifferenceKind::OutOfOrder { overtook }
 }
 
 crate::on_each_database! {
@@ -98,8 +102,7 @@ crate::on_each_database! {
             drain(&inbox, builder()).await;
             send(&log, [plain("pending")]).await;
 
-            let overtook = DifferenceKind::OutOfOrder { overtook: Offset::new(2) };
-            let expected = (vec![(1, DifferenceKind::Missing), (4, overtook)], [6, 1, 1, 0, 2]);
+            let expected = (vec![(1, DifferenceKind::Missing), (4, overtook(&log, 0, 2))], [6, 1, 1, 0, 2]);
             let reconcile = Reconcile::new(&inbox, "s");
             assert_eq!(compare(&reconcile, &log).await, expected);
             // One key in each pass.
@@ -107,6 +110,24 @@ crate::on_each_database! {
             assert_eq!(compare(&reconcile, &log).await, expected);
             log.trim(Partition::new(0), Offset::new(3)).unwrap();
             assert_eq!(compare(&reconcile, &log).await, (vec![(3, DifferenceKind::Missing)], [4, 1, 1, 0, 1]));
+        }
+
+        async fn reconcile_reports_a_failed_event_whose_repeat_was_applied_after_its_successor() {
+            // A relay has sent 1 and 2 twice. The listed offsets fail, and are skipped.
+            for (failing, is_reordered) in [(&[][..], false), (&[0], true), (&[1], false), (&[0, 1], false), (&[0, 1, 2], true)] {
+                let db = test_db().await;
+                let inbox = setup(&db.pool).await;
+                let log = log_of(["1", "2", "1", "2", "1", "3"].map(|id| event(id, id))).await;
+                inbox.run(once(&log).on_exhausted(Policy::Skip), move |tx, turn| Box::pin(async move {
+                    if failing.contains(&turn.offset().get()) { Err("refused".into()) } else { insert(tx, turn).await }
+                })).await.unwrap();
+                assert_eq!(effects(&db.pool).await != ["1", "2", "3"], is_reordered, "{failing:?}");
+                let (found, counts) = compare(&Reconcile::new(&inbox, "s"), &log).await;
+                assert_eq!((found.len(), counts), (usize::from(is_reordered), [3, 3, 0, 0, 0]), "{failing:?}");
+                if failing == [0] {
+                    assert_eq!(found, [(1, overtook(&log, 0, 0))]);
+                }
+            }
         }
 
         async fn reconcile_follows_the_ordering_key_and_reports_each_record_without_one() {

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+#[path = "../support/proxy.rs"]
+mod proxy;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -9,5 +11,6 @@ mod enqueue;
 mod event_table;
 mod failures;
 mod holds;
+mod hot_keys;
 mod logs;
 mod relays;
