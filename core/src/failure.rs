@@ -176,8 +176,9 @@ impl Failure {
         Self { class, ..Self::of(error, None) }
     }
 
-    /// Converts a panic into a transient failure with its message.
-    pub(crate) fn panic(payload: &(dyn Any + Send)) -> Self {
+    /// Converts a caught panic into a transient failure with its message, as the consumer does.
+    #[must_use]
+    pub fn panic(payload: &(dyn Any + Send)) -> Self {
         Self::transient(format!("the handler panicked: {}", panic_message(payload)))
     }
 
