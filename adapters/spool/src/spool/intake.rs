@@ -2,6 +2,7 @@
 
 use std::error::Error as _;
 use std::io;
+use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,8 +10,8 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Batch, Budget, Chunk, Error, ErrorKind, Log, LogInfo, Offset, OneOrMany, Outcome,
-    Position, Receipts, Version, Want,
+    Appending, Barrier, Batch, Budget, Chunk, Error, ErrorKind, Log, LogInfo, Offset, OneOrMany,
+    Outcome, Position, Receipts, Resize, Version, Want,
 };
 use procession_file::FileLog;
 
@@ -93,6 +94,26 @@ impl Log for Intake {
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
         self.log.ends(at).await
+    }
+
+    async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        self.log.resize(partitions).await
+    }
+
+    fn readable_partitions(&self) -> NonZeroU32 {
+        self.log.readable_partitions()
+    }
+
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        self.log.resizes().await
+    }
+
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        self.log.has_barriers(chunk)
+    }
+
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        self.log.barriers(chunk).await
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {

@@ -95,7 +95,7 @@ impl SpoolOptions {
         let quota = Arc::new(quota.map_err(|cause| storage.io_error(cause))?);
         let log = storage.log("records").disk(quota).retain_bytes(0).open_blocking()?;
         // Before the first send: retention would delete records that no subscription waits for.
-        let partitions = (0..log.info().partitions.get()).map(Partition::new);
+        let partitions = (0..log.readable_partitions().get()).map(Partition::new);
         let claims =
             partitions.map(|partition| claim_from_start(&log, Spool::SUBSCRIPTION, partition));
         block_on(futures::future::try_join_all(claims))?;

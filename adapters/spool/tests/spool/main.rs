@@ -7,5 +7,6 @@ mod compat;
 mod crashes;
 mod forwarding;
 mod half;
+mod resizing;
 mod space;
 mod support;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use procession_core::{
-    CircuitBreaker, ConsumerBuilder, Error, Failure, Key, Log, LogUuid, Offset, OffsetStore,
-    Partition, Record, Stored, Summary, Turn,
+    BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Failure, Key, Log, LogUuid, Offset,
+    OffsetStore, Partition, Record, Stored, Summary, Turn,
 };
 use sqlx::Pool;
 
@@ -54,7 +54,7 @@ use crate::schema;
 /// [`forget`](Self::forget) them. Marks stay until you [`prune`](Self::prune) them.
 ///
 /// # Batches
-/// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`](procession_core::Turn::records).
+/// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`].
 /// If it fails or panics, it is rolled back and repeated with one transaction per record, up to the record that
 /// fails. The handler's [`after_first`](procession_core::Failure::after_first) is not needed, and is ignored.
 /// A [turn timeout](ConsumerBuilder::turn_timeout) is attributed to the first record.
@@ -182,20 +182,11 @@ impl<DB: Database> Inbox<DB> {
     ///
     /// # Errors
     /// As [`build`](Self::build).
-    pub async fn handler<H>(
+    pub async fn handler<H: InboxHandler<DB> + 'static>(
         &self,
         subscription: &str,
         handler: H,
-    ) -> Result<impl Fn(Turn) -> BoxFuture<'static, Result<(), Failure>> + use<DB, H>, Error>
-    where
-        H: for<'t> Fn(
-                &'t mut Transaction<'static, DB>,
-                Turn,
-            ) -> BoxFuture<'t, Result<(), BoxError>>
-            + Send
-            + Sync
-            + 'static,
-    {
+    ) -> Result<impl Fn(Turn) -> BoxFuture<'static, Result<(), Failure>> + use<DB, H>, Error> {
         schema::check(self.pool()).await?;
         let applier = Applier::new(Arc::clone(&self.shared), self.identity.clone(), subscription);
         let both = Arc::new((applier, handler));

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
 
 use futures::future::join_all;
-use procession_core::{EVENT_ID_HEADER, ErrorKind, Headers, Record, Timestamp};
+use procession_core::{EVENT_ID_HEADER, ErrorKind, Headers, Log, Record, Timestamp};
 use procession_file::FileLog;
 use procession_memory::MemoryLog;
-use procession_sql::{OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus};
+use procession_sql::{Inbox, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Reconcile};
 
 use crate::logs::*;
 
@@ -128,6 +128,34 @@ crate::on_each_database! {
             let summary = outbox.relay(db.pool.clone(), log.clone()).drain().await.unwrap();
             assert_eq!((summary.published, summary.refused), (5003, 1));
             assert_eq!(check_order(&log).await, (5003, 0));
+        }
+
+        async fn a_running_relay_follows_the_resizes_of_a_file_log() {
+            let db = test_db().await;
+            let log = FileLog::open(db.dir.path().join("log")).partitions(2).await.unwrap();
+            let outbox = orders(&db.pool).await;
+            let resizing = async {
+                for partitions in [7, 3, 1, 4] {
+                    commit(&outbox, &db.pool, numbered(20, 3)).await;
+                    log.resize(partitions).await.unwrap();
+                    commit(&outbox, &db.pool, numbered(20, 2)).await;
+                    until(|| async { outbox.status(&db.pool).await.unwrap().backlog == 0 }).await;
+                }
+            };
+            outbox.relay(db.pool.clone(), log.clone()).run_until(Box::pin(resizing)).await.unwrap();
+            sqlx::query("CREATE TABLE applied (name BYTEA, step BIGINT)").execute(&db.pool).await.unwrap();
+            let inbox = Inbox::new(db.pool.clone());
+            inbox.run(log.subscribe("s").until_end(), |tx, turn| Box::pin(async move {
+                // The step from the number of applied records to this one is 1 if it is in order.
+                let insert = "INSERT INTO applied SELECT $1, $2 - count(*) FROM applied WHERE name = $1";
+                let (key, sequence) = (turn.group().unwrap().as_ref(), sequence(&turn.record().record));
+                sqlx::query(insert).bind(key).bind(sequence as i64).execute(&mut **tx).await?;
+                Ok(())
+            })).await.unwrap();
+            let in_order = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM applied WHERE step = 1");
+            assert_eq!((in_order.fetch_one(&db.pool).await.unwrap(), inbox.duplicates()), (400, 0));
+            let summary = Reconcile::new(&inbox, "s").run(&log, &log.store(), |it| panic!("{it}")).await.unwrap();
+            assert_eq!(summary.applied, 400);
         }
 
         async fn a_page_is_limited_in_bytes() {
