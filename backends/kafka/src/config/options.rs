@@ -159,11 +159,11 @@ impl KafkaOptions {
     ///
     /// After each fetch from an added partition `q`, a member reads the high watermark of partition
     /// `q % original_partitions`, and starts the fetched records only when the subscription has committed everything
-    /// below it. A key that is parked there stays parked. So added partitions have about one commit interval more
+    /// below it. A key that is parked there waits until it is redriven. So added partitions have more
     /// latency, and a stuck record delays the partitions that were split from its own.
     ///
     /// # Ordering
-    /// A record is finished or parked before the next one of its key starts, provided that:
+    /// A record is finished before the next one of its key starts, provided that:
     /// - all producers send a key to the same hash modulo the partition count, and each growth multiplies the count;
     /// - the record was acknowledged by all in-sync replicas before the next one was sent to the new partition;
     /// - the key never returns to its old partition, as it does if a second producer still has the old count;

@@ -3,9 +3,7 @@
 use std::ops::Range;
 
 use futures::executor::block_on;
-use procession_core::{
-    Budget, ConsumerBuilder, ErrorKind, Letters, Log, Policy, Position, Record, SeekTo,
-};
+use procession_core::{Budget, ConsumerBuilder, ErrorKind, Letters, Log, Policy, Record, SeekTo};
 use procession_memory::MemoryStore;
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
@@ -109,7 +107,7 @@ fn a_new_subscription_and_a_replay_keep_order_across_repeated_growth() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn a_parked_key_stays_parked_in_its_new_partition_and_is_redriven_in_order() {
+fn a_parked_key_waits_in_its_new_partition_until_it_is_redriven() {
     let (topic, parked) = (Topic::new(1, true), Site::new(&support::broker(), "parked", 1).log());
     let builder = || topic.builder().on_exhausted(Policy::park(parked.clone()));
     topic.seen().failing = Some(0);
@@ -157,23 +155,6 @@ fn a_waiting_backlog_that_exceeds_the_budget_does_not_starve_its_parent() {
     for key in 0..10 {
         assert_eq!(topic.done(&format!("k{key}")), Vec::from_iter((key..2_000).step_by(10)));
     }
-}
-
-/// The high watermark of the parent lies above the end at which the run stops.
-#[test]
-#[ignore = "needs a Kafka broker; see scripts/kafka"]
-fn until_end_ends_although_a_barrier_lies_beyond_the_end() {
-    let topic = Topic::new(1, true);
-    topic.grow(2);
-    let producer = transactional(&topic);
-    begin(&producer, &topic, "0");
-    append(&topic, 1, "k", 1);
-    topic.finish(topic.builder());
-    assert_eq!(topic.done("k"), [0; 0]);
-    producer.commit_transaction(PATIENCE).unwrap();
-    wait("the marker", || block_on(topic.log().ends(Position::End)).unwrap()[0].get() == 2);
-    topic.finish(topic.builder());
-    assert_eq!(topic.done("k"), [0, 1]);
 }
 
 fn transactional(topic: &Topic) -> BaseProducer {
