@@ -255,7 +255,7 @@ impl SharedProducer {
                 Ok(()) => is_idle = false,
                 Err(Code::Fatal) => return true,
                 Err(code) => {
-                    refused.push((in_flight.delivery_error(code, None), Arc::clone(in_flight)))
+                    refused.push((in_flight.delivery_error(code, None), Arc::clone(in_flight)));
                 }
             }
             false
