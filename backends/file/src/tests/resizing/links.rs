@@ -27,8 +27,10 @@ fn a_group_names_its_predecessor_across_resizes_evictions_reopens_and_index_rebu
         for _ in 0..4 {
             // Most keys skip some epochs.
             let keys = keys(300).filter(|_| random() < 32).collect::<Vec<_>>();
-            let payload: String = (0..700).map(|_| char::from(b'!' + random() % 90)).collect();
-            sent += receipts(block_on(log.append(batch(&log, keys, &payload)))).len();
+            for keys in keys.chunks(2) {
+                let payload: String = (0..500).map(|_| char::from(b'!' + random() % 90)).collect();
+                sent += receipts(block_on(log.append(batch(&log, keys.to_vec(), &payload)))).len();
+            }
         }
         resize(&log, count);
         sent += send_round(&log, 10, "").len();
@@ -47,7 +49,8 @@ fn a_group_names_its_predecessor_across_resizes_evictions_reopens_and_index_rebu
         assert_eq!(log.info().partitions.get(), count);
     }
     let groups = check(&log);
-    assert!(total(&groups) == sent && segment_files(&disk).len() > 8);
+    assert_eq!(total(&groups), sent);
+    assert!(segment_files(&disk).len() > 8);
     let skips = |pair: &[Seen]| pair[1].stored.routing.get() > pair[0].stored.routing.get() + 2;
     assert!(groups.values().any(|group| group.windows(2).any(skips)));
     check_history(&groups, |key| log.history(key));
