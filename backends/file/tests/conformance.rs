@@ -140,7 +140,7 @@ mod client {
         fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
             Box::pin(async move {
                 let primary = self.folder.open(setup).await?;
-                let client = FileLog::open(primary.path()).connect().await?;
+                let client = FileLog::open(primary.path()).shared().await?;
                 *self.primary.lock().expect("one thread") = Some(primary);
                 Ok(Arc::new(client) as Arc<dyn Log>)
             })
@@ -151,7 +151,7 @@ mod client {
             setup.partitions = info.partitions.get();
             setup.record_bytes_max = info.record_bytes_max;
             drop((log, self.primary.lock().expect("one thread").take()));
-            Some(self.create(setup))
+            Some(LogFactory::create(self, setup))
         }
 
         fn trim(
@@ -166,13 +166,35 @@ mod client {
 
     log_suite!(Connected { folder: Folder::new(), primary: Mutex::default() });
 
+    impl StoreFactory for Connected {
+        fn create(&self) -> BoxFuture<'_, Result<Arc<dyn OffsetStore>, Error>> {
+            Box::pin(async move {
+                let primary = self.folder.open(LogSetup::default()).await?;
+                let client = FileLog::open(primary.path()).shared().await?;
+                *self.primary.lock().expect("one thread") = Some(primary);
+                Ok(Arc::new(client.store()) as Arc<dyn OffsetStore>)
+            })
+        }
+
+        /// A takeover.
+        fn reopen(
+            &self,
+            store: Arc<dyn OffsetStore>,
+        ) -> Option<BoxFuture<'_, Result<Arc<dyn OffsetStore>, Error>>> {
+            drop(self.primary.lock().expect("one thread").take());
+            Some(Box::pin(async move { Ok(store) }))
+        }
+    }
+
+    store_suite!(Connected { folder: Folder::new(), primary: Mutex::default() });
+
     struct SmallConnected(Small);
 
     impl LogFactory for SmallConnected {
         fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
             Box::pin(async move {
                 let primary = self.0.create(setup).await?;
-                Ok(Arc::new(FileLog::open(&primary.info().name).connect().await?) as Arc<dyn Log>)
+                Ok(Arc::new(FileLog::open(&primary.info().name).shared().await?) as Arc<dyn Log>)
             })
         }
 

@@ -15,6 +15,7 @@ use procession_core::{
 };
 
 use super::handles::Handles;
+use super::remote::Remote;
 use crate::append::enlist::enlist;
 use crate::disk::DiskFile;
 use crate::recovery::report::RecoveryReport;
@@ -55,8 +56,8 @@ use crate::worker::join_others;
 /// dropping it discards those not yet queued.
 ///
 /// # Limits
-/// - One process at a time can open a log for writing; others can open it
-///   [read-only](crate::OpenOptions::read_only), or [connect](crate::OpenOptions::connect) to that process.
+/// - Several processes on one host can use a log if they open it as [`shared`](crate::OpenOptions::shared).
+///   Otherwise one has it open for writing, and others can open it [read-only](crate::OpenOptions::read_only).
 /// - An open log runs five threads: writer, reader, progress writer, maintenance and
 ///   [socket](crate::OpenOptions::socket).
 /// - Records are kept forever unless [`retain_bytes`](crate::OpenOptions::retain_bytes) or
@@ -67,10 +68,16 @@ use crate::worker::join_others;
 /// - Reads copy records into shared slabs that total at most half of a consumer's byte budget (512
 ///   KiB to 32 MiB). Beyond that, each record gets its own allocation.
 #[derive(Clone)]
-pub struct FileLog(Arc<Inner>);
+pub struct FileLog(Backend);
 
-struct Inner {
-    handles: Handles,
+#[derive(Clone)]
+pub(super) enum Backend {
+    Local(Arc<Inner>),
+    Shared(Arc<dyn Remote>),
+}
+
+pub(super) struct Inner {
+    pub(super) handles: Handles,
     report: RecoveryReport,
     /// Joined on drop. Empty after `close`, and in a stepped log.
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -87,19 +94,33 @@ impl FileLog {
     /// The folder of the log.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.0.handles.stream.folder.path
+        match &self.0 {
+            Backend::Local(log) => &log.handles.stream.folder.path,
+            Backend::Shared(log) => log.path(),
+        }
     }
 
-    /// What recovery found and repaired when the log was opened.
+    /// What recovery found and repaired when the log was opened. Empty for a
+    /// [shared](crate::OpenOptions::shared) handle that found another process to be the primary.
     #[must_use]
     pub fn recovery(&self) -> &RecoveryReport {
-        &self.0.report
+        match &self.0 {
+            Backend::Local(log) => &log.report,
+            Backend::Shared(log) => log.recovery(),
+        }
+    }
+
+    /// Whether this handle holds the lock and writes the files. A [shared](crate::OpenOptions::shared) handle may
+    /// become the primary at any time, and then stays it until it is closed.
+    #[must_use]
+    pub fn is_primary(&self) -> bool {
+        self.primary().is_some()
     }
 
     /// Writes and syncs the queued records, marks the log as cleanly closed, and stops its threads.
     /// Other clones and stores then fail with [`Closed`](procession_core::ErrorKind::Closed).
-    /// Clients of the socket get the outcomes of the appends that have started, and the others are refused. A client
-    /// that does not read delays this by at most 500 ms.
+    /// If other processes [share](crate::OpenOptions::shared) the log, one of them takes over. A client that does not
+    /// read delays this by at most 500 ms.
     ///
     /// Dropping the last clone also closes the log, but blocks the thread for the final sync and
     /// cannot return an error.
@@ -111,15 +132,38 @@ impl FileLog {
     /// # Cancel safety
     /// Once polled, the log closes even if the future is dropped.
     pub async fn close(self) -> Result<(), Error> {
+        let log = match self.0 {
+            Backend::Local(log) => log,
+            Backend::Shared(log) => return log.close().await,
+        };
         // Detach the threads, so that dropping the handle does not block.
-        drop(self.0.close());
+        drop(log.close());
         // Nothing is sent: the last worker drops the sender.
-        let _ = self.0.stopped.clone().await;
-        self.0.handles.appender.failure().map_or(Ok(()), Err)
+        let _ = log.stopped.clone().await;
+        log.handles.appender.failure().map_or(Ok(()), Err)
     }
 
+    pub(super) const fn backend(&self) -> &Backend {
+        &self.0
+    }
+
+    /// The components of the log, if this handle is the primary.
+    pub(super) fn primary(&self) -> Option<Handles> {
+        match &self.0 {
+            Backend::Local(log) => Some(log.handles.clone()),
+            Backend::Shared(log) => log.primary(),
+        }
+    }
+
+    #[cfg(test)]
     pub(crate) fn handles(&self) -> &Handles {
-        &self.0.handles
+        let Backend::Local(log) = &self.0 else { panic!("the log is shared") };
+        &log.handles
+    }
+
+    #[cfg(unix)]
+    pub(super) fn from_remote(log: Arc<dyn Remote>) -> Self {
+        Self(Backend::Shared(log))
     }
 
     /// `threads` is empty for a stepped log. `stopped` is the other end of the workers'
@@ -132,7 +176,8 @@ impl FileLog {
         stopped: oneshot::Receiver<()>,
     ) -> Self {
         let (threads, stopped) = (Mutex::new(threads), stopped.shared());
-        Self(Arc::new(Inner { handles, report, threads, server: Mutex::new(server), stopped }))
+        let inner = Inner { handles, report, threads, server: Mutex::new(server), stopped };
+        Self(Backend::Local(Arc::new(inner)))
     }
 }
 
@@ -170,23 +215,38 @@ impl fmt::Debug for FileLog {
 #[deny(clippy::missing_trait_methods)]
 impl Log for FileLog {
     fn info(&self) -> Arc<LogInfo> {
-        self.0.handles.stream.current_info()
+        match &self.0 {
+            Backend::Local(log) => log.handles.stream.current_info(),
+            Backend::Shared(log) => log.info(),
+        }
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
-        self.0.handles.cleanup_policy()
+        match &self.0 {
+            Backend::Local(log) => log.handles.cleanup_policy(),
+            Backend::Shared(log) => log.cleanup_policy(),
+        }
     }
 
     fn append(&self, batch: Batch) -> Appending {
-        self.0.handles.appender.append(batch)
+        match &self.0 {
+            Backend::Local(log) => log.handles.appender.append(batch),
+            Backend::Shared(log) => log.append(batch),
+        }
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.handles.reads.read(wants, max).await
+        match &self.0 {
+            Backend::Local(log) => log.handles.reads.read(wants, max).await,
+            Backend::Shared(log) => log.read(wants, max).await,
+        }
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.handles.reads.ends(at).await
+        match &self.0 {
+            Backend::Local(log) => log.handles.reads.ends(at).await,
+            Backend::Shared(log) => log.ends(at).await,
+        }
     }
 
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
@@ -195,11 +255,17 @@ impl Log for FileLog {
     }
 
     async fn enlist(&self, name: &str) -> Result<Enlisted, Error> {
-        enlist(&self.0.handles.appender, name).await
+        match &self.0 {
+            Backend::Local(log) => enlist(&log.handles.appender, name).await,
+            Backend::Shared(log) => log.enlist(name).await,
+        }
     }
 
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
-        self.0.handles.appender.resize(partitions).await
+        match &self.0 {
+            Backend::Local(log) => log.handles.appender.resize(partitions).await,
+            Backend::Shared(log) => log.resize(partitions).await,
+        }
     }
 
     fn growth(&self) -> Growth {
@@ -207,11 +273,17 @@ impl Log for FileLog {
     }
 
     fn readable_partitions(&self) -> NonZeroU32 {
-        self.0.handles.stream.readable()
+        match &self.0 {
+            Backend::Local(log) => log.handles.stream.readable(),
+            Backend::Shared(log) => log.readable_partitions(),
+        }
     }
 
     async fn resizes(&self) -> Result<Vec<Resize>, Error> {
-        Ok(self.0.handles.stream.resizes())
+        match &self.0 {
+            Backend::Local(log) => Ok(log.handles.stream.resizes()),
+            Backend::Shared(log) => log.resizes().await,
+        }
     }
 
     fn has_barriers(&self, chunk: &Chunk) -> bool {
@@ -219,10 +291,16 @@ impl Log for FileLog {
     }
 
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        self.0.handles.reads.barriers(chunk).await
+        match &self.0 {
+            Backend::Local(log) => log.handles.reads.barriers(chunk).await,
+            Backend::Shared(log) => log.barriers(chunk).await,
+        }
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.handles.stream.changed(seen).await
+        match &self.0 {
+            Backend::Local(log) => log.handles.stream.changed(seen).await,
+            Backend::Shared(log) => log.changed(seen).await,
+        }
     }
 }

@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::channel::oneshot;
 use procession_core::{
     Commit, Committed, Epoch, Error, ErrorKind, Key, LogInfo, Offset, OffsetStore, Progress,
 };
 
-use super::log::FileLog;
+use super::log::{Backend, FileLog};
 use crate::requests::mailbox::Reply;
 use crate::requests::progress::ProgressRequest;
 
@@ -38,7 +39,7 @@ impl FileLog {
     }
 
     /// The store for seeks and skips.
-    pub(super) fn operator_store(&self) -> FileStore {
+    pub(crate) fn operator_store(&self) -> FileStore {
         FileStore { log: self.clone(), is_operator: true }
     }
 }
@@ -53,11 +54,14 @@ impl FileStore {
             let operation = format!("use the progress store of \"{}\"", self.log.path().display());
             Error::new(ErrorKind::Closed, operation)
         };
-        let request = |reply| match self.is_operator {
-            true => request(reply).without_members(),
-            false => request(reply),
-        };
-        self.log.handles().progress.request(request, closed).await
+        let (reply, response) = oneshot::channel();
+        let request =
+            if self.is_operator { request(reply).without_members() } else { request(reply) };
+        match self.log.backend() {
+            Backend::Local(log) => log.handles.progress.send(request),
+            Backend::Shared(log) => log.progress(request),
+        }
+        response.await.unwrap_or_else(|_| Err(closed()))
     }
 }
 

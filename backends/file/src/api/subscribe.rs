@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::channel::oneshot;
 use procession_core::{ConsumerBuilder, Error, ErrorKind, Producer, SubscriptionOffsets};
 
-use super::log::FileLog;
+use super::log::{Backend, FileLog};
 use crate::append::enlist;
 use crate::requests::progress::ProgressRequest;
 use crate::retention::report::{SubscriptionState, Trimmed};
@@ -27,7 +27,10 @@ impl FileLog {
     /// # Cancel safety
     /// Once polled, the change may take effect even if the future is dropped.
     pub async fn forget_producer(&self, name: &str) -> Result<bool, Error> {
-        enlist::forget(&self.handles().appender, name).await
+        match self.backend() {
+            Backend::Local(log) => enlist::forget(&log.handles.appender, name).await,
+            Backend::Shared(log) => log.forget_producer(name).await,
+        }
     }
 
     /// The names of the enlisted producers, sorted.
@@ -37,9 +40,18 @@ impl FileLog {
     /// [forgotten](Self::forget_producer). The receipts of each producer's last 1,024 records are
     /// cached, in at most 40 MB in total. After a reopen the cache may be smaller: its stored form
     /// is limited to a sixteenth of a segment.
+    ///
+    /// A [shared](crate::OpenOptions::shared) handle that has sent records is listed as `.client-` and a number until
+    /// it is closed. On such a handle the call blocks for the primary's answer, and logs a warning and returns nothing
+    /// if there is none.
     #[must_use]
     pub fn producer_names(&self) -> Vec<String> {
-        self.handles().appender.with_queue(|queue| queue.producers().names())
+        match self.backend() {
+            Backend::Local(log) => {
+                log.handles.appender.with_queue(|queue| queue.producers().names())
+            }
+            Backend::Shared(log) => log.producer_names(),
+        }
     }
 
     /// Creates a producer with default settings. Use [`Producer::builder`] to change them or to set
@@ -82,18 +94,25 @@ impl FileLog {
 
     /// Starts building a consumer for the subscription `name`, whose progress is kept in the log's
     /// own store. Consumers of one subscription that run at the same time share its partitions; see
-    /// [`LocalMembership`](procession_core::LocalMembership).
+    /// [`LocalMembership`](procession_core::LocalMembership). That includes the consumers of other processes that
+    /// [share](crate::OpenOptions::shared) the log.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        ConsumerBuilder::new(name, self.clone(), self.store())
-            .membership(self.handles().membership.clone())
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store());
+        match self.backend() {
+            Backend::Local(log) => builder.membership(log.handles.membership.clone()),
+            Backend::Shared(log) => builder.membership(log.membership()),
+        }
     }
 
     /// Reads and changes the progress of the subscription `name` in the log's own store: seek or skip. Changes are
     /// refused while a consumer from [`subscribe`](Self::subscribe) runs, and are synced when they return.
     #[must_use]
     pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
-        SubscriptionOffsets::new(name, self.clone(), self.operator_store())
-            .membership(self.handles().membership.clone())
+        let offsets = SubscriptionOffsets::new(name, self.clone(), self.operator_store());
+        match self.backend() {
+            Backend::Local(log) => offsets.membership(log.handles.membership.clone()),
+            Backend::Shared(_) => offsets,
+        }
     }
 
     /// Runs retention now, and reports what it removed and which subscriptions pin segments.
@@ -115,10 +134,14 @@ impl FileLog {
     /// # Cancel safety
     /// Once polled, retention runs even if the future is dropped.
     pub async fn trim(&self) -> Result<Trimmed, Error> {
+        let handles = match self.backend() {
+            Backend::Local(log) => &log.handles,
+            Backend::Shared(log) => return log.trim().await,
+        };
         let (reply, response) = oneshot::channel();
-        self.handles().maintenance.trim(reply);
+        handles.maintenance.trim(reply);
         response.await.unwrap_or_else(|_| {
-            let operation = format!("trim log \"{}\"", self.handles().stream.info.name);
+            let operation = format!("trim log \"{}\"", handles.stream.info.name);
             Err(Error::new(ErrorKind::Closed, operation))
         })
     }
@@ -149,8 +172,14 @@ impl FileLog {
     /// # Cancel safety
     /// Cancel safe: it changes nothing.
     pub async fn subscriptions(&self) -> Result<Vec<SubscriptionState>, Error> {
-        let ends = self.handles().stream.watermarks().ends().to_vec();
-        let segments = self.handles().stream.segments();
+        let (ends, segments) = match self.backend() {
+            Backend::Local(log) => {
+                let ends = log.handles.stream.watermarks().ends().to_vec();
+                (ends, log.handles.stream.segments())
+            }
+            // The primary uses its own.
+            Backend::Shared(_) => Default::default(),
+        };
         self.store().request(|reply| ProgressRequest::Subscriptions(segments, ends, reply)).await
     }
 
@@ -165,7 +194,7 @@ impl FileLog {
     ///
     /// # Errors
     /// - [`NotFound`](ErrorKind::NotFound): the subscription has no progress in this log
-    /// - [`Locked`](ErrorKind::Locked): it has a live member in this process, started with
+    /// - [`Locked`](ErrorKind::Locked): it has a live member, started with
     ///   [`subscribe`](Self::subscribe)
     /// - [`Poisoned`](ErrorKind::Poisoned), [`Full`](ErrorKind::Full): the progress store cannot
     ///   write

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `protocol` | Messages and their frames; pure functions |
 //! | `address` | Binds and finds the socket file |
+//! | `presence` | The lock file of each shared handle |
 //! | `wire` | Non-blocking framed I/O, and waiting for it |
 //! | `server` | The primary's thread |
 //! | `client` | A client's thread |
 
 pub(crate) mod address;
 pub(crate) mod client;
+pub(crate) mod presence;
 pub(crate) mod protocol;
 pub(crate) mod server;
 #[cfg(test)]

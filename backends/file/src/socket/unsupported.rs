@@ -14,7 +14,7 @@ pub(crate) const fn bind(_: &Path) -> Option<Arc<Listener>> {
 pub(crate) struct Service;
 
 impl Service {
-    pub(crate) fn new<A, B, C, D>(_: A, _: B, _: C, _: D) -> Self {
+    pub(crate) fn new<A, B, C, D, E>(_: A, _: B, _: C, _: D, _: E) -> Self {
         Self
     }
 }

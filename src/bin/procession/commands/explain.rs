@@ -11,7 +11,7 @@ use procession::{
 };
 use serde::Serialize;
 
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
 use crate::location::{Location, LogArgs, Readable};
 use crate::output::phrases::count;
@@ -78,6 +78,9 @@ struct Explanation<'a> {
     attempts: Option<u32>,
     error: Option<&'a str>,
     advice: String,
+    /// The owner of the partition, in a shared file log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<Member>,
 }
 
 #[derive(Debug, Serialize)]
@@ -141,7 +144,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 subscriptions.offsets(name).progress(partition).await?.unwrap_or_default();
             parts.push(explain(&args, &log, (name, partition), &progress, &entries).await?);
         }
-        if let Some(explanation) = merge(parts) {
+        if let Some(mut explanation) = merge(parts) {
+            explanation.member = Member::owner(&subscriptions.members(name).await, explanation.partition);
             out.report(&explanation, &text(&args.key, &explanation))?;
         }
     }
@@ -256,6 +260,7 @@ async fn explain<'a>(
         attempts: first.map(|group| group.head.attempts),
         error: first.and_then(|group| group.head.error.as_deref()),
         advice: advice.join("\n"),
+        member: None,
     })
 }
 
@@ -304,6 +309,7 @@ fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
         None => "write:   no waiting record was found".to_owned(),
     }];
     lines.push(format!("route:   the log's router chooses partition {}", it.routed_partition));
+    lines.extend(it.member.iter().map(|member| format!("member:  {member}")));
     let bound = if it.is_complete { "" } else { "at least " };
     lines.push(format!("execute: {bound}{} unfinished in the log", count(it.unfinished, "record")));
     if let Some(attempts) = it.attempts {

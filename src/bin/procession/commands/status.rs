@@ -3,7 +3,7 @@
 use procession::{Budget, Error, GroupCursor, Log, Offset, Partition, Position, Progress, Want};
 use serde::Serialize;
 
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
 use crate::location::LogArgs;
 use crate::output::table::{Side, Table};
@@ -37,6 +37,9 @@ struct Row<'a> {
     is_retired: bool,
     has_parked_groups: bool,
     isolated: Vec<Isolated>,
+    /// The owner of the partition, in a shared file log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    member: Option<Member>,
 }
 
 #[derive(Debug, Serialize)]
@@ -66,6 +69,10 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let (no_progress, mut texts) = (Progress::default(), Vec::new());
     for (subscription, progress) in all {
         let mut rows = Vec::new();
+        let members = match subscription {
+            Some(name) => subscriptions.members(name).await,
+            None => Vec::new(),
+        };
         for (partition, (earliest, end)) in (0..).zip(starts.iter().zip(&ends)) {
             let progress = progress.get(partition as usize).and_then(Option::as_ref);
             let mut isolated = Vec::new();
@@ -84,12 +91,13 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 is_retired: partition >= log.info().partitions.get(),
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
                 isolated,
+                member: Member::owner(&members, partition),
             });
         }
         texts.push(if out.is_json() {
             rows.iter().map(json::line).collect()
         } else {
-            text(subscription, &rows)
+            text(subscription, &members, &rows)
         });
     }
     out.print(&texts.join(if out.is_json() { "" } else { "\n" }))
@@ -116,7 +124,7 @@ async fn describe(
     })
 }
 
-fn text(subscription: Option<&str>, rows: &[Row<'_>]) -> String {
+fn text(subscription: Option<&str>, members: &[Member], rows: &[Row<'_>]) -> String {
     let heads = ["PARTITION", "EARLIEST", "END", "COMMITTED", "LAG"];
     let [a, b, c, d, e] = heads.map(|head| (head, Side::Right));
     let mut table = Table::new([a, b, c, d, e, ("", Side::Left)]);
@@ -138,5 +146,6 @@ fn text(subscription: Option<&str>, rows: &[Row<'_>]) -> String {
         ),
         None => "no subscription has committed progress".to_owned(),
     };
-    format!("{title}\n{}", table.print(None))
+    let members: Vec<_> = members.iter().map(|member| format!("member: {member}\n")).collect();
+    format!("{title}\n{}{}", members.concat(), table.print(None))
 }

@@ -1,12 +1,46 @@
 //! Finds the subscriptions of a log and their progress, for the commands that inspect or move them.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use procession::{Error, Log, OffsetStore, SubscriptionOffsets};
+use serde::Serialize;
 
 use crate::error::CliError;
 use crate::location::{IfMissing, LogArgs, Readable};
+
+/// A consumer of a shared file log.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Member {
+    process: u32,
+    partitions: Vec<u32>,
+    lease_ms: u64,
+    lease_left_ms: u64,
+}
+
+impl Member {
+    pub(super) fn owner(members: &[Self], partition: u32) -> Option<Self> {
+        members.iter().find(|member| member.partitions.contains(&partition)).cloned()
+    }
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let numbers: Vec<_> = self.partitions.iter().map(u32::to_string).collect();
+        let partitions = match &numbers[..] {
+            [] => "no partition".to_owned(),
+            [one] => format!("partition {one}"),
+            many => format!("partitions {}", many.join(", ")),
+        };
+        let [left, length] = [self.lease_left_ms, self.lease_ms].map(|ms| ms as f64 / 1e3);
+        write!(
+            f,
+            "process {} has {partitions}; {left:.1} s of its {length} s lease are left",
+            self.process
+        )
+    }
+}
 
 /// A log and its own progress store, read without a lock.
 pub(super) struct Subscriptions {
@@ -50,6 +84,25 @@ impl Subscriptions {
         }
     }
 
+    /// The members that hold leases on a file log. If its primary cannot be asked, that is noted and there are none.
+    pub(super) async fn members(&self, name: &str) -> Vec<Member> {
+        #[cfg(unix)]
+        #[allow(irrefutable_let_patterns, reason = "without the feature `kafka`")]
+        if let Readable::File(log) = &self.readable {
+            let members = log.members(name).await;
+            let members = members
+                .inspect_err(|e| crate::output::note(&format!("members are not shown: {e}")));
+            let describe = |it: procession::file::Member| Member {
+                process: it.process,
+                partitions: it.partitions.iter().map(|partition| partition.get()).collect(),
+                lease_ms: it.lease.as_millis() as u64,
+                lease_left_ms: it.lease_left.as_millis() as u64,
+            };
+            return members.unwrap_or_default().into_iter().map(describe).collect();
+        }
+        Vec::new()
+    }
+
     pub(super) fn offsets(&self, name: &str) -> SubscriptionOffsets {
         match &self.readable {
             Readable::File(log) => {
@@ -69,7 +122,7 @@ pub(super) async fn change<T>(
 ) -> Result<T, CliError> {
     let if_locked = "If that is a running application, stop it first, or call `FileLog::offsets` inside it. \
                      Without --execute, the command needs no lock.";
-    let log = log.share(IfMissing::Fail, if_locked).await?;
+    let log = log.write(IfMissing::Fail, if_locked).await?;
     let changed = change(log.offsets(name)).await?;
     log.close().await?;
     Ok(changed)

@@ -3,14 +3,12 @@
 mod address;
 mod open;
 mod properties;
-mod shared;
 
 use clap::Args;
 
 pub(crate) use self::address::Location;
 pub(crate) use self::open::{IfMissing, Readable, Writable};
 pub(crate) use self::properties::ClientArgs;
-pub(crate) use self::shared::Shared;
 use crate::error::CliError;
 
 /// The positional `LOG` and its client properties. Flatten it into a command's arguments.
@@ -28,15 +26,6 @@ impl LogArgs {
     /// See [`Readable::open`].
     pub(crate) async fn read(&self) -> Result<Readable, CliError> {
         Readable::open(&self.location, &self.client).await
-    }
-
-    /// See [`Shared::open`].
-    pub(crate) async fn share(
-        &self,
-        missing: IfMissing,
-        if_locked: &str,
-    ) -> Result<Shared, CliError> {
-        Shared::open(&self.location, &self.client, missing, if_locked).await
     }
 
     /// See [`Writable::open`].

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 #[cfg(feature = "kafka")]
 use procession::KafkaLog;
-use procession::{ConsumerBuilder, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions};
+use procession::{
+    ConsumerBuilder, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions, SubscriptionOffsets,
+};
 
 use super::address::Location;
 use super::properties::ClientArgs;
@@ -61,8 +63,8 @@ impl Readable {
 }
 
 impl Writable {
-    /// Takes the lock of a file log. If another process holds it, the error names that process and
-    /// ends with the advice `if_locked`.
+    /// Shares a file log with other processes. If one has its lock and serves no socket, the error names that process
+    /// and ends with the advice `if_locked`.
     pub(crate) async fn open(
         location: &Location,
         client: &ClientArgs,
@@ -72,7 +74,7 @@ impl Writable {
         match location {
             Location::File(path) => {
                 let options = file_options(path, missing).await?;
-                options.await.map(Self::File).map_err(|e| match e.kind() {
+                share(options).await.map(Self::File).map_err(|e| match e.kind() {
                     ErrorKind::Locked => format!("{e}\n{if_locked}").into(),
                     _ => e.into(),
                 })
@@ -102,6 +104,14 @@ impl Writable {
         }
     }
 
+    pub(crate) fn offsets(&self, name: &str) -> SubscriptionOffsets {
+        match self {
+            Self::File(log) => log.offsets(name),
+            #[cfg(feature = "kafka")]
+            Self::Kafka(log) => log.offsets(name),
+        }
+    }
+
     /// Syncs a file log and releases its lock. Call it before reporting success.
     pub(crate) async fn close(self) -> Result<(), Error> {
         match self {
@@ -112,8 +122,18 @@ impl Writable {
     }
 }
 
+/// Where there are no sockets, it takes the lock.
+async fn share(options: OpenOptions) -> Result<FileLog, Error> {
+    #[cfg(unix)]
+    match options.clone().shared().await {
+        Err(error) if error.kind() == ErrorKind::Unsupported => {}
+        shared => return shared,
+    }
+    options.await
+}
+
 /// The options for writing a file log. Fails if it is missing and must not be created.
-pub(super) async fn file_options(path: &Path, missing: IfMissing) -> Result<OpenOptions, Error> {
+async fn file_options(path: &Path, missing: IfMissing) -> Result<OpenOptions, Error> {
     let options = FileLog::open(path);
     match missing {
         // Opening for writing would create a missing log.

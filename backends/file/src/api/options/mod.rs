@@ -1,11 +1,11 @@
 //! The options for opening a log.
 
 mod compression;
-#[cfg(unix)]
-mod connect;
 mod open;
 mod read_only;
 mod retain;
+#[cfg(unix)]
+mod shared;
 mod space;
 
 mod stepped;
@@ -26,9 +26,9 @@ use crate::progress::FILE_BYTES;
 use crate::retention::policy::RetentionRules;
 
 pub use compression::Compression;
-#[cfg(unix)]
-pub use connect::ConnectOptions;
 pub use read_only::ReadOnlyOptions;
+#[cfg(unix)]
+pub use shared::SharedOptions;
 
 /// Options for opening a [`FileLog`], created by [`FileLog::open`]. Await them, or call
 /// [`open_blocking`](Self::open_blocking).
@@ -51,7 +51,6 @@ pub struct OpenOptions {
     compression: Compression,
     progress_bytes: usize,
     socket: bool,
-    short_lived: bool,
     /// Seeds the UUID and router of a new log.
     entropy: Option<u64>,
     disk: Arc<dyn Disk>,
@@ -89,7 +88,6 @@ impl OpenOptions {
             compression: Compression::None,
             progress_bytes: FILE_BYTES,
             socket: true,
-            short_lived: false,
             entropy: None,
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::default()),
@@ -186,20 +184,13 @@ impl OpenOptions {
     }
 
     /// Sets whether the log serves a Unix socket in its folder, through which other processes, such as the CLI,
-    /// append records and move subscriptions; see [`connect`](Self::connect). Default: `true`.
+    /// use the log; see [`shared`](Self::shared). Default: `true`.
     ///
     /// Only users who may write the log can connect. The socket costs one sleeping thread and three file
     /// descriptors. If it cannot be bound, the log opens without it and logs a warning. There is none on other
     /// operating systems, or on a simulated [`disk`](Self::disk).
     pub const fn socket(mut self, serve: bool) -> Self {
         self.socket = serve;
-        self
-    }
-
-    /// Tells clients of the socket that this process is a one-off command, so they may take the lock when it has
-    /// closed the log. By default they expect it to restart, and `procession send` leaves the lock to it.
-    pub const fn short_lived(mut self) -> Self {
-        self.short_lived = true;
         self
     }
 

@@ -12,7 +12,7 @@ use procession_core::{Error, ErrorKind};
 use super::primary::{OPERATION, Primary};
 use crate::errors::{spawn_failed, system};
 use crate::socket::address;
-use crate::socket::protocol::{MAGIC, Request, Response, VERSION, Welcome};
+use crate::socket::protocol::{Frame, MAGIC, Request, Response, VERSION, Welcome};
 use crate::socket::wire::{Wakeup, Wire};
 
 /// The limit for the first response.
@@ -49,6 +49,28 @@ pub(super) fn handshake(
     }
 }
 
+/// Sends one request on a connection of its own. Blocks for at most twice `timeout`.
+pub(crate) fn ask<T>(
+    folder: &Path,
+    timeout: Duration,
+    request: &Request,
+    pick: fn(Response) -> Option<T>,
+) -> Result<T, Error> {
+    let wakeup = Wakeup::new().map_err(|e| system(OPERATION, folder, e))?;
+    let (mut wire, _, primary) = handshake(folder, timeout, &wakeup)?;
+    let deadline = Instant::now() + timeout;
+    wire.send(2, request);
+    loop {
+        match wire.next(usize::MAX).map_err(|_| primary.invalid())? {
+            Some(Frame { id: 0, .. }) => continue,
+            Some(frame) => return pick(frame.message).ok_or_else(|| primary.invalid()),
+            None if Instant::now() >= deadline => return Err(primary.silent(timeout)),
+            None => wakeup.wait([wire.interest(true)], Some(deadline)),
+        };
+        wire.flush().and_then(|_| wire.read()).map_err(|_| primary.lost(ErrorKind::Unavailable))?;
+    }
+}
+
 /// Connects on another thread, because the call blocks once the backlog of a stopped primary is full.
 fn connect(folder: &Path, timeout: Duration) -> Result<UnixStream, Error> {
     let ((sender, receiver), path) = (mpsc::channel(), folder.to_owned());
@@ -58,10 +80,9 @@ fn connect(folder: &Path, timeout: Duration) -> Result<UnixStream, Error> {
     let connected = receiver.recv_timeout(timeout).map_err(|_| Primary::of(folder).silent(timeout));
     connected?.map_err(|e| match e.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            Error::new(ErrorKind::Unavailable, OPERATION).at_path(folder).with_hint(
-                "no process serves it; the log is not open for writing, was opened with `socket(false)` or by an \
-                 older release, or is on a file system without sockets",
-            )
+            Error::new(ErrorKind::Unavailable, OPERATION)
+                .at_path(folder)
+                .with_hint("no process serves it")
         }
         _ => system(OPERATION, folder, e),
     })

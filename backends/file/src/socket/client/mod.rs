@@ -1,19 +1,34 @@
-//! A client's side of the socket.
+//! A client's side of the socket. Every shared handle is a client, also in the primary's own process.
 //!
 //! | Module | Job |
 //! |---|---|
 //! | `primary` | Names the primary in errors |
 //! | `handshake` | Connects and exchanges `Hello` and `Welcome` |
-//! | `connection` | The thread that sends requests and matches their responses |
-//! | `appends` | Turns batches into requests, and responses into outcomes |
-//! | `store` | The primary's progress store, for an operator |
+//! | `link` | Finds the primary, or makes this process the primary |
+//! | `receipts` | The outcomes of one batch |
+//! | `appends` | Numbers records, and repeats them after a takeover; a state machine |
+//! | `lease` | What a seat shares with the thread of its member |
+//! | `connection` | The handle through which requests are queued |
+//! | `driver` | The thread that sends requests, matches their responses and reconnects |
+//! | `store` | Forwards requests to the primary's progress store |
+//! | `member` | The thread that renews a lease and hands partitions over |
+//! | `seat` | The membership of a shared handle |
 
 mod appends;
 mod connection;
+mod driver;
 mod handshake;
+mod lease;
+mod link;
+mod member;
 mod primary;
+mod receipts;
+mod seat;
 mod store;
 
-pub(crate) use self::appends::Appends;
 pub(crate) use self::connection::Connection;
-pub(crate) use self::store::RemoteStore;
+pub(crate) use self::driver::start;
+pub(crate) use self::handshake::ask;
+pub(crate) use self::link::{Hooks, Linker};
+pub(crate) use self::seat::SharedMembership;
+pub(crate) use self::store::forward;

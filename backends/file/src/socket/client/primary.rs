@@ -40,9 +40,17 @@ impl Primary {
         self.error(ErrorKind::Timeout, cause)
     }
 
+    pub(super) fn unserved(&self) -> Error {
+        Error::new(ErrorKind::Locked, "open the log").at_path(&self.folder).with_hint(format!(
+            "the log is locked by {}, which serves no socket; it uses `socket(false)` or an older release, or the \
+             file system has no sockets",
+            self.name
+        ))
+    }
+
     pub(super) fn lost(&self, kind: ErrorKind) -> Error {
         let outcome = if kind == ErrorKind::Unknown { ", so the outcome is unknown" } else { "" };
-        self.error(kind, format!("has exited or was disconnected{outcome}; open the log again"))
+        self.error(kind, format!("has exited or was disconnected{outcome}"))
     }
 
     pub(super) fn invalid(&self) -> Error {

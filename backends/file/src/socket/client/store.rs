@@ -1,62 +1,62 @@
-//! The part of the primary's progress store that seek and skip need.
+//! Forwards requests to the primary's progress store.
 
-use std::sync::Arc;
-
-use async_trait::async_trait;
-use procession_core::{
-    Commit, Committed, Epoch, Error, ErrorKind, Key, Offset, OffsetStore, Progress,
-};
+use procession_core::{Committed, Error, ErrorKind};
 
 use super::connection::Connection;
-use crate::socket::protocol::{Request, Response};
+use crate::requests::mailbox::Reply;
+use crate::requests::progress::ProgressRequest;
+use crate::socket::protocol::{Author, Request, Response, pick};
 
-/// The primary refuses claims and commits while the subscription has members.
-#[derive(Debug)]
-pub(crate) struct RemoteStore(pub(crate) Arc<Connection>);
-
-#[async_trait]
-impl OffsetStore for RemoteStore {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        let pick = |response| match response {
-            Response::Claimed { claim } => Some(claim),
-            _ => None,
-        };
-        self.0.call(Request::Claim { key: key.clone(), floor, start }, pick).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        let commits = batch.iter().map(|it| (it.key.clone(), it.epoch, it.progress.clone()));
-        let pick = |response| match response {
-            Response::Committed { results } => Some(results),
-            _ => None,
-        };
-        match self.0.call(Request::Commit { commits: commits.collect() }, pick).await {
-            // An error means that nothing was written.
-            Err(error) if matches!(error.kind(), ErrorKind::Unknown | ErrorKind::Timeout) => {
-                Ok(vec![Committed::Unknown(error); batch.len()])
-            }
-            result => result,
+pub(crate) fn forward(connection: &Connection, request: ProgressRequest) {
+    let (request, by) = match request {
+        ProgressRequest::WithoutMembers(request) => (*request, Author::Operator),
+        request => {
+            let by = request
+                .keys()
+                .first()
+                .map_or(Author::Other, |key| connection.author(&key.subscription));
+            (request, by)
         }
+    };
+    let done = pick!(Response::Done => ());
+    match request {
+        ProgressRequest::Claim(key, floor, start, reply) => {
+            let pick = pick!(Response::Claimed { claim } => claim);
+            connection.submit(Request::Claim { key, floor, start, by }, pick, answer(reply));
+        }
+        ProgressRequest::Commit(commits, reply) => {
+            let (count, pick) = (commits.len(), pick!(Response::Committed { results } => results));
+            connection.submit(Request::Commit { commits, by }, pick, move |result| {
+                // An error means that nothing was written, but an earlier primary may have done so.
+                answer(reply)(result.or_else(|error| match error.kind() {
+                    ErrorKind::Locked | ErrorKind::Closed => Err(error),
+                    _ => Ok(vec![Committed::Unknown(error); count]),
+                }));
+            });
+        }
+        ProgressRequest::Read(key, reply) => {
+            let pick = pick!(Response::Progress { progress } => progress);
+            connection.submit(Request::Progress { key }, pick, answer(reply));
+        }
+        ProgressRequest::List(reply) => {
+            connection.submit(Request::Keys, pick!(Response::Keys { keys } => keys), answer(reply));
+        }
+        ProgressRequest::Forget(key, reply) => {
+            connection.submit(Request::Forget { key }, done, answer(reply))
+        }
+        ProgressRequest::Subscriptions(.., reply) => {
+            let pick = pick!(Response::Subscriptions { states } => states);
+            connection.submit(Request::Subscriptions, pick, answer(reply));
+        }
+        ProgressRequest::Remove { name, force, reply } => {
+            connection.submit(Request::Remove { name, force }, done, answer(reply));
+        }
+        other => other
+            .fail(&Error::new(ErrorKind::Unsupported, "use the progress store of a shared log")),
     }
+}
 
-    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
-        let pick = |response| match response {
-            Response::Progress { progress } => Some(progress),
-            _ => None,
-        };
-        self.0.call(Request::Progress { key: key.clone() }, pick).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        Err(Error::new(ErrorKind::Unsupported, "list progress through the socket"))
-    }
-
-    async fn forget(&self, _: &Key) -> Result<(), Error> {
-        Err(Error::new(ErrorKind::Unsupported, "delete progress through the socket"))
-    }
+fn answer<T>(reply: Reply<T>) -> impl FnOnce(Result<T, Error>) {
+    // The caller may have dropped its future.
+    move |result| drop(reply.send(result))
 }

@@ -1,18 +1,31 @@
 //! The requests of a client and the responses of the primary.
 
+use std::num::NonZeroU32;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use procession_core::{
     CleanupPolicy, Committed, Durability, Enlisted, Epoch, Error, ErrorKind, Key, LogUuid, Offset,
-    Partition, Progress, Receipt, Record, Stamp,
+    Partition, PartitionId, Progress, Receipt, Record, Stamp,
 };
 
 use super::field::{Field, encode_as};
+use crate::retention::report::{SubscriptionState, Trimmed};
+use crate::socket::presence::ClientId;
 
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"PROCSOCK");
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 /// A longer list is malformed. This bounds the memory of a decoded frame, and of its response.
 pub(crate) const APPEND_RECORDS_MAX: usize = 4096;
+
+/// The lengths that a lease may have.
+pub(crate) const LEASE_RANGE: RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(24 * 60 * 60);
+
+/// A shared handle, and the number of one of its members.
+pub(crate) type MemberId = (ClientId, u64);
 
 /// The device and inode numbers of a log's folder. Unlike the UUID, they differ in a copy.
 pub(crate) type FolderId = (u64, u64);
@@ -49,19 +62,53 @@ macro_rules! tagged {
 }
 pub(crate) use tagged;
 
+/// A function that takes a value from one kind of response.
+macro_rules! pick {
+    ($pattern:pat => $value:expr) => {
+        |response| match response {
+            $pattern => Some($value),
+            _ => None,
+        }
+    };
+}
+pub(crate) use pick;
+
 tagged! {
     /// A message from a client.
     Request {
         /// The client gives up if it has requests in flight and receives nothing for `timeout`.
         0 Hello { magic: u64, version: u32, folder: FolderId, timeout: Duration },
         1 Append { append: Append },
-        /// Asks how far the segments are synced.
+        /// Asks how far the segments are synced. From then on, the primary also announces every change.
         2 Synced,
         3 Enlist { name: String },
-        /// Refused while the subscription has members, as is `Commit`.
-        4 Claim { key: Key, floor: Epoch, start: Option<Offset> },
-        5 Commit { commits: Vec<(Key, Epoch, Progress)> },
+        4 Claim { key: Key, floor: Epoch, start: Option<Offset>, by: Author },
+        5 Commit { commits: Vec<(Key, Epoch, Bytes)>, by: Author },
         6 Progress { key: Key },
+        7 Keys,
+        8 Forget { key: Key },
+        9 Subscriptions,
+        10 Remove { name: Arc<str>, force: bool },
+        11 Trim,
+        12 Producers,
+        13 ForgetProducer { name: String },
+        14 Resize { partitions: u32 },
+        /// Joins a subscription or renews the lease. A member that has resigned is assigned nothing more.
+        15 Renew { holder: Holder, has_resigned: bool },
+        16 Leave { member: MemberId },
+        17 Members,
+    }
+}
+
+tagged! {
+    /// Who changes progress, which decides when the change is refused.
+    Author {
+        /// Never refused.
+        0 Other,
+        /// Refused while the subscription has members.
+        1 Operator,
+        /// Refused unless a member of this client holds the partition under a lease.
+        2 Member { client: ClientId },
     }
 }
 
@@ -76,11 +123,25 @@ tagged! {
         /// For an append: none of its records is stored.
         3 Failed { error: Error },
         4 Appended { base: Option<u64>, results: Vec<AppendResult> },
+        /// With id 0, it announces a new segment or a resize, or any change to a client that has asked before.
         5 Synced { segment: u64, byte: u64 },
         6 Enlisted { enlisted: Enlisted },
         7 Claimed { claim: Option<(Epoch, Progress)> },
         8 Committed { results: Vec<Committed> },
         9 Progress { progress: Option<Progress> },
+        10 Done,
+        11 Keys { keys: Vec<Key> },
+        12 Subscriptions { states: Vec<SubscriptionState> },
+        13 Trimmed { trimmed: Trimmed },
+        14 Producers { names: Vec<String> },
+        15 Forgotten { existed: bool },
+        /// The member claims these partitions, and drains and releases all others. It is idle if there are more
+        /// members than partitions.
+        16 Granted { partitions: Vec<PartitionId>, is_idle: bool },
+        /// Has id 0: the client's members should renew now.
+        17 Reassigned,
+        /// Each member with the rest of its lease.
+        18 Members { members: Vec<(Holder, Duration)> },
     }
 }
 
@@ -108,7 +169,7 @@ impl AppendResult {
 #[derive(Debug)]
 pub(crate) struct Append {
     /// Once an append fails, the primary refuses all later ones of its generation. The client starts the next
-    /// generation when its caller has seen the failure.
+    /// generation when all of them are answered.
     pub(crate) generation: u64,
     pub(crate) durability: Option<Durability>,
     pub(crate) stamp: Option<Stamp>,
@@ -128,6 +189,48 @@ impl Field for Append {
     }
 }
 
+/// Encodes like [`Request::Append`], while the client keeps the records.
+pub(crate) struct AppendRequest<'a>(pub(crate) &'a Append);
+
+impl Field for AppendRequest<'_> {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(1);
+        self.0.put(out);
+    }
+
+    fn get(_: &mut &[u8]) -> Option<Self> {
+        None
+    }
+}
+
+/// A member and its partitions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Holder {
+    pub(crate) id: MemberId,
+    pub(crate) process: u32,
+    pub(crate) lease: Duration,
+    pub(crate) subscription: String,
+    /// With their readable partitions, indexed by `LogId`.
+    pub(crate) logs: Vec<(LogUuid, NonZeroU32)>,
+    /// Including those that it is draining.
+    pub(crate) partitions: Vec<PartitionId>,
+}
+
+impl Field for Holder {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.id, self.process, self.lease).put(out);
+        self.subscription.put(out);
+        self.logs.put(out);
+        self.partitions.put(out);
+    }
+
+    fn get(input: &mut &[u8]) -> Option<Self> {
+        let ((id, process, lease), subscription, logs, partitions) = Field::get(input)?;
+        let holder = Self { id, process, lease, subscription, logs, partitions };
+        (!holder.logs.is_empty()).then_some(holder)
+    }
+}
+
 /// The settings of the primary that are not stored in the folder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Welcome {
@@ -135,7 +238,6 @@ pub(crate) struct Welcome {
     pub(crate) record_bytes_max: usize,
     pub(crate) segment_bytes: u64,
     pub(crate) cleanup: CleanupPolicy,
-    pub(crate) short_lived: bool,
 }
 
 impl Welcome {
@@ -146,10 +248,11 @@ impl Welcome {
 }
 
 encode_as! {
-    Welcome as (LogUuid, u64, u64, (CleanupPolicy, bool)):
-        |it| (it.log, it.record_bytes_max as u64, it.segment_bytes, (it.cleanup, it.short_lived)),
-        |(log, record_bytes_max, segment_bytes, (cleanup, short_lived))| {
+    ClientId as u64: |it| it.0, |n| Some(Self(n));
+    Welcome as (LogUuid, u64, u64, CleanupPolicy):
+        |it| (it.log, it.record_bytes_max as u64, it.segment_bytes, it.cleanup),
+        |(log, record_bytes_max, segment_bytes, cleanup)| {
             let record_bytes_max = record_bytes_max.try_into().ok()?;
-            Some(Self { log, record_bytes_max, segment_bytes, cleanup, short_lived })
+            Some(Self { log, record_bytes_max, segment_bytes, cleanup })
         };
 }

@@ -15,10 +15,12 @@
 pub(crate) mod field;
 mod frame;
 pub(crate) mod message;
+mod reports;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use self::frame::{BadFrame, Frame, Message, decode, encode};
 pub(crate) use self::message::{
-    APPEND_RECORDS_MAX, Append, AppendResult, FolderId, MAGIC, Request, Response, VERSION, Welcome,
+    APPEND_RECORDS_MAX, Append, AppendRequest, AppendResult, Author, FolderId, Holder, LEASE_RANGE,
+    MAGIC, MemberId, Request, Response, VERSION, Welcome, pick,
 };

@@ -5,6 +5,8 @@ use std::time::Duration;
 use procession_core::*;
 
 use super::*;
+use crate::retention::report::{PartitionState, Pin, SubscriptionState, Trimmed};
+use crate::socket::presence::ClientId;
 
 const BYTES_MAX: usize = 1 << 16;
 
@@ -26,6 +28,17 @@ fn progress() -> Progress {
     progress
 }
 
+fn holder() -> Holder {
+    Holder {
+        id: (ClientId(3), 1),
+        process: 4242,
+        lease: Duration::from_secs(10),
+        subscription: "billing".to_owned(),
+        logs: vec![(LogUuid::from_u128(5), 4.try_into().unwrap())],
+        partitions: vec![PartitionId::new(LogId::new(0), Partition::new(3))],
+    }
+}
+
 fn requests() -> Vec<Vec<u8>> {
     let (partition, epoch) = (Partition::new(1), Epoch::FIRST);
     let key = Key { subscription: "billing".into(), log: LogUuid::from_u128(5), partition };
@@ -38,15 +51,36 @@ fn requests() -> Vec<Vec<u8>> {
         stamp: Some(Stamp { producer: ProducerId::new(1), epoch, base: Some(8) }),
         records: records.map(|record| (partition, record)).into(),
     };
+    let by_reference = frame(&AppendRequest(&append));
     let requests = [
         Request::Hello { magic: MAGIC, version: VERSION, folder: (1, 2), timeout: Duration::MAX },
         Request::Append { append },
         Request::Synced,
         Request::Enlist { name: "orders".to_owned() },
-        Request::Claim { key: key.clone(), floor: epoch, start: Some(Offset::ZERO) },
-        Request::Commit { commits: vec![(key.clone(), epoch, progress())] },
-        Request::Progress { key },
+        Request::Claim {
+            key: key.clone(),
+            floor: epoch,
+            start: Some(Offset::ZERO),
+            by: Author::Operator,
+        },
+        Request::Commit {
+            commits: vec![(key.clone(), epoch, progress().to_bytes().into())],
+            by: Author::Member { client: ClientId(3) },
+        },
+        Request::Progress { key: key.clone() },
+        Request::Keys,
+        Request::Forget { key },
+        Request::Subscriptions,
+        Request::Remove { name: "billing".into(), force: true },
+        Request::Trim,
+        Request::Producers,
+        Request::ForgetProducer { name: "orders".to_owned() },
+        Request::Resize { partitions: 6 },
+        Request::Renew { holder: holder(), has_resigned: true },
+        Request::Leave { member: holder().id },
+        Request::Members,
     ];
+    assert_eq!(frame(&requests[1]), by_reference);
     requests.iter().map(frame).collect()
 }
 
@@ -59,16 +93,23 @@ fn responses() -> Vec<Vec<u8>> {
         AppendResult::Unknown { error: Error::new(ErrorKind::Poisoned, "sync") },
     ];
     let commits = vec![Committed::Done, Committed::Fenced(epoch), Committed::Unknown(error())];
+    let (name, partition, offset) =
+        (std::sync::Arc::<str>::from("billing"), Partition::new(1), Offset::new(2));
+    let state = SubscriptionState {
+        name: "billing".into(),
+        partitions: vec![PartitionState { partition, next: offset, unfinished: 3 }],
+        pinned_bytes: 4,
+        pins_oldest: true,
+        last_moved: Timestamp::from_millis(5),
+        live: false,
+    };
+    let pinned_by = vec![Pin { subscription: "billing".into(), partition, offset, bytes: 3 }];
+    let trimmed =
+        Trimmed { segments: 1, bytes: 2, earliest: vec![offset], pinned_by, expired: vec![name] };
     let responses = [
         Response::Goodbye { error: error() },
         Response::Welcome {
-            welcome: Welcome {
-                log,
-                record_bytes_max: 9,
-                segment_bytes: 99,
-                cleanup,
-                short_lived: true,
-            },
+            welcome: Welcome { log, record_bytes_max: 9, segment_bytes: 99, cleanup },
         },
         Response::Working,
         Response::Failed { error: error() },
@@ -78,6 +119,15 @@ fn responses() -> Vec<Vec<u8>> {
         Response::Claimed { claim: Some((epoch, progress())) },
         Response::Committed { results: commits },
         Response::Progress { progress: Some(progress()) },
+        Response::Done,
+        Response::Keys { keys: vec![Key { subscription: "billing".into(), log, partition }] },
+        Response::Subscriptions { states: vec![state] },
+        Response::Trimmed { trimmed },
+        Response::Producers { names: vec!["orders".to_owned()] },
+        Response::Forgotten { existed: true },
+        Response::Granted { partitions: holder().partitions, is_idle: false },
+        Response::Reassigned,
+        Response::Members { members: vec![(holder(), Duration::from_secs(1))] },
     ];
     responses.iter().map(frame).collect()
 }
@@ -110,7 +160,7 @@ fn an_error_keeps_its_kind_message_and_context() {
 #[test]
 fn the_handshake_has_a_fixed_encoding() {
     let mut expected = vec![45, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0];
-    expected.extend(b"PROCSOCK\x01\0\0\0");
+    expected.extend(b"PROCSOCK\x02\0\0\0");
     expected.extend([1, 2, u64::MAX].iter().flat_map(|number| number.to_le_bytes()));
     assert_eq!(requests()[0], expected);
 }

@@ -2,10 +2,16 @@
 //!
 //! | Module | Job |
 //! |---|---|
+//! | `proxy` | Represents a member of another process in the local membership |
+//! | `lease_file` | Passes the members to the next primary |
+//! | `leases` | Renews and ends the leases of members |
 //! | `sequencer` | Keeps the appends of one connection in order; a state machine |
 //! | `service` | Executes requests on the log |
 //! | `session` | One connection: its handshake, limits and end |
 
+mod lease_file;
+mod leases;
+mod proxy;
 mod sequencer;
 mod service;
 mod session;
@@ -13,13 +19,16 @@ mod session;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use procession_core::ErrorKind;
 use rustix::event::{PollFd, PollFlags};
 
+use self::leases::{Leases, SessionId};
 pub(crate) use self::service::Service;
 use self::session::Session;
 use super::address::{Listener, warn_unserved};
@@ -56,9 +65,13 @@ impl Server {
     ) -> io::Result<(Self, JoinHandle<()>)> {
         let server = Self { stopping: Arc::default(), wakeup: Wakeup::new()? };
         let this = server.clone();
+        // Before the log is returned, so that its own members find the partitions taken.
+        let (folder, membership) = (service.folder().to_owned(), service.membership().clone());
+        let waker = Waker::from(Arc::clone(&server.wakeup));
+        let leases = Leases::restore(folder, service.info(), membership, waker, Instant::now());
         let thread =
             thread::Builder::new().name("procession-socket".to_owned()).spawn(move || {
-                this.run(&listener, &service);
+                this.run(&listener, &service, leases);
                 drop((listener, service));
                 drop(guard);
             })?;
@@ -71,15 +84,17 @@ impl Server {
         self.wakeup.wake_by_ref();
     }
 
-    fn run(&self, listener: &Listener, service: &Service) {
+    fn run(&self, listener: &Listener, service: &Service, mut leases: Leases) {
         let waker = Waker::from(Arc::clone(&self.wakeup));
         let mut cx = Context::from_waker(&waker);
         let (mut sessions, mut paused_until) = (Vec::<Session>::new(), None);
-        let mut stopped = false;
+        let (mut stopped, mut last_id) = (false, 0);
+        let mut clean_ups = FuturesUnordered::from_iter([service.clean_up()]);
         while !(stopped && sessions.is_empty()) {
             let accepts = !stopped && paused_until.is_none();
             let listening = accepts.then(|| PollFd::new(listener.socket(), PollFlags::IN));
-            let deadline = sessions.iter().filter_map(Session::deadline).chain(paused_until).min();
+            let deadline = sessions.iter().filter_map(Session::deadline).chain(paused_until);
+            let deadline = deadline.chain(leases.deadline().filter(|_| !stopped)).min();
             let fds = sessions.iter().map(Session::interest).chain(listening);
             let mut events = self.wakeup.wait(fds, deadline).into_iter();
             let now = Instant::now();
@@ -88,13 +103,24 @@ impl Server {
                 let error = service.closed();
                 sessions.iter_mut().for_each(|session| session.close(error.clone()));
             }
+            let before = sessions.len();
             sessions.retain_mut(|session| {
                 let events = events.next().unwrap_or(PollFlags::empty());
-                session.advance(service, events, &mut cx, now)
+                let is_open = session.advance(service, &mut leases, events, &mut cx, now);
+                if !is_open {
+                    leases.disconnected(session.id());
+                }
+                is_open
             });
+            if !stopped {
+                clean_ups.extend((sessions.len() < before).then(|| service.clean_up()));
+                while clean_ups.poll_next_unpin(&mut cx) == Poll::Ready(Some(())) {}
+                announce(service, &leases.advance(&mut cx, now), &mut sessions, &waker, now);
+            }
             paused_until = paused_until.filter(|until| now < *until);
             if !stopped && events.next().is_some_and(|events| !events.is_empty()) {
-                match accept(listener, service, sessions.len(), now) {
+                last_id += 1;
+                match accept(listener, service, sessions.len(), last_id, now) {
                     Ok(session) => sessions.extend(session),
                     Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
                     Err(e) => {
@@ -108,16 +134,33 @@ impl Server {
     }
 }
 
+fn announce(
+    service: &Service,
+    reassigned: &[SessionId],
+    sessions: &mut [Session],
+    waker: &Waker,
+    now: Instant,
+) {
+    if sessions.is_empty() {
+        return;
+    }
+    service.watch(waker);
+    let (routing, (segment, byte)) = (service.info().routing, service.synced());
+    let synced = (routing, segment, byte);
+    sessions.iter_mut().for_each(|it| it.announce(synced, reassigned.contains(&it.id()), now));
+}
+
 /// Returns `None` for a client that is refused because `open` connections are the limit.
 fn accept(
     listener: &Listener,
     service: &Service,
     open: usize,
+    id: SessionId,
     now: Instant,
 ) -> io::Result<Option<Session>> {
     let mut wire = Wire::new(listener.socket().accept()?.0)?;
     if open < CONNECTIONS_MAX {
-        return Ok(Some(Session::new(wire, listener.folder(), now)));
+        return Ok(Some(Session::new(id, wire, listener.folder(), now)));
     }
     let cause = format!("already has {CONNECTIONS_MAX} clients, which is the limit; retry later");
     wire.send(0, &Response::Goodbye { error: service.error(ErrorKind::Unavailable, &cause) });

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use procession_core::{Error, ErrorKind, Receipts};
+use procession_core::{Error, ErrorKind, Key, Receipts, RoutingEpoch};
 use rustix::event::{PollFd, PollFlags};
 
+use super::leases::{Leases, SessionId};
 use super::sequencer::{Sequencer, Step};
 use super::service::{Call, Service};
-use crate::socket::protocol::{BadFrame, FolderId, Frame, MAGIC, Request, Response};
+use crate::socket::protocol::{Author, BadFrame, FolderId, Frame, MAGIC, Request, Response};
 use crate::socket::wire::Wire;
 
 /// The limit for the first frame.
@@ -27,6 +28,7 @@ const LINGER: Duration = Duration::from_millis(500);
 const HEARTBEAT: [Duration; 2] = [Duration::from_millis(10), Duration::from_secs(10)];
 
 pub(super) struct Session {
+    id: SessionId,
     wire: Wire,
     folder: FolderId,
     phase: Phase,
@@ -37,6 +39,11 @@ pub(super) struct Session {
     run: Option<Arc<dyn Receipts>>,
     calls: Vec<(u64, Call)>,
     heartbeat: Duration,
+    /// The client reads records, so it is told of every sync and not only of new segments and resizes.
+    is_reading: bool,
+    announced: Option<(RoutingEpoch, u64, u64)>,
+    /// The client's members should renew.
+    is_reassigned: bool,
     /// When the client last took bytes, or the session last had nothing to do.
     active_at: Instant,
 }
@@ -52,8 +59,9 @@ enum Phase {
 }
 
 impl Session {
-    pub(super) fn new(wire: Wire, folder: FolderId, now: Instant) -> Self {
+    pub(super) fn new(id: SessionId, wire: Wire, folder: FolderId, now: Instant) -> Self {
         Self {
+            id,
             wire,
             folder,
             phase: Phase::Greeting(now + STALL_MAX),
@@ -63,7 +71,42 @@ impl Session {
             run: None,
             calls: Vec::new(),
             heartbeat: HEARTBEAT[1],
+            is_reading: false,
+            announced: None,
+            is_reassigned: false,
             active_at: now,
+        }
+    }
+
+    pub(super) const fn id(&self) -> SessionId {
+        self.id
+    }
+
+    /// Tells the client how far the log is `synced`, and whether its members were reassigned. Nothing is queued behind
+    /// unsent bytes, so a client that does not read costs no memory.
+    pub(super) fn announce(
+        &mut self,
+        synced: (RoutingEpoch, u64, u64),
+        is_reassigned: bool,
+        now: Instant,
+    ) {
+        self.is_reassigned |= is_reassigned;
+        if !matches!(self.phase, Phase::Open) || self.wire.unsent() > 0 {
+            return;
+        }
+        if std::mem::take(&mut self.is_reassigned) {
+            self.wire.send(0, &Response::Reassigned);
+        }
+        if self.announced.is_none_or(|it| {
+            (it.0, it.1) != (synced.0, synced.1) || self.is_reading && it != synced
+        }) {
+            self.announced = Some(synced);
+            self.wire.send(0, &Response::Synced { segment: synced.1, byte: synced.2 });
+        }
+        if self.wire.unsent() > 0 {
+            self.active_at = now;
+            // An error is reported by the next `poll`.
+            let _ = self.wire.flush();
         }
     }
 
@@ -92,13 +135,14 @@ impl Session {
     pub(super) fn advance(
         &mut self,
         service: &Service,
+        leases: &mut Leases,
         events: PollFlags,
         cx: &mut Context<'_>,
         now: Instant,
     ) -> bool {
-        // The requests of a client that has left are not started: it has reported their outcome as unknown.
+        // The requests of a client that has left are not started: it repeats them, or has reported them as failed.
         if events.intersects(PollFlags::HUP | PollFlags::ERR | PollFlags::NVAL)
-            || self.exchange(service, events, cx, now).is_err()
+            || self.exchange(service, leases, events, cx, now).is_err()
         {
             return false;
         }
@@ -122,6 +166,7 @@ impl Session {
     fn exchange(
         &mut self,
         service: &Service,
+        leases: &mut Leases,
         events: PollFlags,
         cx: &mut Context<'_>,
         now: Instant,
@@ -135,7 +180,7 @@ impl Session {
         loop {
             while !self.needs_input && self.takes_requests() {
                 match self.wire.next(self.request_bytes_max) {
-                    Ok(Some(frame)) => self.start(service, frame),
+                    Ok(Some(frame)) => self.start(service, leases, frame, now),
                     Ok(None) => self.needs_input = true,
                     Err(bad) => self.reject(service, bad),
                 }
@@ -158,7 +203,14 @@ impl Session {
         }
     }
 
-    fn start(&mut self, service: &Service, Frame { id, message, .. }: Frame<Request>) {
+    fn start(
+        &mut self,
+        service: &Service,
+        leases: &mut Leases,
+        frame: Frame<Request>,
+        now: Instant,
+    ) {
+        let Frame { id, message, .. } = frame;
         let call = match (&self.phase, message) {
             (Phase::Greeting(_), Request::Hello { magic: MAGIC, version, folder, timeout }) => {
                 return match service.greet(version, folder, self.folder) {
@@ -175,11 +227,45 @@ impl Session {
                 return self.reject(service, BadFrame::Malformed);
             }
             (_, Request::Append { append }) => return self.sequencer.push(id, append),
-            (_, Request::Synced) => return self.wire.send(id, &service.synced()),
+            (_, Request::Synced) => {
+                let (segment, byte) = service.synced();
+                self.is_reading = true;
+                return self.wire.send(id, &Response::Synced { segment, byte });
+            }
+            (_, Request::Renew { holder, has_resigned }) => {
+                return self.wire.send(id, &leases.renew(holder, has_resigned, self.id, now));
+            }
+            (_, Request::Leave { member }) => {
+                leases.leave(member);
+                return self.wire.send(id, &Response::Done);
+            }
+            (_, Request::Members) => {
+                return self.wire.send(id, &Response::Members { members: leases.list(now) });
+            }
+            (_, Request::Producers) => {
+                return self
+                    .wire
+                    .send(id, &Response::Producers { names: service.producer_names() });
+            }
+            (_, Request::Claim { key, floor, start, by }) => match check(leases, &by, [&key]) {
+                Ok(()) => service.claim(key, floor, start, &by),
+                Err(error) => return self.wire.send(id, &Response::Failed { error }),
+            },
+            (_, Request::Commit { commits, by }) => {
+                match check(leases, &by, commits.iter().map(|(key, ..)| key)) {
+                    Ok(()) => service.commit(commits, &by),
+                    Err(error) => return self.wire.send(id, &Response::Failed { error }),
+                }
+            }
             (_, Request::Enlist { name }) => service.enlist(name),
-            (_, Request::Claim { key, floor, start }) => service.claim(key, floor, start),
-            (_, Request::Commit { commits }) => service.commit(commits),
+            (_, Request::ForgetProducer { name }) => service.forget_producer(name),
             (_, Request::Progress { key }) => service.progress(key),
+            (_, Request::Keys) => service.keys(),
+            (_, Request::Forget { key }) => service.forget(key),
+            (_, Request::Subscriptions) => service.subscriptions(),
+            (_, Request::Remove { name, force }) => service.remove(name, force),
+            (_, Request::Trim) => service.trim(),
+            (_, Request::Resize { partitions }) => service.resize(partitions),
         };
         self.calls.push((id, call));
     }
@@ -227,4 +313,14 @@ impl Session {
     const fn is_working(&self) -> bool {
         self.run.is_some() || !self.calls.is_empty()
     }
+}
+
+/// Refuses a member whose lease has ended. Its claim would fence the new owner.
+fn check<'a>(
+    leases: &Leases,
+    by: &Author,
+    keys: impl IntoIterator<Item = &'a Key>,
+) -> Result<(), Error> {
+    let Author::Member { client } = by else { return Ok(()) };
+    keys.into_iter().try_for_each(|key| leases.check(*client, key))
 }

@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::executor::block_on;
 use procession_core::ErrorKind;
@@ -30,7 +31,12 @@ fn a_log_opens_without_a_socket_if_it_is_off_simulated_or_cannot_be_bound() {
     let path = parent.path().join("log");
     let unserved = |log: FileLog| {
         outcome(append(&log, 0)).unwrap();
-        assert_error(&connect(&path).unwrap_err(), ErrorKind::Unavailable, "no process serves it");
+        let impatient = options(&path).shared().timeout(Duration::from_millis(100));
+        assert_error(
+            &impatient.open_blocking().unwrap_err(),
+            ErrorKind::Locked,
+            "serves no socket",
+        );
     };
     unserved(options(&path).socket(false).open_blocking().unwrap());
     assert!(!path.join(SOCKET).exists());
@@ -40,10 +46,18 @@ fn a_log_opens_without_a_socket_if_it_is_off_simulated_or_cannot_be_bound() {
     for folder in path.ancestors().collect::<Vec<_>>().iter().rev() {
         let _ = crate::disk::Disk::create_dir(&*disk, folder);
     }
-    unserved(options(&path).disk(disk).open_blocking().unwrap());
+    let simulated = options(&path).disk(disk);
+    assert_error(
+        &simulated.clone().shared().open_blocking().unwrap_err(),
+        ErrorKind::Config,
+        "needs a socket",
+    );
+    let _simulated = simulated.open_blocking().unwrap();
+    assert!(!path.join(SOCKET).exists());
 
     fs::create_dir(path.join(SOCKET)).unwrap();
     unserved(options(&path).open_blocking().unwrap());
+    assert_error(&connect(&path).unwrap_err(), ErrorKind::Unsupported, "cannot bind");
 }
 
 #[test]
@@ -73,11 +87,12 @@ fn a_copy_or_backup_never_reaches_the_primary_of_the_original() {
     assert!(block_on(FileLog::open(log.path()).read_only().verify()).unwrap().is_intact());
     for name in ["copy", "unpacked/log", "backup"] {
         let path = parent.path().join(name);
-        assert_eq!(connect(&path).unwrap_err().kind(), ErrorKind::Unavailable);
+        assert!(connect(&path).unwrap().is_primary());
 
-        let _ = fs::remove_file(path.join(SOCKET));
+        let unserved = options(&path).socket(false).open_blocking().unwrap();
         symlink(log.path().join(SOCKET), path.join(SOCKET)).unwrap();
         assert_error(&connect(&path).unwrap_err(), ErrorKind::Mismatch, "another folder");
+        drop(unserved);
 
         let copy = options(&path).open_blocking().unwrap();
         outcome(append(&connect(&path).unwrap(), 1)).unwrap();

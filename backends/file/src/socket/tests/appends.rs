@@ -10,6 +10,8 @@ use procession_core::*;
 use super::support::*;
 use crate::FileLog;
 
+const TIMEOUT: Duration = Duration::from_secs(2);
+
 #[test]
 fn many_appends_in_flight_keep_their_order_and_are_readable_at_once() {
     let (_parent, log) = open();
@@ -24,49 +26,63 @@ fn many_appends_in_flight_keep_their_order_and_are_readable_at_once() {
 }
 
 #[test]
-fn a_client_gets_its_own_durability_whatever_the_default_of_the_primary() {
+fn a_receipt_of_a_client_is_synced_whatever_the_options_say() {
     let parent = tempfile::tempdir().unwrap();
     let buffered = options(&parent.path().join("log")).durability(Durability::Buffered);
-    let log = buffered.clone().open_blocking().unwrap();
-    let clients = [buffered.connect().open_blocking().unwrap(), connect(log.path()).unwrap()];
+    let clients = [(); 2].map(|()| buffered.clone().shared().open_blocking().unwrap());
     let sends = clients.each_ref().map(|it| it.producer().send(Record::new("k", "0")));
     let receipts = block_on(try_join_all(sends)).unwrap();
-    assert_eq!(receipts[0].durability, Durability::Buffered);
-    assert_eq!(receipts[1].durability, Durability::Synced);
+    assert!(receipts.iter().all(|receipt| receipt.durability == Durability::Synced));
+}
+
+/// A client that has enlisted, and a primary whose next write will wait.
+fn gated() -> (tempfile::TempDir, FileLog, GatedDisk, FileLog) {
+    let (parent, log, disk) = GatedDisk::log();
+    disk.set(Gate::Open);
+    let client = options(log.path()).shared().timeout(TIMEOUT).open_blocking().unwrap();
+    assert_eq!(outcome(append(&client, 0)).unwrap(), 0);
+    disk.set(Gate::Closed);
+    (parent, log, disk, client)
 }
 
 #[test]
 fn nothing_overtakes_an_append_that_found_the_disk_full() {
-    let (_parent, log, disk) = GatedDisk::log();
-    let client = connect(log.path()).unwrap();
-    let first = append(&client, 0);
+    let (_parent, log, disk, client) = gated();
+    let first = append(&client, 1);
     disk.wait_for_write();
-    let second = append(&client, 1);
-    // Seeing a later refusal does not acknowledge the earlier failure.
-    let invalid = client.append(Batch::one(Partition::new(9), Record::new("k", "")));
-    assert_eq!(refusal(invalid), ErrorKind::NotFound);
-    let third = append(&client, 2);
+    // More than are sent at a time.
+    let rest: Vec<_> = (2..500).map(|number| append(&client, number)).collect();
+    // A round trip, after which the client's thread has them all.
+    client.producer_names();
     disk.set(Gate::Full);
-    // The disk has room again, and the failure has happened but is not seen yet.
-    while outcome(append(&log, 100)).is_err() {}
-    let fourth = append(&client, 3);
     assert_eq!(refusal(first), ErrorKind::Full);
-    assert_eq!([second, third, fourth].map(refusal), [ErrorKind::Unavailable; 3]);
-    outcome(append(&client, 0)).unwrap();
-    assert_eq!(contents(&client), [100, 0]);
+    assert!(rest.into_iter().all(|appending| refusal(appending) == ErrorKind::Full));
+    outcome(append(&client, 1)).unwrap();
+    assert_eq!(contents(&log), [0, 1]);
 }
 
 #[test]
-fn nothing_overtakes_an_invalid_record_until_its_future_is_awaited_or_dropped() {
+fn an_invalid_record_is_refused_alone_and_the_others_keep_their_order() {
     let (_parent, log) = open();
     let client = connect(log.path()).unwrap();
-    let oversized = || client.append(Batch::one(P0, Record::new("k", vec![0; 8 << 20])));
-    let (before, failed, after) = (append(&client, 0), oversized(), append(&client, 1));
-    assert_eq!([failed, after].map(refusal), [ErrorKind::TooLarge, ErrorKind::Unavailable]);
-    outcome(before).unwrap();
-    drop(oversized());
-    outcome(append(&client, 2)).unwrap();
-    assert_eq!(contents(&log), [0, 2]);
+    let send = |number| match number % 50 {
+        10 => client.append(Batch::one(P0, Record::new("k", vec![0; 8 << 20]))),
+        20 | 21 => client.append(Batch::one(Partition::new(9), Record::new("k", ""))),
+        _ => append(&client, number),
+    };
+    let appends: Vec<_> = (0..200).map(send).collect();
+    for (number, appending) in appends.into_iter().enumerate() {
+        match number % 50 {
+            10 => assert_eq!(refusal(appending), ErrorKind::TooLarge),
+            20 | 21 => assert_eq!(refusal(appending), ErrorKind::NotFound),
+            _ => _ = outcome(appending).unwrap(),
+        }
+    }
+    assert!(
+        contents(&log)
+            .into_iter()
+            .eq((0..200).filter(|number| ![10, 20, 21].contains(&(number % 50))))
+    );
 }
 
 #[test]
@@ -92,36 +108,63 @@ fn a_refusal_inside_a_run_refuses_the_appends_after_it() {
 }
 
 #[test]
-fn closing_the_log_stores_what_has_started_and_returns_the_rest() {
-    let (_parent, log, disk) = GatedDisk::log();
-    let (path, client) = (log.path().to_owned(), connect(log.path()).unwrap());
-    let first = append(&client, 0);
+fn a_client_takes_over_from_a_primary_that_closes_and_stores_each_append_once() {
+    let (_parent, log, disk, client) = gated();
+    let first = append(&client, 1);
     disk.wait_for_write();
-    let rest: Vec<_> = (1..20_000).map(|number| append(&client, number)).collect();
+    let rest: Vec<_> = (2..2_000).map(|number| append(&client, number)).collect();
+    assert!(!client.is_primary());
     let mut closing = Box::pin(log.close());
     assert!(futures::FutureExt::now_or_never(&mut closing).is_none());
     disk.set(Gate::Open);
     block_on(closing).unwrap();
-    let log = options(&path).open_blocking().unwrap();
-    assert_eq!(outcome(first).unwrap(), 0);
-    assert_eq!(refusal(append(&client, 0)), ErrorKind::Closed);
-    let kinds: Vec<_> = rest.into_iter().map(refusal).collect();
-    assert!(kinds.iter().all(|kind| *kind == ErrorKind::Closed));
-    let error = block_on(client.ends(Position::End)).unwrap_err();
-    assert_error(&error, ErrorKind::Closed, &format!("process {} has closed", std::process::id()));
-    assert_eq!(contents(&log), [0]);
+    assert!([first].into_iter().chain(rest).map(|it| outcome(it).unwrap()).eq(1..2_000));
+    assert!(client.is_primary() && contents(&client).into_iter().eq(0..2_000));
+
+    let (path, clone) = (client.path().to_owned(), client.clone());
+    assert_error(&options(&path).open_blocking().unwrap_err(), ErrorKind::Locked, "`shared()`");
+    block_on(client.close()).unwrap();
+    assert_eq!(refusal(append(&clone, 0)), ErrorKind::Closed);
+    assert_eq!(block_on(clone.ends(Position::End)).unwrap_err().kind(), ErrorKind::Closed);
+    options(&path).open_blocking().unwrap();
 }
 
 #[test]
 fn a_write_that_takes_longer_than_the_timeout_succeeds() {
-    let (_parent, log, disk) = GatedDisk::log();
-    let timeout = Duration::from_secs(2);
-    let client = FileLog::open(log.path()).connect().timeout(timeout).open_blocking().unwrap();
-    let appending = append(&client, 0);
+    let (_parent, _log, disk, client) = gated();
+    let appending = append(&client, 1);
     disk.wait_for_write();
-    thread::sleep(timeout * 3 / 2);
+    thread::sleep(TIMEOUT * 3 / 2);
     disk.set(Gate::Open);
-    assert_eq!(outcome(appending).unwrap(), 0);
+    assert_eq!(outcome(appending).unwrap(), 1);
+}
+
+#[test]
+fn the_producers_of_closed_handles_are_forgotten() {
+    let parent = tempfile::tempdir().unwrap();
+    // Room for four producers.
+    let small = options(&parent.path().join("log")).segment_bytes(16 << 10).record_bytes_max(100);
+    let open = || small.clone().shared().open_blocking().unwrap();
+    (0..6).for_each(|number| _ = outcome(append(&open(), number)).unwrap());
+    let log = open();
+    (6..12).for_each(|number| _ = outcome(append(&open(), number)).unwrap());
+    eventually(|| log.producer_names().is_empty());
+    assert!(contents(&log).into_iter().eq(0..12));
+}
+
+#[test]
+fn a_deleted_log_is_not_created_again_by_a_takeover() {
+    let (_parent, log) = open();
+    let (path, client) = (log.path().to_owned(), connect(log.path()).unwrap());
+    block_on(log.trim()).unwrap();
+    std::fs::remove_dir_all(&path).unwrap();
+    drop(log);
+    assert_error(
+        &outcome(append(&client, 0)).unwrap_err().1,
+        ErrorKind::NotFound,
+        "moved or deleted",
+    );
+    assert!(!path.exists());
 }
 
 #[test]

@@ -3,6 +3,9 @@
 mod address;
 mod appends;
 mod bad_clients;
+mod child;
+mod leases;
+mod members;
 mod offsets;
 mod processes;
 mod support;

@@ -9,7 +9,6 @@ use procession_core::*;
 
 use super::support::{P0, append, assert_error, connect, open, outcome};
 use crate::FileLog;
-use crate::socket::client::{Connection, RemoteStore};
 
 /// Calls `operator` while a member of "billing" hangs in its first turn.
 fn beside_member(log: &FileLog, operator: impl FnOnce()) {
@@ -51,13 +50,11 @@ fn a_subscription_moves_only_while_it_has_no_members() {
 fn a_member_that_joins_between_the_claim_and_the_commit_prevents_the_change() {
     let (_parent, log) = open();
     outcome(append(&log, 0)).unwrap();
-    let store = RemoteStore(Connection::open(log.path(), Duration::MAX).unwrap().into());
+    let store = connect(log.path()).unwrap().operator_store();
     let key = Key { subscription: "billing".into(), log: log.info().uuid, partition: P0 };
     let claim = |key| block_on(store.claim(key, Epoch::FIRST, Some(Offset::ZERO)));
     let (epoch, progress) = (claim(&key).unwrap().unwrap().0, Progress::at(Offset::new(1)));
     let commit = || block_on(store.commit(&[Commit { key: &key, epoch, progress: &progress }]));
     beside_member(&log, || assert_eq!(commit().unwrap_err().kind(), ErrorKind::Locked));
     assert!(matches!(commit().unwrap()[..], [Committed::Fenced(_)]));
-    let missing = Key { partition: Partition::new(1), ..key.clone() };
-    assert_eq!(claim(&missing).unwrap_err().kind(), ErrorKind::NotFound);
 }

@@ -2,14 +2,17 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession_core::*;
 use tempfile::TempDir;
 
 use crate::disk::{Disk, DiskFile, Kind, RealDisk};
-use crate::{FileClient, FileLog, OpenOptions};
+use crate::{FileLog, OpenOptions};
 
 pub(super) const P0: Partition = Partition::new(0);
 
@@ -23,8 +26,8 @@ pub(super) fn open() -> (TempDir, FileLog) {
     (parent, log)
 }
 
-pub(super) fn connect(path: &Path) -> Result<FileClient, Error> {
-    FileLog::open(path).connect().open_blocking()
+pub(super) fn connect(path: &Path) -> Result<FileLog, Error> {
+    options(path).shared().open_blocking()
 }
 
 pub(super) fn append(log: &impl Log, number: usize) -> Appending {
@@ -66,6 +69,105 @@ pub(super) fn assert_error(error: &Error, kind: ErrorKind, text: &str) {
     assert!(error.kind() == kind && error.to_string().contains(text), "{error:?}");
 }
 
+#[track_caller]
+pub(super) fn eventually(mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(50);
+    while !holds() {
+        assert!(Instant::now() < deadline, "the condition never held");
+        thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// Record `number` of the ten keys that start with `prefix`.
+pub(super) fn keyed(prefix: &str, number: usize) -> Record {
+    Record::new(format!("{prefix}{}", number % 10), number.to_string())
+}
+
+pub(super) fn send_all(log: &FileLog, prefix: &str, numbers: std::ops::Range<usize>) {
+    let producer = log.producer();
+    let sends: Vec<_> = numbers.map(|number| producer.send(keyed(prefix, number))).collect();
+    sends.into_iter().for_each(|sending| _ = block_on(sending).unwrap());
+}
+
+pub(super) fn number(payload: &[u8]) -> usize {
+    str::from_utf8(payload).unwrap().trim().parse().unwrap()
+}
+
+/// Checks that these are the records `0..count` of [`keyed`], each once and in order per key.
+#[track_caller]
+pub(super) fn assert_in_order(numbers: &[usize], count: usize) {
+    for key in 0..10 {
+        let of_key: Vec<_> = numbers.iter().copied().filter(|number| number % 10 == key).collect();
+        assert_eq!(of_key, (key..count).step_by(10).collect::<Vec<_>>());
+    }
+}
+
+/// A consumer on its own thread, and what it has reported.
+pub(super) struct Running {
+    pub(super) handle: Handle,
+    pub(super) seen: Arc<Mutex<Seen>>,
+    thread: JoinHandle<Result<Summary, Error>>,
+}
+
+#[derive(Default)]
+pub(super) struct Seen {
+    pub(super) started: Vec<usize>,
+    pub(super) revoked: usize,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Running {
+    pub(super) fn start(builder: ConsumerBuilder) -> Self {
+        Self::with(builder, |_| Ok(()))
+    }
+
+    pub(super) fn with(
+        builder: ConsumerBuilder,
+        handler: impl Fn(usize) -> Result<(), Failure> + Send + Sync + 'static,
+    ) -> Self {
+        let seen = Arc::<Mutex<Seen>>::default();
+        let [turns, claims, warnings] = [(); 3].map(|()| Arc::clone(&seen));
+        let builder = builder
+            .on_revoked(move |lost| claims.lock().unwrap().revoked += lost.len())
+            .on_warning(move |warning| warnings.lock().unwrap().warnings.push(warning.to_string()));
+        let consumer = builder.build().unwrap();
+        let handle = consumer.handle();
+        let handler = move |turn: Turn| {
+            turns.lock().unwrap().started.push(number(turn.payload()));
+            handler(number(turn.payload()))
+        };
+        Self {
+            handle,
+            seen,
+            thread: thread::spawn(move || block_on(consumer.run_blocking(1, handler))),
+        }
+    }
+
+    pub(super) fn started(&self) -> Vec<usize> {
+        self.seen.lock().unwrap().started.clone()
+    }
+
+    pub(super) fn has_warned(&self, text: &str) -> bool {
+        self.seen.lock().unwrap().warnings.iter().any(|warning| warning.contains(text))
+    }
+
+    #[track_caller]
+    pub(super) fn wait_for(&self, holds: impl Fn(&Self) -> bool) {
+        eventually(|| holds(self) || self.thread.is_finished());
+        assert!(holds(self), "the consumer has stopped: {:?}", self.handle.health());
+    }
+
+    #[track_caller]
+    pub(super) fn wait_for_partitions(&self, count: usize) {
+        self.wait_for(|it| it.handle.partitions().len() == count);
+    }
+
+    pub(super) fn stop(self) -> Summary {
+        self.handle.request_shutdown();
+        self.thread.join().unwrap().unwrap()
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) enum Gate {
     #[default]
@@ -78,9 +180,35 @@ pub(super) enum Gate {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct GatedDisk(Arc<(Mutex<Gate>, Condvar)>);
+pub(super) struct GatedDisk(Arc<(Mutex<Gate>, Condvar)>, Fault);
+
+#[derive(Clone, Debug, Default)]
+enum Fault {
+    #[default]
+    None,
+    NeverLocks,
+    /// The process ends after this many further changes.
+    ExitsAfter(Arc<AtomicU64>),
+}
 
 impl GatedDisk {
+    /// For a shared handle that never becomes the primary.
+    pub(super) fn never_locking() -> Arc<Self> {
+        Arc::new(Self(Arc::default(), Fault::NeverLocks))
+    }
+
+    pub(super) fn exiting_after(steps: u64) -> Arc<Self> {
+        Arc::new(Self(Arc::default(), Fault::ExitsAfter(Arc::new(steps.into()))))
+    }
+
+    /// Takes the result of a change. Like a kill, the exit runs no destructor.
+    fn step<T>(&self, result: T) -> T {
+        if matches!(&self.1, Fault::ExitsAfter(left) if left.fetch_sub(1, Ordering::SeqCst) == 0) {
+            std::process::exit(9);
+        }
+        result
+    }
+
     /// A log whose next write will wait.
     pub(super) fn log() -> (TempDir, FileLog, Self) {
         let (parent, log) = open();
@@ -119,7 +247,7 @@ impl Disk for GatedDisk {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let file = RealDisk.open(path, create)?;
         let is_gated = path.ends_with("00000000000000000001.seg");
-        Ok(if is_gated { Arc::new(GatedFile(file, self.clone())) } else { file })
+        Ok(Arc::new(GatedFile(file, self.clone(), is_gated)))
     }
 
     fn is_real(&self) -> bool {
@@ -139,7 +267,7 @@ impl Disk for GatedDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        RealDisk.rename(from, to)
+        self.step(RealDisk.rename(from, to))
     }
 
     fn unlink(&self, path: &Path) -> io::Result<()> {
@@ -147,12 +275,12 @@ impl Disk for GatedDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        RealDisk.sync_dir(path)
+        self.step(RealDisk.sync_dir(path))
     }
 }
 
 #[derive(Debug)]
-struct GatedFile(Arc<dyn DiskFile>, GatedDisk);
+struct GatedFile(Arc<dyn DiskFile>, GatedDisk, bool);
 
 impl DiskFile for GatedFile {
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
@@ -161,14 +289,14 @@ impl DiskFile for GatedFile {
 
     fn write_at(&self, buf: &[u8], at: u64) -> io::Result<usize> {
         // A mark has no records, and may be written at any time.
-        if buf.len() > crate::format::batch::BATCH_HEADER {
+        if self.2 && buf.len() > crate::format::batch::BATCH_HEADER {
             self.1.pass()?;
         }
-        self.0.write_at(buf, at)
+        self.1.step(self.0.write_at(buf, at))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.sync()
+        self.1.step(self.0.sync())
     }
 
     fn size(&self) -> io::Result<u64> {
@@ -176,10 +304,10 @@ impl DiskFile for GatedFile {
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {
-        self.0.set_size(size)
+        self.1.step(self.0.set_size(size))
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        self.0.try_lock()
+        if matches!(self.1.1, Fault::NeverLocks) { Ok(false) } else { self.0.try_lock() }
     }
 }

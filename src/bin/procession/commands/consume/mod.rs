@@ -63,8 +63,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
-    let if_locked = "The consumers of a file log run in the process that writes it. Stop that \
-                     process first, or read with `procession cat`, which needs no lock.";
+    let if_locked = "Stop that process first, or read with `procession cat`, which needs no lock.";
     args.admin.record_metrics()?;
     let log = args.log.write(IfMissing::Fail, if_locked).await?;
     let park = match &args.park {

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::args::{Kind, LogDir, Selection};
 use super::open;
 use crate::error::CliError;
-use crate::location::{Shared, Writable};
+use crate::location::Writable;
 use crate::output::phrases::{count, groups, next_run, on_redrive, records, source};
 
 /// The groups and records that a command applied to. Field names are stable.
@@ -170,10 +170,9 @@ async fn find(
 }
 
 /// When a request for these groups takes effect.
-fn when(log: &Shared, list: &[GroupLetters]) -> String {
+fn when(log: &Writable, list: &[GroupLetters]) -> String {
     match log {
-        Shared::Owned(Writable::File(_)) => next_run(list),
-        #[cfg(any(unix, feature = "kafka"))]
+        Writable::File(log) if log.is_primary() => next_run(list),
         _ => format!("now, or if stopped, {}", next_run(list)),
     }
 }
@@ -183,7 +182,7 @@ fn is_missing(error: &Error) -> bool {
 }
 
 /// Closes the log, so that a consumer can open it as soon as the CLI reports success.
-async fn finish<T>(result: Result<T, Error>, log: &Shared) -> Result<(), CliError> {
+async fn finish<T>(result: Result<T, Error>, log: &Writable) -> Result<(), CliError> {
     let failed = |e: Error| {
         CliError::from(format!("{e}\nThe command may be partly recorded. It is safe to repeat."))
     };

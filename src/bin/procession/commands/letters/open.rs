@@ -8,7 +8,7 @@ use procession::{
 
 use super::args::{Kind, LogDir, Selection};
 use crate::error::CliError;
-use crate::location::{IfMissing, Readable, Shared};
+use crate::location::{IfMissing, Readable, Writable};
 use crate::output::names;
 
 /// Works while a consumer has the log open. Never creates files.
@@ -26,12 +26,12 @@ pub(super) async fn read_only(at: &LogDir) -> Result<Arc<dyn Log>, CliError> {
 }
 
 /// Takes the lock of a file log, or connects to the process that has it.
-pub(super) async fn for_writing(at: &LogDir) -> Result<Shared, CliError> {
+pub(super) async fn for_writing(at: &LogDir) -> Result<Writable, CliError> {
     // Check first: opening another log for writing would run its recovery.
     drop(read_only(at).await?);
     let if_locked = "If that is a running consumer, stop it first, or call `Letters` on this log \
                      from inside it. `list` and `show` work without the lock.";
-    Shared::open(&at.dir, &at.client, IfMissing::Fail, if_locked).await
+    Writable::open(&at.dir, &at.client, IfMissing::Fail, if_locked).await
 }
 
 /// Every record in a dead-letter log has the header, so checking one per partition is enough.

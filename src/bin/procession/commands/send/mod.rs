@@ -9,6 +9,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use procession::Producer;
 use procession_input::Options;
 use serde::Serialize;
 
@@ -53,7 +54,7 @@ struct Report {
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let input = Input::open(&args)?;
     let if_locked = "Nothing was sent. Stop that process first, or send from inside it.";
-    let mut log = args.log.share(IfMissing::Create(args.partitions), if_locked).await?;
+    let log = args.log.write(IfMissing::Create(args.partitions), if_locked).await?;
     let (info, location) = (log.log().info(), &args.log.location);
     // A script keeps working with the count from before a resize.
     let resizes = log.log().resizes().await?;
@@ -63,7 +64,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         return Err(format!("{location} has {found}, not {wanted}; omit --partitions").into());
     }
     let rows = input.rows.limit(info.record_bytes_max, input.largest).map_err(nothing_sent)?;
-    let outcome = window::send(rows, &mut log, &args.log).await?;
+    let outcome = window::send(rows, &Producer::new(log.log())).await?;
     input.progress.finish_and_clear();
     let closed = log.close().await;
     let (report, total) = (Report { sent: outcome.sent }, count(outcome.sent as u64, "record"));

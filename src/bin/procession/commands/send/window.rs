@@ -8,11 +8,10 @@ use std::thread;
 use futures::channel::{mpsc, oneshot};
 use futures::executor::block_on;
 use futures::{FutureExt, SinkExt, StreamExt};
-use procession::{Budget, Error, ErrorKind, Producer, Receipt, Record, SendError, Sending};
+use procession::{Budget, Error, Producer, Receipt, Record, SendError, Sending};
 
 use super::rows::Rows;
 use crate::error::CliError;
-use crate::location::{LogArgs, Shared};
 use crate::stop;
 
 /// The limit on records without a receipt.
@@ -35,14 +34,7 @@ enum Event {
 }
 
 /// Stops at the first bad row, failed send or signal, and then waits for the records in flight.
-///
-/// If `log` is a connection to a process that closes the log, it is opened again from `args`, and sending continues.
-pub(super) async fn send(
-    rows: Rows,
-    log: &mut Shared,
-    args: &LogArgs,
-) -> Result<Outcome, CliError> {
-    let mut producer = Producer::new(log.log());
+pub(super) async fn send(rows: Rows, producer: &Producer) -> Result<Outcome, CliError> {
     rows.note_skipped();
     let (signal, signalled) = oneshot::channel();
     let mut signalled = signalled.fuse();
@@ -52,22 +44,7 @@ pub(super) async fn send(
     let (mut used, mut reading) = (Budget::new(0, 0), true);
     let (mut outcome, mut failed) = (Outcome::default(), None::<Failed>);
     loop {
-        if in_flight.is_empty()
-            && let Some(failed) = failed.take()
-        {
-            let is_signalled = || (&mut signalled).now_or_never() == Some(Ok(()));
-            if let Err(error) = failed.reopen(log, args, is_signalled).await {
-                outcome.error = Some(error);
-                break;
-            }
-            producer = Producer::new(log.log());
-            for (line, record) in failed.refused {
-                let size = budget_of(&record);
-                used = used.plus(size);
-                in_flight.push_back((line, size, producer.send(record)));
-            }
-        }
-        if !reading && in_flight.is_empty() {
+        if in_flight.is_empty() && (!reading || failed.is_some()) {
             break;
         }
         let event = poll_fn(|cx| {
@@ -101,12 +78,13 @@ pub(super) async fn send(
                         failed.iter_mut().for_each(|failed| failed.sent_after += 1);
                     }
                     Err(error) => {
-                        failed.get_or_insert_with(|| Failed::new(line, &error)).add(line, error);
+                        failed.get_or_insert_with(|| Failed::new(line, &error)).add(error);
                     }
                 }
             }
         }
     }
+    outcome.error = failed.map(|failed| failed.message()).or(outcome.error);
     Ok(outcome)
 }
 
@@ -118,8 +96,6 @@ fn budget_of(record: &Record) -> Budget {
 struct Failed {
     first_line: u64,
     first_error: Error,
-    /// The records that are not stored, with their lines.
-    refused: Vec<(u64, Record)>,
     /// The sends that may have been stored all the same.
     unknown: usize,
     sent_after: usize,
@@ -128,43 +104,22 @@ struct Failed {
 impl Failed {
     fn new(first_line: u64, error: &SendError) -> Self {
         let first_error = error.error().clone();
-        Self { first_line, first_error, refused: Vec::new(), unknown: 0, sent_after: 0 }
+        Self { first_line, first_error, unknown: 0, sent_after: 0 }
     }
 
-    fn add(&mut self, line: u64, error: SendError) {
-        match error.into_record() {
-            Some(record) => self.refused.push((line, record)),
-            None => self.unknown += 1,
-        }
+    fn add(&mut self, error: SendError) {
+        self.unknown += usize::from(error.into_record().is_none());
     }
 
-    /// Opens the log again if its other process has ended and none of these sends is stored. Otherwise returns the
-    /// message for the failure.
-    async fn reopen(
-        &self,
-        log: &mut Shared,
-        args: &LogArgs,
-        stop: impl FnMut() -> bool,
-    ) -> Result<(), String> {
-        let Self { first_line, first_error, unknown, sent_after, .. } = self;
+    fn message(&self) -> String {
+        let Self { first_line, first_error, unknown, sent_after } = self;
         let text = format!("cannot send line {first_line}: {first_error}");
-        if sent_after + unknown > 0 {
-            return Err(format!(
-                "{text}\nOf the records from that line on, {sent_after} were stored and {unknown} more \
-                 may have been."
-            ));
+        if sent_after + unknown == 0 {
+            return text;
         }
-        if matches!(log, Shared::Owned(_)) || first_error.kind() != ErrorKind::Closed {
-            return Err(text);
-        }
-        match log.reopen(&args.location, &args.client, stop).await {
-            Ok(reopened) if reopened.log().info().uuid == log.log().info().uuid => {
-                *log = reopened;
-                Ok(())
-            }
-            Ok(_) => Err(format!("{text}\nThe folder now holds another log.")),
-            Err(error) => Err(format!("{text}\n{error}")),
-        }
+        format!(
+            "{text}\nOf the records from that line on, {sent_after} were stored and {unknown} more may have been."
+        )
     }
 }
 

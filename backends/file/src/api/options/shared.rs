@@ -1,0 +1,148 @@
+//! Opening a log together with other processes.
+
+use std::future::{Future, IntoFuture};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use procession_core::{Error, ErrorKind};
+
+use super::OpenOptions;
+use crate::api::log::FileLog;
+use crate::api::shared::{Opener, SharedLog};
+use crate::read::follow::Follower;
+use crate::requests::read::ReadClient;
+use crate::segment::folder::META;
+use crate::socket::protocol::{LEASE_RANGE, Welcome};
+
+/// Options for a shared [`FileLog`], created by [`OpenOptions::shared`]. Await them, or call
+/// [`open_blocking`](Self::open_blocking).
+#[derive(Clone, Debug)]
+#[must_use = "nothing is opened until the options are awaited"]
+pub struct SharedOptions {
+    options: OpenOptions,
+    lease: Duration,
+    timeout: Duration,
+}
+
+impl OpenOptions {
+    /// Opens the log together with other processes on this host. Call it after the other options. Available on Unix.
+    ///
+    /// The process that gets the lock is the *primary*: it writes the files, with its own options. Every shared handle
+    /// sends its requests to the primary's socket, and reads records from the files. When the primary closes the log
+    /// or is killed, another process takes over, and requests in flight are repeated.
+    ///
+    /// ```
+    /// # let folder = tempfile::tempdir().unwrap();
+    /// # let path = folder.path().join("permits");
+    /// use procession_core::{Error, Record};
+    /// use procession_file::FileLog;
+    /// # futures::executor::block_on(async {
+    /// let web = FileLog::open(&path).shared().await?;
+    /// // Usually in another process:
+    /// let worker = FileLog::open(&path).shared().await?;
+    /// web.producer().send(Record::new("case-10011", "submitted")).await?;
+    /// web.close().await?;
+    /// let summary = worker.subscribe("review").until_end().run(|_| async { Ok::<_, Error>(()) }).await?;
+    /// assert_eq!(summary.records_done, 1);
+    /// # Ok::<_, Box<dyn std::error::Error>>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Ordering
+    /// The appends of a handle and its clones are stored once and in call order, also across a takeover. Consumers of
+    /// one subscription share its partitions under [leases](SharedOptions::lease), and keep them across a takeover.
+    ///
+    /// # Durability
+    /// Every receipt waits for the sync, whatever [`durability`](Self::durability) says.
+    ///
+    /// # Cancel safety
+    /// Dropping a future does not cancel its append. Closing or dropping the handle waits for the appends in flight.
+    ///
+    /// # Cost
+    /// Three threads, one more for each consumer, and five more in the primary. A handle that sends counts as one of
+    /// the log's [producers](FileLog::producer_names) while it is open.
+    pub const fn shared(self) -> SharedOptions {
+        SharedOptions {
+            options: self,
+            lease: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
+        }
+    }
+}
+
+impl SharedOptions {
+    /// Sets how long the consumers of this handle keep their partitions while the process is stopped. Default: 10 s;
+    /// from 100 ms to 24 h. The partitions of a process that exits move at once.
+    ///
+    /// A thread renews the lease after a quarter of this time, on the monotonic clock, so it does not limit a turn.
+    /// Without a renewal, no turn starts in its last fifth.
+    pub const fn lease(mut self, lease: Duration) -> Self {
+        self.lease = lease;
+        self
+    }
+
+    /// Sets how long the primary may be silent while it owes an answer. Default: 10 s; at least 100 ms.
+    ///
+    /// Requests then fail with [`Timeout`](ErrorKind::Timeout) and its process id, and appends in flight have an
+    /// unknown outcome. Reads and consumers wait, and continue when it answers again. The primary sends heartbeats
+    /// during slow writes, so this does not limit an append. It does limit the wait for another process's recovery.
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Opens the log, blocking the current thread during recovery and while the last segment is read.
+    ///
+    /// # Errors
+    /// - Those of [`OpenOptions::open_blocking`]
+    /// - [`Locked`](ErrorKind::Locked): only if the process with the lock serves no socket
+    /// - [`Unsupported`](ErrorKind::Unsupported): the socket cannot be bound
+    /// - [`Unavailable`](ErrorKind::Unavailable): that process has 64 clients already
+    /// - [`Timeout`](ErrorKind::Timeout): that process does not answer; the error names it
+    /// - [`Version`](ErrorKind::Version): it uses another version of the protocol
+    /// - [`Mismatch`](ErrorKind::Mismatch): the socket belongs to another folder, or the folder was moved while open
+    pub fn open_blocking(self) -> Result<FileLog, Error> {
+        let Self { options, lease, timeout } = self;
+        let invalid = if !options.socket || !options.disk.is_real() {
+            "`shared()` needs a socket; remove `socket(false)` or the simulated `disk`"
+        } else if !LEASE_RANGE.contains(&lease) {
+            "`lease` must be from 100 ms to 24 h"
+        } else if timeout < *LEASE_RANGE.start() {
+            "`timeout` must be at least 100 ms"
+        } else {
+            let log = SharedLog::open(options.path.clone(), Box::new(options), lease, timeout)?;
+            return Ok(FileLog::from_remote(Arc::new(log)));
+        };
+        Err(options.error(ErrorKind::Config).with_hint(invalid))
+    }
+}
+
+impl Opener for OpenOptions {
+    fn open_primary(&self, is_first: bool) -> Result<FileLog, Error> {
+        if !is_first && !self.path.join(META).exists() {
+            let hint = "the folder was moved or deleted while the log was open; open it again";
+            return Err(self.error(ErrorKind::NotFound).with_hint(hint));
+        }
+        let parts = self.clone().open_parts()?;
+        if parts.listener.is_none() {
+            let hint = "`shared()` cannot bind a Unix socket in the folder; the logged warning has the cause";
+            return Err(self.error(ErrorKind::Unsupported).with_hint(hint));
+        }
+        parts.start()
+    }
+
+    fn open_reader(&self, welcome: &Welcome) -> Result<(ReadClient, Follower), Error> {
+        let options = self.clone().record_bytes_max(welcome.record_bytes_max);
+        options.segment_bytes(welcome.segment_bytes).read_only().open_parts()
+    }
+}
+
+impl IntoFuture for SharedOptions {
+    type Output = Result<FileLog, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    /// Opens the log on a background thread.
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(procession_core::spawn_blocking("open the log", move || self.open_blocking()))
+    }
+}
