@@ -1,7 +1,7 @@
 //! Commands beside another process that has the log open.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -58,8 +58,10 @@ fn a_running_consumer_gets_sent_records_and_acts_on_a_redrive() {
     folder.ok("parked redrive --dir parked a");
     assert_eq!(format!("{}\n{}\n", consumer.line(), consumer.line()), lines("a", 0..2));
 
-    let process = format!("process {}", consumer.id());
-    folder.run("consume log --subscription t").fails(&[&process, "procession cat"]);
+    assert_eq!(folder.run("consume log --subscription t --until-end").ok().lines().count(), 3);
+    let member = format!("process {} has partition 0;", consumer.id());
+    assert!(folder.run("status log --subscription s").ok().contains(&member));
+    assert!(folder.run("explain log a --subscription s").ok().contains(&member));
     folder.run("seek log --subscription s --to earliest --execute").fails(&["active members"]);
     folder.pipe("k\na\n", "send log --key k --partitions 4").fails(&["1 partitions, but 4"]);
     consumer.signal(Signal::INT);
@@ -101,25 +103,30 @@ fn a_send_continues_when_the_process_with_the_lock_exits() {
 }
 
 #[test]
-fn a_send_leaves_the_lock_to_an_application_that_restarts() {
+fn a_send_stores_each_record_once_when_the_process_with_the_lock_is_killed() {
     let folder = Folder::new();
-    let application = folder.open("log");
-    let mut send = folder.command("send log --key k");
-    let send = send.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut send = send.spawn().unwrap();
-    let mut input = send.stdin.take().unwrap();
-    input.write_all(lines("a", 0..1).as_bytes()).unwrap();
-    wait_for_records(&folder, "log", 1);
-    block_on(application.close()).unwrap();
-    input.write_all(lines("a", 1..3).as_bytes()).unwrap();
-    let mut note = String::new();
-    BufReader::new(send.stderr.as_mut().unwrap()).read_line(&mut note).unwrap();
-    assert!(note.contains("waiting up to 60s"), "{note}");
-    let _restarted = folder.open("log");
-    drop(input);
-    assert_eq!(send.wait_with_output().unwrap().stdout, b"sent 3 records to log\n");
-    wait_for_records(&folder, "log", 3);
-    assert_eq!(stored(&folder, "a"), lines("a", 0..3));
+    let [first, mut second] = two_sends(&folder);
+    second.write(lines("b", 1..10_000));
+    drop(first);
+    second.write(lines("b", 10_000..11_000));
+    assert_eq!(second.wait().ok(), "{\"sent\":11000}\n");
+    assert!(stored(&folder, "b") == lines("b", 0..11_000));
+}
+
+#[test]
+fn a_second_consume_gets_the_partition_when_the_first_is_killed() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "first")]);
+    let mut first = folder.start("consume log --subscription s");
+    assert_eq!(first.line(), "0:0\ta\tfirst");
+    let mut second = folder.start("consume log --subscription s");
+    let idle = format!("process {} has no partition", second.id());
+    while !["lag 0", &idle].iter().all(|text| folder.run("status log").out.contains(text)) {}
+    drop(first);
+    folder.pipe(lines("a", 0..1), "send log --key k").ok();
+    assert_eq!(second.line(), "0:1\ta\t{\"k\":\"a\",\"n\":0}");
+    second.signal(Signal::INT);
+    second.wait().ok();
 }
 
 #[test]

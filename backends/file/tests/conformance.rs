@@ -76,6 +76,8 @@ store_suite!(Folder::new());
 struct Small {
     parents: Mutex<Vec<TempDir>>,
     last: Mutex<Option<FileLog>>,
+    /// Leaves room for the producer of a shared handle.
+    is_shared: bool,
 }
 
 impl LogFactory for Small {
@@ -90,7 +92,8 @@ impl LogFactory for Small {
                 .retain_bytes(0)
                 .await?;
             // 3,612 of 4,096 bytes: four or five records of the check, and a mark, find room.
-            let filler = (0..12).map(|_| (Partition::new(2), Record::new("f", vec![b'x'; 164])));
+            let filler = (usize::from(self.is_shared)..12)
+                .map(|_| (Partition::new(2), Record::new("f", vec![b'x'; 164])));
             let outcomes = log.append(Batch::many(filler)).await;
             assert!(outcomes.iter().all(|outcome| matches!(outcome, Outcome::Stored(_))));
             // Retention runs by itself: somebody must keep the records until they are trimmed.
@@ -214,6 +217,9 @@ mod client {
 
     #[test]
     fn reading_below_the_earliest_of_a_trimmed_log_is_trimmed() {
-        block_on(log::reading_below_the_earliest_is_trimmed(&SmallConnected(Small::default())));
+        block_on(log::reading_below_the_earliest_is_trimmed(&SmallConnected(Small {
+            is_shared: true,
+            ..Small::default()
+        })));
     }
 }

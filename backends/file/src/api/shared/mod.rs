@@ -5,6 +5,7 @@ mod view;
 
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -38,6 +39,8 @@ pub(super) struct SharedLog {
     lease: Duration,
     connection: Connection,
     host: Arc<Host>,
+    /// Whether `changed` has been called.
+    is_waiting: AtomicBool,
     threads: Vec<JoinHandle<()>>,
     closed: future::Shared<oneshot::Receiver<Result<(), Error>>>,
 }
@@ -61,6 +64,7 @@ impl SharedLog {
             lease,
             connection,
             host,
+            is_waiting: AtomicBool::new(false),
             threads: vec![thread],
             closed: closed.shared(),
         })
@@ -98,17 +102,16 @@ impl SharedLog {
             }
         }
     }
+}
 
-    /// Like [`consistent`](Self::consistent), but outlasts a stopped primary, so that consumers do.
-    async fn patient<T: Send, F: Future<Output = Result<T, Error>> + Send>(
-        &self,
-        read: impl Fn(Arc<View>) -> F + Sync,
-    ) -> Result<T, Error> {
-        loop {
-            match self.consistent(&read).await {
-                Err(error) if error.kind() == ErrorKind::Timeout => {}
-                result => return result,
-            }
+/// Outlasts a stopped primary, so that consumers do.
+async fn patiently<T: Send, F: Future<Output = Result<T, Error>> + Send>(
+    attempt: impl Fn() -> F + Send,
+) -> Result<T, Error> {
+    loop {
+        match attempt().await {
+            Err(error) if error.kind() == ErrorKind::Timeout => {}
+            result => return result,
         }
     }
 }
@@ -194,7 +197,8 @@ impl Log for SharedLog {
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.patient(|view| async move { view.reader.read(wants, max).await }).await
+        patiently(|| self.consistent(|view| async move { view.reader.read(wants, max).await }))
+            .await
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
@@ -238,6 +242,17 @@ impl Log for SharedLog {
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.patient(|view| async move { view.changed(seen).await }).await
+        if !self.is_waiting.swap(true, Ordering::Relaxed) {
+            // Makes the primary announce its syncs.
+            self.connection.submit(Request::Synced, |_| Some(()), drop);
+        }
+        loop {
+            let view = self.host.view();
+            let result = view.changed(seen).await;
+            // A takeover ends the previous view with an error.
+            if result.is_ok() || patiently(|| self.locate()).await?.0.number == view.number {
+                return result;
+            }
+        }
     }
 }

@@ -20,8 +20,10 @@ use crate::sync::IgnorePoison;
 /// A request that is safe to repeat, and the function that gets its result outside all locks.
 pub(super) struct Call {
     pub(super) request: Request,
-    pub(super) done: Box<dyn FnOnce(Result<Response, Error>) + Send>,
+    pub(super) done: Done,
 }
+
+type Done = Box<dyn FnOnce(Result<Response, Error>) + Send>;
 
 /// Cheap to clone. The driver runs until [`close`](Self::close) is called.
 #[derive(Clone)]
@@ -86,7 +88,7 @@ impl Connection {
         done: impl FnOnce(Result<T, Error>) + Send + 'static,
     ) {
         let this = self.clone();
-        let done = Box::new(move |result: Result<Response, Error>| {
+        let done: Done = Box::new(move |result| {
             let invalid = || Primary::of(&this.0.folder).invalid();
             done(result.and_then(|response| pick(response).ok_or_else(invalid)));
         });

@@ -156,7 +156,6 @@ impl Driver {
     fn send(&mut self, link: &mut Link) {
         while let Some(call) = self.calls.pop_front() {
             self.last_id += 1;
-            self.is_reading |= matches!(call.request, Request::Synced);
             link.wire.send(self.last_id, &call.request);
             self.sent.insert(self.last_id, Sent::Call(call));
         }
@@ -222,6 +221,8 @@ impl Driver {
     /// Returns whether the handle is closed.
     fn take_queue(&mut self) -> bool {
         let is_closed = self.connection.take(&mut self.incoming);
+        self.is_reading |=
+            self.incoming.calls.iter().any(|call| matches!(call.request, Request::Synced));
         self.calls.extend(self.incoming.calls.drain(..));
         self.appends.extend(self.incoming.entries.drain(..));
         is_closed

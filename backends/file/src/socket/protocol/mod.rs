@@ -21,6 +21,6 @@ mod tests;
 
 pub(crate) use self::frame::{BadFrame, Frame, Message, decode, encode};
 pub(crate) use self::message::{
-    APPEND_RECORDS_MAX, Append, AppendRequest, AppendResult, Author, FolderId, Holder, LEASE_RANGE,
-    MAGIC, MemberId, Request, Response, VERSION, Welcome, pick,
+    Append, AppendRequest, AppendResult, Author, FolderId, Holder, LEASE_RANGE, MAGIC, MemberId,
+    Request, Response, VERSION, Welcome, pick,
 };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use procession_core::*;
 
+use super::message::APPEND_RECORDS_MAX;
 use super::*;
 use crate::retention::report::{PartitionState, Pin, SubscriptionState, Trimmed};
 use crate::socket::presence::ClientId;

@@ -16,7 +16,9 @@ const STAGED: &str = ".leases.new";
 pub(super) fn read(folder: &Path) -> Vec<Holder> {
     let bytes = fs::read(folder.join(LEASES)).unwrap_or_default();
     let frame = decode::<Vec<Holder>>(&bytes, usize::MAX).ok().flatten();
-    frame.filter(|frame| frame.id == VERSION.into()).map_or_else(Vec::new, |frame| frame.message)
+    frame
+        .filter(|frame| frame.id == u64::from(VERSION))
+        .map_or_else(Vec::new, |frame| frame.message)
 }
 
 /// After a failure there is no file, because an outdated one would name the wrong owners.

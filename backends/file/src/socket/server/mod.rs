@@ -115,7 +115,13 @@ impl Server {
             if !stopped {
                 clean_ups.extend((sessions.len() < before).then(|| service.clean_up()));
                 while clean_ups.poll_next_unpin(&mut cx) == Poll::Ready(Some(())) {}
-                announce(service, &leases.advance(&mut cx, now), &mut sessions, &waker, now);
+                announce(
+                    service,
+                    &leases.advance(&mut cx, Instant::now()),
+                    &mut sessions,
+                    &waker,
+                    now,
+                );
             }
             paused_until = paused_until.filter(|until| now < *until);
             if !stopped && events.next().is_some_and(|events| !events.is_empty()) {

@@ -180,7 +180,7 @@ impl Session {
         loop {
             while !self.needs_input && self.takes_requests() {
                 match self.wire.next(self.request_bytes_max) {
-                    Ok(Some(frame)) => self.start(service, leases, frame, now),
+                    Ok(Some(frame)) => self.start(service, leases, frame),
                     Ok(None) => self.needs_input = true,
                     Err(bad) => self.reject(service, bad),
                 }
@@ -203,13 +203,7 @@ impl Session {
         }
     }
 
-    fn start(
-        &mut self,
-        service: &Service,
-        leases: &mut Leases,
-        frame: Frame<Request>,
-        now: Instant,
-    ) {
+    fn start(&mut self, service: &Service, leases: &mut Leases, frame: Frame<Request>) {
         let Frame { id, message, .. } = frame;
         let call = match (&self.phase, message) {
             (Phase::Greeting(_), Request::Hello { magic: MAGIC, version, folder, timeout }) => {
@@ -233,14 +227,19 @@ impl Session {
                 return self.wire.send(id, &Response::Synced { segment, byte });
             }
             (_, Request::Renew { holder, has_resigned }) => {
-                return self.wire.send(id, &leases.renew(holder, has_resigned, self.id, now));
+                // The time after the request was read, so that the lease ends later here than in the member.
+                return self
+                    .wire
+                    .send(id, &leases.renew(holder, has_resigned, self.id, Instant::now()));
             }
             (_, Request::Leave { member }) => {
                 leases.leave(member);
                 return self.wire.send(id, &Response::Done);
             }
             (_, Request::Members) => {
-                return self.wire.send(id, &Response::Members { members: leases.list(now) });
+                return self
+                    .wire
+                    .send(id, &Response::Members { members: leases.list(Instant::now()) });
             }
             (_, Request::Producers) => {
                 return self

@@ -53,7 +53,7 @@ fn nothing_overtakes_an_append_that_found_the_disk_full() {
     // More than are sent at a time.
     let rest: Vec<_> = (2..500).map(|number| append(&client, number)).collect();
     // A round trip, after which the client's thread has them all.
-    client.producer_names();
+    assert_eq!(client.producer_names().len(), 1);
     disk.set(Gate::Full);
     assert_eq!(refusal(first), ErrorKind::Full);
     assert!(rest.into_iter().all(|appending| refusal(appending) == ErrorKind::Full));

@@ -114,21 +114,18 @@ fn a_new_primary_leaves_a_stopped_member_its_partitions_until_it_hands_them_over
     let [mut stopped, killed] = children;
     [&stopped, &killed].into_iter().for_each(Child::stop);
     drop((primary, killed));
-    // Its members have no lease, and must wait all the same.
+    // Not shared, so its member has no lease.
     let log = options(&path).open_blocking().unwrap();
-    let members = [(); 2].map(|()| Running::start(log.subscribe("s")));
-    members.iter().for_each(|member| member.wait_for_partitions(1));
-    let [first, second] = members;
-    first.stop();
-    second.wait_for_partitions(2);
+    let member = Running::start(log.subscribe("s"));
+    member.wait_for_partitions(2);
     assert_eq!(owners(&log), [(stopped.id(), 2)]);
     let held = block_on(log.members("s")).unwrap().remove(0).partitions;
-    assert!(second.handle.partitions().iter().all(|id| !held.contains(&id.partition)));
+    assert!(member.handle.partitions().iter().all(|id| !held.contains(&id.partition)));
     stopped.resume();
     stopped.run("owns 2");
     stopped.close();
-    second.wait_for_partitions(4);
-    second.stop();
+    member.wait_for_partitions(4);
+    member.stop();
 }
 
 #[test]
