@@ -39,9 +39,11 @@ fn a_client_takes_over_from_a_killed_primary_and_stores_each_append_once() {
 fn a_client_notices_nothing_of_primaries_that_end_at_every_step() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("log");
-    let first = Child::start(&path, HOUR);
+    // Dropped after the log, whose last requests need a primary.
+    let (first, _last, counts);
+    first = Child::start(&path, HOUR);
     let client = options(&path).disk(GatedDisk::never_locking()).shared();
-    let log = client.lease(HOUR).timeout(HOUR).open_blocking().unwrap();
+    let log = client.lease(HOUR).timeout(Duration::from_secs(60)).open_blocking().unwrap();
     let member = Running::start(log.subscribe("s").commit_every(Duration::from_millis(1)));
     let named = block_on(Producer::builder(log.clone()).id("p").build()).unwrap();
     let is_over = AtomicBool::new(false);
@@ -61,7 +63,7 @@ fn a_client_notices_nothing_of_primaries_that_end_at_every_step() {
         count
     };
     const SHIFT: usize = 1_000_000_000;
-    let (counts, _last) = thread::scope(|scope| {
+    (counts, _last) = thread::scope(|scope| {
         let senders =
             [scope.spawn(|| send(log.producer(), "a", 0)), scope.spawn(|| send(named, "b", SHIFT))];
         drop(first);
