@@ -110,11 +110,14 @@ impl FileLog {
         }
     }
 
-    /// Whether this handle holds the lock and writes the files. A [shared](crate::OpenOptions::shared) handle may
-    /// become the primary at any time, and then stays it until it is closed.
+    /// Whether this handle has taken the lock, and so writes the files. A [shared](crate::OpenOptions::shared) handle may
+    /// become the primary at any time, and never gives that up while it is open.
     #[must_use]
     pub fn is_primary(&self) -> bool {
-        self.primary().is_some()
+        match &self.0 {
+            Backend::Local(_) => true,
+            Backend::Shared(log) => log.is_primary(),
+        }
     }
 
     /// Writes and syncs the queued records, marks the log as cleanly closed, and stops its threads.

@@ -20,6 +20,9 @@ pub(crate) trait Remote: Log {
     /// Of the open call; empty unless that made this process the primary.
     fn recovery(&self) -> &RecoveryReport;
 
+    /// Stays true after the log is closed.
+    fn is_primary(&self) -> bool;
+
     /// The components of the log, if this handle is the primary.
     fn primary(&self) -> Option<Handles>;
 

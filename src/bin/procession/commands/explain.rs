@@ -145,7 +145,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
             parts.push(explain(&args, &log, (name, partition), &progress, &entries).await?);
         }
         if let Some(mut explanation) = merge(parts) {
-            explanation.member = Member::owner(&subscriptions.members(name).await, explanation.partition);
+            explanation.member =
+                Member::owner(&subscriptions.members(name).await, explanation.partition);
             out.report(&explanation, &text(&args.key, &explanation))?;
         }
     }

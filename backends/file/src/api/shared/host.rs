@@ -1,5 +1,6 @@
 //! What the driver of a shared handle changes: the view, and the log while this process is the primary.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use futures::channel::oneshot;
@@ -26,6 +27,7 @@ pub(crate) trait Opener: Send + Sync {
 pub(super) struct Host {
     opener: Box<dyn Opener>,
     primary: Mutex<Option<FileLog>>,
+    has_taken_over: AtomicBool,
     /// Set by the first connection.
     view: OnceLock<RwLock<Arc<View>>>,
     closed: Mutex<Option<oneshot::Sender<Result<(), Error>>>>,
@@ -37,8 +39,12 @@ impl Host {
         opener: Box<dyn Opener>,
         closed: oneshot::Sender<Result<(), Error>>,
     ) -> Arc<Self> {
-        let (primary, view) = Default::default();
-        Arc::new(Self { opener, primary, view, closed: Mutex::new(Some(closed)) })
+        let (primary, has_taken_over, view) = Default::default();
+        Arc::new(Self { opener, primary, has_taken_over, view, closed: Mutex::new(Some(closed)) })
+    }
+
+    pub(super) fn has_taken_over(&self) -> bool {
+        self.has_taken_over.load(Ordering::SeqCst)
     }
 
     pub(super) fn primary(&self) -> Option<FileLog> {
@@ -59,6 +65,7 @@ impl Hooks for Host {
                 tracing::info!(log = log.info().name, "this process is now the primary");
             }
             *self.primary.lock().ignore_poison() = Some(log);
+            self.has_taken_over.store(true, Ordering::SeqCst);
         }
         Ok(())
     }

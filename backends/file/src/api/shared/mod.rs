@@ -133,6 +133,10 @@ impl Remote for SharedLog {
         &self.report
     }
 
+    fn is_primary(&self) -> bool {
+        self.host.has_taken_over()
+    }
+
     fn primary(&self) -> Option<Handles> {
         self.host.primary().and_then(|log| log.primary())
     }
