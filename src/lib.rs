@@ -182,7 +182,7 @@ pub mod file {
         RecoveryReport, StoreSnapshot, SubscriptionState, Trimmed, VerifyReport, disk as file_disk,
     };
     #[cfg(unix)]
-    pub use procession_file::{ConnectOptions, FileClient};
+    pub use procession_file::{Member, SharedOptions};
 }
 
 /// Kafka topics as logs: connection options, the offset store and Kafka's partitioners.
@@ -260,6 +260,10 @@ mod manual {
 
     #[doc = include_str!("../docs/resizing.md")]
     struct Resizing;
+
+    #[cfg(unix)]
+    #[doc = include_str!("../docs/sharing.md")]
+    struct Sharing;
 
     #[doc = include_str!("../docs/hot-keys.md")]
     struct HotKeys;

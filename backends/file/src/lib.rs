@@ -9,7 +9,7 @@
 //!  claim, commit ──> progress writer: one fdatasync for all queued requests
 //!  retention ──> maintenance worker: deletes or recycles the segments that progress allows
 //!  read-only open ──> follower: publishes what the writer has synced ──> reader
-//!  connect ──> socket ──> the append queue and progress writer of the process that has the lock
+//!  shared open ──> socket ──> the append queue, progress writer and membership of the process that has the lock
 //!
 //!  folder:  meta   lock   .socket   00000000000000000001.seg (.idx)   …   spare.seg
 //!           progress.a   progress.b   checkpoint   quarantine/
@@ -46,13 +46,13 @@ mod verify;
 mod worker;
 
 pub use api::backup::BackupReport;
-#[cfg(unix)]
-pub use api::client::FileClient;
 pub use api::file_reader::FileReader;
 pub use api::history::{History, Past};
 pub use api::log::FileLog;
 #[cfg(unix)]
-pub use api::options::ConnectOptions;
+pub use api::members::Member;
+#[cfg(unix)]
+pub use api::options::SharedOptions;
 pub use api::options::{Compression, OpenOptions, ReadOnlyOptions};
 pub use api::steps::{Crew, Steps};
 pub use api::store::FileStore;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use crate::runtime::Timer;
+use crate::runtime::{Bare, Runtime, Timer};
 use crate::sync::{Condvar, Mutex, MutexGuard, ignore_poison, lock};
 use crate::types::{Claim, PartitionId, Progress};
 
@@ -53,6 +53,18 @@ pub(crate) trait DrainSource: Send + Sync {
     /// Whether the consumer has stopped. Its turns are then already cancelled, and its runtime may
     /// be gone.
     fn is_over(&self) -> bool;
+}
+
+struct NoTurns;
+
+impl DrainSource for NoTurns {
+    fn expire(&self, partition: PartitionId) -> Drained {
+        Drained { partition, claim: None, progress: None, open: 0 }
+    }
+
+    fn is_over(&self) -> bool {
+        true
+    }
 }
 
 /// Shared between a [`Drain`] and the engine, which reports the partitions as they are drained.
@@ -111,6 +123,11 @@ impl Drain {
         timer: Box<dyn Timer>,
     ) -> Self {
         Self { state, source, deadline, timer, waits_past_deadline: false, expired: false }
+    }
+
+    /// A drain that has ended, for an [`Inlet`](crate::Inlet) that runs no turns itself.
+    pub fn empty() -> Self {
+        Self::new(DrainState::new(Vec::new()), Arc::new(NoTurns), Instant::now(), Bare.timer())
     }
 
     /// Blocks the thread until the drain ends or the deadline passes. For callbacks from C

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use procession_core::{Error, ErrorKind, Offset};
 
+use crate::api::handles::Handles;
 use crate::api::log::FileLog;
 use crate::disk::{Disk, Kind, read_full, read_whole, write_all, zero_fill};
 use crate::errors::system;
@@ -75,6 +76,7 @@ impl FileLog {
     /// - [`Unavailable`](ErrorKind::Unavailable): retention removes segments faster than they can
     ///   be copied
     /// - [`Closed`](ErrorKind::Closed): the log is closed
+    /// - [`Unsupported`](ErrorKind::Unsupported): the handle is shared, and not the [primary](Self::is_primary)
     ///
     /// ```
     /// # let folder = tempfile::tempdir().unwrap();
@@ -92,14 +94,20 @@ impl FileLog {
     /// ```
     pub async fn backup(&self, dest: impl AsRef<Path> + Send) -> Result<BackupReport, Error> {
         let (log, dest) = (self.clone(), dest.as_ref().to_path_buf());
-        procession_core::spawn_blocking(OPERATION, move || Backup::new(&log, dest).run()).await
+        procession_core::spawn_blocking(OPERATION, move || match log.primary() {
+            Some(handles) => Backup::new(&handles, dest).run(),
+            None => Err(Error::new(ErrorKind::Unsupported, OPERATION)
+                .at_path(log.path())
+                .with_hint("only the primary can do this; call it in the process where `is_primary()` is true")),
+        })
+        .await
     }
 }
 
 const OPERATION: &str = "back up the log";
 
 struct Backup<'a> {
-    log: &'a FileLog,
+    log: &'a Handles,
     stream: &'a SegmentStream,
     disk: &'a dyn Disk,
     /// The destination.
@@ -107,8 +115,8 @@ struct Backup<'a> {
 }
 
 impl<'a> Backup<'a> {
-    fn new(log: &'a FileLog, dest: PathBuf) -> Self {
-        let stream = &*log.handles().stream;
+    fn new(log: &'a Handles, dest: PathBuf) -> Self {
+        let stream = &*log.stream;
         let from = &stream.folder;
         let folder = Folder::new(Arc::clone(&from.disk), dest, from.segment_bytes);
         Self { log, stream, disk: &*from.disk, folder }
@@ -120,8 +128,9 @@ impl<'a> Backup<'a> {
         let (report, routes, progress) = loop {
             // Progress first: the records that it refers to are already synced, so they will be
             // copied.
-            let (progress, trims) =
-                futures::executor::block_on(self.log.store().request(ProgressRequest::Image))?;
+            let (progress, trims) = futures::executor::block_on(
+                self.log.progress.request(ProgressRequest::Image, || self.error(ErrorKind::Closed)),
+            )?;
             let (routes, segments, end) = self.snapshot();
             if let Some(report) = self.segments(&segments, end, routes.meta(), &trims)? {
                 break (report, routes, progress);

@@ -110,6 +110,18 @@ impl FileReader {
         self.0.reads.stream()
     }
 
+    #[cfg(unix)]
+    pub(super) fn reads(&self) -> &ReadClient {
+        &self.0.reads
+    }
+
+    /// Like [`catch_up`](Self::catch_up), without waiting.
+    #[cfg(unix)]
+    pub(super) fn trust(&self, synced: Extent) {
+        self.0.catch_ups.send((synced, oneshot::channel().0));
+        self.0.watch.wake();
+    }
+
     /// Waits until everything up to `synced`, which the writer has reported, is readable.
     pub(super) async fn catch_up(&self, synced: Extent) -> Result<(), Error> {
         let (reply, response) = oneshot::channel();

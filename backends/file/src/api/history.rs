@@ -1,10 +1,12 @@
 //! Reads the history of one group without scanning the log.
 
 use std::fmt;
+use std::sync::Arc;
 
 use procession_core::{Budget, Error, ErrorKind, GroupKey, Partition, Stored};
 
-use super::log::FileLog;
+use super::log::{Backend, FileLog};
+use super::remote::Remote;
 use crate::requests::read::{
     HistoryCursor, HistoryEnd, Page, PageRequest, ReadClient, ReadRequest,
 };
@@ -49,6 +51,8 @@ use crate::requests::read::{
 #[must_use = "nothing is read until a page is asked for"]
 pub struct History {
     reads: ReadClient,
+    /// Reads the pages instead of `reads`, in a shared log.
+    remote: Option<Arc<dyn Remote>>,
     partition: Option<Partition>,
     key: GroupKey,
     page: Budget,
@@ -70,14 +74,26 @@ impl FileLog {
     /// selects the partition; override it with [`History::in_partition`]. After a resize, the history
     /// continues in the group's earlier partitions.
     pub fn history(&self, key: impl Into<GroupKey>) -> History {
-        History::new(&self.handles().reads, key.into())
+        match self.backend() {
+            Backend::Local(log) => History::new(&log.handles.reads, key.into()),
+            Backend::Shared(log) => {
+                History { remote: Some(Arc::clone(log)), ..History::new(&log.reads(), key.into()) }
+            }
+        }
     }
 }
 
 impl History {
     pub(crate) fn new(reads: &ReadClient, key: GroupKey) -> Self {
         let page = Budget::new(1_000, 1 << 20);
-        Self { reads: reads.clone(), partition: None, key, page, cursor: HistoryCursor::Newest }
+        Self {
+            reads: reads.clone(),
+            remote: None,
+            partition: None,
+            key,
+            page,
+            cursor: HistoryCursor::Newest,
+        }
     }
 
     /// Starts in this partition, for records that were appended without the router.
@@ -153,6 +169,9 @@ impl History {
             cursor: self.cursor,
             page,
         };
+        if let Some(remote) = &self.remote {
+            return remote.history(wanted).await;
+        }
         let closed = || {
             let operation =
                 format!("read the history of a group in log \"{}\"", self.reads.stream().info.name);

@@ -21,7 +21,6 @@ pub(crate) struct Parts {
     pub(crate) report: RecoveryReport,
     /// Dropped before the lock.
     pub(crate) listener: Option<Arc<Listener>>,
-    pub(crate) short_lived: bool,
     pub(crate) lock: Arc<dyn DiskFile>,
     pub(crate) writer: Writer,
     pub(crate) progress_writer: ProgressWriter,
@@ -29,13 +28,14 @@ pub(crate) struct Parts {
 
 impl Parts {
     pub(super) fn start(self) -> Result<FileLog, Error> {
-        let Self { handles, report, listener, short_lived, lock, writer, progress_writer } = self;
+        let Self { handles, report, listener, lock, writer, progress_writer } = self;
         let (on_stop, stopped) = oneshot::channel();
         let guard: Arc<WorkerGuard> = Arc::new((listener.clone(), lock, on_stop));
         let server = listener.and_then(|listener| {
-            let Handles { stream, appender, progress, .. } = handles.clone();
-            let service =
-                Service::new(stream, appender, progress, handles.cleanup_policy(), short_lived);
+            let Handles { stream, appender, progress, maintenance, membership, .. } =
+                handles.clone();
+            let (workers, cleanup) = ((progress, maintenance), handles.cleanup_policy());
+            let service = Service::new(stream, appender, workers, membership, cleanup);
             Server::start(listener, service, Arc::clone(&guard))
         });
         let spawned = [

@@ -15,7 +15,7 @@ use crate::format::producers::{ENTRY, PLACE, ProducerEntry, StampedRecord, encod
 /// Producers of a log with segments of 4 MiB and more.
 const PRODUCERS_MAX: usize = 1000;
 /// Records of one producer of which the receipts are remembered.
-const RECENT_MAX: usize = if cfg!(test) { 64 } else { 1024 };
+pub(crate) const RECENT_MAX: usize = if cfg!(test) { 64 } else { 1024 };
 /// The longest name, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 100;
 

@@ -135,7 +135,7 @@ impl HistoryCursor {
 }
 
 /// A request for one page of a history.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PageRequest {
     /// Where the newest record is looked for; `None` for wherever the key has been routed.
     pub(crate) partition: Option<Partition>,

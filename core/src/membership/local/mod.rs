@@ -26,7 +26,7 @@ use async_trait::async_trait;
 use self::registry::Registry;
 use self::seat::LocalSeat;
 use super::{Inlet, Membership, Seat, Subscription};
-use crate::Error;
+use crate::{Error, PartitionId};
 
 /// A [`Membership`] for consumers in one process. Share one per log; clones share their state.
 ///
@@ -53,6 +53,20 @@ impl LocalMembership {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Like [`join`](Membership::join), for a member that already owns these partitions, such as one that has
+    /// outlived its coordinator. It gets no [`Assigned`](crate::Event::Assigned) for them, and they move only by a
+    /// planned handoff. Call it before any member of the subscription is driven: partitions with an owner are ignored.
+    pub fn rejoin(
+        &self,
+        subscription: &Subscription,
+        inlet: Arc<dyn Inlet>,
+        owned: &[PartitionId],
+    ) -> Box<dyn Seat> {
+        let seat = LocalSeat::new(Arc::clone(&self.registry), subscription.clone(), inlet);
+        seat.adopt(owned);
+        Box::new(seat)
     }
 
     /// The number of members of a subscription, including stopped ones that still have a running

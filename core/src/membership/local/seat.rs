@@ -16,7 +16,7 @@ use super::table::{LogPartition, MemberId};
 use crate::Error;
 use crate::membership::{Inlet, Seat, Subscription};
 use crate::signal::Seen;
-use crate::types::{Budget, Claim, LogId, Offset};
+use crate::types::{Budget, Claim, LogId, Offset, PartitionId};
 
 pub(super) struct LocalSeat {
     registry: Arc<Registry>,
@@ -44,6 +44,14 @@ impl LocalSeat {
         }
         registry.notify();
         Self { registry, subscription, id, member }
+    }
+
+    pub(super) fn adopt(&self, owned: &[PartitionId]) {
+        let log = |id: &PartitionId| self.subscription.logs.get(id.log.get() as usize);
+        let owned: Vec<_> =
+            owned.iter().filter_map(|id| Some((log(id)?.info().uuid, id.partition))).collect();
+        self.table(|table| table.adopt(self.id, &owned));
+        self.registry.notify();
     }
 
     fn table<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {

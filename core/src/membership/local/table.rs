@@ -101,6 +101,20 @@ impl<H> AssignmentTable<H> {
         (member, self.partitions.values().any(|entry| entry.target == Some(member)))
     }
 
+    /// Makes the member the owner of those of these partitions that are free.
+    pub(super) fn adopt(&mut self, member: MemberId, partitions: &[LogPartition]) {
+        for partition in partitions {
+            let entry = self
+                .partitions
+                .entry(*partition)
+                .or_insert(Entry { state: State::Free, target: None });
+            if entry.state == State::Free {
+                entry.state = State::Owned(member);
+            }
+        }
+        self.rebalance();
+    }
+
     /// Assigns the partitions that a log has gained. Returns whether there were any.
     pub(super) fn grow(&mut self, log: LogUuid, partitions: u32) -> bool {
         let has_grown = self.add_partitions(log, partitions);

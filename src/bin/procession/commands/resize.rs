@@ -45,7 +45,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     }
     let if_locked =
         "If that is a running application, stop it first, or call `Log::resize` inside it.";
-    let opened = args.log.share(IfMissing::Fail, if_locked).await?;
+    let opened = args.log.write(IfMissing::Fail, if_locked).await?;
     let (log, to) = (opened.log(), args.partitions);
     let from = log.info().partitions.get();
     let drained = if is_topic && to > from { check_drained(&args).await? } else { Vec::new() };

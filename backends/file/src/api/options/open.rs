@@ -170,8 +170,7 @@ impl OpenOptions {
         let reads = ReadClient::new(Arc::clone(&stream));
         let handles =
             Handles { stream, appender, reads, progress, maintenance, membership, rules, clock };
-        let short_lived = self.short_lived;
-        Ok(Parts { handles, report, listener, short_lived, lock, writer, progress_writer })
+        Ok(Parts { handles, report, listener, lock, writer, progress_writer })
     }
 
     /// The stream of the log, without segments yet.
@@ -279,7 +278,7 @@ impl OpenOptions {
             let holder = String::from_utf8_lossy(&holder);
             let holder = holder.trim();
             return Err(self.error(ErrorKind::Locked).with_hint(format!(
-                "the log is locked by {}; close it there, open it read-only, or connect to that process",
+                "the log is locked by {}; open it with `shared()` in every process, open it read-only, or close it there",
                 if holder.is_empty() { "an unknown process" } else { holder }
             )));
         }
