@@ -196,7 +196,7 @@ impl Session {
                     }
                 }
                 LeaseState::Revoked { expires, .. } => {
-                    expired.extend((expires <= now).then_some(number))
+                    expired.extend((expires <= now).then_some(number));
                 }
             }
         }

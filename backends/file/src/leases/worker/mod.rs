@@ -98,6 +98,7 @@ impl LeaseWorker {
     /// [`Denied`](ErrorKind::Denied) without permission to connect; [`Version`](ErrorKind::Version) or
     /// [`Mismatch`](ErrorKind::Mismatch) if the folder is served with another protocol; [`Config`](ErrorKind::Config) if
     /// the concurrency is 0; [`Unavailable`](ErrorKind::Unavailable) if a thread cannot start.
+    #[allow(clippy::future_not_send, reason = "it is `Send` if the handler is")]
     pub async fn run<H, F, E>(self, handler: H) -> Result<WorkerSummary, Error>
     where
         H: Fn(Turn) -> F,
