@@ -210,7 +210,7 @@ fn json_has_a_line_for_each_with_names_that_stay() {
     assert_eq!(letter["error"], "corrupt failure: not a number");
 }
 
-/// A consumer has the log of letters open without a socket, in this process; the CLI is another one.
+/// A consumer has the dead-letter log open without a socket, in this process; the CLI is another one.
 #[test]
 fn a_log_that_is_in_use_can_be_looked_at_and_an_order_says_who_has_it() {
     let office = Office::new(&[("a", "bad 0"), ("a", "1")]);

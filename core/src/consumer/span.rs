@@ -50,18 +50,23 @@ fn create(config: &Config, turn: &Turn, worker: Option<usize>) -> Option<Box<Spa
 
 /// Records why a turn did not succeed.
 pub(crate) fn record_failure(span: &Span, end: TurnEnd, error: &str) {
-    let kind = match end {
-        TurnEnd::Done => return,
+    let Some(kind) = failure_name(end) else { return };
+    span.record("failure", kind);
+    #[cfg(feature = "opentelemetry")]
+    trace_context::set_error(span, kind, error);
+    #[cfg(not(feature = "opentelemetry"))]
+    let _ = error;
+}
+
+/// The `error.type` of a turn in spans and metrics. `None` if it succeeded.
+pub(crate) const fn failure_name(end: TurnEnd) -> Option<&'static str> {
+    Some(match end {
+        TurnEnd::Done => return None,
         TurnEnd::Transient => "transient",
         TurnEnd::Permanent => "permanent",
         TurnEnd::Panicked => "panic",
         TurnEnd::TimedOut => "timeout",
         TurnEnd::Cancelled => "cancelled",
         TurnEnd::Released => "abandoned",
-    };
-    span.record("failure", kind);
-    #[cfg(feature = "opentelemetry")]
-    trace_context::set_error(span, kind, error);
-    #[cfg(not(feature = "opentelemetry"))]
-    let _ = error;
+    })
 }

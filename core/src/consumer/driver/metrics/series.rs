@@ -6,10 +6,10 @@ use std::time::Instant;
 
 use super::updates::Updates;
 use crate::consumer::report::{HealthProblem, PartitionStatus, Status, Summary};
+use crate::consumer::span::failure_name;
 use crate::consumer::state::{Measured, Now, TOP_GROUPS};
 use crate::metrics::names::{self, label};
 use crate::metrics::{Distribution, Labels, Metric};
-use crate::observe::TurnEnd;
 use crate::types::{Offset, PartitionId};
 
 /// The series of one member.
@@ -78,9 +78,9 @@ impl Series {
         updates.record(names::PROCESS, &process, &Distribution::default());
         updates.record(names::OPERATION, &commit, &Distribution::default());
         for (end, durations) in &measured.turns {
-            let labels = match end {
-                TurnEnd::Done => process.clone(),
-                end => process.with(label::ERROR, format!("{end:?}")),
+            let labels = match failure_name(*end) {
+                None => process.clone(),
+                Some(name) => process.with(label::ERROR, name),
             };
             updates.record(names::PROCESS, &labels, durations);
         }
