@@ -11,14 +11,19 @@
 //! What it does not show: a killed process leaves the page cache behind, so nothing here depends on a
 //! sync. Power loss is a matter for the simulation.
 
+mod barriers;
+mod clock;
 mod deck;
 mod driver;
 mod ground;
 mod interrupt;
+mod joint;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod process;
 mod proof;
+mod shared;
+mod sink;
 mod story;
 mod tally;
 mod verdict;
@@ -52,6 +57,12 @@ enum Command {
     /// partition was lost.
     #[cfg(feature = "kafka")]
     Kafka(kafka::Kafka),
+    /// On a file log that five processes share, and that is resized meanwhile. The exit codes and the
+    /// last line are those of `file`.
+    Shared(shared::Shared),
+    /// One process of `shared`.
+    #[command(hide = true)]
+    SharedLife(shared::Args),
     /// One life of a run.
     #[command(hide = true)]
     Life(worker::Life),
@@ -68,6 +79,8 @@ fn main() -> ExitCode {
         Command::KafkaLife(life) => kafka::live(&life).map(|()| true),
         #[cfg(feature = "kafka")]
         Command::Kafka(args) => kafka::run(&args),
+        Command::SharedLife(args) => shared::live(&args).map(|()| true),
+        Command::Shared(args) => shared::run(&args),
         Command::File(args) if args.alone => driver::run(&args),
         Command::File(args) => {
             let mut all: Vec<_> = std::env::args_os().skip(1).collect();

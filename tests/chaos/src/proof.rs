@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use futures::executor::block_on;
-use procession_core::{Budget, Error, Log, NUMBER_HEADER, Offset, Partition, Position, Want};
+use procession_core::{Budget, Error, Log, NUMBER_HEADER, Partition, Position, Stored, Want};
 use procession_file::FileLog;
 use procession_ordercheck::Group;
 
@@ -46,36 +46,37 @@ pub(crate) fn compare(
 
 /// All that a log holds: for each partition, where it begins, and its records.
 pub(crate) fn hold(log: &dyn Log) -> Result<Vec<(i64, Held)>, Error> {
-    let starts = block_on(log.ends(Position::Earliest))?;
-    let ends = block_on(log.ends(Position::End))?;
-    let partitions = starts.into_iter().zip(ends).enumerate();
-    partitions
-        .map(|(index, (start, end))| {
-            Ok((start.get() as i64, read(log, Partition::new(index as u32), start, end)?))
-        })
-        .collect()
+    let entry = |stored: &Stored| {
+        let group = stored.key().map_or_else(Vec::new, |key| key.as_bytes().to_vec());
+        (stored.offset.get() as i64, (group, number(stored)))
+    };
+    let partitions = read_all(log)?.into_iter();
+    Ok(partitions.map(|(start, records)| (start, records.iter().map(entry).collect())).collect())
 }
 
-fn read(
-    reader: &dyn Log,
-    partition: Partition,
-    mut from: Offset,
-    end: Offset,
-) -> Result<Held, Error> {
-    let mut held = Held::new();
-    while from < end {
-        let want = Want { partition, from, max: Budget::new(10_000, 8 << 20) };
-        for chunk in block_on(reader.read(&[want], Budget::MAX))? {
-            for stored in &chunk.records {
-                let group = stored.key().map_or_else(Vec::new, |key| key.as_bytes().to_vec());
-                let digits = stored.headers().get(NUMBER_HEADER).map(std::str::from_utf8);
-                let number = digits.and_then(|digits| digits.ok()?.parse().ok());
-                held.insert(stored.offset.get() as i64, (group, number));
+/// Each partition's first offset and records.
+pub(crate) fn read_all(log: &dyn Log) -> Result<Vec<(i64, Vec<Stored>)>, Error> {
+    let starts = block_on(log.ends(Position::Earliest))?;
+    let ends = block_on(log.ends(Position::End))?;
+    let mut partitions = Vec::new();
+    for (index, (start, end)) in (0..).zip(starts.into_iter().zip(ends)) {
+        let (mut from, mut records) = (start, Vec::new());
+        while from < end {
+            let want =
+                Want { partition: Partition::new(index), from, max: Budget::new(10_000, 8 << 20) };
+            for chunk in block_on(log.read(&[want], Budget::MAX))? {
+                records.extend(chunk.records);
+                from = chunk.next;
             }
-            from = chunk.next;
         }
+        partitions.push((start.get() as i64, records));
     }
-    Ok(held)
+    Ok(partitions)
+}
+
+/// The number that the producer's recorder gave the record within its group.
+pub(crate) fn number(stored: &Stored) -> Option<i64> {
+    std::str::from_utf8(stored.headers().get(NUMBER_HEADER)?).ok()?.parse().ok()
 }
 
 impl Difference {

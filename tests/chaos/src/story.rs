@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use procession_ordercheck::{Checker, Event, Malformed, Options, Report, parse_with_isolated};
 
+use crate::barriers::Barriers;
 use crate::tally::Tally;
 use crate::worker::CASCADING;
 
@@ -24,6 +25,8 @@ pub(crate) struct Story {
     checker: Checker,
     /// Judges the subscription that always cascades, for that alone (A15).
     cascade: Checker,
+    /// Only for a resized log.
+    barriers: Option<Barriers>,
     pub(crate) tally: Tally,
 }
 
@@ -42,10 +45,15 @@ impl Story {
 
     /// The same for a topic of Kafka's, where a group is a key in one partition. Its lives go on
     /// beside each other, and somebody else joins what they write.
-    #[cfg(feature = "kafka")]
+    #[cfg(any(test, feature = "kafka"))]
     pub(crate) fn of_topic(out: &Path) -> io::Result<Self> {
         let options = Options { partition_scope: true, ..Options::default() };
         Self::with_options(out, PathBuf::new(), options)
+    }
+
+    /// The same for a resized file log with one subscription. Its `barrier` events are derived.
+    pub(crate) fn of_resized_log(out: &Path) -> io::Result<Self> {
+        Ok(Self { barriers: Some(Barriers::default()), ..Self::begin(out, PathBuf::new())? })
     }
 
     fn with_options(out: &Path, life: PathBuf, options: Options) -> io::Result<Self> {
@@ -56,6 +64,7 @@ impl Story {
             line: 0,
             checker: Checker::new(Options { max_replay: Some(MAX_REPLAY), ..options }),
             cascade: Checker::new(Options { cascade: true, ..options }),
+            barriers: None,
             tally: Tally::default(),
         })
     }
@@ -104,7 +113,6 @@ impl Story {
 
     /// The same of a turn that outlived its claim, and ended well: the new owner may have called its record
     /// dead meanwhile, which it could not know.
-    #[cfg(feature = "kafka")]
     pub(crate) fn add_of_zombie(&mut self, event: &str) -> io::Result<()> {
         let line = format!("{{\"t\":{},{event}}}", self.ticket + 1);
         self.judge(&line, false).map(drop)
@@ -131,7 +139,11 @@ impl Story {
         }
         self.ticket = ticket;
         self.tally.note_cursors(&event, isolated.as_ref());
-        Ok(self.tally.note(self.line, &event))
+        let member = self.tally.note(self.line, &event);
+        for barrier in self.barriers.as_mut().map(|it| it.note(&event)).unwrap_or_default() {
+            self.add(&barrier)?;
+        }
+        Ok(member)
     }
 }
 
@@ -186,5 +198,27 @@ mod tests {
         };
         assert_eq!(judged("handlers"), []);
         assert_eq!(judged("batches"), [(15, vec![3, 5])]);
+    }
+
+    #[test]
+    fn a_moved_group_may_begin_only_after_its_old_partition_has_finished() {
+        let turn = |partition: u32| {
+            let of = format!(r#""g":"x","p":{partition},"o":0,"m":"a","ep":1"#);
+            [format!(r#""e":"begin",{of}"#), format!(r#""e":"end",{of},"v":"ok""#)]
+        };
+        let anomalies = |partitions: [u32; 2]| {
+            let folder = tempfile::tempdir().unwrap();
+            let mut story = Story::of_resized_log(&folder.path().join("out")).unwrap();
+            story.add(r#""e":"stored","g":"x","p":0,"o":0"#).unwrap();
+            story.add(r#""e":"route","g":"x","p":1,"re":1"#).unwrap();
+            story.add(r#""e":"stored","g":"x","p":1,"o":0"#).unwrap();
+            for event in partitions.into_iter().flat_map(turn) {
+                story.add(&event).unwrap();
+            }
+            let (report, _) = story.finish().unwrap();
+            report.anomalies.iter().map(|found| found.code).collect::<BTreeSet<_>>()
+        };
+        assert_eq!(anomalies([0, 1]), BTreeSet::new());
+        assert_eq!(anomalies([1, 0]), BTreeSet::from([3, 8]));
     }
 }

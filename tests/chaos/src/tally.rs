@@ -121,14 +121,19 @@ impl Tally {
         }
     }
 
-    /// Whether a record was told of as stored there.
-    #[cfg(feature = "kafka")]
-    pub(crate) fn knows(&self, partition: i64, offset: i64) -> bool {
-        self.stored.get(&partition).is_some_and(|held| held.contains_key(&offset))
+    /// Whether this record was already reported as stored there.
+    pub(crate) fn knows(
+        &self,
+        partition: i64,
+        offset: i64,
+        group: &[u8],
+        seq: Option<i64>,
+    ) -> bool {
+        let known = self.stored.get(&partition).and_then(|held| held.get(&offset));
+        known.is_some_and(|known| known.0 == group && known.1 == seq)
     }
 
     /// The highest offset that was told of in a partition.
-    #[cfg(feature = "kafka")]
     pub(crate) fn latest(&self, partition: i64) -> Option<i64> {
         self.stored.get(&partition)?.keys().next_back().copied()
     }

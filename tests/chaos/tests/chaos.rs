@@ -24,15 +24,18 @@ struct Run {
 
 impl Run {
     fn new(seconds: u64, rest: &[&str]) -> Self {
+        Self::with_arguments(&[&["file", &format!("--seconds={seconds}")], rest].concat())
+    }
+
+    fn with_arguments(arguments: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let seed = number("PROCESSION_SEED").unwrap_or(4721);
         println!("PROCESSION_SEED={seed}");
         let output = Command::new(env!("CARGO_BIN_EXE_procession-chaos"))
-            .arg("file")
-            .args([format!("--seconds={seconds}"), format!("--seed={seed}")])
+            .args(arguments)
+            .arg(format!("--seed={seed}"))
             .arg("--dir")
             .arg(folder.path().join("run"))
-            .args(rest)
             .output()
             .unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -83,6 +86,15 @@ fn killed_stopped_and_starved_processes_keep_order_and_lose_nothing() {
     assert_eq!(report.counts.events, run.count("events"), "the history is the one that was judged");
     // Every member of a life that was killed is gone in the history as well.
     assert!(report.counts.crashes >= run.count("kills"), "{report}");
+}
+
+#[test]
+fn killed_processes_on_a_shared_log_keep_order_across_resizes() {
+    let run = Run::with_arguments(&["shared", "--kills=24"]);
+    assert_eq!(run.output.status.code(), Some(0));
+    assert_eq!(run.count("kills"), 24);
+    assert!(run.count("primaries_killed") > 0 && run.count("moves") > 0, "no takeover or no move");
+    assert_eq!((run.count("lost"), run.count("anomalies"), run.count("failures")), (0, 0, 0));
 }
 
 /// The other tests fill the disk only where they can mount one. This test requires it.

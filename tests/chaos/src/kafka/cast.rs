@@ -190,8 +190,3 @@ const METADATA_SCARCE: usize = 120;
 pub(super) const SESSION: Duration = Duration::from_secs(2);
 /// Between two words of a member.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(200);
-
-/// What the history calls the member, or the producer, of a life.
-pub(super) fn member_name(life: u64) -> String {
-    format!("life{life}")
-}

@@ -13,9 +13,10 @@ use procession_core::{BoxError, Budget, ErrorKind, Producer, Record, Retry};
 use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_ordercheck::Recorder;
 
-use super::cast::{HEARTBEAT, Player, Role, SESSION, Topic, letters_of, member_name};
-use super::clock;
-use super::sink::Client;
+use super::cast::{HEARTBEAT, Player, Role, SESSION, Topic, letters_of};
+use crate::clock;
+use crate::joint::member_name;
+use crate::sink::Client;
 use crate::worker::{
     Ending, Hands, Kind, LAGGING, PolicyPlan, fail, get_ready, run, say, without_order,
 };

@@ -5,18 +5,13 @@
 //!  stage.rs      seats, on which one life follows the other, and meets its fate
 //!  operator.rs   what is done to the broker and to topics meanwhile
 //!  life.rs       a life: one member, or one producer
-//!  sink.rs       where effects go: it refuses those of zombies
-//!  joint.rs      one history of all that were written
 //! ```
 
 mod broker;
 mod cast;
-mod clock;
 mod fate;
-mod joint;
 mod life;
 mod operator;
-mod sink;
 mod stage;
 
 use std::os::unix::process::CommandExt;
@@ -33,13 +28,13 @@ use procession_core::{BoxError, Letters};
 
 use self::broker::{Broker, Reached};
 use self::cast::{PARTITIONS_OF_LETTERS, Player, ROLES, Role, Topic, letters_of};
-use self::joint::Seen;
 pub(crate) use self::life::{Life, live};
 use self::life::{Plant, options};
 use self::operator::Operator;
 use self::stage::Stage;
 use crate::driver::empty;
 use crate::interrupt::Interrupt;
+use crate::joint::{self, Seen};
 use crate::proof::{Difference, Held, hold};
 use crate::story::Story;
 use crate::verdict::{Judged, Verdict};

@@ -12,16 +12,15 @@ use fastrand::Rng;
 use procession_core::BoxError;
 use procession_ordercheck::{Event, Recorder};
 
-use super::cast::{Player, Topic, member_name};
-use super::clock;
+use super::cast::{Player, Topic};
 use super::fate::{Deck, Fate};
-use super::joint::Part;
 use super::life::Plant;
-use super::sink;
+use crate::joint::{Part, member_name};
 use crate::process::{End, Process};
 use crate::story::mark;
 use crate::verdict::Done;
 use crate::worker::Ending;
+use crate::{clock, sink};
 
 /// A life that does not join, or end when asked to, within this time has failed.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use procession_core::{Bare, Failure, NUMBER_HEADER, Runtime as _, Stored, Turn};
+use procession_core::{Bare, Failure, Runtime as _, Stored, Turn};
 use procession_ordercheck::{Applied, Member, Place};
 
 use super::PLANNED;
@@ -122,10 +122,7 @@ impl Hands {
     }
 
     fn effect(&self, turn: &Turn, stored: &Stored) -> Applied {
-        let number = stored
-            .headers()
-            .get(NUMBER_HEADER)
-            .and_then(|digits| std::str::from_utf8(digits).ok()?.parse::<i64>().ok());
+        let number = crate::proof::number(stored);
         let place = Place {
             sub: self.subscription.clone(),
             partition: i64::from(turn.partition().partition.get()),

@@ -24,16 +24,13 @@ use procession_file::{FileLog, OpenOptions, SubscriptionState};
 use procession_ordercheck::Recorder;
 
 pub(crate) use ending::{Ending, PLANNED, fail, get_ready, say};
-pub(crate) use letters::{CASCADING, order_back};
-pub(crate) use members::Kind;
+pub(crate) use handle::{Hands, Sink};
+pub(crate) use letters::{CASCADING, PolicyPlan, order_back};
+pub(crate) use members::{Kind, run};
 pub(crate) use plant::Plant;
+pub(crate) use produce::record;
 #[cfg(feature = "kafka")]
-pub(crate) use {
-    handle::{Hands, LAGGING, Sink},
-    letters::PolicyPlan,
-    members::run,
-    plant::without_order,
-};
+pub(crate) use {handle::LAGGING, plant::without_order};
 
 /// What a life needs to know.
 #[derive(Clone, Debug, clap::Args)]

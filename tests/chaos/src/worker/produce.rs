@@ -61,7 +61,8 @@ fn burst(world: &World, producer: &Producer, index: u64, records: u64, random: &
     }
 }
 
-fn record(index: u64, random: &mut Rng) -> Record {
+/// A record for one of the groups of producer `index`.
+pub(crate) fn record(index: u64, random: &mut Rng) -> Record {
     let group = if index == 0 && random.u8(..4) == 0 {
         LAGGING.to_owned()
     } else if random.u8(..3) == 0 {

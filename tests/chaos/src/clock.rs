@@ -2,7 +2,7 @@
 //! any two of them.
 
 /// Nanoseconds.
-pub(super) fn now() -> i64 {
+pub(crate) fn now() -> i64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec * 1_000_000_000 + now.tv_nsec
 }

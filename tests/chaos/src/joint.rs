@@ -17,27 +17,32 @@ use crate::story::Story;
 
 /// A history to be joined: the lines after the first `skipped`, all above the ticket `since`.
 #[derive(Debug)]
-pub(super) struct Part {
-    pub(super) path: PathBuf,
+pub(crate) struct Part {
+    pub(crate) path: PathBuf,
     /// Whose it is, if it is a member's.
-    pub(super) member: String,
-    pub(super) since: i64,
-    pub(super) skipped: usize,
+    pub(crate) member: String,
+    pub(crate) since: i64,
+    pub(crate) skipped: usize,
+}
+
+/// What the history calls the member, or the producer, of a life.
+pub(crate) fn member_name(life: u64) -> String {
+    format!("life{life}")
 }
 
 /// What only the joint history shows.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(crate) struct Seen {
     /// Commits that were unanswered when the partition was lost, or answered after that.
-    pub(super) late_commits: u64,
+    pub(crate) late_commits: u64,
     /// Partitions that were given to another member while theirs stood still.
-    pub(super) taken_from_stopped: u64,
+    pub(crate) taken_from_stopped: u64,
     /// Effects that the sink refused.
-    pub(super) fenced: u64,
+    pub(crate) fenced: u64,
     /// Records that a compaction removed between two members.
-    pub(super) compacted: u64,
+    pub(crate) compacted: u64,
     /// Groups that were parked since the progress of their partition was as long as it may be.
-    pub(super) parked_when_full: u64,
+    pub(crate) parked_when_full: u64,
 }
 
 /// Why those were, as their letters say. The budget of records and bytes is never used up here.
@@ -45,7 +50,7 @@ const FULL: &str = "its partition was full";
 
 /// Tells the story of a topic, in the order of the clock. `compacted` is what it holds in the end, by
 /// partition, if compactions remove records from it.
-pub(super) fn join(
+pub(crate) fn join(
     mut parts: Vec<Part>,
     compacted: &[Held],
     story: &mut Story,
@@ -159,8 +164,8 @@ impl<'a> Judge<'a> {
             Event::Effect { result: procession_ordercheck::Applied::Fenced, .. } => {
                 self.seen.fenced += 1;
             }
-            Event::Stored { partition, offset, group, .. } => {
-                if story.tally.knows(*partition, *offset) {
+            Event::Stored { partition, offset, group, seq } => {
+                if story.tally.knows(*partition, *offset, group, *seq) {
                     return Ok(());
                 }
                 self.note_vanished(*partition, *offset, group);

@@ -13,14 +13,14 @@ use async_trait::async_trait;
 use procession_core::{Epoch, Error, Fence, Key};
 use procession_ordercheck::{Applied, Event, Owner, Place, Recorder, parse};
 
-use super::cast::member_name;
+use crate::joint::member_name;
 use crate::worker::{Sink, fail};
 
 /// The highest epochs, by subscription and partition.
 type Fences = HashMap<(String, i64), i64>;
 
 /// Takes effects from now on, and writes them down in the order in which they take place.
-pub(super) fn serve(story: &Recorder) -> io::Result<SocketAddr> {
+pub(crate) fn serve(story: &Recorder) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     let (fences, story) = (Arc::new(Mutex::new(Fences::new())), story.clone());
@@ -68,13 +68,13 @@ fn judge(fences: &mut Fences, event: Event, story: &Recorder) -> i64 {
 
 /// A member's way to the sink.
 #[derive(Clone, Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     line: Arc<Mutex<(Recorder, BufReader<TcpStream>)>>,
     member: String,
 }
 
 impl Client {
-    pub(super) fn connect(sink: SocketAddr, life: u64) -> io::Result<Self> {
+    pub(crate) fn connect(sink: SocketAddr, life: u64) -> io::Result<Self> {
         let stream = TcpStream::connect(sink)?;
         stream.set_nodelay(true)?;
         let asks = Recorder::to(stream.try_clone()?).unbuffered();
