@@ -176,7 +176,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn judge(mut self) -> Result<Verdict, BoxError> {
+    fn judge(self) -> Result<Verdict, BoxError> {
         self.recorder.flush()?;
         let log = self.log();
         let contents = Contents::read(&log)?;
