@@ -219,10 +219,16 @@ pub trait Log: Send + Sync {
     ///
     /// # Errors
     /// If the backend cannot be queried. The consumer retries a [retryable](Error::is_retryable) error, and stops
-    /// on any other.
+    /// on any other. By default, [`Unsupported`](ErrorKind::Unsupported) for records that were appended after a
+    /// resize, so that a wrapper that does not forward this method cannot reorder them.
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        let _ = chunk;
-        Ok(Vec::new())
+        if chunk.records.iter().all(|stored| stored.routing <= RoutingEpoch::FIRST) {
+            return Ok(Vec::new());
+        }
+        let operation = format!("keep order across a resize of log \"{}\"", self.info().name);
+        Err(Error::new(ErrorKind::Unsupported, operation).with_hint(
+            "implement or forward `Log::barriers`, `Log::resizes` and `Log::readable_partitions`",
+        ))
     }
 
     /// Waits until records have become readable since version `seen`, and returns the current

@@ -512,6 +512,17 @@ impl OffsetStore for WithoutRead {
 }
 
 #[test]
+fn a_wrapper_that_does_not_forward_barriers_stops_the_consumer_after_a_resize() {
+    let site = Site::new(1);
+    site.backlog(2, 2, &[2]);
+    let wrapper = Slow(site.log.clone(), Mutex::default());
+    let builder = ConsumerBuilder::new("test", wrapper, site.log.store());
+    let run = site.configure(builder).until_end().run_local(|turn| site.slowly(turn));
+    assert_eq!(site.world.block_on(run).unwrap_err().kind(), ErrorKind::Unsupported);
+    assert!(site.done("g1").iter().all(|number| *number < 2), "a moved record ran");
+}
+
+#[test]
 fn a_store_that_cannot_be_read_stops_the_consumer_at_the_first_barrier() {
     let site = Site::new(1);
     site.backlog(2, 1, &[2]);

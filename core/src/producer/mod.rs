@@ -296,8 +296,7 @@ impl Producer {
             if sending.is_none() {
                 let numbered = record.clone().with_header(crate::NUMBER_HEADER, number.to_string());
                 let (observing, record) = (self.shared.observing.clone(), record.clone());
-                let send =
-                    observed::ObservedSend::new(observing, info.uuid, partition, record, number);
+                let send = observed::ObservedSend::new(observing, info.uuid, record, number);
                 sending = Some(self.append(partition, numbered, None).observed(send));
             }
         });

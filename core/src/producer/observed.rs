@@ -3,13 +3,12 @@
 use super::error::SendError;
 use crate::log::Receipt;
 use crate::observe::{Observed, Observing, SendEnd, Spot};
-use crate::types::{LogUuid, Partition, Record};
+use crate::types::{LogUuid, Record};
 
 /// A send whose outcome is yet to be reported. Dropping it reports [`SendEnd::Unknown`].
 pub(super) struct ObservedSend {
     observing: Observing,
     log: LogUuid,
-    partition: Partition,
     /// As the caller passed it, without the number header.
     record: Record,
     number: u64,
@@ -20,11 +19,10 @@ impl ObservedSend {
     pub(super) const fn new(
         observing: Observing,
         log: LogUuid,
-        partition: Partition,
         record: Record,
         number: u64,
     ) -> Self {
-        Self { observing, log, partition, record, number, finished: false }
+        Self { observing, log, record, number, finished: false }
     }
 
     /// Reports the outcome. A refused record is replaced with the caller's original.
@@ -51,9 +49,15 @@ impl ObservedSend {
 
     fn report(&self, end: SendEnd, receipt: Option<&Receipt>) {
         let Some((observer, group)) = self.observing.get().zip(self.record.key()) else { return };
-        let Self { log, partition, number, .. } = *self;
+        let Self { log, number, .. } = *self;
         if let Some(receipt) = receipt {
-            let spot = Spot { log, partition, offset: receipt.offset, group: Some(group) };
+            // After a resize, the log may have chosen another partition than the producer.
+            let spot = Spot {
+                log,
+                partition: receipt.partition,
+                offset: receipt.offset,
+                group: Some(group),
+            };
             observer.observe(&Observed::Stored { spot, number: Some(number) });
         }
         observer.observe(&Observed::Sent { log, group, number, end });
