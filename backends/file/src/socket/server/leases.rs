@@ -157,7 +157,9 @@ impl Leases {
         if self.members.len() < before {
             self.save();
         }
-        self.members.values_mut().for_each(|member| member.proxy.poll(cx));
+        // A member without a connection may be stopped, so it takes no partitions that a later member could have.
+        let connected = self.members.values_mut().filter(|member| member.session.is_some());
+        connected.for_each(|member| member.proxy.poll(cx));
         let due = |member: &Member| {
             let every =
                 if member.session.is_some() { member.holder.lease / 4 } else { PROBE_EVERY };
