@@ -43,10 +43,7 @@ impl Handles {
     }
 
     pub(super) fn cleanup_policy(&self) -> CleanupPolicy {
-        let (rules, mut policy) = (self.rules, CleanupPolicy::default());
-        (policy.retain_bytes, policy.retain_for) = (rules.bytes, rules.age);
-        policy.keeps_unfinished = rules.is_enabled() && !rules.unfinished;
-        policy
+        cleanup_policy(self.rules)
     }
 
     /// Makes every worker finish its queued work and stop.
@@ -56,4 +53,11 @@ impl Handles {
         self.reads.mailbox().close();
         self.maintenance.close();
     }
+}
+
+pub(super) fn cleanup_policy(rules: RetentionRules) -> CleanupPolicy {
+    let mut policy = CleanupPolicy::default();
+    (policy.retain_bytes, policy.retain_for) = (rules.bytes, rules.age);
+    policy.keeps_unfinished = rules.is_enabled() && !rules.unfinished;
+    policy
 }

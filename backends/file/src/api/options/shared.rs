@@ -5,11 +5,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind};
+use procession_core::{CleanupPolicy, Error, ErrorKind};
 
 use super::OpenOptions;
+use crate::api::handles::cleanup_policy;
 use crate::api::log::FileLog;
 use crate::api::shared::{Opener, SharedLog};
+use crate::format::batch::BATCH_HEADER;
+use crate::format::frame::FRAME_HEADER;
 use crate::read::follow::Follower;
 use crate::requests::read::ReadClient;
 use crate::segment::folder::META;
@@ -117,18 +120,50 @@ impl SharedOptions {
     }
 }
 
+impl OpenOptions {
+    fn has_default_sizes(&self) -> bool {
+        let default = Self::new(&self.path);
+        (self.record_bytes_max, self.segment_bytes)
+            == (default.record_bytes_max, default.segment_bytes)
+    }
+}
+
 impl Opener for OpenOptions {
-    fn open_primary(&self, is_first: bool) -> Result<FileLog, Error> {
-        if !is_first && !self.path.join(META).exists() {
+    fn open_primary(&self, previous: Option<Welcome>) -> Result<FileLog, Error> {
+        if previous.is_some() && !self.path.join(META).exists() {
             let hint = "the folder was moved or deleted while the log was open; open it again";
             return Err(self.error(ErrorKind::NotFound).with_hint(hint));
         }
-        let parts = self.clone().open_parts()?;
+        let mut options = self.clone();
+        // A tool beside an application must not refuse its records, or fill its volume with larger segments.
+        if let Some(previous) = previous.filter(|_| self.has_default_sizes()) {
+            let largest = previous.record_bytes_max.saturating_add(FRAME_HEADER + BATCH_HEADER);
+            options.round_bytes_max = options.round_bytes_max.max(largest);
+            options = options
+                .record_bytes_max(previous.record_bytes_max)
+                .segment_bytes(previous.segment_bytes);
+        }
+        let parts = options.open_parts()?;
         if parts.listener.is_none() {
             let hint = "`shared()` cannot bind a Unix socket in the folder; the logged warning has the cause";
             return Err(self.error(ErrorKind::Unsupported).with_hint(hint));
         }
         parts.start()
+    }
+
+    fn ignored_options(&self, welcome: &Welcome) -> Vec<&'static str> {
+        let (has_sizes, own, theirs) =
+            (!self.has_default_sizes(), cleanup_policy(self.rules), welcome.cleanup);
+        // The protocol carries whole milliseconds.
+        let rules = |it: CleanupPolicy| {
+            (it.retain_bytes, it.retain_for.map(|age| age.as_millis()), it.keeps_unfinished)
+        };
+        let options = [
+            ("`record_bytes_max`", has_sizes && self.record_bytes_max != welcome.record_bytes_max),
+            ("`segment_bytes`", has_sizes && self.segment_bytes != welcome.segment_bytes),
+            ("retention", self.rules.is_enabled() && rules(own) != rules(theirs)),
+        ];
+        options.into_iter().filter_map(|(name, is_ignored)| is_ignored.then_some(name)).collect()
     }
 
     fn open_reader(&self, welcome: &Welcome) -> Result<(ReadClient, Follower), Error> {

@@ -18,8 +18,12 @@ use crate::sync::IgnorePoison;
 
 /// Opens the files in either role.
 pub(crate) trait Opener: Send + Sync {
-    /// Fails with `Locked` if another process is the primary. Only the first call may create the log.
-    fn open_primary(&self, is_first: bool) -> Result<FileLog, Error>;
+    /// Fails with `Locked` if another process is the primary. `previous` has the settings of the last one; the log
+    /// is created only if there was none.
+    fn open_primary(&self, previous: Option<Welcome>) -> Result<FileLog, Error>;
+
+    /// The options of this handle that the primary does not apply.
+    fn ignored_options(&self, welcome: &Welcome) -> Vec<&'static str>;
 
     fn open_reader(&self, welcome: &Welcome) -> Result<(ReadClient, Follower), Error>;
 }
@@ -59,9 +63,9 @@ impl Host {
 impl Hooks for Host {
     fn take_over(&self) -> Result<(), Error> {
         if self.primary().is_none() {
-            let is_first = self.view.get().is_none();
-            let log = self.opener.open_primary(is_first)?;
-            if !is_first {
+            let previous = self.view.get().map(|_| self.view().welcome);
+            let log = self.opener.open_primary(previous)?;
+            if previous.is_some() {
                 tracing::info!(log = log.info().name, "this process is now the primary");
             }
             *self.primary.lock().ignore_poison() = Some(log);
@@ -70,7 +74,7 @@ impl Hooks for Host {
         Ok(())
     }
 
-    fn connected(&self, welcome: Welcome) -> Result<(), Error> {
+    fn connected(&self, welcome: Welcome, primary: &str) -> Result<(), Error> {
         let previous = self.view.get().map(|_| self.view());
         let number = previous.as_ref().map_or(0, |view| view.number + 1);
         let view = Arc::new(View::start(self.opener.open_reader(&welcome)?, welcome, number)?);
@@ -83,11 +87,20 @@ impl Hooks for Host {
                 "the files were replaced by those of another log while it was open; restart the processes that use it",
             ));
         }
+        let ignored = self.opener.ignored_options(&welcome);
+        if !ignored.is_empty() {
+            tracing::warn!(
+                log = view.info().name,
+                "{primary} is the primary and has other options, so these do not apply until it closes the log: {}; \
+                 give every process the same options, or stop that one",
+                ignored.join(", ")
+            );
+        }
         *self.view.get_or_init(|| RwLock::new(Arc::clone(&view))).write().ignore_poison() =
             Arc::clone(&view);
         // Wakes the tasks that wait in the previous view.
         previous.inspect(|it| {
-            it.reader.stream().close(Error::new(ErrorKind::Closed, "wait for the log"))
+            it.reader.stream().close(Error::new(ErrorKind::Closed, "wait for the log"));
         });
         Ok(())
     }

@@ -189,7 +189,7 @@ impl Driver {
                 Response::Goodbye { error } => return Err(Lost::Failed(error.clone())),
                 Response::Reassigned => self.connection.request_renewals(),
                 Response::Synced { segment, byte } if id == 0 => {
-                    self.hooks.synced(Extent { file: *segment, bytes: *byte })
+                    self.hooks.synced(Extent { file: *segment, bytes: *byte });
                 }
                 _ => {}
             }
@@ -198,11 +198,11 @@ impl Driver {
             }
             match (self.sent.remove(&id).ok_or_else(invalid)?, message) {
                 (Sent::Append, Response::Appended { base, results }) => {
-                    self.appends.answer(base, results)
+                    self.appends.answer(base, results);
                 }
                 (Sent::Append, Response::Failed { error }) => self.appends.refuse(&error),
                 (Sent::Enlist, Response::Enlisted { enlisted }) => {
-                    self.appends.enlisted(enlisted, true)
+                    self.appends.enlisted(enlisted, true);
                 }
                 (Sent::Enlist, Response::Failed { error }) => self.appends.fail_queued(&error),
                 (Sent::Append | Sent::Enlist, _) => return Err(invalid()),

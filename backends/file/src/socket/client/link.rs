@@ -26,7 +26,7 @@ pub(crate) trait Hooks: Send + Sync {
     fn take_over(&self) -> Result<(), Error>;
 
     /// A new connection is used only if this succeeds.
-    fn connected(&self, welcome: Welcome) -> Result<(), Error>;
+    fn connected(&self, welcome: Welcome, primary: &str) -> Result<(), Error>;
 
     /// The log is synced up to here.
     fn synced(&self, extent: Extent);
@@ -73,7 +73,9 @@ impl Linker {
             };
             match handshake(&self.folder, self.timeout, &self.wakeup) {
                 Ok((wire, welcome, primary)) => {
-                    return hooks.connected(welcome).map(|()| Link { wire, primary });
+                    return hooks
+                        .connected(welcome, primary.name())
+                        .map(|()| Link { wire, primary });
                 }
                 Err(error) if error.kind() != ErrorKind::Unavailable => return Err(error),
                 // Only the pauses count, because this process may have been stopped meanwhile.

@@ -26,6 +26,10 @@ impl Primary {
         Self { folder: folder.to_owned(), name: name.unwrap_or("the writing process").to_owned() }
     }
 
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
     /// `cause` continues a sentence whose subject is the primary.
     pub(super) fn error(&self, kind: ErrorKind, cause: impl fmt::Display) -> Error {
         Error::new(kind, OPERATION)

@@ -42,7 +42,7 @@ pub(crate) fn forward(connection: &Connection, request: ProgressRequest) {
             connection.submit(Request::Keys, pick!(Response::Keys { keys } => keys), answer(reply));
         }
         ProgressRequest::Forget(key, reply) => {
-            connection.submit(Request::Forget { key }, done, answer(reply))
+            connection.submit(Request::Forget { key }, done, answer(reply));
         }
         ProgressRequest::Subscriptions(.., reply) => {
             let pick = pick!(Response::Subscriptions { states } => states);

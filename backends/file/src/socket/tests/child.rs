@@ -41,7 +41,7 @@ fn child_shares_a_log() {
             }
             ["owns", count] => member.as_ref().unwrap().wait_for_partitions(count.parse().unwrap()),
             ["lost"] => {
-                member.as_ref().unwrap().wait_for(|it| it.has_warned("has lost its partitions"))
+                member.as_ref().unwrap().wait_for(|it| it.has_warned("has lost its partitions"));
             }
             ref other => panic!("{other:?}"),
         }
@@ -78,7 +78,7 @@ impl Child {
             (BufReader::new(process.stdout.take().unwrap()), Arc::<Mutex<Vec<_>>>::default());
         let read = Arc::clone(&lines);
         thread::spawn(move || {
-            output.lines().for_each(|line| read.lock().unwrap().push(line.unwrap()))
+            output.lines().for_each(|line| read.lock().unwrap().push(line.unwrap()));
         });
         Self { process, lines, commands: 0 }
     }
