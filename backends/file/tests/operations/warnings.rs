@@ -21,6 +21,28 @@ fn an_expired_subscription_is_logged() {
     assert_logged("abandoned", "expired");
 }
 
+#[cfg(unix)]
+#[test]
+fn a_tool_that_takes_over_keeps_the_size_limits_and_the_lost_retention_is_logged() {
+    use procession_core::{Log, Record};
+    use procession_file::FileLog;
+
+    listen();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("log");
+    let options =
+        FileLog::open(&path).name("restarted").record_bytes_max(2 << 20).segment_bytes(5 << 20);
+    let application = options.retain_bytes(20 << 20).shared();
+    let first = application.clone().open_blocking().unwrap();
+    let tool = FileLog::open(&path).shared().open_blocking().unwrap();
+    drop(first);
+    block_on(tool.trim()).unwrap();
+    let second = application.open_blocking().unwrap();
+    assert!(tool.is_primary() && second.info().record_bytes_max == 2 << 20);
+    block_on(second.producer().send(Record::new("k", vec![0; 3 << 19]))).unwrap();
+    assert_logged("restarted", "until it closes the log: retention;");
+}
+
 #[test]
 fn trimming_unfinished_records_is_logged() {
     let log = small(&listen()).retain_bytes(0).trim_unfinished(true).open_blocking().unwrap();
