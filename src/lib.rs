@@ -81,8 +81,8 @@
 //! executor.
 //!
 //! # Limits
-//! A file log has one writing process, which also runs all its consumers. Other processes on the
-//! host can read it, and can send, redrive and seek through that process. Its partition count is fixed.
+//! A file log is for one host. Several processes can use it if each opens it with `shared()`.
+//! Adding partitions to a Kafka topic reorders keys, unless it is drained first or has a growth barrier.
 
 #[cfg(feature = "json")]
 #[doc(inline)]

@@ -32,7 +32,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 pub(super) enum Role {
     Producer,
     Consumer,
-    /// A consumer whose handler never fails permanently. It redrives everything and exits at the end of the log.
+    /// A fast consumer that redrives everything, and exits at the end of the log.
     Drain,
     Resize,
 }
@@ -132,8 +132,10 @@ fn consume(
     let parked = open(&args.log.with_file_name("parked"))?;
     let letters = Letters::new(parked.clone());
     if args.role == Role::Drain {
+        // The first pass parks records too, so that even a short run has some to redrive.
+        let mut parks = true;
         while block_on(letters.redrive_all())? > 0 || lag(log)? > 0 {
-            member(args, log, &parked, recorder, ending)?;
+            member(args, log, &parked, std::mem::take(&mut parks), recorder, ending)?;
         }
         return Ok(());
     }
@@ -143,7 +145,7 @@ fn consume(
                 fail(format_args!("cannot redrive: {error:?}"));
             }
         });
-        let result = member(args, log, &parked, recorder, ending);
+        let result = member(args, log, &parked, true, recorder, ending);
         ending.ask();
         result
     })
@@ -153,6 +155,7 @@ fn member(
     args: &Args,
     log: &FileLog,
     parked: &FileLog,
+    parks: bool,
     recorder: &Recorder,
     ending: &Arc<Ending>,
 ) -> Result<(), BoxError> {
@@ -166,7 +169,7 @@ fn member(
         random: Mutex::new(random.fork()),
         slow: ms(if drains { 1 } else { 20 }),
         lagging: ms(if drains { 0 } else { 30 }),
-        bad: if drains { 0 } else { PolicyPlan::Park.share() },
+        bad: if parks { PolicyPlan::Park.share() } else { 0 },
         leaves_effects: None,
     };
     let mut builder = log
@@ -183,7 +186,7 @@ fn member(
         builder = builder.budget(Budget::new(random.u64(96..256), 1 << 20));
     }
     let builder = PolicyPlan::Park.set(builder, parked.clone());
-    let kind = if random.bool() { Kind::Handlers } else { Kind::Streams };
+    let kind = if drains || random.bool() { Kind::Handlers } else { Kind::Streams };
     let (handle, run) = run(kind, builder, Arc::new(hands))?;
     let asked = Arc::clone(ending);
     thread::spawn(move || {
