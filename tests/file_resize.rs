@@ -265,3 +265,93 @@ fn retention_waits_for_a_stopped_subscription_and_then_frees_the_retired_partiti
             .unwrap();
     assert!(late.turns_done > 0 && late.groups_blocked == 0, "{late:?}");
 }
+
+/// Parks or cascades ten groups and lets retention remove their records. `steps` then resize, reopen or trim.
+fn check_held_groups_are_not_overtaken(steps: &[&str], cascades: bool, has_stuck_record: bool) {
+    let mut site = Site::new(|it| it.retain_bytes(0));
+    let letters = Site::options(&site.folder, "letters").open_blocking().unwrap();
+    let (ran, is_broken) = (std::cell::RefCell::new(Vec::new()), AtomicBool::new(true));
+    let handler = async |turn: Turn| {
+        let key = String::from_utf8_lossy(turn.group().unwrap().as_ref()).into_owned();
+        let payload = String::from_utf8_lossy(turn.records()[0].payload()).into_owned();
+        if payload == "0" && is_broken.load(SeqCst) {
+            return Err(Failure::permanent("broken"));
+        }
+        ran.borrow_mut().extend(key.starts_with('g').then_some((key, payload)));
+        Ok(())
+    };
+    let member = |site: &Site| {
+        let policy =
+            if cascades { Policy::cascade(letters.clone()) } else { Policy::park(letters.clone()) };
+        site.log.subscribe("s").on_exhausted(policy)
+    };
+    let consume = |site: &Site| block_on(member(site).until_end().run_local(&handler)).unwrap();
+    let fill = |site: &Site| {
+        let producer = site.log.producer();
+        let send = |n| producer.send(Record::new(format!("f{n}"), "x".repeat(3_000)));
+        block_on(try_join_all((0..60).map(send))).unwrap();
+    };
+    if has_stuck_record {
+        // Another subscription keeps the first segment, so the removed ones leave a gap.
+        block_on(site.log.producer().send(Record::new("stuck", ""))).unwrap();
+        fill(&site);
+    }
+    block_on(site.send(0..10, 0..1));
+    consume(&site);
+    for step in steps {
+        match *step {
+            "reopen" => {
+                block_on(site.log.close()).unwrap();
+                site.log =
+                    Site::options(&site.folder, "log").retain_bytes(0).open_blocking().unwrap();
+            }
+            "trim" => {
+                fill(&site);
+                consume(&site);
+                let other = site.log.subscribe("other").on_exhausted(Policy::Block).until_end();
+                block_on(other.run_local(
+                    async |turn: Turn| match turn.group().unwrap().as_ref() {
+                        b"stuck" => Err(Failure::permanent("stuck")),
+                        _ => Ok(()),
+                    },
+                ))
+                .unwrap();
+                block_on(site.log.trim()).unwrap();
+                let past = block_on(site.log.history("g0").oldest_first(Budget::MAX)).unwrap();
+                assert!(past.records.is_empty(), "{steps:?}: {past:?}");
+            }
+            count => block_on(site.log.resize(count.parse().unwrap())).unwrap(),
+        }
+    }
+    // Groups 10 to 19 are healthy, and equally unknown to the log.
+    block_on(site.send(0..20, 1..3));
+    consume(&site);
+    let payloads = |group: usize| -> String {
+        let ran = ran.borrow();
+        ran.iter().filter(|(key, _)| *key == format!("g{group}")).map(|it| it.1.as_str()).collect()
+    };
+    for group in 0..20 {
+        assert_eq!(payloads(group), if group < 10 { "" } else { "12" }, "{steps:?}: g{group}");
+    }
+    is_broken.store(false, SeqCst);
+    run_during([member(&site)], &handler, async |_| {
+        for group in 0..10 {
+            Letters::new(letters.clone()).redrive(format!("g{group}")).await.unwrap();
+        }
+        until(async || ran.borrow().len() >= 50).await;
+    });
+    (0..10).for_each(|group| assert_eq!(payloads(group), "012", "{steps:?}: g{group}"));
+}
+
+#[test]
+fn a_held_group_is_not_overtaken_when_the_log_has_forgotten_its_key() {
+    check_held_groups_are_not_overtaken(&["trim", "reopen", "7"], false, false);
+    check_held_groups_are_not_overtaken(&["7", "trim", "reopen"], true, false);
+    check_held_groups_are_not_overtaken(&["9", "trim", "3", "reopen"], false, false);
+}
+
+#[test]
+fn a_held_group_is_not_overtaken_when_its_record_was_removed_between_kept_segments() {
+    check_held_groups_are_not_overtaken(&["trim", "7"], false, true);
+    check_held_groups_are_not_overtaken(&["7", "trim", "reopen"], true, true);
+}

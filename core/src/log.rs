@@ -211,6 +211,8 @@ pub trait Log: Send + Sync {
     /// - A log that knows the predecessors returns [`Barrier::after_record`] for each record whose key's previous
     ///   record is in another partition. For other orderings than by record key, the consumer derives the barriers
     ///   from [`resizes`](Self::resizes).
+    ///   If retention has removed that record, or the log has forgotten the key, it adds
+    ///   [`Barrier::after_removed`] for each other partition that the key may have had.
     /// - Any other log returns [`Barrier::after_all`], which applies to every ordering.
     /// - Records must not wait for each other in a cycle. With `after_all`, partitions must not.
     ///

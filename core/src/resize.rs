@@ -69,6 +69,19 @@ impl Barrier {
         Self { records: offset..offset.after(), partition, until: Predecessor::Record(predecessor) }
     }
 
+    /// The record at `offset` may follow removed records of its key below `end` in `partition`; see
+    /// [`Predecessor::Removed`].
+    #[must_use]
+    pub const fn after_removed(
+        offset: Offset,
+        partition: Partition,
+        end: Offset,
+        removals: u64,
+    ) -> Self {
+        let until = Predecessor::Removed { end, removals };
+        Self { records: offset..offset.after(), partition, until }
+    }
+
     /// The `records` wait for everything below `end` in `partition`.
     #[must_use]
     pub const fn after_all(records: Range<Offset>, partition: Partition, end: Offset) -> Self {
@@ -84,6 +97,14 @@ pub enum Predecessor {
     Record(Offset),
     /// Every record below this offset.
     Below(Offset),
+    /// Records of the key that retention may have removed. They were committed, so the record waits only while its
+    /// group is parked or cascading there.
+    Removed {
+        /// The key's earlier records were below this offset, and its later ones are not.
+        end: Offset,
+        /// Increases whenever the log removes records. Progress that was read before then may be too old.
+        removals: u64,
+    },
 }
 
 impl Predecessor {
@@ -92,7 +113,7 @@ impl Predecessor {
     pub const fn end(self) -> Offset {
         match self {
             Self::Record(offset) => offset.after(),
-            Self::Below(end) => end,
+            Self::Below(end) | Self::Removed { end, .. } => end,
         }
     }
 }

@@ -102,3 +102,43 @@ fn explain_finds_the_oldest_unfinished_record_of_a_key_that_has_moved() {
     assert_eq!(explain("parks"), json!(["parked", retired, current, 1, 1]));
     folder.refuses(&format!("explain log {key} --partition 6"), 1, "from 0 to 5");
 }
+
+#[test]
+fn a_record_at_a_barrier_is_not_skipped_and_explain_does_not_suggest_it() {
+    let folder = Folder::new();
+    let (log, parked) = (folder.open("log"), folder.open("parked"));
+    send_round(&log, 1, 0);
+    (1..3).for_each(|round| send_round(&log, 6, round));
+    let route = |key: &str| log.info().router.route(key.as_bytes(), 6.try_into().unwrap());
+    let key = (0..20).map(|key| format!("k{key}")).find(|key| route(key) > 0).unwrap();
+    // No earlier key has moved, so this one has offset 0 there.
+    let moved_to = route(&key);
+    let policies = [("blocks", Policy::Block), ("parks", Policy::park(parked.clone()))];
+    let handler = async |turn: Turn| match turn.group().unwrap().as_ref() == key.as_bytes() {
+        true => Err(Failure::permanent("broken")),
+        false => Ok(()),
+    };
+    for (name, policy) in policies {
+        block_on(log.subscribe(name).on_exhausted(policy).until_end().run_local(&handler)).unwrap();
+    }
+    block_on(parked.close()).unwrap();
+    block_on(log.close()).unwrap();
+    let text = folder.ok(&format!("explain log {key} --subscription parks"));
+    assert!(text.contains("Partition 0 has parked groups") && text.contains("resized"), "{text}");
+    assert!(!text.contains("procession skip"), "{text}");
+    let skip = |name, partition, offset| {
+        format!(
+            "skip log --subscription {name} --partition {partition} --offset {offset} --execute"
+        )
+    };
+    folder.refuses(&skip("parks", moved_to, "0"), 1, "parked records in partition 0");
+    let cause = format!("waits for offset {} of partition 0", &key[1..]);
+    folder.refuses(&skip("blocks", moved_to, "0"), 1, &cause);
+    folder.ok(&skip("blocks", 0, &key[1..]));
+    assert!(folder.ok(&skip("blocks", moved_to, "0")).contains("will not run it"));
+    let notes = folder.run("resize log --partitions 7").err;
+    assert!(
+        notes.contains("\"parks\" has parked groups in partition 0") && !notes.contains("blocks"),
+        "{notes}"
+    );
+}

@@ -264,6 +264,49 @@ fn until_end_reports_groups_behind_parked_records_and_finishes_them_after_a_redr
 }
 
 #[test]
+fn a_parked_group_is_not_overtaken_after_its_records_were_trimmed() {
+    let (site, parked) = (Site::new(1), MemoryLog::new(1));
+    site.backlog(4, 3, &[]);
+    let member = || site.member().on_exhausted(Policy::park(parked.clone()));
+    site.run_to_end(member(), true);
+    site.log.trim(Partition::new(0), Offset::new(12)).unwrap();
+    site.world.block_on(site.log.resize(2)).unwrap();
+    site.world.block_on(site.send(0..4, 3..5));
+    assert_eq!(site.run_to_end(member(), true).groups_blocked, 1);
+    assert_eq!((site.done("g1").len(), site.done("g3").len()), (0, 5));
+    site.world.block_on(Letters::new(parked.clone()).redrive("g1")).unwrap();
+    site.run_to_end(member(), false);
+    assert!(site.done("g1").len() == 5 && site.done("g1").is_sorted());
+}
+
+#[test]
+fn until_end_fails_when_records_behind_parked_groups_fill_the_budget() {
+    let (site, parked) = (Site::new(1), MemoryLog::new(1));
+    let odd = (1..80).step_by(2);
+    let member = || {
+        let builder = site.member().budget(Budget::new(400, 1 << 20)).isolated_groups_max(4);
+        builder.on_exhausted(Policy::park(parked.clone()))
+    };
+    let run = || {
+        let fails = async |_: Turn| Err::<(), _>(Failure::permanent("broken"));
+        site.world.block_on(member().until_end().run_local(fails))
+    };
+    site.world.block_on(site.send(odd.clone(), 0..1));
+    run().unwrap();
+    site.world.block_on(site.log.resize(2)).unwrap();
+    site.world.block_on(site.send(odd.clone(), 1..30));
+    let error = run().unwrap_err();
+    assert!(error.kind() == ErrorKind::Full && error.to_string().contains("parked"), "{error}");
+    let is_report = |it: &Warning| matches!(it, Warning::IsolationFull { at_barrier: 40, .. });
+    assert!(site.warnings.lock().unwrap().iter().any(is_report));
+    for group in odd {
+        site.world.block_on(Letters::new(parked.clone()).redrive(format!("g{group}"))).unwrap();
+    }
+    site.run_to_end(member(), false);
+    assert_eq!(site.effects.assert_ordered_and_complete(40 * 30), 0);
+}
+
+#[test]
 fn until_end_stops_when_members_wait_for_each_other_behind_a_blocked_group() {
     let site = Site::new(1);
     site.backlog(4, 3, &[2, 1]);

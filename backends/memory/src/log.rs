@@ -1,6 +1,6 @@
 //! The log.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::future::Future;
 use std::num::NonZeroU32;
@@ -63,6 +63,8 @@ struct State {
     groups: HashMap<GroupKey, Group>,
     /// Where the sequence of every other group starts: above those of all forgotten groups.
     first_sequence: u64,
+    /// The number of calls to `trim`.
+    removals: u64,
     held_bytes: u64,
     log_time: Timestamp,
     version: u64,
@@ -78,6 +80,8 @@ struct Group {
 struct PartitionState {
     /// For each record whose group's previous record is in another partition, the position of that one.
     predecessors: BTreeMap<Offset, (Partition, Offset)>,
+    /// The records whose group may have been forgotten, in a log that was resized.
+    restarted: BTreeSet<Offset>,
     records: VecDeque<Stored>,
     next: u64,
 }
@@ -94,6 +98,7 @@ impl MemoryLog {
             partitions: (0..info.partitions.get()).map(|_| PartitionState::default()).collect(),
             groups: HashMap::new(),
             first_sequence: 0,
+            removals: 0,
             held_bytes: 0,
             log_time: Timestamp::from_millis(i64::MIN),
             version: 1,
@@ -155,13 +160,15 @@ impl MemoryLog {
     /// [`NotFound`](ErrorKind::NotFound) for a partition that does not exist.
     pub fn trim(&self, partition: Partition, offset: Offset) -> Result<(), Error> {
         let mut state = self.lock();
-        let State { partitions, groups, first_sequence, held_bytes, .. } = &mut *state;
-        let Some(PartitionState { records, predecessors, .. }) =
+        let State { partitions, groups, first_sequence, held_bytes, removals, .. } = &mut *state;
+        let Some(PartitionState { records, predecessors, restarted, .. }) =
             partitions.get_mut(partition.get() as usize)
         else {
             return Err(self.error(ErrorKind::NotFound, "trim", partition));
         };
         *predecessors = predecessors.split_off(&offset);
+        *restarted = restarted.split_off(&offset);
+        *removals += 1;
         let keep_from = records.partition_point(|stored| stored.offset < offset);
         for Stored { sequence, record, .. } in records.drain(..keep_from) {
             *held_bytes -= cost(&record);
@@ -330,7 +337,9 @@ impl Log for MemoryLog {
         };
         let moved =
             partition.predecessors.range(first.offset..).take_while(|(at, _)| **at < chunk.next);
-        Ok(moved.map(|(at, (from, last))| Barrier::after_record(*at, *from, *last)).collect())
+        let moved = moved.map(|(at, (from, last))| Barrier::after_record(*at, *from, *last));
+        let restarted = chunk.records.iter().filter(|it| partition.restarted.contains(&it.offset));
+        Ok(moved.chain(restarted.flat_map(|it| state.removed_links(chunk.partition, it))).collect())
     }
 
     async fn changed(&self, seen: Version) -> Result<Version, Error> {
@@ -341,6 +350,20 @@ impl Log for MemoryLog {
 impl State {
     fn readable(&self) -> NonZeroU32 {
         NonZeroU32::new(self.partitions.len() as u32).unwrap_or(self.info.partitions)
+    }
+
+    /// A barrier for each other partition that the record's key was routed to in an earlier epoch.
+    fn removed_links(&self, own: Partition, stored: &Stored) -> Vec<Barrier> {
+        let earlier =
+            &self.resizes[..self.resizes.partition_point(|it| it.routing <= stored.routing)];
+        let Some((key, last)) = stored.key().zip(earlier.last()) else { return Vec::new() };
+        let routes: BTreeSet<_> =
+            earlier.iter().map(|it| self.info.router.route(key.as_ref(), it.from)).collect();
+        let link = |route: u32| {
+            let end = *last.ends.get(route as usize).filter(|_| route != own.get())?;
+            Some(Barrier::after_removed(stored.offset, Partition::new(route), end, self.removals))
+        };
+        routes.into_iter().filter_map(link).collect()
     }
 
     fn resize(&mut self, to: NonZeroU32) {
@@ -364,6 +387,12 @@ impl State {
         let sequence = record.key().map(|key| {
             let last = (partition, offset);
             let new = Group { next_sequence: self.first_sequence, last };
+            if self.removals > 0
+                && info.routing > RoutingEpoch::FIRST
+                && !self.groups.contains_key(key)
+            {
+                into.restarted.insert(offset);
+            }
             let group = self.groups.entry(key.clone()).or_insert(new);
             let previous = std::mem::replace(&mut group.last, last);
             if previous.0 != partition && info.routing > RoutingEpoch::FIRST {

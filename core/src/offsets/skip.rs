@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use super::access::Access;
-use crate::log::{Position, Want};
+use crate::log::{Chunk, Position, Want};
+use crate::resize::{Barrier, Predecessor};
 use crate::types::{
     Budget, GroupCursor, GroupKey, IsolatedProgress, Marks, Offset, Partition, Progress, Stored,
 };
@@ -70,7 +71,8 @@ impl SkipRequest {
     /// - [`Locked`](ErrorKind::Locked): the subscription has members
     /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten),
     ///   [`NotFound`](ErrorKind::NotFound): there is no such record, or the partition has no progress
-    /// - [`Unsupported`](ErrorKind::Unsupported): an earlier record of its isolated group is unfinished
+    /// - [`Unsupported`](ErrorKind::Unsupported): an earlier record of its isolated group is unfinished, or the
+    ///   record may still wait at the [barrier](crate::Barrier) of a resize
     /// - [`TooLarge`](ErrorKind::TooLarge): the progress would exceed the store's size limit
     /// - The errors of the log and the store
     pub async fn execute(&self) -> Result<SkippedRecord, Error> {
@@ -142,6 +144,9 @@ impl SkipRequest {
             }
             Some(isolated) => self.is_finished_under_extractor(&isolated)?,
         };
+        if !was_finished {
+            self.check_barriers(&stored).await?;
+        }
         let new = if was_finished { old.clone() } else { finished(old, offset, key)? };
         let (bytes, bytes_max) = (new.to_bytes().len(), self.access.progress_bytes_max);
         if bytes > bytes_max.max(old.to_bytes().len()) {
@@ -152,6 +157,45 @@ impl SkipRequest {
             )));
         }
         Ok((SkippedRecord { stored, was_finished, next: new.next }, new))
+    }
+
+    /// Only the first record of a moved group names its predecessor, so without it the next ones would not wait.
+    async fn check_barriers(&self, stored: &Stored) -> Result<(), Error> {
+        let (log, next) = (&self.access.log, self.offset.after());
+        let chunk = Chunk { partition: self.partition, records: vec![stored.clone()], next };
+        if !log.has_barriers(&chunk) {
+            return Ok(());
+        }
+        for Barrier { partition, until, .. } in log.barriers(&chunk).await? {
+            let previous = match until {
+                Predecessor::Record(offset) => Some(offset),
+                Predecessor::Removed { .. } => None,
+                // The next records have this barrier too.
+                Predecessor::Below(_) => continue,
+            };
+            let progress = self.access.read(partition).await?.unwrap_or_default();
+            let start = log.end(partition, Position::Earliest).await?.unwrap_or_default();
+            let isolated = progress.isolated().filter(IsolatedProgress::uses_record_keys);
+            let is_finished = |offset: Offset| {
+                offset < start
+                    || progress.covers(offset)
+                    || isolated.as_ref().is_some_and(|it| it.covers(offset, stored.key()))
+            };
+            let cause = match previous.filter(|offset| !is_finished(*offset)) {
+                Some(offset) => format!(
+                    "waits for offset {offset} of partition {partition}; finish or skip that record first"
+                ),
+                None if progress.has_parked_groups() => format!(
+                    "may wait for parked records in partition {partition}; first redrive or discard the groups that \
+                     are parked there"
+                ),
+                None => continue,
+            };
+            return Err(self.error(ErrorKind::Unsupported).with_hint(format!(
+                "skipping it could reorder its group: the log was resized, and the record {cause}"
+            )));
+        }
+        Ok(())
     }
 
     /// A cursor cannot pass a record without finishing the earlier ones of its group.

@@ -150,7 +150,10 @@ impl<'a> HistoryReader<'a> {
                         found.filter(|(it, _)| *it != track.partition.get())
                     {
                         let (partition, offset) = (Partition::new(partition), Offset::new(offset));
-                        track.links.push(Barrier::after_record(orphan.offset, partition, offset));
+                        let at = track.links.partition_point(|it| it.records.start < orphan.offset);
+                        track
+                            .links
+                            .insert(at, Barrier::after_record(orphan.offset, partition, offset));
                     }
                     if found.is_some() || number == 0 {
                         continue;
@@ -161,7 +164,6 @@ impl<'a> HistoryReader<'a> {
             }
             orphans = unresolved;
         }
-        tracks.iter_mut().for_each(|track| track.links.sort_by_key(|link| link.records.start));
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use crate::format::batch::BatchHeader;
 use crate::format::frame::{Frame, NO_PREVIOUS};
 use crate::segment::file::Segment;
 use crate::segment::index::IndexEntry;
+use crate::segment::routes::Routes;
 use crate::segment::stream::SegmentStream;
 
 /// A pass that has found something stops after so many bytes.
@@ -27,7 +28,7 @@ pub(super) struct Track {
     pub(super) end: u64,
     pub(super) left: Budget,
     pub(super) records: Vec<Stored>,
-    /// For the records whose predecessor is in another partition.
+    /// For the records whose predecessor is, or may have been, in another partition.
     pub(super) links: Vec<Barrier>,
     pub(super) next: u64,
     /// No record from `next` on precedes this.
@@ -88,6 +89,41 @@ fn before_gap(segments: &[Arc<Segment>], partition: Partition, offset: Offset) -
     (segments.get(number + 1)?.id() > segments[number].id() + 1).then_some(number)
 }
 
+/// The number of segments that retention has removed. Segments are numbered from 1.
+pub(super) fn removals(segments: &[Arc<Segment>]) -> u64 {
+    segments.last().map_or(0, |last| last.id()) - segments.len() as u64
+}
+
+/// Whether the previous record of a frame's key may have been removed. The log may also have forgotten the key.
+fn follows_removed(frame: &Frame, segments: &[Arc<Segment>], current: usize) -> bool {
+    let place = frame.place;
+    if place.previous == NO_PREVIOUS {
+        return place.restarted || removals(segments) > 0;
+    }
+    let from = place.moved_from.unwrap_or(place.partition);
+    place.previous < segments[0].header.base_of(from)
+        || before_gap(&segments[..=current], Partition::new(from), Offset::new(place.previous))
+            .is_some()
+}
+
+/// The barriers that keep a record behind removed records of its key that are parked in other partitions.
+fn removed_links<'a>(
+    routes: &'a Routes,
+    frame: &Frame,
+    key: &GroupKey,
+    removals: u64,
+) -> impl Iterator<Item = Barrier> + use<'a> {
+    let (place, offset) = (frame.place, frame.offset());
+    let ends = routes.ends_before(place.partition, place.offset);
+    let mut partitions = routes.partitions_of(key.as_ref());
+    let unrouted = place.moved_from.filter(|from| !partitions.contains(from));
+    partitions.extend(unrouted);
+    partitions.into_iter().filter(move |it| *it != place.partition).filter_map(move |it| {
+        let end = *ends.get(it as usize).filter(|end| **end > Offset::ZERO)?;
+        Some(Barrier::after_removed(offset, Partition::new(it), end, removals))
+    })
+}
+
 /// The state of one pass.
 pub(super) struct Pass<'a> {
     pub(super) tracks: &'a mut [Track],
@@ -101,6 +137,7 @@ pub(super) struct Pass<'a> {
     /// Tracks that are not done.
     open: usize,
     stream: &'a SegmentStream,
+    routes: Arc<Routes>,
     copier: &'a mut Copier,
 }
 
@@ -135,6 +172,7 @@ impl<'a> Pass<'a> {
             orphans: Vec::new(),
             open,
             stream,
+            routes: stream.routes(),
             copier,
         }
     }
@@ -285,6 +323,12 @@ impl<'a> Pass<'a> {
             } else if from != track.partition {
                 track.links.push(Barrier::after_record(offset, from, previous));
             }
+        }
+        if header.routing > RoutingEpoch::FIRST.get()
+            && let Some(key) = record.key()
+            && follows_removed(frame, segments, self.at.segment)
+        {
+            track.links.extend(removed_links(&self.routes, frame, key, removals(segments)));
         }
         track.records.push(Stored {
             offset: frame.offset(),

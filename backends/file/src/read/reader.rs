@@ -11,7 +11,7 @@ use super::blocks::Blocks;
 use super::copier::Copier;
 use super::cursors::Cursors;
 use super::history::{HistoryReader, LastOffset};
-use super::pass::{Pass, Start, Track, segment_of};
+use super::pass::{Pass, Start, Track, removals, segment_of};
 use super::scan::{Scan, ScanError};
 use super::source::{ReadError, Source};
 use crate::errors::{no_such_partition, system};
@@ -230,7 +230,7 @@ impl Reader {
         }
         if self.stream.routes().is_resized() {
             let mut links = self.links.lock().ignore_poison();
-            links.prepare(segments.last().map_or(0, |last| last.id()) - segments.len() as u64);
+            links.prepare(removals(&segments));
             for track in tracks.iter_mut().filter(|t| t.next != t.from) {
                 links.add(
                     track.partition,

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use procession_core::LogInfo;
+use procession_core::{LogInfo, Offset};
 
 use crate::format::meta::Meta;
 
@@ -54,6 +54,12 @@ impl Routes {
             }
         }
         partitions
+    }
+
+    /// The end of each partition when the routing epoch of this record began.
+    pub(crate) fn ends_before(&self, partition: u32, offset: u64) -> &[Offset] {
+        let resizes = &self.meta.resizes[..self.resizes_before(partition, offset)];
+        resizes.last().map_or(&[], |resize| &resize.ends)
     }
 
     /// Whether the record at this offset was appended after the last resize.

@@ -564,7 +564,8 @@ impl ConsumerBuilder {
     ///
     /// After a [resize](crate::Log::resize), it does not wait for a group whose earlier records are parked or
     /// blocked, or are in another member's partition that makes no progress for 30 s. It reports
-    /// [`Warning::BarrierWaits`](crate::Warning::BarrierWaits) and counts the group as blocked.
+    /// [`Warning::BarrierWaits`](crate::Warning::BarrierWaits) and counts the group as blocked. If the records behind
+    /// parked groups fill a partition's budget for 30 s, it stops with a [`Full`](crate::ErrorKind::Full) error.
     ///
     /// A member without partitions (there are more members than partitions) cannot see the others'
     /// progress. It stays on standby until it inherits a partition and finishes it, or is [shut

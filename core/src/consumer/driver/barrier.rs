@@ -86,8 +86,8 @@ pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Res
     for barrier in log.barriers(chunk).await? {
         let applies = match barrier.until {
             Predecessor::Below(_) => Applies::Reported,
-            Predecessor::Record(_) if !by_record_key => continue,
-            Predecessor::Record(_) => {
+            _ if !by_record_key => continue,
+            Predecessor::Record(_) | Predecessor::Removed { .. } => {
                 let index =
                     chunk.records.binary_search_by_key(&barrier.records.start, |it| it.offset);
                 let Ok(index) = index else { continue };
@@ -124,7 +124,9 @@ fn between_epochs(chunk: &Chunk, resizes: &[Resize]) -> impl Iterator<Item = Bar
 /// Reads the progress of a partition until no group waits for it. Stores do not announce commits.
 async fn watch(engine: &Engine, source: PartitionId) {
     let (mut interval, mut failing, mut cache) = (POLL_EVERY.0, false, HashMap::new());
-    while let Some(generation) = engine.locked(|state| state.barriers().begin_view(source)) {
+    while let Some((generation, removals)) =
+        engine.locked(|state| state.barriers().begin_view(source))
+    {
         let started = engine.runtime.now();
         let result = read_view(engine, source, &mut cache).await;
         let (now, was_failing) =
@@ -133,7 +135,7 @@ async fn watch(engine: &Engine, source: PartitionId) {
         match result {
             Ok(view) => {
                 if engine.update(|state, effects| {
-                    state.set_view(source, (view, generation), now, effects)
+                    state.set_view(source, (view.read_after(removals), generation), now, effects)
                 }) {
                     interval = POLL_EVERY.0;
                 }

@@ -34,7 +34,8 @@ pub struct Summary {
     /// Records that were redriven successfully from a dead-letter or park log.
     pub records_redriven: u64,
     /// Groups that a failed record has [blocked](crate::Policy::Block). It includes those that
-    /// [`until_end`](crate::ConsumerBuilder::until_end) left waiting at a barrier.
+    /// [`until_end`](crate::ConsumerBuilder::until_end) left waiting at a barrier, once for each partition in which
+    /// they wait.
     pub groups_blocked: usize,
     /// How many times a lagging group was [isolated](crate::ConsumerBuilder::isolated_groups_max).
     pub isolations: u64,

@@ -87,6 +87,8 @@ pub enum Warning {
         isolated: usize,
         /// How many can be, under the setting, the budget and the size limit of the progress.
         isolated_max: usize,
+        /// How many of its groups wait at the barrier of a [resize](crate::Log::resize).
+        at_barrier: usize,
     },
     /// The committed cursors of isolated groups cannot be used, so finished records are delivered again.
     #[non_exhaustive]
@@ -497,7 +499,13 @@ impl fmt::Display for Warning {
                 "partition {partition}: {} has caught up and is no longer isolated",
                 GroupName(group)
             ),
-            Self::IsolationFull { partition, isolated, isolated_max } => write!(
+            Self::IsolationFull { partition, at_barrier: groups @ 1.., .. } => write!(
+                f,
+                "partition {partition}: more groups lag than can be isolated, so newer records wait for them; after a \
+                 resize, {groups} groups wait at a barrier for their earlier records; redrive or discard them if they \
+                 are parked, or raise `budget`"
+            ),
+            Self::IsolationFull { partition, isolated, isolated_max, .. } => write!(
                 f,
                 "partition {partition}: more groups lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
                  wait for them; see `Handle::explain_partition`, `isolated_groups_max` and `budget`"

@@ -18,7 +18,7 @@ use self::table::Table;
 use crate::dead_letter::Group;
 use crate::executor::{Scope, Turn};
 use crate::log::Chunk;
-use crate::resize::Barrier;
+use crate::resize::{Barrier, Predecessor};
 use crate::runtime::later;
 use crate::types::{Claim, Offset, Partition, PartitionId};
 
@@ -33,6 +33,8 @@ pub(crate) struct Barriers {
     sources: BTreeMap<PartitionId, Source>,
     /// Increases when this member changes what a view would show.
     generation: u64,
+    /// The most [removals](Predecessor::Removed) that a barrier has named, by the partition that it refers to.
+    removals: BTreeMap<PartitionId, u64>,
     /// The view of a partition that has not been read.
     unknown: View,
 }
@@ -45,6 +47,8 @@ struct Claimed {
     queued_from: Option<Offset>,
     table: Table,
     waiting: BTreeMap<Group, Waiter>,
+    /// More groups lag than can be isolated.
+    is_crowded: bool,
 }
 
 /// A group that waits at a barrier.
@@ -107,7 +111,14 @@ impl Barriers {
     pub(super) fn add(&mut self, claim: Claim, barriers: Vec<(Barrier, Applies)>) {
         let claimed = self.claims.entry(claim.partition).or_insert_with(|| Claimed::new(claim));
         for (barrier, applies) in barriers {
-            let source = self.sources.get(&sibling(claim.partition, barrier.partition));
+            let id = sibling(claim.partition, barrier.partition);
+            if let Predecessor::Removed { removals, .. } = barrier.until
+                && self.removals.get(&id).is_none_or(|known| *known < removals)
+            {
+                self.removals.insert(id, removals);
+                self.generation += 1;
+            }
+            let source = self.sources.get(&id);
             claimed.table.add(barrier, applies, source.map_or(&self.unknown, |it| &it.view));
         }
     }
@@ -151,14 +162,32 @@ impl Barriers {
         self.claims.get(&partition).map_or(0, |it| it.waiting.len())
     }
 
+    pub(super) fn set_crowded(&mut self, partition: PartitionId, is_crowded: bool) {
+        if let Some(claimed) = self.claims.get_mut(&partition) {
+            claimed.is_crowded = is_crowded;
+        }
+    }
+
+    /// The partitions that cannot isolate their lagging groups, some of which have long been parked elsewhere.
+    pub(super) fn crowded_by_parked(&self) -> impl Iterator<Item = PartitionId> {
+        self.claims.iter().filter_map(|(id, claimed)| {
+            let is_parked = |Waiter { wait, .. }: &Waiter| {
+                wait.obstacle == Obstacle::Parked && self.is_stalled(sibling(*id, wait.partition))
+            };
+            (claimed.is_crowded && claimed.waiting.values().any(is_parked)).then_some(*id)
+        })
+    }
+
     /// The partitions that groups wait for.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = PartitionId> {
         self.sources.iter().filter(|(_, source)| source.waiters > 0).map(|(id, _)| *id)
     }
 
-    /// The generation to pass to [`set_view`](Self::set_view), if any group waits for the partition.
-    pub(crate) fn begin_view(&self, source: PartitionId) -> Option<u64> {
-        self.sources.get(&source).filter(|it| it.waiters > 0).map(|_| self.generation)
+    /// The generation for [`set_view`](Self::set_view) and the removals for [`View::read_after`], if any group
+    /// waits for the partition.
+    pub(crate) fn begin_view(&self, source: PartitionId) -> Option<(u64, Option<u64>)> {
+        let begun = (self.generation, self.removals.get(&source).copied());
+        self.sources.get(&source).filter(|it| it.waiters > 0).map(|_| begun)
     }
 
     /// Returns `None` if nothing has changed, and otherwise the groups that may continue with their heads.
@@ -264,7 +293,7 @@ impl Barriers {
 impl Claimed {
     fn new(claim: Claim) -> Self {
         let (table, waiting) = (Table::default(), BTreeMap::new());
-        Self { claim, queued: None, queued_from: None, table, waiting }
+        Self { claim, queued: None, queued_from: None, table, waiting, is_crowded: false }
     }
 }
 

@@ -35,8 +35,8 @@ pub(crate) struct Wait {
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// By the record's offset and the partition that it waits for.
-    records: BTreeMap<(Offset, Partition), (Predecessor, Group)>,
+    /// By the record's offset, the partition that it waits for, and whether it waits for removed records.
+    records: BTreeMap<(Offset, Partition, bool), (Predecessor, Group)>,
     /// By the partition that they wait for, oldest first.
     ranges: BTreeMap<Partition, Vec<Span>>,
 }
@@ -59,7 +59,8 @@ impl Table {
             if view.obstacle(until, &group).is_some() {
                 // The key shares a buffer with many records.
                 let group = group.map(|key| GroupKey::from(key.as_ref()));
-                self.records.insert((records.start, partition), (until, group));
+                let is_removed = matches!(until, Predecessor::Removed { .. });
+                self.records.insert((records.start, partition, is_removed), (until, group));
             }
             return;
         }
@@ -84,9 +85,10 @@ impl Table {
         (offset, group): (Offset, &Group),
         view: impl Fn(Partition) -> &'a View,
     ) -> Option<Wait> {
-        let own =
-            self.records.range((offset, Partition::new(0))..=(offset, Partition::new(u32::MAX)));
-        let own = own.map(|((_, partition), (until, _))| (*partition, *until));
+        let own = self
+            .records
+            .range((offset, Partition::new(0), false)..=(offset, Partition::new(u32::MAX), true));
+        let own = own.map(|((_, partition, _), (until, _))| (*partition, *until));
         let shared = self.ranges.iter().filter_map(|(partition, spans)| {
             let applies = |it: &&Span| {
                 it.records.contains(&offset) && (it.applies != Applies::Keyless || group.is_none())
@@ -101,7 +103,7 @@ impl Table {
 
     /// Removes the barriers that a new view of `partition` lets pass.
     pub(super) fn prune(&mut self, partition: Partition, view: &View) {
-        self.records.retain(|(_, of), (until, group)| {
+        self.records.retain(|(_, of, _), (until, group)| {
             *of != partition || view.obstacle(*until, group).is_some()
         });
         let Some(spans) = self.ranges.get_mut(&partition) else { return };
@@ -122,7 +124,7 @@ impl Table {
 
     /// Every record below `next` is finished.
     pub(super) fn finished(&mut self, next: Offset) {
-        self.records = self.records.split_off(&(next, Partition::new(0)));
+        self.records = self.records.split_off(&(next, Partition::new(0), false));
         self.ranges.retain(|_, spans| {
             spans.retain(|it| next < it.records.end);
             !spans.is_empty()
@@ -176,6 +178,20 @@ mod tests {
         let view = parked_at_3(10_000);
         assert_eq!(obstacle(&table, 7, "parked", &view), Some(Obstacle::Parked));
         assert_eq!(obstacle(&table, 7, "other", &view), None);
+    }
+
+    #[test]
+    fn removed_records_need_a_view_from_after_their_removal_but_no_progress() {
+        let (mut table, old) = (Table::default(), parked_at_3(5).read_after(Some(1)));
+        for (number, key) in [(1, "parked"), (2, "other")] {
+            let barrier = Barrier::after_removed(Offset::new(number), PARENT, Offset::new(9), 2);
+            table.add(barrier, Applies::Record(Some(key.into())), &old);
+        }
+        assert_eq!(obstacle(&table, 2, "other", &old), Some(Obstacle::Unfinished));
+        for view in [parked_at_3(5).read_after(Some(2)), parked_at_3(9)] {
+            assert_eq!(obstacle(&table, 1, "parked", &view), Some(Obstacle::Parked));
+            assert_eq!(obstacle(&table, 2, "other", &view), None);
+        }
     }
 
     #[test]

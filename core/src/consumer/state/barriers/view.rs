@@ -15,6 +15,8 @@ pub(crate) struct View {
     isolated: Option<IsolatedProgress>,
     /// One map for each dead-letter log that holds groups.
     held: Vec<Arc<HashMap<Group, HeldGroup>>>,
+    /// It was read after the log had reported this many [removals](Predecessor::Removed).
+    removals: Option<u64>,
 }
 
 /// Why a record cannot pass a barrier.
@@ -34,7 +36,16 @@ impl View {
         held: Vec<Arc<HashMap<Group, HeldGroup>>>,
     ) -> Self {
         let isolated = progress.isolated().filter(|it| it.ordering == ordering);
-        Self { progress: Progress::with_done(progress.next, progress.done.clone()), isolated, held }
+        Self {
+            progress: Progress::with_done(progress.next, progress.done.clone()),
+            isolated,
+            held,
+            removals: None,
+        }
+    }
+
+    pub(crate) fn read_after(self, removals: Option<u64>) -> Self {
+        Self { removals, ..self }
     }
 
     pub(super) fn obstacle(&self, until: Predecessor, group: &Group) -> Option<Obstacle> {
@@ -50,6 +61,10 @@ impl View {
             }
             Predecessor::Below(end) => {
                 end <= self.progress.next || isolated.is_some_and(|it| end <= it.next_of(key))
+            }
+            // An older view may be from before the group was parked.
+            Predecessor::Removed { end, removals } => {
+                end <= self.progress.next || Some(removals) <= self.removals
             }
         };
         (!is_finished).then_some(Obstacle::Unfinished)

@@ -3,11 +3,12 @@
 use std::time::Instant;
 
 use super::State;
+use crate::ErrorKind;
 use crate::consumer::report::Warning;
 use crate::consumer::state::barriers::{Applies, Obstacle, View, Waiter};
 use crate::consumer::state::commit::CommitDue;
 use crate::consumer::state::effects::Effects;
-use crate::executor::{BarrierWait, Hold, Order, Scope, Turn};
+use crate::executor::{BarrierWait, Chains, Hold, Order, Scope, Turn};
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
 use crate::types::{Claim, Offset, PartitionId};
@@ -92,7 +93,35 @@ impl State {
             self.commit_now(effects);
         }
         effects.warnings.extend(self.barriers.long_wait(source, now).map(|it| warning(it, now)));
+        self.fail_if_end_is_unreachable(effects);
         released.is_some()
+    }
+
+    /// Fails `until_end` if records behind parked groups keep a partition from being read to its end.
+    fn fail_if_end_is_unreachable(&mut self, effects: &mut Effects) {
+        if !self.config.options.until_end || self.lifecycle.stop_reason().is_some() {
+            return;
+        }
+        let is_cut_off = |id: &PartitionId| {
+            let read = self.assignment.admitted(*id).zip(self.assignment.end_of(*id));
+            read.is_some_and(|(admitted, end)| admitted < end)
+                && self.explain_partition(*id).is_some_and(|it| it.stall.is_some())
+        };
+        let Some(partition) = self.barriers.crowded_by_parked().find(is_cut_off) else { return };
+        let at_barriers = (self.barriers.count(), self.barriers.waiters().map(|(it, _)| it));
+        if !self.holds.is_idle(&*self.executor, at_barriers)
+            || self.executor.chains().is_some_and(Chains::awaits_backlog)
+            || self.dead_letters.writes() > 0
+            || self.dead_letters.has_redrives()
+            || self.awaits_barriers(|| true)
+        {
+            return;
+        }
+        let error = self.config.error(ErrorKind::Full).with_hint(
+            "`until_end` cannot reach the end: after a resize, records that wait for their parked groups fill the \
+             partition; redrive or discard those groups, or raise `budget`",
+        );
+        self.fail(self.config.in_partition(error, partition), effects);
     }
 
     /// Whether `until_end` must keep running for a group that waits at a barrier. `is_idle`: no record of this
@@ -157,7 +186,7 @@ impl State {
 fn describe(Waiter { wait, .. }: &Waiter) -> BarrierWait {
     let (offset, all_below) = match wait.until {
         Predecessor::Record(offset) => (offset, false),
-        Predecessor::Below(end) => (end, true),
+        Predecessor::Below(end) | Predecessor::Removed { end, .. } => (end, true),
     };
     let parked = wait.obstacle != Obstacle::Unfinished;
     BarrierWait { partition: wait.partition, offset, all_below, parked }

@@ -51,6 +51,7 @@ impl State {
             }
             LagEvent::Isolated { scope, offset, records, service_time } => {
                 self.summary.isolations += 1;
+                self.barriers.set_crowded(scope.partition, false);
                 self.holds.recount_later(&scope);
                 let Scope { partition, key: group } = scope;
                 Warning::GroupIsolated { partition, group, offset, records, service_time }
@@ -60,7 +61,9 @@ impl State {
                 Warning::GroupRejoined { partition, group }
             }
             LagEvent::Limit { partition, isolated, isolated_max } => {
-                Warning::IsolationFull { partition, isolated, isolated_max }
+                self.barriers.set_crowded(partition, true);
+                let at_barrier = self.barriers.count_in(partition);
+                Warning::IsolationFull { partition, isolated, isolated_max, at_barrier }
             }
         }
     }
