@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use procession::backend::RoutingEpoch;
 use procession::{
-    GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Partition, Progress, Timestamp,
-    Unfinished,
+    ErrorKind, GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Partition, Progress,
+    SubscriptionOffsets, Timestamp, Unfinished,
 };
 use serde::Serialize;
 
@@ -136,15 +136,24 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         let own = entries.clone().find(|(_, it)| it.group.as_ref() == Some(&args.key));
         let unrouted = own.map(|(_, it)| it.origin.partition).filter(|it| !routes.contains(it));
         let known = args.partition.map(Partition::new).or(unrouted);
-        let mut parts = Vec::new();
+        let (offsets, mut parts, mut unchecked) =
+            (subscriptions.offsets(name), Vec::new(), Vec::new());
         for partition in known.map_or_else(|| routes.clone(), |known| vec![known]) {
             let entries: Vec<_> =
                 entries.clone().filter(|(_, it)| it.origin.partition == partition).collect();
-            let progress =
-                subscriptions.offsets(name).progress(partition).await?.unwrap_or_default();
-            parts.push(explain(&args, &log, (name, partition), &progress, &entries).await?);
+            let progress = offsets.progress(partition).await?.unwrap_or_default();
+            unchecked.extend(lacks_park_log(&progress, &entries).then_some(partition));
+            parts.push(
+                explain(&args, (&log, &offsets), (name, partition), &progress, &entries).await?,
+            );
         }
         if let Some(mut explanation) = merge(parts) {
+            for partition in unchecked {
+                explanation.advice += &format!(
+                    "\nPartition {partition} has parked groups, and this may be one. Pass the subscription's park log as --park."
+                );
+            }
+            explanation.advice = explanation.advice.trim_start().to_owned();
             explanation.member =
                 Member::owner(&subscriptions.members(name).await, explanation.partition);
             out.report(&explanation, &text(&args.key, &explanation))?;
@@ -174,7 +183,7 @@ fn merge(mut parts: Vec<Explanation<'_>>) -> Option<Explanation<'_>> {
 /// `entries` are those of all groups in the partition.
 async fn explain<'a>(
     args: &Args,
-    log: &Arc<dyn Log>,
+    (log, offsets): (&Arc<dyn Log>, &SubscriptionOffsets),
     (subscription, partition): (&'a str, Partition),
     progress: &Progress,
     entries: &[&'a Entry<'a>],
@@ -192,8 +201,7 @@ async fn explain<'a>(
         entries.iter().filter(|(_, it)| it.group.as_ref() == Some(&args.key)).collect();
     let first = own.first().map(|(_, group)| group);
     let held = own.first().filter(|(_, group)| group.kind != LetterKind::Dead);
-    let lacks_park_log =
-        progress.has_parked_groups() && entries.iter().all(|(_, it)| it.kind == LetterKind::Dead);
+    let lacks_park_log = lacks_park_log(progress, entries);
     let state = match (held, &found.head) {
         (Some((_, group)), _) if group.kind == LetterKind::Parked => State::Parked,
         (Some(_), _) => State::Cascaded,
@@ -206,7 +214,17 @@ async fn explain<'a>(
     let head = held.map(|(_, group)| &group.head.stored).or(found.head.as_ref());
 
     let mut advice = Vec::new();
-    if let Some(head) = found.head.as_ref().filter(|_| held.is_none()) {
+    let waiting = found.head.as_ref().filter(|_| held.is_none());
+    let refusal = match waiting.filter(|head| head.routing > RoutingEpoch::FIRST) {
+        Some(head) => offsets.skip(partition, head.offset).dry_run().await.err(),
+        None => None,
+    };
+    if refusal.is_some_and(|error| error.kind() == ErrorKind::Unsupported) {
+        advice.push(
+            "The log was resized, and the record may wait for the group's records in an earlier partition, so it cannot be skipped. `Handle::explain` shows what it waits for."
+                .to_owned(),
+        );
+    } else if let Some(head) = waiting {
         advice.push(match state {
             State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
             State::Isolated => "The group is slow or stuck, and delays no other group. The application's log or `Handle::explain` shows its current turn.",
@@ -221,11 +239,6 @@ async fn explain<'a>(
         ));
     }
     advice.extend(own.iter().map(|entry| redrive_advice(entry)));
-    if lacks_park_log {
-        advice.push(format!(
-            "Partition {partition} has parked groups, and this may be one. Pass the subscription's park log as --park."
-        ));
-    }
     if has_extractor {
         advice.push(
             "The subscription orders by an `ordering_key`, which only `Handle::explain` can apply."
@@ -236,7 +249,7 @@ async fn explain<'a>(
             "The backlog is too long to search. Check the lag with `procession status`.".into(),
         );
     }
-    if advice.is_empty() {
+    if advice.is_empty() && !lacks_park_log {
         advice.push(format!(
             "Nothing to do. If the key's producer does not send it to partition {partition}, pass --partition."
         ));
@@ -263,6 +276,10 @@ async fn explain<'a>(
         advice: advice.join("\n"),
         member: None,
     })
+}
+
+fn lacks_park_log(progress: &Progress, entries: &[&Entry<'_>]) -> bool {
+    progress.has_parked_groups() && entries.iter().all(|(_, it)| it.kind == LetterKind::Dead)
 }
 
 fn redrive_advice((location, group): &Entry<'_>) -> String {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::subscriptions::Subscriptions;
 use crate::error::CliError;
 use crate::location::{IfMissing, Location, LogArgs};
-use crate::output::{Output, phrases};
+use crate::output::{Output, note, phrases};
 
 /// Change the number of partitions
 ///
@@ -51,6 +51,12 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let drained = if is_topic && to > from { check_drained(&args).await? } else { Vec::new() };
     log.resize(to).await?;
     opened.close().await?;
+    if !is_topic
+        && to != from
+        && let Err(error) = note_parked(&args).await
+    {
+        note(&format!("the subscriptions were not checked for parked groups: {error}"));
+    }
 
     let (name, count) = (&log.info().name, phrases::count(to.into(), "partition"));
     let mut text = match from == to {
@@ -65,6 +71,26 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         text += "order holds only if the producers were stopped; restart them now, so that they use the new count\n";
     }
     out.report(&Resized { from, to, drained }, &text)
+}
+
+/// Later records of a parked group that has moved use the consumer's budget.
+async fn note_parked(args: &Args) -> Result<(), CliError> {
+    let subscriptions = Subscriptions::open(&args.log).await?;
+    for name in subscriptions.names(None).await? {
+        let (offsets, mut parked) = (subscriptions.offsets(&name), Vec::new());
+        for partition in 0..subscriptions.log().readable_partitions().get() {
+            let progress = offsets.progress(Partition::new(partition)).await?;
+            parked.extend(progress.is_some_and(|it| it.has_parked_groups()).then_some(partition));
+        }
+        if !parked.is_empty() {
+            note(&format!(
+                "subscription {name:?} has parked groups in {}; redrive or discard them soon: the new records of those \
+                 that have moved wait in the consumer's budget, and a full budget stops other keys too",
+                listed(&parked)
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the checked subscriptions, or an error that lists what is left in each.
