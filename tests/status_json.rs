@@ -36,6 +36,7 @@ fn the_status_serializes_with_plain_numbers_and_keeps_binary_keys() {
         status["health"],
         json!({"live": true, "ready": false, "problems": [{"kind": "paused"}]})
     );
+    assert_eq!(status["members"], json!([]));
     let partition = &status["partitions"][0];
     assert_eq!([&partition["partition"], &partition["committed"], &partition["lag"]], [0, 0, 2]);
     assert!(partition["oldest_age"].is_f64() && partition["commit_age"].is_f64());

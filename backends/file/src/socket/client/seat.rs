@@ -12,14 +12,14 @@ use futures::channel::mpsc;
 use futures::executor::block_on;
 use futures::future::{Either, select};
 use procession_core::{
-    BoxFuture, Budget, Claim, Drain, Error, ErrorKind, Event, Inlet, LocalMembership, Membership,
-    Offset, PartitionId, Seat, Subscription,
+    BoxFuture, Budget, Claim, Drain, Error, ErrorKind, Event, Inlet, LocalMembership, MemberStatus,
+    Membership, Offset, PartitionId, Seat, Subscription,
 };
 
 use super::connection::Connection;
 use super::lease::Lease;
 use super::member::{Fetcher, Member};
-use crate::socket::protocol::{MemberId, Request};
+use crate::socket::protocol::{MemberId, Request, Response, pick};
 use crate::sync::IgnorePoison;
 use crate::worker::join_others;
 
@@ -96,6 +96,22 @@ impl Seat for SharedSeat {
 
     fn live(&self) -> bool {
         self.lease.is_valid() && !self.connection.is_closed()
+    }
+
+    fn members(&self) -> BoxFuture<'static, Vec<MemberStatus>> {
+        let (connection, name) = (self.connection.clone(), Arc::clone(&self.lease.subscription));
+        Box::pin(async move {
+            let pick = pick!(Response::Members { members } => members);
+            // The member's thread reports a primary that does not answer.
+            let all = connection.call(Request::Members, pick).await.unwrap_or_default();
+            let mut members: Vec<_> = all
+                .into_iter()
+                .filter(|(holder, _)| *holder.subscription == *name)
+                .map(|(holder, left)| MemberStatus::new(holder.process, holder.partitions, left))
+                .collect();
+            members.sort_by_key(|member| member.process);
+            members
+        })
     }
 
     async fn drive(&self) -> Error {

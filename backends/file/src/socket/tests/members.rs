@@ -146,3 +146,24 @@ fn closing_a_handle_stops_its_consumer_and_frees_its_partitions() {
     eventually(|| !member.handle.health().live);
     eventually(|| block_on(primary.members("s")).unwrap().is_empty());
 }
+
+#[test]
+fn the_status_lists_the_members_of_its_subscription_on_all_handles() {
+    let (_parent, primary) = open();
+    let [first, second] = [(); 2].map(|()| connect(primary.path()).unwrap());
+    let (owner, other) =
+        (Running::start(first.subscribe("s")), Running::start(first.subscribe("t")));
+    owner.wait_for_partitions(1);
+    other.wait_for_partitions(1);
+    let idle = Running::start(second.subscribe("s"));
+    eventually(|| {
+        let members = block_on(idle.handle.status()).members;
+        members.len() == 2
+            && members.iter().map(|it| it.partitions.len()).sum::<usize>() == 1
+            && members.iter().all(|it| it.process == std::process::id() && !it.lease_left.is_zero())
+    });
+    idle.stop();
+    eventually(|| block_on(owner.handle.status()).members.len() == 1);
+    owner.stop();
+    other.stop();
+}
