@@ -135,9 +135,9 @@ pub mod consumer {
         AbsentKey, BarrierWait, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer,
         ConsumerBuilder, Deliveries, Delivery, Drain, Explain, Failure, GroupCondition,
         GroupCounts, GroupState, GroupStatus, Handle, HeadRecord, Health, HealthProblem, Load,
-        Order, OutOfRange, PartitionExplain, PartitionStatus, RecordId, Retry, SCHEMA_HEADER,
-        Stall, Start, Status, Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage,
-        Warning, typed, typed_batch, typed_blocking,
+        MemberStatus, Order, OutOfRange, PartitionExplain, PartitionStatus, RecordId, Retry,
+        SCHEMA_HEADER, Stall, Start, Status, Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP,
+        Unfinished, Usage, Warning, typed, typed_batch, typed_blocking,
     };
     pub use procession_core::{FencingToken, LeaseStatus, WorkerStatus};
 }

@@ -62,6 +62,7 @@ pub use log::{
     Appending, Batch, Chunk, CleanupPolicy, Durability, Enlisted, Log, LogInfo, Outcome, Position,
     Receipt, Receipts, Stamp, Version, Want,
 };
+pub use membership::MemberStatus;
 pub use membership::{
     Drain, Drained, Event, Inlet, LocalMembership, Membership, OutOfRange, Seat, Subscription,
 };

@@ -14,10 +14,12 @@ use crate::types::{Budget, Claim, Offset, PartitionId, Progress};
 
 mod drain;
 mod local;
+mod status;
 
 pub use drain::{Drain, Drained};
 pub(crate) use drain::{DrainSource, DrainState};
 pub use local::LocalMembership;
+pub use status::MemberStatus;
 
 /// What to do when retention has deleted records that the subscription has not processed, like
 /// Kafka's `auto.offset.reset`.
@@ -132,6 +134,13 @@ pub trait Seat: Send + Sync {
     /// [`Handle::load`](crate::Handle::load) includes them. Must not block.
     fn buffered_bytes(&self) -> u64 {
         0
+    }
+
+    /// Lists the members of the subscription for [`Handle::status`](crate::Handle::status); none by default or if
+    /// they cannot be determined. The future must not keep the member in the subscription, and is dropped after two
+    /// seconds.
+    fn members(&self) -> BoxFuture<'static, Vec<MemberStatus>> {
+        Box::pin(std::future::ready(Vec::new()))
     }
 
     /// Runs the membership's background work, such as reading, concurrently with the turns. Returns

@@ -244,6 +244,15 @@ function renderPartitions() {
   byId("partitions-note").textContent = status.partitions.length ? "" : "This member owns no partitions.";
 }
 
+function renderMembers() {
+  byId("members-card").hidden = status.members.length === 0;
+  showTable(byId("members"), [
+    ["Process", "number", (it) => String(it.process)],
+    ["Lease left", "number", (it) => duration(it.lease_left), "Until it loses its partitions, unless it renews the lease"],
+    ["Partitions", "wide", (it) => it.partitions.join(", ") || "none"],
+  ], status.members);
+}
+
 function renderWorkers() {
   byId("workers-card").hidden = status.workers.length === 0;
   showTable(byId("workers"), [
@@ -367,7 +376,7 @@ async function refresh() {
   status = answer;
   document.body.classList.remove("unloaded");
   addSample(previous);
-  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderPartitions, renderWorkers, renderExplained]) render();
+  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderPartitions, renderMembers, renderWorkers, renderExplained]) render();
   refreshLetters();
   refreshExplained();
 }

@@ -32,9 +32,10 @@ impl Handle {
 
     /// A snapshot of this member: its health, partitions and most notable groups.
     ///
-    /// It asks each log for its ends, and omits the lag if there is no answer within two seconds. Its cost grows
-    /// with the partitions, but not with the groups. With a custom [`executor`](crate::ConsumerBuilder::executor),
-    /// only the hottest groups are listed. After the consumer has stopped, only the health and the counters are set.
+    /// It asks each log for its ends and the membership for its members, and omits what is not answered within two
+    /// seconds. Its cost grows with the partitions, but not with the groups. With a custom
+    /// [`executor`](crate::ConsumerBuilder::executor), only the hottest groups are listed. After the consumer has
+    /// stopped, only the health and the counters are set.
     ///
     /// # Cancel safety
     /// Cancel safe: it only reads.

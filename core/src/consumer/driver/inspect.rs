@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{Either, join_all, select};
+use futures::future::{Either, join, join_all, select};
 
 use super::wait::sleep;
 use crate::Error;
@@ -17,7 +17,7 @@ use crate::log::{Chunk, Position, Want};
 use crate::store::Key;
 use crate::types::{Budget, GroupKey, Offset, PartitionId, Progress};
 
-/// A status does not wait longer for the ends of a log.
+/// A status does not wait longer for the ends of a log, or for the members.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
 /// The first dead letter of a group is usually the first record of the search.
 const LETTERS_READ: Budget = Budget::new(256, 1 << 20);
@@ -28,9 +28,16 @@ pub(crate) async fn status(engine: &Engine) -> Status {
             Either::Left((Ok(ends), _)) => ends,
             _ => Vec::new(),
         }
-    }))
-    .await;
+    }));
+    let members = async {
+        match select(engine.members()?, pin!(sleep(engine, ENDS_WITHIN))).await {
+            Either::Left((members, _)) => Some(members),
+            Either::Right(_) => None,
+        }
+    };
+    let (ends, members) = join(ends, members).await;
     let mut status = engine.status();
+    status.members = members.unwrap_or_default();
     add_ends(&mut status, &ends);
     status
 }

@@ -3,15 +3,23 @@
 use super::Engine;
 use crate::consumer::report::Status;
 use crate::consumer::state::{Now, TOP_GROUPS};
+use crate::membership::MemberStatus;
+use crate::runtime::BoxFuture;
 use crate::sync::lock;
 use crate::types::{GroupKey, LogId, Partition, PartitionId};
 
 impl Engine {
-    /// The status without the ends of the partitions.
+    /// The status without the members and the ends of the partitions.
     pub(crate) fn status(&self) -> Status {
         let now = self.now();
         let hottest = lock(&self.rates).top(TOP_GROUPS, now.0);
         self.locked(|state| state.status(hottest, now))
+    }
+
+    /// Asks for the members outside the lock. `None` without a seat.
+    pub(crate) fn members(&self) -> Option<BoxFuture<'static, Vec<MemberStatus>>> {
+        let (_, seat) = self.locked(|state| state.load());
+        seat.map(|seat| seat.members())
     }
 
     pub(crate) fn now(&self) -> Now {

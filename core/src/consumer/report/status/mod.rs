@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use super::summary::Summary;
 use crate::executor::Stall;
+use crate::membership::MemberStatus;
 use crate::types::{GroupKey, Offset, PartitionId};
 
 /// The state of one member of a subscription; see [`Handle::status`](crate::Handle::status).
@@ -38,6 +39,9 @@ pub struct Status {
     pub groups: GroupCounts,
     /// The owned partitions, ascending.
     pub partitions: Vec<PartitionStatus>,
+    /// The members of the subscription in all processes, on a shared file log. Empty on other logs, and if the
+    /// primary did not answer in time.
+    pub members: Vec<MemberStatus>,
     /// The worker processes that lease its turns. Empty if it runs them itself.
     pub workers: Vec<WorkerStatus>,
     /// Up to ten groups with the most records read in the last 10 to 20 seconds, estimated from a sample.

@@ -111,6 +111,7 @@ impl State {
                 .map(with_rate)
                 .collect(),
             slowest,
+            members: Vec::new(),
             workers: self.leases.status(now.0),
             most_backlogged: describe(overview.longest),
             oldest: describe(overview.oldest),
