@@ -39,7 +39,11 @@ impl Site {
     }
 
     /// Sends these numbers to each of the groups.
-    async fn send(&self, groups: impl Iterator<Item = u32> + Clone, numbers: std::ops::Range<u32>) {
+    async fn send(
+        &self,
+        groups: impl Iterator<Item = u32> + Clone + Send + Sync,
+        numbers: std::ops::Range<u32>,
+    ) {
         let records =
             |number: u32| groups.clone().map(move |it| (format!("g{it}"), number.to_string()));
         fill(self.log.clone(), numbers.flat_map(records)).await;
@@ -466,7 +470,7 @@ fn added_partitions_are_assigned_while_all_others_are_stalled() {
         true => Err(long_back_off()),
         false => site.slowly(turn).await,
     };
-    run_during(&site.world, builder, &handler, async |_| {
+    run_during(&site.world, builder, handler, async |_| {
         site.world.sleep(ms(1_000)).await;
         site.log.resize(2).await.unwrap();
         site.send(1..2, 0..3).await;

@@ -325,7 +325,7 @@ on_each_database! {
                 match str::from_utf8(record.payload().unwrap())? {
                     "" => {}
                     "outage" => return Err(Failure::unavailable("a service is down").into()),
-                    sql => drop(sqlx::query(AssertSqlSafe(sql.to_owned())).execute(&mut **tx).await?),
+                    sql => _ = sqlx::query(AssertSqlSafe(sql.to_owned())).execute(&mut **tx).await?,
                 }
                 Ok(())
             })

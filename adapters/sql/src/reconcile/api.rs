@@ -179,7 +179,7 @@ impl<DB: Database> Reconcile<DB> {
                         *count += u64::from(counts);
                         match (group, finding) {
                             (Some(group), Some(finding)) => {
-                                keys.add(&group, record, routing, finding)
+                                keys.add(&group, record, routing, finding);
                             }
                             (None, Some(Finding::Missing)) => {
                                 summary.differences += 1;
