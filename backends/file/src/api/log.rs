@@ -231,6 +231,7 @@ impl Log for FileLog {
         }
     }
 
+    #[inline]
     fn append(&self, batch: Batch) -> Appending {
         match &self.0 {
             Backend::Local(log) => log.handles.appender.append(batch),

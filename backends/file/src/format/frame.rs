@@ -152,6 +152,7 @@ pub(crate) struct Frame {
 impl Frame {
     /// Reads the header at the start of `bytes`; `None` if it cannot be one, or if the frame would
     /// be longer than `limit`. Nothing is allocated on the word of a length.
+    #[inline]
     pub(crate) fn peek(bytes: &[u8], limit: usize) -> Option<Self> {
         if bytes.len() < FRAME_HEADER {
             return None;

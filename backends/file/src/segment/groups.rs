@@ -200,6 +200,7 @@ impl Groups {
     }
 
     /// Stores a record that is already numbered, by recovery or by [`after`](Self::after).
+    #[inline]
     pub(crate) fn recovered(&mut self, hash: u64, key: &[u8], place: RecordPosition) {
         let at = match self.at(hash, place.partition, key) {
             Some(at) => at,

@@ -56,6 +56,7 @@ impl SparseIndex {
     }
 
     /// Adds an entry if it is far enough from the partition's last one.
+    #[inline]
     pub(crate) fn add(&mut self, partition: u32, entry: IndexEntry) {
         if partition as usize >= self.0.len() {
             // A resize has added the partition.
