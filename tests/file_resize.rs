@@ -334,7 +334,7 @@ fn check_held_groups_are_not_overtaken(steps: &[&str], cascades: bool, has_stuck
         assert_eq!(payloads(group), if group < 10 { "" } else { "12" }, "{steps:?}: g{group}");
     }
     is_broken.store(false, SeqCst);
-    run_during([member(&site)], &handler, async |_| {
+    run_during([member(&site)], handler, async |_| {
         for group in 0..10 {
             Letters::new(letters.clone()).redrive(format!("g{group}")).await.unwrap();
         }

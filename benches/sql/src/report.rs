@@ -23,7 +23,9 @@ pub(crate) async fn rate(count: i64, work: impl Future<Output = Result<()>>) -> 
 }
 
 pub(crate) fn header() {
-    println!("| Case | Records/s | Baseline | Ratio | Range | Rounds | CPU µs, client + server | Baseline |");
+    println!(
+        "| Case | Records/s | Baseline | Ratio | Range | Rounds | CPU µs, client + server | Baseline |"
+    );
     println!("|---|---:|---:|---:|---|---:|---:|---:|");
 }
 
