@@ -89,7 +89,10 @@ impl GroupExecutor for Planted {
     fn complete(&mut self, id: TurnId, verdict: Verdict, now: Instant) -> Completed {
         let failed = matches!(verdict.rest, Rest::Again { counted: true, .. });
         let verdict = if failed && self.bug == Bug::FinishesFailures { DONE } else { verdict };
-        self.inner.complete(id, verdict, now)
+        let mut completed = self.inner.complete(id, verdict, now);
+        // `next` has moved the progress without reporting it. Otherwise it would never be committed.
+        completed.progressed |= self.bug == Bug::Overtakes;
+        completed
     }
     fn gone(&mut self, claim: Claim, offset: Offset, now: Instant) -> Completed {
         self.inner.gone(claim, offset, now)
