@@ -127,8 +127,9 @@ impl Timer for TokioTimer {
             }
             sleep.as_mut().poll(cx)
         }));
-        polled.unwrap_or_else(|_| {
-            // Polling panics during runtime shutdown, which tokio offers no way to detect first.
+        let is_valid = |poll: &Poll<()>| poll.is_pending() || at <= now(&self.handle);
+        polled.ok().filter(is_valid).unwrap_or_else(|| {
+            // During runtime shutdown, which tokio offers no way to detect first, a sleep panics or ends early.
             // The waiter can outlive the runtime, such as another member taking over a partition.
             self.sleep = None;
             self.orphaned.insert(Bare.timer()).poll_at(at, cx)
