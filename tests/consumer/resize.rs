@@ -288,7 +288,10 @@ fn until_end_fails_when_records_behind_parked_groups_fill_the_budget() {
     let (site, parked) = (Site::new(1), MemoryLog::new(1));
     let odd = (1..80).step_by(2);
     let member = || {
-        let builder = site.member().budget(Budget::new(400, 1 << 20)).isolated_groups_max(4);
+        // Successors are parked only if the log names their predecessors.
+        let log = Sampling { log: site.log.clone(), failures: AtomicU32::new(3) };
+        let builder = site.configure(ConsumerBuilder::new("test", log, site.log.store()));
+        let builder = builder.budget(Budget::new(400, 1 << 20)).isolated_groups_max(4);
         builder.on_exhausted(Policy::park(parked.clone()))
     };
     let run = || {
@@ -308,6 +311,172 @@ fn until_end_fails_when_records_behind_parked_groups_fill_the_budget() {
     }
     site.run_to_end(member(), false);
     assert_eq!(site.effects.assert_ordered_and_complete(40 * 30), 0);
+}
+
+/// Forty groups are parked in partition 0, and have many times the budget in the epochs of `counts`.
+struct Outage {
+    site: Site,
+    parked: MemoryLog,
+    /// The payload that fails.
+    broken: Mutex<Option<&'static str>>,
+    records: usize,
+}
+
+impl Outage {
+    fn new(counts: &[u32]) -> Self {
+        let (site, odd) = (Site::new(1), (1..80).step_by(2));
+        site.world.block_on(site.send(odd.clone(), 0..1));
+        let records = 40 * (1 + 30 * counts.len());
+        let outage =
+            Self { site, parked: MemoryLog::new(1), broken: Mutex::new(Some("0")), records };
+        outage.run();
+        for (epoch, count) in (0..).zip(counts) {
+            let site = &outage.site;
+            site.world.block_on(site.log.resize(*count)).unwrap();
+            site.world.block_on(site.send(odd.clone(), 1 + 30 * epoch..31 + 30 * epoch));
+        }
+        outage.run();
+        assert_eq!(outage.site.effects.len(), 0);
+        *outage.broken.lock().unwrap() = None;
+        outage
+    }
+
+    fn member(&self) -> ConsumerBuilder {
+        let builder = self.site.member().budget(Budget::new(400, 1 << 20)).isolated_groups_max(4);
+        builder.on_exhausted(Policy::park(self.parked.clone()))
+    }
+
+    async fn handle(&self, turn: Turn) -> Result<(), Failure> {
+        if self.broken.lock().unwrap().is_some_and(|it| it.as_bytes() == turn.payload()) {
+            return Err(Failure::permanent("broken"));
+        }
+        self.site.slowly(turn).await
+    }
+
+    fn run(&self) -> Summary {
+        self.site.world.block_on(self.member().until_end().run_local(|it| self.handle(it))).unwrap()
+    }
+
+    fn letters(&self) -> Letters {
+        Letters::new(self.parked.clone())
+    }
+
+    fn redrive_all(&self) {
+        self.site.world.block_on(self.letters().redrive_all()).unwrap();
+    }
+
+    fn assert_finished(&self) {
+        assert_eq!(self.site.effects.assert_ordered_and_complete(self.records), 0);
+        assert!(self.site.world.block_on(self.letters().list()).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn successors_of_many_parked_groups_are_parked_so_that_other_groups_run() {
+    let (site, parked) = (Site::new(1), MemoryLog::new(1));
+    let member = || {
+        site.member()
+            .budget(Budget::new(5_000, 64 << 20))
+            .on_exhausted(Policy::park(parked.clone()))
+    };
+    site.world.block_on(site.send(0..800, 0..1));
+    let fails = async |_: Turn| Err::<(), _>(Failure::permanent("broken"));
+    site.world.block_on(member().until_end().run_local(fails)).unwrap();
+    site.world.block_on(async {
+        site.log.resize(4).await.unwrap();
+        site.send(0..800, 1..16).await;
+        site.send(1_000..2_000, 0..1).await;
+    });
+    site.run_to_end(member(), false);
+    assert_eq!(site.effects.len(), 1_000);
+    site.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
+    site.run_to_end(member(), false);
+    assert_eq!(site.effects.assert_ordered_and_complete(800 * 16 + 1_000), 0);
+}
+
+#[test]
+fn a_redrive_of_a_key_keeps_its_order_through_all_its_partitions() {
+    for counts in [&[2][..], &[2, 1], &[2, 1, 2, 6]] {
+        let outage = Outage::new(counts);
+        for group in (1..80).step_by(2) {
+            outage.site.world.block_on(outage.letters().redrive(format!("g{group}"))).unwrap();
+        }
+        outage.run();
+        outage.assert_finished();
+    }
+}
+
+#[test]
+fn a_redrive_across_partitions_continues_after_restarts() {
+    let outage = Outage::new(&[2, 1]);
+    outage.redrive_all();
+    let mut restarts = 0;
+    while outage.site.effects.len() < outage.records {
+        run_during(
+            &outage.site.world,
+            outage.member(),
+            |it| outage.handle(it),
+            async |_| outage.site.world.sleep(ms(150)).await,
+        );
+        restarts += 1;
+        assert!(restarts < 1_000);
+    }
+    assert!(restarts > 2);
+    outage.assert_finished();
+}
+
+#[test]
+fn a_failure_during_a_redrive_keeps_the_later_partitions_parked() {
+    for (payload, done) in [("0", 0), ("10", 10), ("40", 40)] {
+        let outage = Outage::new(&[2, 1]);
+        *outage.broken.lock().unwrap() = Some(payload);
+        outage.redrive_all();
+        outage.run();
+        assert_eq!(outage.site.effects.len(), 40 * done);
+        *outage.broken.lock().unwrap() = None;
+        outage.redrive_all();
+        outage.run();
+        outage.assert_finished();
+    }
+}
+
+#[test]
+fn a_command_for_only_the_later_partition_waits_and_is_reported() {
+    for redrives in [true, false] {
+        let outage = Outage::new(&[2]);
+        let (site, letters) = (&outage.site, outage.letters());
+        let mut parts = site.world.block_on(letters.list()).unwrap();
+        parts.retain(|it| it.group == Some("g1".into()));
+        match redrives {
+            true => site.world.block_on(letters.redrive(&parts[1])).unwrap(),
+            false => site.world.block_on(letters.discard(&parts[1])).unwrap(),
+        };
+        site.world.block_on(site.send(1..2, 31..32));
+        outage.run();
+        site.warnings.lock().unwrap().clear();
+        run_during(
+            &site.world,
+            outage.member(),
+            |it| outage.handle(it),
+            async |_| {
+                site.world.sleep(ms(5_000)).await;
+                assert_eq!((site.effects.len(), site.waits()), (0, vec![true]));
+                letters.redrive(&parts[0]).await.unwrap();
+                site.world.sleep(ms(5_000)).await;
+            },
+        );
+        assert_eq!(site.done("g1"), if redrives { (0..32).collect() } else { vec![0, 31] });
+    }
+}
+
+#[test]
+fn a_discard_covers_all_partitions_of_a_key() {
+    let outage = Outage::new(&[2, 1]);
+    let site = &outage.site;
+    assert_eq!(site.world.block_on(outage.letters().discard("g1")).unwrap(), 61);
+    site.world.block_on(site.send(1..2, 61..62));
+    outage.run();
+    assert_eq!((site.done("g1"), site.effects.len()), (vec![61], 1));
 }
 
 #[test]
@@ -584,16 +753,22 @@ fn a_store_that_cannot_be_read_stops_the_consumer_at_the_first_barrier() {
 fn members_that_come_and_go_keep_order_through_resizes_under_backlog() {
     for seed in 0..scale("PROCESSION_SEEDS", 8) {
         println!("seed {seed}");
-        resize_at_random(seed);
+        resize_at_random(seed, false);
+        // These take several seconds each.
+        if seed % 8 < 2 {
+            resize_at_random(seed, true);
+        }
     }
 }
 
 /// Three members restart, crash, retry and park, while the log goes from 4 to 6 to 16 to 3 partitions.
-fn resize_at_random(seed: u64) {
-    const GROUPS: u32 = 40;
+/// An `outage` parks so many groups at first that their successors are parked too.
+fn resize_at_random(seed: u64, outage: bool) {
+    let groups: u32 = if outage { 100 } else { 40 };
     let random = std::cell::RefCell::new(fastrand::Rng::with_seed(seed));
     let below = |limit: u64| random.borrow_mut().u64(..limit);
-    let (site, parked, ledger) = (Site::new(4), MemoryLog::new(2), Ledger::default());
+    let (site, parked, ledger) =
+        (Site::new(4), MemoryLog::new(if outage { 32 } else { 2 }), Ledger::default());
     let (world, letters) = (&site.world, Letters::new(parked.clone()));
     let (budget, batch) = ([48, 400, 100_000][below(3) as usize], 1 + 3 * below(2) as u32);
     let crashes = seed % 2 == 1;
@@ -601,6 +776,9 @@ fn resize_at_random(seed: u64) {
         let running = ledger.begin(&turn);
         world.sleep(ms(below(40))).await;
         match below(60) {
+            _ if outage && world.elapsed() < ms(15_000) => {
+                return Err(Failure::permanent("outage"));
+            }
             0 => return Err(Failure::permanent("parked")),
             1 | 2 => return Err(Failure::transient("retried")),
             _ => running.done(&turn),
@@ -632,13 +810,18 @@ fn resize_at_random(seed: u64) {
         for count in [4, 6, 16, 3] {
             site.log.resize(count).await.unwrap();
             for _ in 0..3 {
-                let more = 1 + below(6) as u32;
-                site.send(0..GROUPS, sent..sent + more).await;
+                let more = if outage { 1 } else { 1 + below(6) as u32 };
+                site.send(0..groups, sent..sent + more).await;
                 sent += more;
                 world.sleep(ms(below(150))).await;
             }
         }
-        while ledger.done() < (sent * GROUPS) as usize {
+        if outage {
+            world.sleep(ms(15_000)).await;
+            let parts = letters.list().await.unwrap().len();
+            assert!(parts > groups as usize, "no successor was parked");
+        }
+        while ledger.done() < (sent * groups) as usize {
             assert!(world.elapsed() < ms(3_600_000), "stuck at {} records", ledger.done());
             world.sleep(ms(1_000)).await;
             letters.redrive_all().await.unwrap();

@@ -3,6 +3,7 @@
 mod claims;
 mod group;
 mod offset_set;
+mod postponed;
 
 pub(super) use group::Phase;
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use self::claims::ClaimHistory;
 use self::group::{Command, GroupEntry};
 use self::offset_set::OffsetSet;
+use self::postponed::Postponed;
 use super::control::{ControlRecord, Target};
 use super::letter::Letter;
 use crate::store::Key;
@@ -59,6 +61,7 @@ pub(crate) struct PartitionIndex {
     unwritten_repeats: OffsetSet,
     /// Redriven groups whose letters are all finished, but not yet durably.
     completed: Vec<Group>,
+    postponed: HashMap<Group, Postponed>,
     /// The number of groups in [`Phase::Requested`] and in [`Phase::Redriving`].
     requested: usize,
     redriving: usize,
@@ -105,6 +108,7 @@ impl PartitionIndex {
             unwritten: OffsetSet::default(),
             unwritten_repeats: OffsetSet::default(),
             completed: Vec::new(),
+            postponed: HashMap::new(),
             requested: 0,
             redriving: 0,
             held: 0,
@@ -364,6 +368,7 @@ impl PartitionIndex {
 
     fn remove(&mut self, group: &Group) {
         self.bounds = None;
+        self.postponed.remove(group);
         self.held -= usize::from(self.groups.remove(group).is_some_and(|entry| entry.kind.holds()));
     }
 
@@ -376,6 +381,7 @@ impl PartitionIndex {
     /// Whether a redrive or discard of the group is requested or running.
     pub(crate) fn is_redriving(&self, group: &Group) -> bool {
         self.groups.get(group).is_some_and(|entry| entry.phase != Phase::Idle)
+            || self.awaits_discard(group)
     }
 
     pub(crate) fn group(&self, group: &Group) -> Option<&GroupEntry> {
@@ -439,6 +445,7 @@ impl PartitionIndex {
             let Phase::Requested(command) = entry.phase else { continue };
             let upto = entry.last;
             entry.phase = Phase::Redriving { command, upto, open: 0, read: false, next: None };
+            self.postponed.remove(group);
             groups.push(group.clone());
             let (from, to) = (entry.first, entry.last.after());
             let scan = scan.get_or_insert(RedriveScan { from, to });
@@ -583,6 +590,7 @@ impl PartitionIndex {
             entry.kind
         });
         self.bounds = None;
+        self.postponed.remove(group);
         let (group, epoch) = (group.clone(), self.epoch().unwrap_or(Epoch::FIRST));
         (kind, ControlRecord::Failed { letter: at, group, attempts, heard, epoch })
     }

@@ -205,6 +205,14 @@ impl Letter {
         stored.headers().get(EXTRACTOR_HEADER).is_some()
     }
 
+    /// Whether its group may have earlier letters in other source partitions, which must be finished first.
+    pub(crate) fn may_follow_others(&self) -> bool {
+        self.stored.routing > RoutingEpoch::FIRST
+            && self.kind.holds()
+            && self.stored.key().is_some()
+            && self.ordering_key.is_none()
+    }
+
     /// The record as it is in the source log.
     pub(crate) fn original(&self) -> Record {
         match self.ordering_key {

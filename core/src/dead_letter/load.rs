@@ -14,7 +14,7 @@ use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use crate::log::{Log, Position};
 use crate::store::Key;
-use crate::types::{Epoch, Marks, Offset, Partition, Progress, Stored};
+use crate::types::{Epoch, LetterKind, Marks, Offset, Partition, Progress, Stored};
 use crate::{Error, ErrorKind};
 
 /// The minimum number of offsets in the first step of a backward search. Each step doubles it.
@@ -96,7 +96,7 @@ impl Loader {
             let held = loaded.index.groups().filter(|(_, entry)| entry.kind.holds());
             groups.extend(held.map(|(group, entry)| {
                 let is_redriving = loaded.index.is_redriving(group);
-                (group.clone(), HeldGroup { source: entry.source, is_redriving })
+                (group.clone(), HeldGroup { source: entry.source, kind: entry.kind, is_redriving })
             }));
         }
         Ok(Some(HeldGroups { groups: Arc::new(groups), read_to }))
@@ -113,6 +113,7 @@ pub(crate) struct HeldGroups {
 pub(crate) struct HeldGroup {
     /// A lower bound for the source offset of its first unfinished letter.
     pub(crate) source: Offset,
+    pub(crate) kind: LetterKind,
     /// A redrive or a discard was requested.
     pub(crate) is_redriving: bool,
 }

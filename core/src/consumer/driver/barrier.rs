@@ -1,22 +1,19 @@
 //! Asks the logs for the barriers of new records, and watches the partitions that groups wait for.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::dead_letter::check_held_logs;
+use super::dead_letter::{read_earlier, read_view};
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::consumer::state::{Applies, View};
-use crate::dead_letter::HeldGroups;
+use crate::consumer::state::Applies;
 use crate::executor::Order;
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor, Resize};
-use crate::store::Key;
-use crate::types::{AbsentKey, Claim, Offset, Partition, PartitionId, RoutingEpoch};
+use crate::types::{AbsentKey, Claim, LogId, Offset, Partition, PartitionId, RoutingEpoch};
 use crate::{Error, ErrorKind};
 
 /// The interval between reads of an awaited partition's progress: while it changes, and at most.
@@ -28,6 +25,7 @@ const POLL_SHARE: u32 = 4;
 enum Job {
     Admit(Claim),
     Watch(PartitionId),
+    Resume(LogId),
 }
 
 pub(super) async fn run(engine: &Engine) {
@@ -49,6 +47,11 @@ pub(super) async fn run(engine: &Engine) {
         for source in awaited {
             busy.insert(Job::Watch(source));
             jobs.push(watch(engine, source).map(move |()| Job::Watch(source)).boxed());
+        }
+        for log in engine.locked(|state| state.dead_letters().postponing_logs()) {
+            if busy.insert(Job::Resume(log)) {
+                jobs.push(resume(engine, log).map(move |()| Job::Resume(log)).boxed());
+            }
         }
     })
     .await;
@@ -153,32 +156,31 @@ async fn watch(engine: &Engine, source: PartitionId) {
     }
 }
 
-/// `cache` has the held groups as last read, by dead-letter log.
-async fn read_view(
-    engine: &Engine,
-    source: PartitionId,
-    cache: &mut HashMap<usize, HeldGroups>,
-) -> Result<View, Error> {
-    let (config, options) = (&engine.config, engine.options());
-    let (subscription, log) = (Arc::clone(&config.subscription), config.log_uuid(source));
-    let key = Arc::new(Key { subscription, log, partition: source.partition });
-    let progress = engine.store.read(&key).await.map_err(|error| match error.kind() {
-        ErrorKind::Unsupported => error.with_hint(
-            "after a resize, records wait for the progress of other partitions; implement \
-             `OffsetStore::read` for this store",
-        ),
-        _ => error,
-    })?;
-    // The owner of a partition without progress is about to claim it.
-    let Some(progress) = progress else { return Ok(View::default()) };
-    check_held_logs(config, &progress)?;
-    let mut held = Vec::new();
-    // After the progress, so that every parked record that it covers is found.
-    for (number, loader) in engine.loaders.iter().enumerate() {
-        if let Some(groups) = loader.held_groups(&key, &progress, cache.remove(&number)).await? {
-            held.push(Arc::clone(&groups.groups));
-            cache.insert(number, groups);
+/// Reads a log's held groups until none of its redrives is postponed.
+async fn resume(engine: &Engine, log: LogId) {
+    let (mut interval, mut failing, mut cache) = (POLL_EVERY.0, false, HashMap::new());
+    // The error does not say which partition could not be read.
+    let partition = PartitionId::new(log, Partition::new(0));
+    while engine.locked(|state| state.dead_letters().postponing_logs().contains(&log)) {
+        let started = engine.runtime.now();
+        let result = read_earlier(engine, log, None, &mut cache).await;
+        let (now, was_failing) =
+            (engine.runtime.now(), std::mem::replace(&mut failing, result.is_err()));
+        match result {
+            Ok(earlier) => {
+                engine.update(|state, effects| state.resume_redrives(log, &earlier, now, effects))
+            }
+            Err(error) if !error.is_transient() => {
+                engine.fail(error);
+                return std::future::pending().await;
+            }
+            Err(_) if was_failing => {}
+            Err(error) => {
+                engine.warn(&Warning::BarrierUnavailable { partition, error: error.to_string() })
+            }
         }
+        let took = if failing { Duration::ZERO } else { now.saturating_duration_since(started) };
+        sleep(engine, interval.max(took * (POLL_SHARE - 1))).await;
+        interval = (2 * interval).min(POLL_EVERY.1);
     }
-    Ok(View::new(&progress, options.ordering_id(), held))
 }

@@ -156,7 +156,8 @@ pub enum Warning {
     },
     /// After a [resize](crate::Log::resize), groups have waited for another partition for 30 s. Reported for the one
     /// that has waited longest, again each time its wait has doubled, and when
-    /// [`until_end`](crate::ConsumerBuilder::until_end) stops without them.
+    /// [`until_end`](crate::ConsumerBuilder::until_end) stops without them. Also reported when a redrive or discard
+    /// begins to wait for parked records in an earlier partition that no command covers.
     #[non_exhaustive]
     BarrierWaits {
         /// The partition of the waiting record.

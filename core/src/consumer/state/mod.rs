@@ -26,7 +26,7 @@ mod suspect_lease;
 mod timings;
 
 pub(crate) use admission::{Blame, PauseTarget};
-pub(crate) use barriers::{Applies, View};
+pub(crate) use barriers::{Applies, EarlierLetters, View};
 pub(crate) use commit::CommitDue;
 pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, WriteResult};
 pub(crate) use effects::{Effects, HookCall};

@@ -73,7 +73,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     out.report(&Resized { from, to, drained }, &text)
 }
 
-/// Later records of a parked group that has moved use the consumer's budget.
+/// A parked group that has moved may get parked records in several partitions.
 async fn note_parked(args: &Args) -> Result<(), CliError> {
     let subscriptions = Subscriptions::open(&args.log).await?;
     for name in subscriptions.names(None).await? {
@@ -84,8 +84,8 @@ async fn note_parked(args: &Args) -> Result<(), CliError> {
         }
         if !parked.is_empty() {
             note(&format!(
-                "subscription {name:?} has parked groups in {}; redrive or discard them soon: the new records of those \
-                 that have moved wait in the consumer's budget, and a full budget stops other keys too",
+                "subscription {name:?} has parked groups in {}; the new records of those that have moved wait or \
+                 are parked too, until you redrive or discard the groups",
                 listed(&parked)
             ));
         }

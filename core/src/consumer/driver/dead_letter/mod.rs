@@ -5,9 +5,11 @@ mod divert;
 mod listen;
 mod redrive;
 mod report;
+mod views;
 
 pub(super) use claim::{Indexes, check_cleanup, check_held_logs, load_indexes};
 pub(super) use redrive::flush_control_records;
+pub(super) use views::{read_earlier, read_view};
 
 use futures::future::join_all;
 

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use futures::future::join_all;
 
 use super::report::{back_off, log_retry, report_loss};
+use super::views::read_earlier;
 use crate::consumer::driver::wait::{RETRY_AFTER, run_jobs, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{ControlWrite, RedriveJob};
@@ -47,8 +48,15 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
                 let Some(mut chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
                     break;
                 };
-                from = chunk.next;
                 chunk.records.retain(|stored| stored.offset < job.scan.to);
+                if let Err(error) = look_up_earlier(engine, &mut job, &chunk).await {
+                    if !error.is_transient() {
+                        return engine.fail(error);
+                    }
+                    back_off(engine, job.log, &error).await;
+                    continue;
+                }
+                from = chunk.next;
                 let (rekeyed, now) = (rekey(engine, &job, &chunk), engine.runtime.now());
                 if !engine.update(|state, effects| {
                     state.schedule_redrive(&job, chunk, rekeyed, now, effects)
@@ -77,6 +85,26 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
         state.dead_letters().end_scan(&job);
         effects.wake_driver = true;
     });
+}
+
+/// Reads what the letters in `chunk` may have to wait for after a resize, unless the job knows it.
+async fn look_up_earlier(
+    engine: &Engine,
+    job: &mut RedriveJob,
+    chunk: &Chunk,
+) -> Result<(), Error> {
+    let source = job.claim.partition;
+    let letters = chunk.records.iter().filter_map(|stored| Letter::read_of(stored, &job.key));
+    let newest = letters.filter(Letter::may_follow_others).map(|it| it.stored.routing).max();
+    let Some(routing) = newest.filter(|it| !job.earlier.knows(*it)) else { return Ok(()) };
+    job.earlier =
+        read_earlier(engine, source.log, Some(source.partition), &mut HashMap::new()).await?;
+    if job.earlier.knows(routing) {
+        return Ok(());
+    }
+    Err(engine.config.error(ErrorKind::Unavailable).with_hint(
+        "the log does not list the resize before a parked record; a wrapper must forward `Log::resizes`",
+    ))
 }
 
 /// The records of the dead letters in `chunk` with their present ordering keys. The extractor or the payload may

@@ -5,13 +5,15 @@
 //!                                                                └─> its group waits ─(a new view)─> executor
 //! ```
 
+mod earlier;
 mod table;
 mod view;
 
+pub(crate) use earlier::EarlierLetters;
 pub(crate) use table::{Applies, Wait};
 pub(crate) use view::{Obstacle, View};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use self::table::Table;
@@ -20,10 +22,13 @@ use crate::executor::{Scope, Turn};
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
 use crate::runtime::later;
-use crate::types::{Claim, Offset, Partition, PartitionId};
+use crate::types::{Claim, LetterKind, Offset, Partition, PartitionId};
 
 /// A wait of this length is reported, and again each time it has doubled.
 const LONG_WAIT: Duration = Duration::from_secs(30);
+
+/// From this many groups that wait for parked records, their successors are parked too. Fewer can be isolated.
+const WAITERS_TO_PARK: usize = 32;
 
 /// Empty, and skipped on the hot path, unless a log has reported barriers.
 #[derive(Default)]
@@ -47,6 +52,8 @@ struct Claimed {
     queued_from: Option<Offset>,
     table: Table,
     waiting: BTreeMap<Group, Waiter>,
+    /// Records that may pass their barriers into a dead-letter log, but not to the handler.
+    to_park: BTreeSet<Offset>,
     /// More groups lag than can be isolated.
     is_crowded: bool,
 }
@@ -124,11 +131,15 @@ impl Barriers {
     }
 
     /// The index of the turn's first record that must wait, and for what.
-    pub(super) fn first_wait(&self, turn: &Turn) -> Option<(usize, Wait)> {
-        let table = &self.claims.get(&turn.partition()).filter(|it| !it.table.is_empty())?.table;
+    pub(super) fn first_wait(&self, turn: &Turn, is_diverted: bool) -> Option<(usize, Wait)> {
+        let Claimed { table, to_park, .. } =
+            self.claims.get(&turn.partition()).filter(|it| !it.table.is_empty())?;
         let view =
             |partition| view_of(&self.sources, &self.unknown, sibling(turn.partition(), partition));
         turn.records().iter().enumerate().find_map(|(index, stored)| {
+            if is_diverted && to_park.contains(&stored.offset) {
+                return None;
+            }
             Some((index, table.wait((stored.offset, &stored.key().cloned()), view)?))
         })
     }
@@ -226,6 +237,40 @@ impl Barriers {
         Some(released)
     }
 
+    /// Ends the waits for groups that are held in `id`, if there are too many. Returns those groups, their heads,
+    /// and how and in which log to divert them. The view of `id` must be new.
+    pub(super) fn take_to_park(
+        &mut self,
+        id: PartitionId,
+    ) -> Vec<(Scope, Offset, (LetterKind, usize))> {
+        let parked = self.waiters().filter(|(_, it)| it.wait.obstacle == Obstacle::Parked);
+        let are_many = parked.take(WAITERS_TO_PARK).count() == WAITERS_TO_PARK;
+        let Self { claims, sources, unknown, .. } = self;
+        let mut taken = Vec::new();
+        for (&partition, claimed) in claims.iter_mut() {
+            if !are_many && !claimed.is_crowded {
+                continue;
+            }
+            claimed.waiting.retain(|key, &mut Waiter { offset, wait, .. }| {
+                let view = |other| view_of(sources, unknown, sibling(partition, other));
+                if sibling(partition, wait.partition) != id
+                    || wait.obstacle != Obstacle::Parked
+                    || !claimed.table.follows_committed((offset, key), view)
+                {
+                    return true;
+                }
+                let Some(holder) = view(wait.partition).holder(wait.until, key) else {
+                    return true;
+                };
+                claimed.to_park.insert(offset);
+                taken.push((Scope { partition, key: key.clone() }, offset, holder));
+                leave(sources, partition, wait);
+                false
+            });
+        }
+        taken
+    }
+
     /// The group that has waited longest for `source`, and the number of groups that wait for it.
     pub(super) fn longest(&self, source: PartitionId) -> Option<(Scope, Waiter, usize)> {
         let waiters = self.waiters().filter(|(scope, it)| it.source(scope) == source);
@@ -269,6 +314,7 @@ impl Barriers {
         if let Some(claimed) = self.claims.get_mut(&claim.partition).filter(|it| it.claim == claim)
         {
             claimed.table.finished(next);
+            claimed.to_park = claimed.to_park.split_off(&next);
         }
     }
 
@@ -293,7 +339,15 @@ impl Barriers {
 impl Claimed {
     fn new(claim: Claim) -> Self {
         let (table, waiting) = (Table::default(), BTreeMap::new());
-        Self { claim, queued: None, queued_from: None, table, waiting, is_crowded: false }
+        Self {
+            claim,
+            queued: None,
+            queued_from: None,
+            table,
+            waiting,
+            to_park: BTreeSet::new(),
+            is_crowded: false,
+        }
     }
 }
 

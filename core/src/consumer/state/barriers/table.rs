@@ -85,10 +85,6 @@ impl Table {
         (offset, group): (Offset, &Group),
         view: impl Fn(Partition) -> &'a View,
     ) -> Option<Wait> {
-        let own = self
-            .records
-            .range((offset, Partition::new(0), false)..=(offset, Partition::new(u32::MAX), true));
-        let own = own.map(|((_, partition, _), (until, _))| (*partition, *until));
         let shared = self.ranges.iter().filter_map(|(partition, spans)| {
             let applies = |it: &&Span| {
                 it.records.contains(&offset) && (it.applies != Applies::Keyless || group.is_none())
@@ -96,9 +92,27 @@ impl Table {
             let end = spans.iter().filter(applies).map(|it| it.end).max()?;
             Some((*partition, Predecessor::Below(end)))
         });
-        own.chain(shared).find_map(|(partition, until)| {
+        self.links(offset).chain(shared).find_map(|(partition, until)| {
             Some(Wait { partition, until, obstacle: view(partition).obstacle(until, group)? })
         })
+    }
+
+    /// Whether the record waits only for records of its key, all of which are committed.
+    pub(super) fn follows_committed<'a>(
+        &self,
+        (offset, group): (Offset, &Group),
+        view: impl Fn(Partition) -> &'a View,
+    ) -> bool {
+        let mut spans = self.ranges.values().flatten();
+        group.is_some()
+            && !spans.any(|it| it.applies != Applies::Keyless && it.records.contains(&offset))
+            && self.links(offset).all(|(of, until)| view(of).is_committed(until, group))
+    }
+
+    /// The barriers that apply to this record alone.
+    fn links(&self, offset: Offset) -> impl Iterator<Item = (Partition, Predecessor)> {
+        let all = (offset, Partition::new(0), false)..=(offset, Partition::new(u32::MAX), true);
+        self.records.range(all).map(|((_, partition, _), (until, _))| (*partition, *until))
     }
 
     /// Removes the barriers that a new view of `partition` lets pass.
@@ -147,12 +161,13 @@ mod tests {
 
     use super::*;
     use crate::dead_letter::HeldGroup;
-    use crate::types::Progress;
+    use crate::types::{LetterKind, Progress};
 
     const PARENT: Partition = Partition::new(0);
 
     fn parked_at_3(next: u64) -> View {
-        let held = HeldGroup { source: Offset::new(3), is_redriving: false };
+        let held =
+            HeldGroup { source: Offset::new(3), kind: LetterKind::Parked, is_redriving: false };
         let held = HashMap::from([(Some("parked".into()), held)]);
         View::new(&Progress::at(Offset::new(next)), 0, vec![Arc::new(held)])
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::dead_letter::{Group, HeldGroup};
 use crate::resize::Predecessor;
-use crate::types::{IsolatedProgress, Progress};
+use crate::types::{IsolatedProgress, LetterKind, Progress};
 
 /// The committed progress of a partition, and the groups that were held in it afterwards. A barrier that a view
 /// has let pass stays passed, so an old view causes only waits.
@@ -13,7 +13,7 @@ use crate::types::{IsolatedProgress, Progress};
 pub(crate) struct View {
     progress: Progress,
     isolated: Option<IsolatedProgress>,
-    /// One map for each dead-letter log that holds groups.
+    /// By dead-letter log.
     held: Vec<Arc<HashMap<Group, HeldGroup>>>,
     /// It was read after the log had reported this many [removals](Predecessor::Removed).
     removals: Option<u64>,
@@ -49,13 +49,32 @@ impl View {
     }
 
     pub(super) fn obstacle(&self, until: Predecessor, group: &Group) -> Option<Obstacle> {
-        // Progress passes a parked record. Later records of the group may be parked too, if it has moved back.
-        let mut held = self.held.iter().filter_map(|groups| groups.get(group));
-        if let Some(held) = held.find(|held| held.source < until.end()) {
-            return Some(if held.is_redriving { Obstacle::Redriving } else { Obstacle::Parked });
-        }
+        // Progress passes a parked record.
+        self.held_obstacle(until, group)
+            .or_else(|| (!self.is_committed(until, group)).then_some(Obstacle::Unfinished))
+    }
+
+    pub(super) fn held_obstacle(&self, until: Predecessor, group: &Group) -> Option<Obstacle> {
+        let (_, held) = self.held(until, group)?;
+        Some(if held.is_redriving { Obstacle::Redriving } else { Obstacle::Parked })
+    }
+
+    /// How and in which dead-letter log the group is held.
+    pub(super) fn holder(&self, until: Predecessor, group: &Group) -> Option<(LetterKind, usize)> {
+        self.held(until, group).map(|(log, held)| (held.kind, log))
+    }
+
+    fn held(&self, until: Predecessor, group: &Group) -> Option<(usize, &HeldGroup)> {
+        // Later records of the group may be parked too, if it has moved back.
+        let mut held =
+            self.held.iter().enumerate().filter_map(|(log, it)| Some((log, it.get(group)?)));
+        held.find(|(_, held)| held.source < until.end())
+    }
+
+    /// Whether the predecessor is finished or has a dead letter.
+    pub(super) fn is_committed(&self, until: Predecessor, group: &Group) -> bool {
         let (isolated, key) = (self.isolated.as_ref(), group.as_ref());
-        let is_finished = match until {
+        match until {
             Predecessor::Record(offset) => {
                 self.progress.covers(offset) || isolated.is_some_and(|it| it.covers(offset, key))
             }
@@ -66,8 +85,7 @@ impl View {
             Predecessor::Removed { end, removals } => {
                 end <= self.progress.next || Some(removals) <= self.removals
             }
-        };
-        (!is_finished).then_some(Obstacle::Unfinished)
+        }
     }
 
     /// Whether only isolated and held groups can be unfinished up to `until`.

@@ -77,6 +77,25 @@ impl DeadLetterState {
         hold_of(kind).map(|hold| if self.is_redriving(scope) { Hold::Blocked } else { hold })
     }
 
+    /// Diverts a group from `offset` on, because its earlier records are held in partition `earlier`.
+    pub(crate) fn follow(
+        &mut self,
+        scope: &Scope,
+        offset: Offset,
+        holder: (LetterKind, usize),
+        earlier: Partition,
+    ) {
+        if self.holding_log(scope).is_none() {
+            let error = format!("it follows records of its group in partition {earlier}");
+            self.record_failed(
+                scope,
+                offset,
+                holder,
+                Cause { class: Class::Transient, attempts: 0, error },
+            );
+        }
+    }
+
     /// Parks a group to make room, starting with its next record.
     pub(crate) fn park(&mut self, scope: Scope, log: usize) {
         self.parking.insert(scope, log);

@@ -191,7 +191,7 @@ impl DeadLetterState {
 
     /// Whether a redrive is requested or running in any partition.
     pub(crate) fn has_redrives(&self) -> bool {
-        self.indexes.values().any(|owned| owned.index.is_busy())
+        self.indexes.values().any(|owned| owned.index.is_busy() || owned.index.expects_resume())
     }
 
     fn is_redriving(&self, scope: &Scope) -> bool {

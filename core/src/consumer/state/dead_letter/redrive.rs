@@ -1,12 +1,13 @@
 //! Redrives dead letters: schedules them before the newer records of their groups, and records the results.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::{DeadLetterState, Origin, RedriveTurn, index_id, index_mut, log_of, scopes, source_of};
 use crate::consumer::attempt::Ended;
+use crate::consumer::state::barriers::{EarlierLetters, Obstacle, Waiter};
 use crate::dead_letter::{ControlRecord, Group, Letter, Loss, Offer, RedriveScan};
 use crate::executor::{
     GroupExecutor, GroupState, Hold, Next, Revoke, Scope, Turn, TurnId, Verdict,
@@ -15,7 +16,7 @@ use crate::log::Chunk;
 use crate::observe::TurnEnd;
 use crate::store::Key;
 use crate::types::{
-    Budget, Claim, LetterKind, Offset, OneOrMany, Partition, PartitionId, Record, Stored,
+    Budget, Claim, LetterKind, LogId, Offset, OneOrMany, Partition, PartitionId, Record, Stored,
 };
 
 /// The read-ahead for redrives, outside the consumer's budget. Each job may exceed it by one read.
@@ -30,6 +31,8 @@ pub(crate) struct RedriveJob {
     pub(crate) partition: Partition,
     pub(crate) scan: RedriveScan,
     pub(crate) key: Arc<Key>,
+    /// Read after the end of the scan was fixed, once a letter needs it.
+    pub(crate) earlier: EarlierLetters,
     /// Its groups that had an open turn at the last check.
     busy: Vec<Scope>,
     /// None has one any more, so the end of the scan is fixed.
@@ -77,7 +80,19 @@ impl DeadLetterState {
             let (claim, log, partition) = (owned.claim, log_of(*id), owned.partition);
             let groups: Vec<_> = scopes(claim.partition, groups).collect();
             let (key, busy) = (Arc::clone(&owned.index.key), groups.clone());
-            Some((RedriveJob { claim, log, partition, scan, key, busy, sealed: false }, groups))
+            Some((
+                RedriveJob {
+                    claim,
+                    log,
+                    partition,
+                    scan,
+                    key,
+                    earlier: EarlierLetters::default(),
+                    busy,
+                    sealed: false,
+                },
+                groups,
+            ))
         })
     }
 
@@ -148,6 +163,12 @@ impl DeadLetterState {
         let mut records = Vec::new();
         for stored in chunk.records {
             let Some(letter) = Letter::read_of(&stored, &job.key) else { continue };
+            let (own, routing) = (job.claim.partition.partition, letter.stored.routing);
+            if letter.may_follow_others()
+                && job.earlier.wait(own, routing, &letter.stored.key().cloned()).is_some()
+            {
+                owned.index.postpone(stored.offset, &letter, now);
+            }
             match owned.index.offer(stored.offset, &letter) {
                 Offer::Pass => {}
                 Offer::Dropped => discarded(&letter.stored),
@@ -181,6 +202,46 @@ impl DeadLetterState {
         let chunk = Chunk { partition: id.partition, records, next: owned.next_number };
         self.redrive.admit(Claim { partition: id, ..job.claim }, chunk, now);
         true
+    }
+
+    /// The source logs that have postponed redrives.
+    pub(crate) fn postponing_logs(&self) -> BTreeSet<LogId> {
+        let postponing = self.indexes.values().filter(|owned| owned.index.has_postponed());
+        postponing.map(|owned| owned.claim.partition.log).collect()
+    }
+
+    /// The groups whose new records wait for a postponed discard.
+    pub(crate) fn awaiting_discard(&self) -> impl Iterator<Item = Scope> {
+        self.indexes.values().flat_map(|owned| {
+            let partition = owned.claim.partition;
+            owned.index.awaiting_discard().map(move |key| Scope { partition, key: key.clone() })
+        })
+    }
+
+    /// Requests the postponed redrives of a source log that need not wait any more. Returns their groups, and the
+    /// groups that have begun to wait for letters that no command covers.
+    pub(crate) fn resume(
+        &mut self,
+        log: LogId,
+        earlier: &EarlierLetters,
+    ) -> (Vec<Scope>, Vec<(Scope, Waiter)>) {
+        let (mut resumed, mut stuck) = (Vec::new(), Vec::new());
+        for owned in self.indexes.values_mut().filter(|it| it.claim.partition.log == log) {
+            let partition = owned.claim.partition;
+            let groups = owned.index.resume(|group, postponed| {
+                let Some(wait) = earlier.wait(partition.partition, postponed.routing, group) else {
+                    return false;
+                };
+                let is_stuck = wait.obstacle == Obstacle::Parked;
+                if !std::mem::replace(&mut postponed.is_stuck, is_stuck) && is_stuck {
+                    let waiter = Waiter { offset: postponed.source, since: postponed.since, wait };
+                    stuck.push((Scope { partition, key: group.clone() }, waiter));
+                }
+                true
+            });
+            resumed.extend(scopes(partition, groups));
+        }
+        (resumed, stuck)
     }
 
     /// What the job's redrives lose now that their log starts at `earliest`.

@@ -5,13 +5,15 @@ use std::time::Instant;
 use super::State;
 use crate::ErrorKind;
 use crate::consumer::report::Warning;
-use crate::consumer::state::barriers::{Applies, Obstacle, View, Waiter};
+use crate::consumer::state::barriers::{Applies, Barriers, EarlierLetters, Obstacle, View, Waiter};
 use crate::consumer::state::commit::CommitDue;
+use crate::consumer::state::dead_letter::DeadLetterState;
 use crate::consumer::state::effects::Effects;
-use crate::executor::{BarrierWait, Chains, Hold, Order, Scope, Turn};
+use crate::consumer::state::holds::Holds;
+use crate::executor::{BarrierWait, Chains, GroupExecutor, Hold, Order, Scope, Turn};
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
-use crate::types::{Claim, Offset, PartitionId};
+use crate::types::{Claim, LogId, Offset, PartitionId};
 
 impl State {
     /// The order that the executor keeps.
@@ -48,18 +50,25 @@ impl State {
     pub(super) fn pass_barriers(
         &mut self,
         turn: Turn,
+        is_diverted: bool,
         now: Instant,
         effects: &mut Effects,
     ) -> Option<Turn> {
         if self.barriers.is_empty() || turn.is_redriven() {
             return Some(turn);
         }
-        self.stop_at_barrier(turn, now, effects)
+        self.stop_at_barrier(turn, is_diverted, now, effects)
     }
 
     #[inline(never)]
-    fn stop_at_barrier(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
-        match self.barriers.first_wait(&turn) {
+    fn stop_at_barrier(
+        &mut self,
+        turn: Turn,
+        is_diverted: bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Option<Turn> {
+        match self.barriers.first_wait(&turn, is_diverted) {
             None => Some(turn),
             Some((0, wait)) => {
                 effects.wake_driver |= self.barriers.add_waiter(&turn, wait, now);
@@ -79,7 +88,11 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> bool {
-        let released = self.barriers.set_view(source, view, now);
+        let mut released = self.barriers.set_view(source, view, now);
+        for (scope, offset, holder) in self.barriers.take_to_park(source) {
+            self.dead_letters.follow(&scope, offset, holder, source.partition);
+            released.get_or_insert_default().push((scope, offset));
+        }
         for (scope, offset) in released.iter().flatten() {
             self.update_holds(std::slice::from_ref(scope));
             if self.assignment.end_of(scope.partition).is_some_and(|end| *offset < end) {
@@ -97,6 +110,23 @@ impl State {
         released.is_some()
     }
 
+    /// Continues the postponed redrives of a log whose earlier letters are finished, and reports those that have
+    /// begun to wait for an operator.
+    pub(crate) fn resume_redrives(
+        &mut self,
+        log: LogId,
+        earlier: &EarlierLetters,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
+        let (resumed, stuck) = self.dead_letters.resume(log, earlier);
+        self.update_holds(&resumed);
+        let groups = stuck.len();
+        let longest = stuck.into_iter().min_by_key(|(_, it)| (it.since, it.offset));
+        effects.warnings.extend(longest.map(|(scope, it)| warning((scope, it, groups), now)));
+        effects.wake_driver |= !resumed.is_empty();
+    }
+
     /// Fails `until_end` if records behind parked groups keep a partition from being read to its end.
     fn fail_if_end_is_unreachable(&mut self, effects: &mut Effects) {
         if !self.config.options.until_end || self.lifecycle.stop_reason().is_some() {
@@ -108,8 +138,7 @@ impl State {
                 && self.explain_partition(*id).is_some_and(|it| it.stall.is_some())
         };
         let Some(partition) = self.barriers.crowded_by_parked().find(is_cut_off) else { return };
-        let at_barriers = (self.barriers.count(), self.barriers.waiters().map(|(it, _)| it));
-        if !self.holds.is_idle(&*self.executor, at_barriers)
+        if !is_idle(&*self.executor, &self.holds, &self.barriers, &self.dead_letters)
             || self.executor.chains().is_some_and(Chains::awaits_backlog)
             || self.dead_letters.writes() > 0
             || self.dead_letters.has_redrives()
@@ -181,6 +210,19 @@ impl State {
         };
         (waiter.offset == head).then(|| describe(waiter))
     }
+}
+
+/// Whether every record in the executor is blocked, or waits for another partition.
+pub(super) fn is_idle(
+    executor: &dyn GroupExecutor,
+    holds: &Holds,
+    barriers: &Barriers,
+    letters: &DeadLetterState,
+) -> bool {
+    let is_counted = |it: &Scope| barriers.waiter(it).is_some() || holds.is_blocked(it);
+    let discarding = || letters.awaiting_discard().filter(|it| !is_counted(it));
+    let waiting = barriers.waiters().map(|(it, _)| it).chain(discarding());
+    holds.is_idle(executor, (barriers.count() + discarding().count(), waiting))
 }
 
 fn describe(Waiter { wait, .. }: &Waiter) -> BarrierWait {

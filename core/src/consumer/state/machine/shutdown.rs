@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::State;
+use super::{State, barriers};
 use crate::Error;
 use crate::consumer::report::Summary;
 use crate::consumer::state::effects::Effects;
@@ -30,8 +30,7 @@ impl State {
             return;
         }
         let is_idle = || {
-            let at_barriers = (self.barriers.count(), self.barriers.waiters().map(|(it, _)| it));
-            self.holds.is_idle(&*self.executor, at_barriers)
+            barriers::is_idle(&*self.executor, &self.holds, &self.barriers, &self.dead_letters)
                 && !self.executor.chains().is_some_and(Chains::awaits_backlog)
         };
         // Once the end was reached, a dead-letter write is for a later record and does not delay the stop.

@@ -77,7 +77,7 @@ impl State {
             match self.next(now) {
                 Next::Run(turn) => {
                     if !(turn.is_redriven() && self.waits_for_group(&turn, now, effects))
-                        && let Some(turn) = self.pass_barriers(turn, now, effects)
+                        && let Some(turn) = self.pass_barriers(turn, false, now, effects)
                         && let Some(turn) = self.screen(turn)
                         && let Some(turn) = self.start(turn, now, effects)
                         && !self.push_started(turn, started, now, effects)
@@ -91,8 +91,8 @@ impl State {
                 }
                 Next::Commit(_) => self.commit_now(effects),
                 Next::Divert(turn) => {
-                    // A parked record would be redriven without waiting for its predecessor.
-                    let Some(turn) = self.pass_barriers(turn, now, effects) else { continue };
+                    // A redrive waits only for predecessors that have dead letters.
+                    let Some(turn) = self.pass_barriers(turn, true, now, effects) else { continue };
                     self.retries.forget((turn.claim(), turn.offset()));
                     self.holds.turn_taken(&turn);
                     self.divert(turn, now, effects);

@@ -1,0 +1,61 @@
+//! Reads the progress and the held groups of source partitions, whoever owns them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::claim::check_held_logs;
+use crate::consumer::engine::Engine;
+use crate::consumer::state::{EarlierLetters, View};
+use crate::dead_letter::HeldGroups;
+use crate::store::Key;
+use crate::types::{LogId, Offset, Partition, PartitionId};
+use crate::{Error, ErrorKind};
+
+/// Reads the held groups of the partitions that had records before the log's last resize, `except` one.
+pub(crate) async fn read_earlier(
+    engine: &Engine,
+    log: LogId,
+    except: Option<Partition>,
+    cache: &mut HashMap<Partition, HashMap<usize, HeldGroups>>,
+) -> Result<EarlierLetters, Error> {
+    let resizes = engine.log(PartitionId::new(log, Partition::new(0))).resizes().await?;
+    let ends = resizes.last().map(|it| it.ends.clone()).unwrap_or_default();
+    let mut earlier = EarlierLetters { resizes, ..EarlierLetters::default() };
+    for (partition, end) in (0..).map(Partition::new).zip(ends) {
+        if end > Offset::ZERO && Some(partition) != except {
+            let (source, cache) =
+                (PartitionId::new(log, partition), cache.entry(partition).or_default());
+            earlier.views.insert(partition, read_view(engine, source, cache).await?);
+        }
+    }
+    Ok(earlier)
+}
+
+/// `cache` has the held groups as last read, by dead-letter log.
+pub(crate) async fn read_view(
+    engine: &Engine,
+    source: PartitionId,
+    cache: &mut HashMap<usize, HeldGroups>,
+) -> Result<View, Error> {
+    let (config, options) = (&engine.config, engine.options());
+    let (subscription, log) = (Arc::clone(&config.subscription), config.log_uuid(source));
+    let key = Arc::new(Key { subscription, log, partition: source.partition });
+    let progress = engine.store.read(&key).await.map_err(|error| match error.kind() {
+        ErrorKind::Unsupported => error.with_hint(
+            "after a resize, records wait for the progress of other partitions; implement \
+             `OffsetStore::read` for this store",
+        ),
+        _ => error,
+    })?;
+    // The owner of a partition without progress is about to claim it.
+    let Some(progress) = progress else { return Ok(View::default()) };
+    check_held_logs(config, &progress)?;
+    let mut held = Vec::new();
+    // After the progress, so that every parked record that it covers is found.
+    for (number, loader) in engine.loaders.iter().enumerate() {
+        let groups = loader.held_groups(&key, &progress, cache.remove(&number)).await?;
+        held.push(groups.as_ref().map(|it| Arc::clone(&it.groups)).unwrap_or_default());
+        cache.extend(groups.map(|it| (number, it)));
+    }
+    Ok(View::new(&progress, options.ordering_id(), held))
+}
