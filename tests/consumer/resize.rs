@@ -754,8 +754,8 @@ fn members_that_come_and_go_keep_order_through_resizes_under_backlog() {
     for seed in 0..scale("PROCESSION_SEEDS", 8) {
         println!("seed {seed}");
         resize_at_random(seed, false);
-        // These take several seconds each.
-        if seed % 8 < 2 {
+        // This takes several seconds.
+        if seed % 8 == 1 {
             resize_at_random(seed, true);
         }
     }

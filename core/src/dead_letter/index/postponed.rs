@@ -52,6 +52,7 @@ impl PartitionIndex {
                 && !wait(group, postponed)
             {
                 entry.phase = Phase::Requested(postponed.command);
+                postponed.is_stuck = false;
                 self.requested += 1;
                 resumed.push(group.clone());
             }
@@ -68,9 +69,11 @@ impl PartitionIndex {
         self.postponed.values().any(|it| !it.is_stuck)
     }
 
-    /// The groups whose new records wait for a postponed discard.
+    /// The groups whose new records wait for a discard that is stuck.
     pub(crate) fn awaiting_discard(&self) -> impl Iterator<Item = &Group> {
-        self.postponed.keys().filter(|group| self.awaits_discard(group))
+        let stuck =
+            self.postponed.iter().filter(|(_, it)| it.is_stuck && it.command == Command::Discard);
+        stuck.map(|(group, _)| group)
     }
 
     /// The group must get no new letters meanwhile, because they would be discarded too.

@@ -210,7 +210,7 @@ impl DeadLetterState {
         postponing.map(|owned| owned.claim.partition.log).collect()
     }
 
-    /// The groups whose new records wait for a postponed discard.
+    /// The groups whose new records wait for a discard that is stuck.
     pub(crate) fn awaiting_discard(&self) -> impl Iterator<Item = Scope> {
         self.indexes.values().flat_map(|owned| {
             let partition = owned.claim.partition;

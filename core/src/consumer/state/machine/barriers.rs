@@ -121,6 +121,7 @@ impl State {
     ) {
         let (resumed, stuck) = self.dead_letters.resume(log, earlier);
         self.update_holds(&resumed);
+        resumed.iter().for_each(|scope| self.assignment.reopen(scope.partition));
         let groups = stuck.len();
         let longest = stuck.into_iter().min_by_key(|(_, it)| (it.since, it.offset));
         effects.warnings.extend(longest.map(|(scope, it)| warning((scope, it, groups), now)));
