@@ -48,9 +48,11 @@ fn grow_under_backlog(topic: &Topic) -> usize {
     java.send_rounds(20);
     let records = KEYS * java.rounds as usize;
     wait("all records", || topic.seen().done.values().map(Vec::len).sum::<usize>() >= records);
-    for member in members {
-        member.leave();
-    }
+    let [first, second] = members;
+    first.leave();
+    // Leaving during a rebalance can time out.
+    wait("the handoff", || second.handle.partitions().len() == 8);
+    second.leave();
     let mut done = std::mem::take(&mut topic.seen().done);
     let reordered = done.values().filter(|numbers| !numbers.is_sorted()).count();
     assert_eq!(done.len(), KEYS);

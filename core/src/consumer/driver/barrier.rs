@@ -168,7 +168,7 @@ async fn resume(engine: &Engine, log: LogId) {
             (engine.runtime.now(), std::mem::replace(&mut failing, result.is_err()));
         match result {
             Ok(earlier) => {
-                engine.update(|state, effects| state.resume_redrives(log, &earlier, now, effects))
+                engine.update(|state, effects| state.resume_redrives(log, &earlier, now, effects));
             }
             Err(error) if !error.is_transient() => {
                 engine.fail(error);
@@ -176,7 +176,7 @@ async fn resume(engine: &Engine, log: LogId) {
             }
             Err(_) if was_failing => {}
             Err(error) => {
-                engine.warn(&Warning::BarrierUnavailable { partition, error: error.to_string() })
+                engine.warn(&Warning::BarrierUnavailable { partition, error: error.to_string() });
             }
         }
         let took = if failing { Duration::ZERO } else { now.saturating_duration_since(started) };
