@@ -39,7 +39,7 @@ pub(super) struct Session {
     run: Option<Arc<dyn Receipts>>,
     calls: Vec<(u64, Call)>,
     heartbeat: Duration,
-    /// The client reads records, so it is told of every sync and not only of new segments and resizes.
+    /// The client reads records, so it is notified of every sync, not only of new segments and resizes.
     is_reading: bool,
     announced: Option<(RoutingEpoch, u64, u64)>,
     /// The client's members should renew.

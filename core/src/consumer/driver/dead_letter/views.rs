@@ -1,4 +1,4 @@
-//! Reads the progress and the held groups of source partitions, whoever owns them.
+//! Reads the progress and the held groups of source partitions, whichever member owns them.
 
 use std::collections::HashMap;
 use std::sync::Arc;

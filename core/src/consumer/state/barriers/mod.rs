@@ -34,7 +34,7 @@ const WAITERS_TO_PARK: usize = 32;
 #[derive(Default)]
 pub(crate) struct Barriers {
     claims: BTreeMap<PartitionId, Claimed>,
-    /// The partitions that barriers refer to, whoever owns them.
+    /// The partitions that barriers refer to, whichever member owns them.
     sources: BTreeMap<PartitionId, Source>,
     /// Increases when this member changes what a view would show.
     generation: u64,
