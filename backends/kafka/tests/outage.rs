@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::executor::block_on;
 use procession_core::{Budget, Log, Offset, Partition, Position, Receipt, Record, Want};
 use procession_kafka::KafkaLog;
-use support::{Brokers, Site};
+use support::{Brokers, Site, Step};
 
 const GROUPS: u64 = 50;
 
@@ -138,5 +138,29 @@ fn a_broker_that_is_gone_for_longer_than_the_session_costs_no_record_no_order_an
     member.leave();
     assert_eq!(site.story.done().len(), records);
     assert_eq!(site.story.repeats(), 0);
+    site.assert_sound(Some(0));
+}
+
+/// librdkafka sends the commit that waited for the broker without a member id, which the broker refuses as fenced.
+/// It keeps a commit for one session. The session is long enough that the member makes another before it ends.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_static_member_continues_after_the_broker_was_down_for_longer_than_its_session() {
+    let broker = Brokers::start(1);
+    let site = Site::at(broker.servers.clone(), "static")
+        .set("group.instance.id", "one")
+        .set("session.timeout.ms", 17_000);
+    let log = site.options().create(NonZeroU32::new(4).unwrap(), 1).connect_blocking().unwrap();
+    let records = site.fill_by(&log, 10, 100);
+    let member = site.join("m1", Duration::from_millis(100));
+    site.story.wait_for(records / 20);
+    broker.operate(&["halt"]);
+    site.story.wait("the end of the session", |steps| {
+        steps.iter().any(|step| matches!(step, Step::Revoked(_)))
+    });
+    broker.operate(&["restart"]);
+    site.wait_for_commits(4, records);
+    member.leave();
+    assert_eq!(site.story.done().len(), records);
     site.assert_sound(Some(0));
 }

@@ -23,7 +23,7 @@ impl Brokers {
         brokers
     }
 
-    /// What an operator does: `restart`, `pause` or `resume`, to all of them or to one `--node`.
+    /// What an operator does: `restart`, `halt`, `pause` or `resume`, to all of them or to one `--node`.
     #[track_caller]
     pub(crate) fn operate(&self, arguments: &[&str]) {
         let output = self.script(arguments).unwrap();

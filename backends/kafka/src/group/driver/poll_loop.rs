@@ -34,6 +34,7 @@ use crate::config::KafkaOptions;
 use crate::group::commands::{Commands, LookupResult, Mailbox};
 use crate::group::state::{
     AssignmentState, CommitTracker, FetchBuffers, FlowControl, Idle, MissingTopics, SessionLease,
+    UnansweredCommits,
 };
 use crate::native::{EventKind, Feed, GroupClient, PartitionOffset};
 use crate::support::errors::from_code;
@@ -68,6 +69,7 @@ pub(crate) struct PollLoop {
     /// A request that wakes fetchers is in flight.
     is_waking: bool,
     tracker: CommitTracker,
+    unanswered: UnansweredCommits,
     /// Partitions that librdkafka reported as out of range, and when to check their watermarks.
     stalled: Vec<(Instant, PartitionId)>,
     missing: MissingTopics,
@@ -149,6 +151,7 @@ impl PollLoop {
             resumed: BTreeSet::new(),
             is_waking: false,
             tracker: CommitTracker::default(),
+            unanswered: UnansweredCommits::default(),
             stalled: Vec::new(),
             missing: MissingTopics::default(),
             check_ids_at: Instant::now() + lookups::CHECK_IDS_EVERY,

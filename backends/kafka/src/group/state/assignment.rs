@@ -251,6 +251,12 @@ impl AssignmentState {
         Some(Action::Replace)
     }
 
+    /// The client is unusable. Drops all partitions, after which [`Self::replace_if_stuck`] replaces it.
+    pub(crate) fn abandon_client(&mut self) -> Vec<Action> {
+        (self.is_stuck, self.handoff) = (true, None);
+        vec![self.lose_all(), Action::Release]
+    }
+
     /// The join failed, so there is no response to wait for.
     pub(crate) const fn join_failed(&mut self) {
         self.is_joining = false;

@@ -6,6 +6,7 @@ mod fetch_buffers;
 mod idle;
 mod lease;
 mod missing;
+mod unanswered;
 
 pub(super) use assignment::{Action, AssignmentState};
 pub(super) use commits::{CommitEntry, CommitTracker, PendingClaim};
@@ -13,3 +14,4 @@ pub(super) use fetch_buffers::{FetchBuffers, FlowControl};
 pub(super) use idle::Idle;
 pub(super) use lease::SessionLease;
 pub(super) use missing::MissingTopics;
+pub(super) use unanswered::UnansweredCommits;

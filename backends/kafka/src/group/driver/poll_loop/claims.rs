@@ -126,8 +126,9 @@ impl PollLoop {
             let characters_max = self.join_config.options.progress_bytes_max;
             element.set_metadata(metadata.encode(offset, origin, characters_max));
         }
-        if let Err(code) = self.client.commit(&list, id) {
-            self.tracker.on_response(id, |_| Err(code), Instant::now());
+        match self.client.commit(&list, id) {
+            Ok(()) => self.unanswered.sent(id, member),
+            Err(code) => self.tracker.on_response(id, |_| Err(code), Instant::now()),
         }
     }
 
@@ -137,6 +138,11 @@ impl PollLoop {
         partitions: &[(PartitionOffset, Result<(), Code>)],
         result: Result<(), Code>,
     ) {
+        self.unanswered.answered(id, result);
+        if result.is_err() {
+            // The response can arrive before the fatal error.
+            self.replace_if_self_fenced();
+        }
         let answers: HashMap<_, _> = partitions
             .iter()
             .filter_map(|(at, reply)| Some((self.partition(at)?, result.and(*reply))))

@@ -23,6 +23,9 @@ impl PollLoop {
         reason: &str,
         location: Option<&PartitionOffset>,
     ) {
+        if self.replace_if_self_fenced() {
+            return;
+        }
         let partition = location.and_then(|location| self.partition(location));
         // `Code::Fatal` stands for an underlying error, which the client reports separately.
         let fatal = self.client.fatal_error();
@@ -75,6 +78,20 @@ impl PollLoop {
             // librdkafka retries by itself.
             _ => log_transient(Some(code), reason),
         }
+    }
+
+    /// Has the client replaced if a commit from its own earlier session has fenced it, and returns
+    /// whether that happened.
+    pub(super) fn replace_if_self_fenced(&mut self) -> bool {
+        let is_self_fenced = self.client.fatal_error() == Some(Code::FencedInstanceId)
+            && self.unanswered.has_stale(&self.client.member_info());
+        if is_self_fenced {
+            tracing::warn!(target: "procession::kafka",
+                "the broker refused a commit from an expired session as fenced; joining again");
+            let actions = self.assignment.abandon_client();
+            self.perform(actions);
+        }
+        is_self_fenced
     }
 
     pub(super) fn error(&self, kind: ErrorKind, partition: PartitionId) -> Error {

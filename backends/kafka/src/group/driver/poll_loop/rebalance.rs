@@ -9,7 +9,7 @@ use rdkafka::TopicPartitionList;
 
 use super::PollLoop;
 use crate::group::driver::handoff::Handoff;
-use crate::group::state::Action;
+use crate::group::state::{Action, UnansweredCommits};
 use crate::native::PartitionOffset;
 use crate::offsets::UncommittedProgress;
 
@@ -117,6 +117,7 @@ impl PollLoop {
                 self.feed.wake();
                 let old = std::mem::replace(&mut self.client, Arc::new(client));
                 self.intake.forget_topic_ids();
+                self.unanswered = UnansweredCommits::default();
                 // Dropping it leaves the group, which blocks.
                 self.spawn_joined(move || drop(old));
             }
