@@ -201,7 +201,7 @@ pub trait Log: Send + Sync {
     /// called for every chunk, so it must be cheap. By default, whether the chunk has records that were appended
     /// after a resize.
     fn has_barriers(&self, chunk: &Chunk) -> bool {
-        chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
+        chunk.follows_resize()
     }
 
     /// What must be terminal in other partitions before the records of `chunk` may start, in any order. A record
@@ -224,7 +224,7 @@ pub trait Log: Send + Sync {
     /// on any other. By default, [`Unsupported`](ErrorKind::Unsupported) for records that were appended after a
     /// resize, so that a wrapper that does not forward this method cannot reorder them.
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        if chunk.records.iter().all(|stored| stored.routing <= RoutingEpoch::FIRST) {
+        if !chunk.follows_resize() {
             return Ok(Vec::new());
         }
         let operation = format!("keep order across a resize of log \"{}\"", self.info().name);
@@ -598,6 +598,13 @@ pub struct Chunk {
     pub records: Vec<Stored>,
     /// The offset to read next: after the last record and any gap that follows it.
     pub next: Offset,
+}
+
+impl Chunk {
+    /// Whether any record was appended after a resize.
+    pub(crate) fn follows_resize(&self) -> bool {
+        self.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
+    }
 }
 
 /// A position that is resolved to an offset in each partition.

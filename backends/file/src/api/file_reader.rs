@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, GroupKey,
-    Growth, Log, LogInfo, Offset, Partition, Position, Resize, RoutingEpoch, Version, Want,
+    Growth, Log, LogInfo, Offset, Partition, Position, Resize, Version, Want,
 };
 
 use super::history::History;
@@ -274,10 +274,6 @@ impl Log for FileReader {
 
     async fn resizes(&self) -> Result<Vec<Resize>, Error> {
         Ok(self.stream().resizes())
-    }
-
-    fn has_barriers(&self, chunk: &Chunk) -> bool {
-        chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
     }
 
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {

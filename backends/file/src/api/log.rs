@@ -11,7 +11,7 @@ use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, Growth, Log, LogInfo,
-    Offset, Partition, Position, Resize, RoutingEpoch, Version, Want,
+    Offset, Partition, Position, Resize, Version, Want,
 };
 
 use super::handles::Handles;
@@ -288,10 +288,6 @@ impl Log for FileLog {
             Backend::Local(log) => Ok(log.handles.stream.resizes()),
             Backend::Shared(log) => log.resizes().await,
         }
-    }
-
-    fn has_barriers(&self, chunk: &Chunk) -> bool {
-        chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
     }
 
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {

@@ -1,19 +1,19 @@
 //! Asks the logs for the barriers of new records, and watches the partitions that groups wait for.
 
 use std::collections::{HashMap, HashSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures::FutureExt;
+use futures::{FutureExt, TryFutureExt};
 
 use super::dead_letter::{read_earlier, read_view};
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::consumer::state::Applies;
+use crate::consumer::state::{Applies, View};
 use crate::executor::Order;
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor, Resize};
-use crate::types::{AbsentKey, Claim, LogId, Offset, Partition, PartitionId, RoutingEpoch};
+use crate::types::{AbsentKey, Claim, LogId, Offset, Partition, PartitionId};
 use crate::{Error, ErrorKind};
 
 /// The interval between reads of an awaited partition's progress: while it changes, and at most.
@@ -103,8 +103,7 @@ pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Res
     let has_keyless_group = || {
         options.absent_key == AbsentKey::Serial && chunk.records.iter().any(|it| it.key().is_none())
     };
-    let is_resized = chunk.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST);
-    if is_resized && (!by_record_key || has_keyless_group()) {
+    if chunk.follows_resize() && (!by_record_key || has_keyless_group()) {
         let applies = if by_record_key { Applies::Keyless } else { Applies::Epoch };
         let resizes = log.resizes().await?;
         barriers.extend(between_epochs(chunk, &resizes).map(|it| (it, applies.clone())));
@@ -126,61 +125,74 @@ fn between_epochs(chunk: &Chunk, resizes: &[Resize]) -> impl Iterator<Item = Bar
 
 /// Reads the progress of a partition until no group waits for it. Stores do not announce commits.
 async fn watch(engine: &Engine, source: PartitionId) {
-    let (mut interval, mut failing, mut cache) = (POLL_EVERY.0, false, HashMap::new());
+    let (mut poller, mut cache) = (Poller::new(engine, source), HashMap::new());
     while let Some((generation, removals)) =
         engine.locked(|state| state.barriers().begin_view(source))
     {
-        let started = engine.runtime.now();
-        let result = read_view(engine, source, &mut cache).await;
-        let (now, was_failing) =
-            (engine.runtime.now(), std::mem::replace(&mut failing, result.is_err()));
-        interval = (2 * interval).min(POLL_EVERY.1);
-        match result {
-            Ok(view) => {
-                if engine.update(|state, effects| {
-                    state.set_view(source, (view.read_after(removals), generation), now, effects)
-                }) {
-                    interval = POLL_EVERY.0;
-                }
-            }
-            Err(error) if !error.is_transient() => {
-                engine.fail(engine.config.in_partition(error, source));
-                return std::future::pending().await;
-            }
-            Err(_) if was_failing => {}
-            Err(error) => engine
-                .warn(&Warning::BarrierUnavailable { partition: source, error: error.to_string() }),
-        }
-        let took = if failing { Duration::ZERO } else { now.saturating_duration_since(started) };
-        sleep(engine, interval.max(took * (POLL_SHARE - 1))).await;
+        let read = read_view(engine, source, &mut cache).map_err(|it| it.in_partition(source));
+        let apply = |view: View, now| {
+            let view = (view.read_after(removals), generation);
+            engine.update(|state, effects| state.set_view(source, view, now, effects))
+        };
+        poller.poll(read, apply).await;
     }
 }
 
 /// Reads a log's held groups until none of its redrives is postponed.
 async fn resume(engine: &Engine, log: LogId) {
-    let (mut interval, mut failing, mut cache) = (POLL_EVERY.0, false, HashMap::new());
-    // The error does not say which partition could not be read.
-    let partition = PartitionId::new(log, Partition::new(0));
+    let first = PartitionId::new(log, Partition::new(0));
+    let (mut poller, mut cache) = (Poller::new(engine, first), HashMap::new());
     while engine.locked(|state| state.dead_letters().postponing_logs().contains(&log)) {
+        let read = read_earlier(engine, log, None, &mut cache);
+        let apply = |earlier, now| {
+            engine.update(|state, effects| state.resume_redrives(log, &earlier, now, effects));
+            false
+        };
+        poller.poll(read, apply).await;
+    }
+}
+
+/// Paces repeated reads of other partitions, and reports their errors.
+struct Poller<'a> {
+    engine: &'a Engine,
+    /// Named in an error that has no partition.
+    partition: PartitionId,
+    interval: Duration,
+    is_failing: bool,
+}
+
+impl<'a> Poller<'a> {
+    const fn new(engine: &'a Engine, partition: PartitionId) -> Self {
+        Self { engine, partition, interval: POLL_EVERY.0, is_failing: false }
+    }
+
+    /// Reads once, and waits until the next read is due. `apply` returns whether anything changed.
+    async fn poll<T>(
+        &mut self,
+        read: impl Future<Output = Result<T, Error>>,
+        apply: impl FnOnce(T, Instant) -> bool,
+    ) {
+        let engine = self.engine;
         let started = engine.runtime.now();
-        let result = read_earlier(engine, log, None, &mut cache).await;
-        let (now, was_failing) =
-            (engine.runtime.now(), std::mem::replace(&mut failing, result.is_err()));
-        match result {
-            Ok(earlier) => {
-                engine.update(|state, effects| state.resume_redrives(log, &earlier, now, effects));
-            }
-            Err(error) if !error.is_transient() => {
-                engine.fail(error);
-                return std::future::pending().await;
-            }
-            Err(_) if was_failing => {}
+        let result = read.await;
+        let now = engine.runtime.now();
+        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        let (changed, took) = match result {
+            Ok(value) => (apply(value, now), now.saturating_duration_since(started)),
             Err(error) => {
-                engine.warn(&Warning::BarrierUnavailable { partition, error: error.to_string() });
+                let partition = error.partition().unwrap_or(self.partition);
+                if !error.is_transient() {
+                    engine.fail(engine.config.in_partition(error, partition));
+                    return std::future::pending().await;
+                }
+                if !was_failing {
+                    let error = error.to_string();
+                    engine.warn(&Warning::BarrierUnavailable { partition, error });
+                }
+                (false, Duration::ZERO)
             }
-        }
-        let took = if failing { Duration::ZERO } else { now.saturating_duration_since(started) };
-        sleep(engine, interval.max(took * (POLL_SHARE - 1))).await;
-        interval = (2 * interval).min(POLL_EVERY.1);
+        };
+        self.interval = if changed { POLL_EVERY.0 } else { (2 * self.interval).min(POLL_EVERY.1) };
+        sleep(engine, self.interval.max(took * (POLL_SHARE - 1))).await;
     }
 }

@@ -237,10 +237,6 @@ impl Log for SharedLog {
         self.consistent(|view| async move { view.reader.resizes().await }).await
     }
 
-    fn has_barriers(&self, chunk: &Chunk) -> bool {
-        self.host.view().reader.has_barriers(chunk)
-    }
-
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
         self.consistent(|view| async move { view.reader.barriers(chunk).await }).await
     }

@@ -25,7 +25,8 @@ pub(crate) async fn read_earlier(
         if end > Offset::ZERO && Some(partition) != except {
             let (source, cache) =
                 (PartitionId::new(log, partition), cache.entry(partition).or_default());
-            earlier.views.insert(partition, read_view(engine, source, cache).await?);
+            let view = read_view(engine, source, cache).await;
+            earlier.views.insert(partition, view.map_err(|error| error.in_partition(source))?);
         }
     }
     Ok(earlier)
