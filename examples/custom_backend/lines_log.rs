@@ -84,7 +84,7 @@ impl LinesLog {
 }
 
 impl Lines {
-    /// Reads the file once; a last line that a crash tore is cut off.
+    /// Reads the file once; an incomplete last line is removed.
     fn open(path: &Path) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
         let file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
         let (mut starts, mut end, mut text) = (Vec::new(), 0, String::new());

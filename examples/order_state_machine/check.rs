@@ -15,9 +15,9 @@ pub(crate) struct Verdict {
     effects: usize,
     /// States that an order went through, without an effect.
     lost: usize,
-    /// Effects that were there before.
+    /// Repeated effects.
     duplicated: usize,
-    /// Effects above one that comes first, or of no order.
+    /// Effects that overtook an earlier one, or belong to no order.
     reordered: usize,
     /// Orders that are not in their last state.
     wrong_states: usize,

@@ -21,7 +21,7 @@ const CREATE: &str = "
     ) STRICT;
 ";
 
-/// Makes the tables, or sees that they are of the same source.
+/// Creates the tables, or checks that they belong to the same source.
 pub(crate) fn create(connection: &mut Connection, orders: u32, seed: u32) -> Result<(), Trouble> {
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     tx.execute_batch(CREATE)?;
@@ -38,7 +38,7 @@ pub(crate) fn create(connection: &mut Connection, orders: u32, seed: u32) -> Res
     Ok(tx.commit()?)
 }
 
-/// What an event was.
+/// How an event relates to its order's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// The next state of its order.

@@ -24,7 +24,7 @@ const DISTURBED: (u64, Duration) = (100, Duration::from_millis(100));
 
 pub(crate) struct Shop {
     pub(crate) events: FileLog,
-    /// What was missing among them.
+    /// The log of the missing events.
     pub(crate) missing: FileLog,
     pub(crate) parked: FileLog,
     database: PathBuf,
@@ -58,7 +58,7 @@ impl Shop {
         })
     }
 
-    /// Handles everything that is there, and prints what it was.
+    /// Handles all available events, and prints the counts.
     pub(crate) async fn handle(&self, what: &'static str) -> Result<(), BoxError> {
         let logs: [Arc<dyn Log>; 2] =
             [Arc::new(self.events.clone()), Arc::new(self.missing.clone())];
@@ -95,7 +95,7 @@ impl Shop {
         Ok(())
     }
 
-    /// Judges the database, and ends.
+    /// Checks the database, and finishes.
     pub(crate) async fn check(self, source: Source) -> Result<Verdict, BoxError> {
         for log in [self.events, self.missing] {
             log.close().await?;
@@ -121,7 +121,7 @@ struct Clerk {
     bar: ProgressBar,
 }
 
-/// What the events of a run were.
+/// Event counts of a run.
 #[derive(Default)]
 struct Seen {
     fitted: u64,

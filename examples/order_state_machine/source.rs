@@ -52,9 +52,9 @@ pub(crate) type Event = (String, State);
 pub(crate) struct Source {
     /// Every order with its last state.
     pub(crate) orders: Vec<Event>,
-    /// What comes, orders among each other.
+    /// The delivered events, with the orders interleaved.
     pub(crate) events: Vec<Event>,
-    /// What did not come.
+    /// The missing events.
     pub(crate) missing: Vec<Event>,
 }
 

@@ -14,7 +14,7 @@ const IN_FLIGHT: usize = 1024;
 /// The header that holds the number of a record's row in the file.
 const ROW: &str = "row";
 
-/// Appends the rows that the log does not hold yet; says how many the log holds now.
+/// Appends the rows that the log does not hold yet; returns how many it then holds.
 pub(crate) async fn missing_rows(log: &FileLog, data: &Data) -> Result<usize, BoxError> {
     // One producer and one stream: what a crash leaves is always the first rows of the file.
     let held = rows_held(log, data).await?;

@@ -11,7 +11,7 @@ use crate::data::Data;
 pub(crate) struct Verdict {
     /// Events of the data that are not in the output.
     pub(crate) lost: usize,
-    /// Lines that were there before.
+    /// Repeated lines.
     pub(crate) duplicated: usize,
     /// First lines of an event that stand below a later one of their case, or that are not what
     /// the data has at that place.

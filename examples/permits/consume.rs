@@ -23,16 +23,16 @@ use crate::output::Output;
 /// Events that a turn has at most with `--api batch`, and how long it waits for them.
 const BATCH: (u32, Duration) = (8, Duration::from_millis(5));
 
-/// What the consume phase came to.
+/// The result of the consume phase.
 #[derive(Debug)]
 pub(crate) struct Consumed {
-    /// Turns that could not be ended when the members were.
+    /// Turns that were still running when the members stopped.
     pub(crate) open: usize,
     pub(crate) interrupted: bool,
     pub(crate) events: u64,
     /// From the call of `run` to its return.
     pub(crate) elapsed: Duration,
-    /// All turns, one after the other.
+    /// The total duration of all turns.
     pub(crate) busy: Duration,
     /// All turns of the case that took longest.
     pub(crate) longest_case: Duration,
@@ -130,7 +130,7 @@ struct Work {
 }
 
 impl Work {
-    /// Every event of the turn, in order; says how many are done if one fails.
+    /// Handles the turn's events in order, and reports how many are done if one fails.
     async fn handle(&self, turn: &Turn) -> Result<(), Failure> {
         self.announce();
         for (done, stored) in turn.records().iter().enumerate() {

@@ -16,7 +16,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Opens or makes the file; a last line that a crash tore is cut off.
+    /// Opens or creates the file, and removes an incomplete last line.
     pub(crate) fn open(path: &Path) -> Result<Self, BoxError> {
         let context =
             |error: io::Error| format!("cannot open the output {}: {error}", path.display());
@@ -64,7 +64,7 @@ fn length_of_whole_lines(file: &File) -> io::Result<u64> {
 pub(crate) struct Writer(File);
 
 impl Writer {
-    /// The effect of an event: `case,index,activity,timestamp`. Answers the case.
+    /// The effect of an event: `case,index,activity,timestamp`. Returns the case.
     pub(crate) fn append(&self, event: &Stored) -> Result<String, BoxError> {
         let case = event.key().and_then(GroupKey::as_str).ok_or("a record without a case")?;
         let index = event.sequence.ok_or("a record without a sequence")?.to_string();

@@ -9,7 +9,7 @@ use crate::args::PolicyName;
 use crate::data::Data;
 use crate::poison::Poison;
 
-/// What there is after a run.
+/// The state after a run.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// The effects, in their order.
@@ -33,7 +33,7 @@ pub(crate) struct Tally {
     pub(crate) moved: usize,
     /// Still in the log of events: from the bad one on, behind a block.
     pub(crate) blocked: usize,
-    /// Nowhere.
+    /// Lost.
     pub(crate) lost: usize,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Verdict {
     pub(crate) sample: Vec<(String, String)>,
 }
 
-/// So many cases are shown.
+/// The number of cases to show.
 const SHOWN: usize = 6;
 
 impl Verdict {

@@ -14,7 +14,7 @@ use crate::interrupt::Interrupt;
 use crate::output::Writer;
 use crate::poison::Poison;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) summary: Summary,
@@ -22,7 +22,7 @@ pub(crate) struct Ran {
     pub(crate) others: Duration,
 }
 
-/// Runs to the end of the log, or until only blocked cases are left. A mended handler refuses nothing.
+/// Runs to the end of the log, or until only blocked cases are left. A fixed handler fails no event.
 pub(crate) async fn run(
     args: &Args,
     consumer: ConsumerBuilder,

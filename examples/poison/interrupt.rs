@@ -15,7 +15,7 @@ pub(crate) struct Interrupt {
 }
 
 impl Interrupt {
-    /// Listens from now on; once in a process.
+    /// Installs the signal handler. Call it once per process.
     pub(crate) fn on_ctrl_c() -> Result<Self, BoxError> {
         let interrupt = Self::default();
         let own = interrupt.clone();
@@ -29,7 +29,7 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// This is the consumer that runs now.
+    /// Sets the consumer that Ctrl-C shuts down.
     pub(crate) fn watch(&self, handle: Handle) {
         *self.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
         if self.is_set() {

@@ -27,7 +27,7 @@ pub(crate) fn create(connection: &mut Connection) -> Result<(), Trouble> {
     Ok(tx.commit()?)
 }
 
-/// What became of a turn: how many of its records were applied before.
+/// The result of a turn: how many of its records were applied before.
 pub(crate) struct Applied {
     pub(crate) repeated: usize,
 }

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use crate::store::Trouble;
 use crate::transfers::{account_name, transfer};
 
-/// What is wrong; all zero is right. There is nothing that a crash excuses.
+/// Counts of violations. All must be zero, even after a crash.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) effects: u64,
@@ -15,7 +15,7 @@ pub(crate) struct Verdict {
     pub(crate) lost: u64,
     /// Effects of a transfer that had one before.
     pub(crate) duplicated: u64,
-    /// Effects above one that was still to come, or of a transfer that is not in the source.
+    /// Effects that overtook an earlier one, or whose transfer is not in the source.
     pub(crate) reordered: u64,
     /// Accounts whose balance is not the sum of the source.
     pub(crate) wrong_balances: u64,
@@ -28,7 +28,7 @@ impl Verdict {
         self.lost == 0 && self.is_a_beginning()
     }
 
-    /// Everything that is there is right, though more may be to come.
+    /// Whether the effects so far are correct. Some may still be missing.
     pub(crate) const fn is_a_beginning(&self) -> bool {
         self.duplicated == 0 && self.reordered == 0 && self.wrong_balances == 0
     }

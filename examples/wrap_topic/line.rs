@@ -13,7 +13,7 @@ pub(crate) fn line(partition: Partition, stored: &Stored) -> Vec<u8> {
     line
 }
 
-/// Nothing where nothing is, and `""` for what is there and empty.
+/// An absent value is an empty field, and an empty one is `""`.
 fn field(bytes: Option<&[u8]>) -> Vec<u8> {
     let Some(text) = bytes.map(readable) else { return Vec::new() };
     let room = text.len() + 3;

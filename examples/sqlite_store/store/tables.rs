@@ -46,7 +46,7 @@ const CREATE: &str = "
     ) STRICT, WITHOUT ROWID;
 ";
 
-/// Makes the tables where they are missing. What a newer version made is left as it is.
+/// Creates missing tables. Tables of a newer version are not changed.
 pub(crate) fn create(connection: &mut Connection) -> Result<(), Trouble> {
     let tx = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
     tx.execute_batch(

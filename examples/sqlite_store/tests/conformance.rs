@@ -1,4 +1,4 @@
-//! The public suite.
+//! The conformance suite.
 
 use std::sync::Arc;
 

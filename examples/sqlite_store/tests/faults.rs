@@ -1,4 +1,4 @@
-//! What can be wrong with a database, and what a person is told.
+//! Database faults and their error messages.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The program, killed.
+//! Kills and restarts the program.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Marks, claims and commits: what one knows of the other.
+//! How marks, claims and commits interact.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The store keeps the contract, and what it adds to it.
+//! The store's contract and its additional guarantees.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 

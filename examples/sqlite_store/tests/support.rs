@@ -1,4 +1,4 @@
-//! What the tests share: a database in a folder of its own, turns, and looks from outside.
+//! Test helpers: a temporary database, turns, and direct queries.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
