@@ -7,6 +7,7 @@ mod postponed;
 
 pub(super) use group::Phase;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -246,11 +247,11 @@ impl PartitionIndex {
                 })
             }
         };
-        if origin < entry.handled_below || self.by_source.contains_key(&origin) {
+        match self.by_source.entry(origin) {
+            Entry::Vacant(source) if origin >= entry.handled_below => source.insert(at),
             // Written twice, because the outcome of the first write was unknown.
-            return self.repeat(at);
-        }
-        self.by_source.insert(origin, at);
+            _ => return self.repeat(at),
+        };
         if kind.holds() {
             entry.handled_below = origin.after();
         }

@@ -70,18 +70,23 @@ impl Letter {
         let (mut letter, error) = Self::open(stored, |subscription, log, partition| {
             Some(Arc::new(Key { subscription: subscription.into(), log, partition }))
         })?;
-        letter.error = error.map(str::to_owned);
+        letter.error = text(error).map(str::to_owned);
         Some(letter)
     }
 
     /// Decodes a letter of this source partition, without its error.
     pub(crate) fn read_of(stored: &Stored, origin: &Arc<Key>) -> Option<Self> {
-        let open = Self::open(stored, |subscription, log, partition| {
-            let is_here = *subscription == *origin.subscription
-                && (log, partition) == (origin.log, origin.partition);
-            is_here.then(|| Arc::clone(origin))
-        });
-        open.map(|(letter, _)| letter)
+        Self::read_from(stored, |subscription, log, partition| {
+            is_key(origin, subscription, log, partition).then(|| Arc::clone(origin))
+        })
+    }
+
+    /// Decodes a letter without its error, if `origin` knows its source partition.
+    pub(super) fn read_from(
+        stored: &Stored,
+        origin: impl FnOnce(&str, LogUuid, Partition) -> Option<Arc<Key>>,
+    ) -> Option<Self> {
+        Self::open(stored, origin).map(|(letter, _)| letter)
     }
 
     /// Returns the letter and its error separately. Parses in one pass: a log may have millions of
@@ -89,18 +94,19 @@ impl Letter {
     fn open(
         stored: &Stored,
         origin: impl FnOnce(&str, LogUuid, Partition) -> Option<Arc<Key>>,
-    ) -> Option<(Self, Option<&str>)> {
+    ) -> Option<(Self, Option<&[u8]>)> {
         // Earlier headers are the record's own. It may have been a letter in another log.
         let (before, mut headers) = stored.headers().split_at_last(LETTER_HEADER)?;
         let fields = Fields(text(headers.next()?.1)?);
         let kind = LetterKind::read(fields.kind())?;
         let (mut subscription, mut error, mut extractor) = (None, None, None);
         for (name, value) in headers {
-            match name {
-                SUBSCRIPTION_HEADER => subscription = text(value),
-                ERROR_HEADER => error = text(value),
-                EXTRACTOR_HEADER => extractor = text(value),
-                _ => {}
+            if name == SUBSCRIPTION_HEADER.as_bytes() {
+                subscription = text(value);
+            } else if name == ERROR_HEADER.as_bytes() {
+                error = value;
+            } else if name == EXTRACTOR_HEADER.as_bytes() {
+                extractor = text(value);
             }
         }
         let (mut log, mut partition) = (None, None);
@@ -200,11 +206,6 @@ impl Letter {
         name.into_iter().fold(letter, |letter, name| letter.with_header(EXTRACTOR_HEADER, name))
     }
 
-    /// Whether an encoded dead letter may have been written under a key extractor. Cheaper than decoding it.
-    pub(crate) fn names_extractor(stored: &Stored) -> bool {
-        stored.headers().get(EXTRACTOR_HEADER).is_some()
-    }
-
     /// Whether its group may have earlier letters in other source partitions, which must be finished first.
     pub(crate) fn may_follow_others(&self) -> bool {
         self.stored.routing > RoutingEpoch::FIRST
@@ -220,6 +221,10 @@ impl Letter {
             None => self.stored.record.clone(),
         }
     }
+}
+
+pub(super) fn is_key(key: &Key, subscription: &str, log: LogUuid, partition: Partition) -> bool {
+    (key.log, key.partition, &*key.subscription) == (log, partition, subscription)
 }
 
 fn log_of(word: &str) -> Option<LogUuid> {
@@ -248,7 +253,7 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn kind(&self) -> &'a str {
-        self.0.split(' ').next().unwrap_or_default()
+        &self.0[..self.0.bytes().position(|byte| byte == b' ').unwrap_or(self.0.len())]
     }
 
     /// The pairs are short, so a bytewise search is fastest.

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use super::batcher::Batcher;
 use super::control::ControlRecord;
 use super::index::{Group, PartitionIndex};
-use super::letter::Letter;
+use super::letter::{Letter, is_key};
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use crate::log::{Log, Position};
@@ -21,6 +21,8 @@ use crate::{Error, ErrorKind};
 const TAIL_MIN: u64 = 256;
 /// Reading this many offsets again costs less than writing a snapshot to skip them.
 const SHORT_SCAN_MAX: u64 = 16;
+/// The size of the control records that the search for snapshots keeps. If it finds more, they are read again.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// Reads one dead-letter log for the claims of a consumer. Concurrent calls share their reads.
 pub(crate) struct Loader {
@@ -235,8 +237,8 @@ async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<Loade
     let partitions = requests.iter().map(|request| request.partition).collect();
     let earliest = offsets_of(&*log, partitions, Position::Earliest).await?;
     let mut indexes = Indexes::new(requests, &earliest);
-    indexes.find_starts(&*log).await?;
-    indexes.read_control_records(&*log).await?;
+    let searched = indexes.find_starts(&*log).await?;
+    indexes.read_control_records(&*log, searched).await?;
     indexes.read_letters(&*log).await?;
     Ok(indexes.all.into_iter().map(Loading::finish).collect())
 }
@@ -244,8 +246,8 @@ async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<Loade
 struct Indexes {
     all: Vec<Loading>,
     by_key: HashMap<Arc<Key>, usize>,
-    /// The partitions that hold more than control records.
-    with_letters: HashSet<Partition>,
+    /// The highest offset read in each partition that is not a control record.
+    last_letters: BTreeMap<Partition, Offset>,
 }
 
 struct Loading {
@@ -259,6 +261,15 @@ struct Loading {
     foreign: Vec<Offset>,
 }
 
+/// What the search for snapshots has read, so that it need not be read again.
+#[derive(Default)]
+struct Searched {
+    /// The start of the searched offsets in each partition.
+    from: HashMap<Partition, Offset>,
+    /// Their control records, with the number of the index that each concerns.
+    control_records: BTreeMap<(usize, Offset), ControlRecord>,
+}
+
 impl Indexes {
     fn new(requests: Vec<LoadRequest>, earliest: &BTreeMap<Partition, Offset>) -> Self {
         let by_key = requests.iter().map(|request| Arc::clone(&request.key)).zip(0..).collect();
@@ -270,22 +281,30 @@ impl Indexes {
             foreign: Vec::new(),
             request,
         });
-        Self { all: all.collect(), by_key, with_letters: HashSet::new() }
+        Self { all: all.collect(), by_key, last_letters: BTreeMap::new() }
     }
 
-    async fn find_starts(&mut self, log: &dyn Log) -> Result<(), Error> {
+    async fn find_starts(&mut self, log: &dyn Log) -> Result<Searched, Error> {
         let mut search = BackwardSearch::new(self.spans(|_| true), self.all.len());
+        let (mut searched, mut bytes) = (Searched::default(), 0);
         loop {
             let missing = self.spans(|loading| loading.start.is_none());
             let Some(spans) = search.step(|partition| missing.contains_key(partition)) else {
                 break;
             };
+            searched.from.extend(spans.iter().map(|(partition, span)| (*partition, span.start)));
             each_in(log, spans, |partition, stored| {
-                if let Some((key, ControlRecord::Snapshot { from, epoch })) =
-                    ControlRecord::read(&stored)
-                    && let Some(loading) = self.get(&key, partition, stored.offset)
-                {
-                    loading.start = loading.start.max(Some((stored.offset, from, epoch)));
+                let at = stored.offset;
+                let Some((number, control)) = self.control_record(partition, &stored) else {
+                    return;
+                };
+                if let ControlRecord::Snapshot { from, epoch } = control {
+                    let start = &mut self.all[number].start;
+                    *start = (*start).max(Some((at, from, epoch)));
+                }
+                bytes += stored.record.size_bytes();
+                if bytes <= KEPT_BYTES_MAX {
+                    searched.control_records.insert((number, at), control);
                 }
             })
             .await?;
@@ -296,21 +315,30 @@ impl Indexes {
                 loading.index.apply(from, ControlRecord::Snapshot { from, epoch });
             }
         }
-        Ok(())
+        Ok(if bytes <= KEPT_BYTES_MAX { searched } else { Searched::default() })
     }
 
-    async fn read_control_records(&mut self, log: &dyn Log) -> Result<(), Error> {
-        each_in(log, self.spans(|_| true), |partition, stored| {
-            match ControlRecord::read(&stored) {
-                Some((key, control)) => {
-                    if let Some(loading) = self.get(&key, partition, stored.offset) {
-                        loading.index.apply(stored.offset, control);
-                    }
-                }
-                None => _ = self.with_letters.insert(partition),
+    async fn read_control_records(
+        &mut self,
+        log: &dyn Log,
+        searched: Searched,
+    ) -> Result<(), Error> {
+        let mut spans = self.spans(|_| true);
+        for (partition, span) in &mut spans {
+            span.end = searched.from.get(partition).copied().unwrap_or(span.end);
+        }
+        each_in(log, spans, |partition, stored| {
+            if let Some((number, control)) = self.control_record(partition, &stored) {
+                self.all[number].index.apply(stored.offset, control);
             }
         })
         .await?;
+        for ((number, at), control) in searched.control_records {
+            let loading = &mut self.all[number];
+            if loading.span().contains(&at) {
+                loading.index.apply(at, control);
+            }
+        }
         for Loading { request, index, .. } in &mut self.all {
             index.claimed(request.claimed, request.epoch);
             request
@@ -322,13 +350,25 @@ impl Indexes {
     }
 
     async fn read_letters(&mut self, log: &dyn Log) -> Result<(), Error> {
-        let spans = self.spans(|loading| self.with_letters.contains(&loading.request.partition));
+        let spans = self.spans(|loading| {
+            let last = self.last_letters.get(&loading.request.partition);
+            last.is_some_and(|last| *last >= loading.span().start)
+        });
+        let mut number = 0;
         each_in(log, spans, |partition, stored| {
             let at = stored.offset;
-            if let Some(letter) = Letter::read(&stored)
-                && let Some(Loading { request, index, epoch_reused, foreign, .. }) =
-                    self.get(&letter.origin, partition, at)
+            let letter = Letter::read_from(&stored, |subscription, log, partition| {
+                // Most letters have the origin of the one before.
+                if !is_key(&self.all[number].request.key, subscription, log, partition) {
+                    let key = Key { subscription: subscription.into(), log, partition };
+                    number = *self.by_key.get(&key)?;
+                }
+                Some(Arc::clone(&self.all[number].request.key))
+            });
+            if let Some(letter) = letter
+                && self.all[number].needs(partition, at)
             {
+                let Loading { request, index, epoch_reused, foreign, .. } = &mut self.all[number];
                 request.reconciler.note_present(at);
                 if index.see(at, &letter) {
                     *epoch_reused |= letter.epoch == request.epoch;
@@ -350,10 +390,19 @@ impl Indexes {
         .await
     }
 
-    /// The index that needs this record, if any.
-    fn get(&mut self, key: &Key, partition: Partition, at: Offset) -> Option<&mut Loading> {
-        let loading = &mut self.all[*self.by_key.get(key)?];
-        (loading.request.partition == partition && loading.span().contains(&at)).then_some(loading)
+    /// Decodes a control record that an index needs, and returns it with the number of that index.
+    fn control_record(
+        &mut self,
+        partition: Partition,
+        stored: &Stored,
+    ) -> Option<(usize, ControlRecord)> {
+        let Some((key, control)) = ControlRecord::read(stored) else {
+            let last = self.last_letters.entry(partition).or_default();
+            *last = stored.offset.max(*last);
+            return None;
+        };
+        let number = *self.by_key.get(&key)?;
+        self.all[number].needs(partition, stored.offset).then_some((number, control))
     }
 
     /// The offsets that cover the selected indexes.
@@ -372,6 +421,10 @@ impl Loading {
     fn span(&self) -> Range<Offset> {
         let from = self.start.map_or(self.earliest, |(_, from, _)| from.max(self.earliest));
         from..self.request.claimed
+    }
+
+    fn needs(&self, partition: Partition, at: Offset) -> bool {
+        self.request.partition == partition && self.span().contains(&at)
     }
 
     fn finish(self) -> LoadedIndex {

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use futures::future::join;
+
 use crate::log::{Batch, Chunk, Log, Outcome, Position, Want};
 use crate::types::{Budget, Offset, Partition, Record, Stored};
 use crate::{Error, ErrorKind};
 
-/// The budget of one read.
-const READ_MAX: Budget = Budget::new(8192, 4 << 20);
+/// The budget of one read. A scan holds two at a time.
+const READ_MAX: Budget = Budget::new(4096, 2 << 20);
 /// Up to this many partitions are queried one by one, so that an unavailable partition delays no other.
 const SINGLE_QUERIES_MAX: usize = 8;
 
@@ -65,10 +67,15 @@ pub(super) async fn each_in(
     mut spans: Spans,
     mut seen: impl FnMut(Partition, Stored),
 ) -> Result<(), Error> {
-    while let Some(chunks) = read_next(log, &mut spans).await? {
-        for Chunk { partition, records, .. } in chunks {
-            records.into_iter().for_each(|stored| seen(partition, stored));
-        }
+    let mut next = read_next(log, &mut spans).await?;
+    while let Some(chunks) = next {
+        // The log serves the next read while these records are processed.
+        let process = async {
+            for Chunk { partition, records, .. } in chunks {
+                records.into_iter().for_each(|stored| seen(partition, stored));
+            }
+        };
+        next = join(read_next(log, &mut spans), process).await.0?;
     }
     Ok(())
 }

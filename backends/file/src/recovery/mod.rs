@@ -5,6 +5,8 @@
 //! otherwise it is corruption. The unproven tail is truncated at the first invalid frame, and the
 //! rest is rewritten to a new segment and synced, because after a failed sync a readable page may
 //! not be on disk. Without space for a new segment, the tail is rewritten in place.
+//!
+//! After a clean close, the last segment is not scanned either if the saved state still describes it.
 
 pub(crate) mod check;
 mod in_place;
@@ -13,4 +15,5 @@ mod inventory;
 mod reindex;
 pub(crate) mod repair;
 pub(crate) mod report;
+mod saved;
 mod scan;

@@ -9,6 +9,7 @@ use super::inspect::{Inspector, OPERATION};
 use super::inventory::{SealedSegments, list_segments, sealed_segments};
 use super::reindex::{index_contents, write_index};
 use super::report::{Quarantined, RecoveryReport};
+use super::saved::{self, Saved};
 use super::scan::{Scanned, ScannedBatch, for_each, prove, scan, used};
 use crate::append::layout;
 use crate::append::producers::Producers;
@@ -81,6 +82,16 @@ impl Recovery<'_> {
         };
         let path = self.files.folder.segment(last);
         let file = self.files.open(last)?;
+        let groups = Groups::new(self.groups_max, last, older.clone(), trimmed);
+        if header.codecs & self.codec.bit() == self.codec.bit()
+            && let Some(saved) = saved::load(&self.files, &header, &file, groups)
+            && saved.mark.routing == self.routing
+        {
+            report.clean = true;
+            // The close synced the segment, but the folder may be a copy.
+            file.sync().map_err(|e| system(OPERATION, &path, e))?;
+            return Ok(self.resume_saved(segments, header, file, saved));
+        }
         let bytes = read_whole(&*file).map_err(|e| system(OPERATION, &path, e))?;
         let start = header.start();
         let mut scanned = scan(&bytes, &header, self.files.partitions, start, header.log_number);
@@ -238,6 +249,35 @@ impl Recovery<'_> {
             trims: self.trims.clone(),
             producers,
         })
+    }
+
+    /// Resumes appending to the last segment, from the state that its close saved.
+    fn resume_saved(
+        &self,
+        mut segments: Vec<Arc<Segment>>,
+        header: SegmentHeader,
+        file: Arc<dyn DiskFile>,
+        Saved { state, mark, groups, size }: Saved,
+    ) -> Recovered {
+        let mut producers = Producers::new(self.files.folder.segment_bytes);
+        producers.recovered(state.producers.0, state.producers.1);
+        let (sparse_index, open) = (Some(state.sparse_index), Some(Arc::clone(&file)));
+        let cached = Cached { sparse_index, file: open, indexed: false };
+        let path = self.files.folder.segment(header.id);
+        segments.push(Arc::new(Segment::new(header, path, state.end, size, cached)));
+        Recovered {
+            segments,
+            file,
+            byte: state.end,
+            proven: true,
+            next: state.next,
+            log_number: mark.log_number,
+            time: mark.log_time,
+            open_count: mark.open_count + 1,
+            groups,
+            trims: self.trims.clone(),
+            producers,
+        }
     }
 
     /// Starts a new segment with the unproven tail.

@@ -12,13 +12,16 @@ const RANGES_MAX: usize = 10_000;
 pub(super) struct OffsetSet(BTreeMap<Offset, Offset>);
 
 impl OffsetSet {
-    pub(super) fn add(&mut self, mut from: Offset, mut to: Offset) {
-        while let Some((start, end)) = self.0.range(..=to).next_back().map(|(s, e)| (*s, *e)) {
-            if end < from {
-                break;
+    pub(super) fn add(&mut self, from: Offset, mut to: Offset) {
+        while let Some((&start, end)) = self.0.range_mut(..=to).next_back()
+            && *end >= from
+        {
+            to = to.max(*end);
+            if start <= from {
+                *end = to;
+                return;
             }
             self.0.remove(&start);
-            (from, to) = (from.min(start), to.max(end));
         }
         self.0.insert(from, to);
     }

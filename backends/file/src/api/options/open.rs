@@ -30,6 +30,7 @@ use crate::segment::checkpoint::Extent;
 use crate::segment::folder::{
     Folder, LOCK, META, UNFINISHED_BACKUP, create_folder, is_system_entry,
 };
+use crate::segment::shutdown::CLEAN_SHUTDOWN;
 use crate::segment::stream::SegmentStream;
 use crate::socket::bind;
 
@@ -76,6 +77,10 @@ impl OpenOptions {
                 .with_hint("the log has no segments; restore them from a backup"));
         };
         folder.drop_stale_indexes(&names, recovered.segments[0].id()..active.id());
+        if names.iter().any(|name| name == CLEAN_SHUTDOWN) {
+            // If it stays, the new generation of the progress file marks it as stale.
+            let _ = folder.unlink(&folder.at(CLEAN_SHUTDOWN));
+        }
         // Created after the first segment: a progress store without segments indicates data loss.
         let progress = Arc::new(Mailbox::default());
         let (begun, skip) = (recovered.log_number > 0, self.skip_corruption);

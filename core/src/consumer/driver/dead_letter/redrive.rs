@@ -10,7 +10,7 @@ use crate::consumer::driver::wait::{RETRY_AFTER, run_jobs, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{ControlWrite, RedriveJob};
 use crate::dead_letter::{Letter, end_of};
-use crate::log::{Batch, Chunk, Outcome, Position, Want};
+use crate::log::{Batch, Outcome, Position, Want};
 use crate::signal::Seen;
 use crate::types::{Budget, Offset, Record};
 use crate::{Error, ErrorKind};
@@ -45,11 +45,15 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
         }
         let error = match log.read(&[Want { partition, from, max: READ_MAX }], READ_MAX).await {
             Ok(chunks) => {
-                let Some(mut chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
+                let Some(chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
                     break;
                 };
-                chunk.records.retain(|stored| stored.offset < job.scan.to);
-                if let Err(error) = look_up_earlier(engine, &mut job, &chunk).await {
+                let mut letters = Vec::with_capacity(chunk.records.len());
+                for stored in chunk.records.into_iter().filter(|it| it.offset < job.scan.to) {
+                    letters
+                        .extend(Letter::read_of(&stored, &job.key).map(|it| (stored.offset, it)));
+                }
+                if let Err(error) = look_up_earlier(engine, &mut job, &letters).await {
                     if !error.is_transient() {
                         return engine.fail(error);
                     }
@@ -57,9 +61,9 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
                     continue;
                 }
                 from = chunk.next;
-                let (rekeyed, now) = (rekey(engine, &job, &chunk), engine.runtime.now());
+                let (rekeyed, now) = (rekey(engine, &job, &letters), engine.runtime.now());
                 if !engine.update(|state, effects| {
-                    state.schedule_redrive(&job, chunk, rekeyed, now, effects)
+                    state.schedule_redrive(&job, letters, rekeyed, now, effects)
                 }) {
                     return;
                 }
@@ -87,15 +91,15 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
     });
 }
 
-/// Reads what the letters in `chunk` may have to wait for after a resize, unless the job knows it.
+/// Reads what `letters` may have to wait for after a resize, unless the job knows it.
 async fn look_up_earlier(
     engine: &Engine,
     job: &mut RedriveJob,
-    chunk: &Chunk,
+    letters: &[(Offset, Letter)],
 ) -> Result<(), Error> {
     let source = job.claim.partition;
-    let letters = chunk.records.iter().filter_map(|stored| Letter::read_of(stored, &job.key));
-    let newest = letters.filter(Letter::may_follow_others).map(|it| it.stored.routing).max();
+    let following = letters.iter().filter(|(_, letter)| letter.may_follow_others());
+    let newest = following.map(|(_, letter)| letter.stored.routing).max();
     let Some(routing) = newest.filter(|it| !job.earlier.knows(*it)) else { return Ok(()) };
     job.earlier =
         read_earlier(engine, source.log, Some(source.partition), &mut HashMap::new()).await?;
@@ -107,20 +111,25 @@ async fn look_up_earlier(
     ))
 }
 
-/// The records of the dead letters in `chunk` with their present ordering keys. The extractor or the payload may
+/// The records of `letters` with their present ordering keys. The extractor or the payload may
 /// have changed since they were written. Empty if no extractor is involved.
-fn rekey(engine: &Engine, job: &RedriveJob, chunk: &Chunk) -> HashMap<Offset, Record> {
-    if engine.options().extractor.is_none() && !chunk.records.iter().any(Letter::names_extractor) {
+fn rekey(
+    engine: &Engine,
+    job: &RedriveJob,
+    letters: &[(Offset, Letter)],
+) -> HashMap<Offset, Record> {
+    if engine.options().extractor.is_none()
+        && letters.iter().all(|(_, it)| it.ordering_key.is_none())
+    {
         return HashMap::new();
     }
-    let mut payloads = engine.locked(|state| state.dead_letters().superseded(job, chunk));
-    let letters = chunk.records.iter().filter_map(|stored| {
-        let letter = Letter::read_of(stored, &job.key)?;
+    let mut payloads = engine.locked(|state| state.dead_letters().superseded(job, letters));
+    let letters = letters.iter().map(|(at, letter)| {
         let mut record = letter.original();
-        if let Some(payload) = payloads.remove(&stored.offset) {
+        if let Some(payload) = payloads.remove(at) {
             record = record.with_payload(payload);
         }
-        Some((stored.offset, engine.config.rekeyed(&record)))
+        (*at, engine.config.rekeyed(&record))
     });
     letters.collect()
 }

@@ -149,27 +149,26 @@ impl DeadLetterState {
             && held.bytes < READ_AHEAD_MAX.bytes / divisor
     }
 
-    /// Schedules the dead letters in a chunk that the job has read. Returns false if the claim has ended.
+    /// Schedules the dead letters that the job has read, with their offsets. Returns false if the claim has ended.
     /// `rekeyed` has the records that must run with their present ordering key, by the offset of their letter.
     pub(crate) fn schedule(
         &mut self,
         job: &RedriveJob,
-        chunk: Chunk,
+        letters: Vec<(Offset, Letter)>,
         mut rekeyed: HashMap<Offset, Record>,
         now: Instant,
         mut discarded: impl FnMut(&Stored),
     ) -> bool {
         let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) else { return false };
-        let mut records = Vec::new();
-        for stored in chunk.records {
-            let Some(letter) = Letter::read_of(&stored, &job.key) else { continue };
+        let mut records = Vec::with_capacity(letters.len());
+        for (at, letter) in letters {
             let (own, routing) = (job.claim.partition.partition, letter.stored.routing);
             if letter.may_follow_others()
                 && job.earlier.wait(own, routing, &letter.stored.key().cloned()).is_some()
             {
-                owned.index.postpone(stored.offset, &letter, now);
+                owned.index.postpone(at, &letter, now);
             }
-            match owned.index.offer(stored.offset, &letter) {
+            match owned.index.offer(at, &letter) {
                 Offer::Pass => {}
                 Offer::Dropped => discarded(&letter.stored),
                 Offer::Run { payload } => {
@@ -179,7 +178,7 @@ impl DeadLetterState {
                     let mut origin = Origin {
                         offset: *offset,
                         sequence: *sequence,
-                        letter: stored.offset,
+                        letter: at,
                         new_group: None,
                     };
                     let mut stored = Stored { offset: number, ..letter.stored };

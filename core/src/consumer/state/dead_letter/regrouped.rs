@@ -10,20 +10,20 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{DeadLetterState, RedriveJob, index_id, source_of};
+use crate::dead_letter::Letter;
 use crate::executor::{GroupExecutor, GroupState, Scope, Turn, TurnId, Verdict};
-use crate::log::Chunk;
 use crate::types::{Offset, PartitionId};
 
 impl DeadLetterState {
-    /// The payloads that supersede those of the dead letters in `chunk`, by offset.
+    /// The payloads that supersede those of these dead letters, by offset.
     pub(crate) fn superseded(
         &self,
         job: &RedriveJob,
-        chunk: &Chunk,
+        letters: &[(Offset, Letter)],
     ) -> HashMap<Offset, Option<Bytes>> {
         let owned = self.indexes.get(&index_id(job.log, job.claim.partition));
         let payload = |at| Some((at, owned?.index.payload(at)?.clone()));
-        chunk.records.iter().filter_map(|stored| payload(stored.offset)).collect()
+        letters.iter().filter_map(|(at, _)| payload(*at)).collect()
     }
 
     pub(crate) fn has_regrouped(&self) -> bool {

@@ -85,9 +85,8 @@ fn a_redriven_group_resumes_only_when_its_result_is_durable() {
     let (Target { kind, cause, .. }, record) = (&write.target, write.turn.record());
     let time = Timestamp::default();
     let letter = Letter::write(*kind, &key(), CLAIM.epoch, time, record, cause.as_ref(), None);
-    assert!(
-        state.schedule(&job, chunk_at(1, letter), HashMap::new(), now, |_| panic!("discarded"))
-    );
+    let letters = vec![(Offset::new(1), Letter::read(&chunk_at(1, letter).records[0]).unwrap())];
+    assert!(state.schedule(&job, letters, HashMap::new(), now, |_| panic!("discarded")));
     state.end_scan(&job);
     let Next::Run(turn) = state.next(now) else { panic!("no redrive turn") };
     assert_eq!((turn.claim(), turn.offset(), turn.is_redriven()), (CLAIM, Offset::ZERO, true));

@@ -9,6 +9,7 @@ use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
 use crate::consumer::state::dead_letter::{ControlWrite, RedriveJob};
 use crate::consumer::state::effects::Effects;
+use crate::dead_letter::Letter;
 use crate::executor::Scope;
 use crate::log::Chunk;
 use crate::types::{Offset, Record};
@@ -46,13 +47,13 @@ impl State {
     pub(crate) fn schedule_redrive(
         &mut self,
         job: &RedriveJob,
-        chunk: Chunk,
+        letters: Vec<(Offset, Letter)>,
         rekeyed: HashMap<Offset, Record>,
         now: Instant,
         effects: &mut Effects,
     ) -> bool {
         effects.wake_all();
-        self.dead_letters.schedule(job, chunk, rekeyed, now, |it| {
+        self.dead_letters.schedule(job, letters, rekeyed, now, |it| {
             observe(&self.config, job.claim, |events| {
                 events.skipped(it.offset, it.key(), "discarded");
             });
