@@ -36,6 +36,24 @@ fn letters_can_be_discarded_skipped_and_given_another_payload() {
 }
 
 #[test]
+fn a_claim_applies_control_records_in_order_however_large_they_are() {
+    for bytes in [1, 600 << 10] {
+        let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
+        shop.run(Policy::park(parked.clone())).unwrap();
+        let letters = Letters::new(parked.clone());
+        shop.world.block_on(async {
+            let head = letters.show("a").await.unwrap()[0].0;
+            for payload in ["x".repeat(bytes), "y".repeat(bytes), "fixed".to_owned()] {
+                letters.supersede(head, Some(payload.into())).await.unwrap();
+            }
+            letters.redrive("a").await.unwrap();
+        });
+        shop.run(Policy::park(parked.clone())).unwrap();
+        assert_eq!(shop.done_of("a"), ["fixed", "1", "2"]);
+    }
+}
+
+#[test]
 fn discard_all_drops_every_letter_and_releases_every_group() {
     let (shop, parked) = (Shop::new(&["a:1", "c:0"]), MemoryLog::new(2));
     let letters = Letters::new(parked.clone());

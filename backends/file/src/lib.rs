@@ -12,7 +12,7 @@
 //!  shared open ──> socket ──> the append queue, progress writer and membership of the process that has the lock
 //!
 //!  folder:  meta   lock   .socket   00000000000000000001.seg (.idx)   …   spare.seg
-//!           progress.a   progress.b   checkpoint   quarantine/
+//!           progress.a   progress.b   checkpoint   clean-shutdown   quarantine/
 //! ```
 //!
 //! All I/O goes through [`disk::Disk`], and the workers can be stepped without threads ([`Steps`]),
@@ -20,7 +20,7 @@
 
 // Layers, lowest first. A module imports only from earlier layers:
 // `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
-// < `append`, `progress` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`, `leases`.
+// < `progress` < `append` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`, `leases`.
 mod api;
 mod append;
 pub mod disk;

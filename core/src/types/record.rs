@@ -217,22 +217,23 @@ impl Headers {
     /// is absent.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        self.iter().filter(|(n, _)| *n == name).last().and_then(|(_, value)| value)
+        let headers = RawHeaders(&self.encoded);
+        headers.filter(|(n, _)| *n == name.as_bytes()).last().and_then(|(_, value)| value)
     }
 
     /// Splits before the last header with this name, if there is one.
-    pub(crate) fn split_at_last(&self, name: &str) -> Option<(Self, HeadersIter<'_>)> {
-        let (mut headers, mut found) = (self.iter(), None);
+    pub(crate) fn split_at_last(&self, name: &str) -> Option<(Self, RawHeaders<'_>)> {
+        let (mut headers, mut found) = (RawHeaders(&self.encoded), None);
         loop {
             let here = headers.clone();
             match headers.next() {
-                Some((this, _)) if this == name => found = Some(here),
+                Some((this, _)) if this == name.as_bytes() => found = Some(here),
                 Some(_) => {}
                 None => break,
             }
         }
         let found = found?;
-        let before = self.encoded.slice(..self.encoded.len() - found.rest.len());
+        let before = self.encoded.slice(..self.encoded.len() - found.0.len());
         Some((Self { encoded: before }, found))
     }
 
@@ -279,16 +280,28 @@ impl<'a> Iterator for HeadersIter<'a> {
 type Header<'a> = (&'a str, Option<&'a [u8]>);
 
 fn split_header(bytes: &[u8]) -> Option<(Header<'_>, &[u8])> {
-    let (length, rest) = bytes.split_first_chunk::<2>()?;
-    let (name, rest) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
-    let name = std::str::from_utf8(name).ok()?;
-    let (length, rest) = rest.split_first_chunk::<4>()?;
-    match i32::from_le_bytes(*length) {
-        -1 => Some(((name, None), rest)),
-        length => {
-            let (value, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
-            Some(((name, Some(value)), rest))
-        }
+    let mut headers = RawHeaders(bytes);
+    let (name, value) = headers.next()?;
+    Some(((std::str::from_utf8(name).ok()?, value), headers.0))
+}
+
+/// Iterates over headers without checking that their names are UTF-8.
+#[derive(Clone)]
+pub(crate) struct RawHeaders<'a>(&'a [u8]);
+
+impl<'a> Iterator for RawHeaders<'a> {
+    type Item = (&'a [u8], Option<&'a [u8]>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (length, rest) = self.0.split_first_chunk::<2>()?;
+        let (name, rest) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
+        let (length, mut rest) = rest.split_first_chunk::<4>()?;
+        let value = match i32::from_le_bytes(*length) {
+            -1 => None,
+            length => Some(rest.split_off(..usize::try_from(length).ok()?)?),
+        };
+        self.0 = rest;
+        Some((name, value))
     }
 }
 

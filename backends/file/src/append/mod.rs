@@ -10,5 +10,6 @@ pub(crate) mod queue;
 pub(crate) mod refusal;
 mod resize;
 mod sealed;
+mod shutdown;
 pub(crate) mod write_group;
 pub(crate) mod writer;

@@ -203,7 +203,12 @@ impl Producers {
         }
         let fixed: usize = self.by_number.values().map(|known| ENTRY + known.name.len()).sum();
         let share = self.table_bytes_max.saturating_sub(fixed) / self.by_number.len().max(1);
-        let most = share / PLACE;
+        let (highest, entries) = self.entries(share / PLACE);
+        Some(encode(highest, &entries))
+    }
+
+    /// The highest id, and every producer with its last `most` records.
+    pub(crate) fn entries(&self, most: usize) -> (u32, Vec<ProducerEntry>) {
         let mut entries: Vec<_> = self
             .by_number
             .iter()
@@ -219,7 +224,7 @@ impl Producers {
             })
             .collect();
         entries.sort_unstable_by_key(|entry| entry.number);
-        Some(encode(self.highest, &entries))
+        (self.highest, entries)
     }
 
     /// Merges a table found by recovery. It may be older than the current state.

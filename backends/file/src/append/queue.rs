@@ -327,6 +327,11 @@ impl AppendQueue {
         (self.log_number, self.time)
     }
 
+    /// The next offset of each partition.
+    pub(crate) fn ends(&self) -> &[u64] {
+        &self.next
+    }
+
     pub(crate) const fn state(&self) -> &State {
         &self.state
     }

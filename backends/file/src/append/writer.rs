@@ -475,6 +475,7 @@ impl Worker for Writer {
                 match self.close() {
                     Ok(()) => {
                         self.checkpoint.write_synced(self.extent());
+                        super::shutdown::save(&self.appender, &self.segment, &*self.file);
                         let operation = format!("wait for log \"{}\"", self.stream.info.name);
                         self.stream.close(Error::new(ErrorKind::Closed, operation));
                     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use procession_core::{Error, ErrorKind, Key};
 
 use super::format::{self, FILE_HEADER, FileHeader, Frame, FrameKind};
-use crate::disk::{DiskFile, read_whole, write_all, zero_fill};
+use crate::disk::{DiskFile, read_full, read_whole, write_all, zero_fill};
 use crate::errors::system;
 use crate::format::Salt;
 use crate::segment::checkpoint::{Checkpoint, Extent};
@@ -67,6 +67,19 @@ pub(crate) fn was_closed(folder: &Folder, log: u128) -> bool {
         (at, closed) = (at + found.length, found.kind == FrameKind::Mark);
     }
     closed
+}
+
+/// The generation of the file in use. Every open raises it durably, before anything is appended.
+pub(crate) fn generation(folder: &Folder, log: u128) -> Option<u64> {
+    let read = |name: &str| {
+        let mut bytes = [0; FILE_HEADER];
+        read_full(&*folder.disk.open_read(&folder.at(name)).ok()?, &mut bytes, 0).ok()?;
+        match format::decode_header(&bytes, log) {
+            FileHeader::Good { generation, .. } => Some(generation),
+            _ => None,
+        }
+    };
+    NAMES.into_iter().filter_map(read).max()
 }
 
 /// The generation, version and bytes of the file in use.

@@ -20,6 +20,8 @@ mod tests;
 mod writer;
 
 pub(crate) use context::RetentionContext;
-pub(crate) use file::{FILE_BYTES, IMAGE_GENERATION, NAMES, exists, removed_segments, was_closed};
+pub(crate) use file::{
+    FILE_BYTES, IMAGE_GENERATION, NAMES, exists, generation, removed_segments, was_closed,
+};
 pub(crate) use snapshot::Snapshot;
 pub(crate) use writer::ProgressWriter;

@@ -64,8 +64,8 @@ struct Slot {
 pub(crate) struct Last {
     pub(crate) partition: u32,
     pub(crate) offset: u64,
-    sequence: u64,
-    moved: bool,
+    pub(super) sequence: u64,
+    pub(super) moved: bool,
 }
 
 const NOTHING: u64 = u64::MAX;
@@ -215,6 +215,27 @@ impl Groups {
             slot.segment = current;
             self.touched.push(at as u32);
         }
+    }
+
+    /// The segment that new records go to.
+    pub(crate) const fn current(&self) -> u64 {
+        self.current
+    }
+
+    /// The hash, key and last record of each group that has a record in the current segment.
+    pub(crate) fn in_current_segment(&self) -> impl Iterator<Item = (u64, &[u8], Last)> {
+        let slots = self.touched.iter().map(|at| &self.slots[*at as usize]);
+        slots.filter(|slot| slot.sequence != NOTHING).map(|slot| {
+            let Slot { hash, partition, offset, sequence, moved, .. } = *slot;
+            (hash, &*slot.key, Last { partition, offset, sequence, moved })
+        })
+    }
+
+    /// Makes room for `more` groups.
+    pub(crate) fn reserve(&mut self, more: usize) {
+        self.table.reserve(more, |at| self.slots[*at as usize].hash);
+        self.slots.reserve(more);
+        self.touched.reserve(more);
     }
 
     /// Starts segment `to`. Returns the groups for the index of the previous segment.

@@ -77,6 +77,11 @@ impl SparseIndex {
         }
     }
 
+    /// All entries, with their partitions.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (u32, &IndexEntry)> {
+        (0..).zip(&self.0).flat_map(|(partition, list)| list.iter().map(move |it| (partition, it)))
+    }
+
     /// The last entry at or before an offset.
     pub(crate) fn before(&self, partition: u32, offset: u64) -> Option<IndexEntry> {
         let sparse_index = self.0.get(partition as usize)?;

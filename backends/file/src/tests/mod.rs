@@ -26,6 +26,7 @@ mod recycling;
 mod resizing;
 mod retained;
 mod retention;
+mod shutdown;
 mod space;
 mod stepped;
 mod stepping;

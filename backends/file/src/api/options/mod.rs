@@ -167,7 +167,8 @@ impl OpenOptions {
     ///
     /// Damaged bytes in the last segment are copied to the `quarantine` folder and reported by
     /// [`FileLog::recovery`], as are segments that are missing but were not removed by retention.
-    /// Damaged bytes in older segments stay in place, and reads skip them.
+    /// Damaged bytes in older segments stay in place, and reads skip them. With this option,
+    /// opening always scans the last segment, even after a clean close.
     pub const fn skip_corruption(mut self, skip: bool) -> Self {
         self.skip_corruption = skip;
         self
