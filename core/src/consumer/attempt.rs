@@ -80,6 +80,7 @@ pub(crate) struct NextRetry {
 }
 
 impl Running {
+    #[inline]
     pub(crate) fn of(turn: &Turn) -> Self {
         Self {
             id: turn.id(),
@@ -87,7 +88,10 @@ impl Running {
             offset: turn.offset(),
             attempt: turn.attempt(),
             group: turn.group().cloned(),
-            rest: turn.records().iter().skip(1).map(|stored| stored.offset).collect(),
+            rest: match turn.records() {
+                [] | [_] => Vec::new(),
+                [_, rest @ ..] => rest.iter().map(|stored| stored.offset).collect(),
+            },
             span: None,
         }
     }
@@ -100,8 +104,7 @@ impl Running {
 
     /// Every record succeeded.
     pub(crate) const fn done(&self) -> Ended {
-        let verdict = Verdict::done(self.rest.len() as u32 + 1);
-        Ended { id: self.id, verdict, end: TurnEnd::Done, exhausted: None }
+        Ended::done(self.id, self.rest.len() + 1)
     }
 
     /// The first record that `failure` does not report as done has failed. `timed_retry` schedules its
@@ -205,6 +208,11 @@ impl Ended {
     /// A turn that ended without a result. It runs again at `at`, and does not count as an attempt.
     pub(crate) const fn cancelled(id: TurnId, at: Instant) -> Self {
         Self { id, verdict: Verdict::again(at, false), end: TurnEnd::Cancelled, exhausted: None }
+    }
+
+    /// A turn whose `records` have all succeeded.
+    pub(crate) const fn done(id: TurnId, records: usize) -> Self {
+        Self { id, verdict: Verdict::done(records as u32), end: TurnEnd::Done, exhausted: None }
     }
 }
 

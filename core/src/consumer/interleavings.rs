@@ -200,8 +200,11 @@ fn workers_run_four_records(count: usize) {
 async fn next_delivery(engine: &Arc<Engine>) -> Delivery {
     let mut next = Vec::new();
     let turn = poll_fn(|cx| {
-        engine.set_waker(0, cx.waker());
-        engine.deliver(&mut next).map_or(Poll::Pending, Poll::Ready)
+        if !engine.deliver(&mut next) {
+            engine.set_waker(0, cx.waker());
+            engine.deliver(&mut next);
+        }
+        next.pop().map_or(Poll::Pending, Poll::Ready)
     });
     Delivery::new(turn.await, Arc::clone(engine))
 }
@@ -273,9 +276,10 @@ fn drained_beside_a_verdict(wait: fn(Drain) -> Vec<Drained>) {
     let asks = {
         let engine = Arc::clone(&engine);
         thread::spawn(move || {
-            let turn = engine.deliver(&mut Vec::new());
+            let mut next = Vec::new();
+            engine.deliver(&mut next);
             // The group's next, unless the drain came first.
-            if let Some(turn) = turn {
+            if let Some(turn) = next.pop() {
                 assert_eq!(turn.offset().get(), 1);
                 Delivery::new(turn, Arc::clone(&engine)).ack().unwrap();
             }
@@ -288,7 +292,7 @@ fn drained_beside_a_verdict(wait: fn(Drain) -> Vec<Drained>) {
     };
     assert!(progress.next.get() >= 1, "what was acknowledged is finished: {drained:?}");
     assert_eq!(engine.locked(|state| state.open_turns()), 0);
-    assert!(engine.deliver(&mut Vec::new()).is_none(), "something begins behind the drain");
+    assert!(!engine.deliver(&mut Vec::new()), "something begins behind the drain");
     EngineInlet(Arc::clone(&engine)).event(Event::Lost(vec![PARTITION]));
     acknowledges.join().unwrap();
     asks.join().unwrap();

@@ -153,6 +153,7 @@ pub trait GroupExecutor: Send {
     ///
     /// An open window admits one record of any size, so large records in many partitions can add up
     /// to a multiple of the budget. The answer must not stay `true` because of blocked records.
+    /// An executor may also answer `true` while it has enough records that are ready to run.
     /// By default it is always `false`.
     fn is_over_budget(&mut self) -> bool {
         false

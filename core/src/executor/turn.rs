@@ -152,6 +152,7 @@ impl Turn {
     /// The group of the head record; `None` for a record without a key. It is the record's key, or the one that
     /// the [key extractor](crate::ConsumerBuilder::ordering_key) returned.
     #[must_use]
+    #[inline]
     pub fn group(&self) -> Option<&GroupKey> {
         self.record().key()
     }
@@ -180,6 +181,7 @@ impl Turn {
     /// # Panics
     /// Panics if the turn was created without records.
     #[must_use]
+    #[inline]
     pub fn record(&self) -> &Stored {
         &self.records.as_slice()[0]
     }
@@ -199,6 +201,7 @@ impl Turn {
     /// The head record's position in its partition. A recreated log reuses offsets, so deduplicate by
     /// [`record_id`](Self::record_id).
     #[must_use]
+    #[inline]
     pub fn offset(&self) -> Offset {
         self.record().offset
     }
@@ -213,6 +216,7 @@ impl Turn {
     /// The head record's payload, empty for a tombstone (see
     /// [`Record::payload`](crate::Record::payload) to tell the two apart).
     #[must_use]
+    #[inline]
     pub fn payload(&self) -> &[u8] {
         self.record().payload()
     }

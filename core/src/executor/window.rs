@@ -115,6 +115,7 @@ impl OffsetWindow {
     ///
     /// # Panics
     /// Panics if 2^31 - 1 records are already unfinished.
+    #[inline]
     pub fn deliver(&mut self, offset: Offset) -> Option<u32> {
         if offset < self.next {
             return None;
@@ -157,6 +158,7 @@ impl OffsetWindow {
 
     /// Marks the record in `slot` as finished. The slot must come from [`deliver`](Self::deliver)
     /// and be unfinished; any other slot panics or corrupts the window.
+    #[inline]
     pub fn finish(&mut self, slot: u32) {
         self.unlink(slot, true);
         self.release(slot);

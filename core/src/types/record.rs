@@ -62,16 +62,15 @@ impl Record {
         Self { key, payload, headers, timestamp }
     }
 
-    /// Takes the key, payload and headers. Cheaper than moving the whole record, and leaves nothing
-    /// to drop.
+    /// Takes the key and the payload. Cheaper than moving the whole record.
     #[inline]
-    pub(crate) fn take_parts(&mut self) -> (Option<GroupKey>, Option<Bytes>, Headers) {
-        let headers = if self.headers.is_empty() {
-            Headers::EMPTY
-        } else {
-            std::mem::take(&mut self.headers)
-        };
-        (self.key.take(), self.payload.take(), headers)
+    pub(crate) const fn take_key_and_payload(&mut self) -> (Option<GroupKey>, Option<Bytes>) {
+        (self.key.take(), self.payload.take())
+    }
+
+    /// Takes the headers.
+    pub(crate) fn take_headers(&mut self) -> Headers {
+        std::mem::take(&mut self.headers)
     }
 
     /// Replaces the key.

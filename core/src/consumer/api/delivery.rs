@@ -8,7 +8,7 @@ use std::time::Instant;
 use tracing::Span;
 
 use crate::Error;
-use crate::consumer::attempt::{Ended, Running, with_end};
+use crate::consumer::attempt::{Ended, Running, failure_of, with_end};
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::observe;
 use crate::consumer::span;
@@ -38,21 +38,24 @@ use crate::observe::TurnEnd;
 #[must_use = "a delivery that is dropped without a verdict is delivered again"]
 pub struct Delivery {
     turn: Turn,
-    running: Running,
+    span: Option<Box<Span>>,
     engine: Arc<Engine>,
     judged: bool,
+    /// Whether the engine counts it. A verdict ends that, unless an observer or the executor panics.
+    counted: bool,
     /// Since when the user holds it, while a turn timeout is set.
     since: Option<Instant>,
 }
 
 impl Delivery {
     /// The engine counts it already.
+    #[inline]
     pub(crate) fn new(turn: Turn, engine: Arc<Engine>) -> Self {
-        let running =
-            Running { span: span::of_turn(&engine.config, &turn, None), ..Running::of(&turn) };
-        observe(&engine.config, running.claim, |events| events.began(&running));
-        let since = engine.watch(None, &running);
-        Self { running, turn, engine, judged: false, since }
+        let span = span::of_turn(&engine.config, &turn, None);
+        observe(&engine.config, turn.claim(), |events| events.began(&Running::of(&turn)));
+        let since =
+            engine.options().turn_timeout.and_then(|_| engine.watch(None, &Running::of(&turn)));
+        Self { turn, span, engine, judged: false, counted: true, since }
     }
 
     /// The turn, with its records, group, attempt and epoch. Also available through `Deref`.
@@ -65,16 +68,16 @@ impl Delivery {
     /// `work.instrument(delivery.span())`. It is disabled if no subscriber wants it.
     #[must_use]
     pub fn span(&self) -> Span {
-        self.running.span.as_deref().map_or_else(Span::none, Span::clone)
+        self.span.as_deref().map_or_else(Span::none, Span::clone)
     }
 
     /// Marks all records of the turn as done.
     ///
     /// # Errors
     /// If the [partition was lost or the stream dropped](Self#errors).
-    pub fn ack(self) -> Result<(), Error> {
-        let ended = self.running.done();
-        self.end(ended)
+    #[inline]
+    pub fn ack(mut self) -> Result<(), Error> {
+        self.judge(Ended::done(self.turn.id(), self.turn.records().len()))
     }
 
     /// Marks the first `records` as done and the next one as failed. The rest stay at the head of
@@ -111,8 +114,10 @@ impl Delivery {
     /// # Errors
     /// If the [partition was lost or the stream dropped](Self#errors).
     pub fn finish<E: Into<BoxError>>(self, result: Result<(), E>) -> Result<(), Error> {
-        let ended = self.engine.judge(&self.running, Ok(result), &mut fastrand::Rng::new());
-        self.end(ended)
+        match failure_of(&self.engine.config, Ok(result)) {
+            None => self.ack(),
+            Some(failure) => self.fail_as(failure),
+        }
     }
 
     fn fail(self, why: Failure) -> Result<(), Error> {
@@ -120,21 +125,31 @@ impl Delivery {
     }
 
     pub(super) fn fail_as(self, failure: (Failure, TurnEnd)) -> Result<(), Error> {
-        let ended = self.engine.judge_failure(&self.running, failure, &mut fastrand::Rng::new());
+        let running = Running { span: self.span.clone(), ..Running::of(&self.turn) };
+        let ended = self.engine.judge_failure(&running, failure, &mut fastrand::Rng::new());
         self.end(ended)
     }
 
     /// Stops watching for the turn timeout.
     pub(super) fn unwatch(&mut self) {
         if let Some(since) = self.since.take() {
-            self.engine.unwatch_delivery(&self.running, since);
+            self.engine.unwatch_delivery(self.turn.id(), since);
         }
     }
 
     pub(super) fn end(mut self, ended: Ended) -> Result<(), Error> {
+        self.judge(ended)
+    }
+
+    fn judge(&mut self, ended: Ended) -> Result<(), Error> {
         self.judged = true;
         let now = self.engine.runtime.now();
-        self.engine.update(|state, effects| state.end_delivery(&self.running, ended, now, effects))
+        let (result, _seat) = self.engine.update(|state, effects| {
+            let result = state.end_delivery(&self.turn, ended, now, effects);
+            self.counted = false;
+            (result, state.remove_holder(effects))
+        });
+        result
     }
 }
 
@@ -150,13 +165,15 @@ impl Drop for Delivery {
     fn drop(&mut self) {
         self.unwatch();
         if !self.judged {
-            if let Some(span) = &self.running.span {
+            if let Some(span) = &self.span {
                 span::record_failure(span, TurnEnd::Released, "the delivery was dropped");
             }
             let now = self.engine.runtime.now();
-            self.engine.update(|state, effects| state.abandon(&self.running, now, effects));
+            self.engine.update(|state, effects| state.abandon(&self.turn, now, effects));
         }
-        self.engine.remove_holder();
+        if self.counted {
+            self.engine.remove_holder();
+        }
     }
 }
 

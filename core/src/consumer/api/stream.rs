@@ -174,10 +174,16 @@ impl Deliveries {
             // Closing the engine wakes this stream.
             DriverTask::Task => {}
         }
-        self.guard
-            .0
-            .locked(|state| state.lifecycle().outcome().cloned())
-            .map_or(Poll::Pending, Poll::Ready)
+        self.guard.0.outcome().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Whether the driver has started and needs no poll from this stream.
+    fn is_driver_waiting(&self) -> bool {
+        match &self.work {
+            DriverTask::Idle(_) => false,
+            DriverTask::Inline(slab) => !slab.is_woken(0),
+            DriverTask::Task => true,
+        }
     }
 
     /// The driver has panicked: the stream is over, and the panic comes out of its poll as it
@@ -200,13 +206,16 @@ impl Stream for Deliveries {
         if this.over {
             return Poll::Ready(None);
         }
-        this.guard.0.set_waker(0, cx.waker());
-        if let Poll::Ready(outcome) = this.poll_driver(cx) {
-            this.over = true;
-            return Poll::Ready(outcome.err().map(Err));
+        // A poll that yields a delivery needs no wake-up, so wakers are registered only after this attempt.
+        if !(this.is_driver_waiting() && this.guard.0.deliver(&mut this.next)) {
+            if let Poll::Ready(outcome) = this.poll_stopped(cx) {
+                this.over = true;
+                return Poll::Ready(outcome.err().map(Err));
+            }
+            this.guard.0.deliver(&mut this.next);
         }
         let engine = &this.guard.0;
-        match engine.deliver(&mut this.next) {
+        match this.next.pop() {
             Some(turn) => Poll::Ready(Some(Ok(Delivery::new(turn, Arc::clone(engine))))),
             None => Poll::Pending,
         }

@@ -3,7 +3,7 @@
 use crate::executor::Load;
 use crate::types::Budget;
 
-/// A record's entries in the executor and in the offset window, and the header of its buffer.
+/// A record's entries in the executor and in the offset window, with headers, and the header of its buffer.
 const RECORD_BYTES: u64 = 200;
 /// A group's chain, bucket and alarm, and its entry among the waiting groups.
 const GROUP_BYTES: u64 = 160;

@@ -30,7 +30,7 @@ use crate::runtime::Runtime;
 use crate::signal::Signal;
 use crate::store::OffsetStore;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use crate::sync::{Mutex, lock};
+use crate::sync::{Mutex, MutexGuard, lock};
 use crate::types::PartitionId;
 
 pub(crate) struct Engine {
@@ -69,6 +69,16 @@ struct WorkerWaker {
     waker: AtomicWaker,
     /// The worker had room but found no turn. Set and first read under the state lock, so no wake-up is lost.
     idle: AtomicBool,
+}
+
+impl WorkerWaker {
+    /// A load is much cheaper than a store, and the value rarely changes.
+    #[inline]
+    fn set_idle(&self, idle: bool) {
+        if self.idle.load(Ordering::SeqCst) != idle {
+            self.idle.store(idle, Ordering::SeqCst);
+        }
+    }
 }
 
 impl Engine {
@@ -118,12 +128,24 @@ impl Engine {
         let mut effects = Effects::default();
         let mut state = lock(&self.state);
         let result = change(&mut state, &mut effects);
-        state.after_change(&mut effects);
+        self.unlock(state, &mut effects);
+        result
+    }
+
+    fn unlock(&self, mut state: MutexGuard<'_, State>, effects: &mut Effects) {
+        state.after_change(effects);
         if state.lifecycle().stop_reason().is_some() {
             self.stopping.store(true, Ordering::SeqCst);
         }
         effects.wake_workers = effects.wake_workers
             && self.workers().iter().any(|worker| worker.idle.load(Ordering::SeqCst));
+        if !effects.is_empty() {
+            self.unlock_with_effects(state, std::mem::take(effects));
+        }
+    }
+
+    #[inline(never)]
+    fn unlock_with_effects(&self, state: MutexGuard<'_, State>, mut effects: Effects) {
         // Queued under the lock, so that hooks run in the order of the changes.
         let has_hook = effects.hook.take().map(|call| self.hooks.push(call)).is_some();
         drop(state);
@@ -132,7 +154,6 @@ impl Engine {
             self.run_hooks();
         }
         self.run_effects(effects);
-        result
     }
 
     fn run_effects(&self, effects: Effects) {

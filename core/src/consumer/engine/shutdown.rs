@@ -29,12 +29,18 @@ impl Engine {
         self.update(|state, effects| state.fail(error, effects));
     }
 
+    #[inline]
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::SeqCst)
     }
 
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::SeqCst)
+    }
+
+    /// The result of the consumer, once it is closed.
+    pub(crate) fn outcome(&self) -> Option<Result<Summary, Error>> {
+        self.is_closed().then(|| self.locked(|state| state.lifecycle().outcome().cloned()))?
     }
 
     /// Ends the consumer: workers drop their turns, and nothing more is committed. Returns the outcome,

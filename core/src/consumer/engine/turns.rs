@@ -1,6 +1,5 @@
 //! The calls of workers and deliveries.
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::Engine;
@@ -8,7 +7,7 @@ use crate::consumer::attempt::{Ended, Panic, Running, error_chain, failure_of};
 use crate::consumer::report::Warning;
 use crate::consumer::span;
 use crate::consumer::state::Blame;
-use crate::executor::{Scope, Turn};
+use crate::executor::{Scope, Turn, TurnId};
 use crate::failure::{BoxError, Failure};
 use crate::observe::TurnEnd;
 
@@ -28,19 +27,20 @@ impl Engine {
                 state.end_turn(ended, now, effects);
             }
             let idle = state.take_turns(room, now, started, effects);
-            workers[worker].idle.store(idle, Ordering::SeqCst);
+            workers[worker].set_idle(idle);
             // This worker is full, and another may have room for the remaining turns.
             effects.wake_workers |= !idle && workers.len() > 1 && may_have_work;
         });
     }
 
-    /// The next turn for a stream. If there is none, the stream is woken when that changes.
-    pub(crate) fn deliver(&self, buffer: &mut Vec<Turn>) -> Option<Turn> {
+    /// Puts the next turn for a stream into the empty `buffer`. If there is none, it returns false, and the stream is
+    /// woken when that changes.
+    pub(crate) fn deliver(&self, buffer: &mut Vec<Turn>) -> bool {
         let now = self.runtime.now();
         self.update(|state, effects| {
-            let turn = state.deliver(buffer, now, effects);
-            self.workers()[0].idle.store(turn.is_none(), Ordering::SeqCst);
-            turn
+            state.deliver(buffer, now, effects);
+            self.workers()[0].set_idle(buffer.is_empty());
+            !buffer.is_empty()
         })
     }
 
@@ -128,7 +128,7 @@ impl Engine {
         turns / workers + usize::from(worker < turns % workers)
     }
 
-    /// A worker or a delivery was dropped, and holds no more turns.
+    /// A worker or an unfinished delivery was dropped, and holds no more turns.
     pub(crate) fn remove_holder(&self) {
         drop(self.update(|state, effects| state.remove_holder(effects)));
     }
@@ -152,8 +152,8 @@ impl Engine {
         }
     }
 
-    pub(crate) fn unwatch_delivery(&self, running: &Running, since: Instant) {
-        self.watchdog.unwatch_delivery(running.id, since);
+    pub(crate) fn unwatch_delivery(&self, turn: TurnId, since: Instant) {
+        self.watchdog.unwatch_delivery(turn, since);
     }
 
     /// Reports stuck turns, and returns when to check again. After `None`, the next watched turn notifies

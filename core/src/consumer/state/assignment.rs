@@ -5,19 +5,17 @@
 //!               └─ cancelled: revoked before the claim completed
 //! ```
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
 use crate::store::Key;
 use crate::types::{Budget, Claim, LogId, Offset, Partition, PartitionId};
 
-/// With this many partitions or fewer, a scan is cheaper than a lookup.
-const SCAN_MAX: usize = 16;
-
 /// `F` is the handle of a claim in flight.
 pub(crate) struct Assignment<F> {
-    owned: HashMap<PartitionId, Owned>,
+    /// Every delivery is looked up here, and a few comparisons cost less than a hash.
+    owned: BTreeMap<PartitionId, Owned>,
     pending: HashMap<PartitionId, Pending<F>>,
     /// Where a new subscription starts, by log and partition.
     starts: Vec<Vec<Offset>>,
@@ -63,7 +61,7 @@ pub(super) enum Intent {
 
 impl<F: Clone> Assignment<F> {
     pub(super) fn new() -> Self {
-        let (owned, pending) = (HashMap::new(), HashMap::new());
+        let (owned, pending) = (BTreeMap::new(), HashMap::new());
         Self {
             owned,
             pending,
@@ -166,11 +164,13 @@ impl<F: Clone> Assignment<F> {
             end,
             end_reached,
         };
+        self.unfinished = None;
         self.owned.insert(claim.partition, owned);
     }
 
     /// Gives up a partition. Returns its claim, and whether it was draining.
     pub(super) fn release(&mut self, partition: PartitionId) -> Option<(Claim, bool)> {
+        self.unfinished = None;
         self.owned.remove(&partition).map(|owned| (owned.claim, owned.draining))
     }
 
@@ -188,9 +188,7 @@ impl<F: Clone> Assignment<F> {
 
     /// The owned partitions, ascending.
     pub(crate) fn partitions(&self) -> Vec<PartitionId> {
-        let mut all: Vec<_> = self.owned.keys().copied().collect();
-        all.sort_unstable();
-        all
+        self.owned.keys().copied().collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -264,6 +262,7 @@ impl<F: Clone> Assignment<F> {
 
     /// Progress up to `next` is durable. Returns false if the claim is stale.
     pub(super) fn committed(&mut self, claim: Claim, next: Offset, now: Instant) -> bool {
+        self.unfinished = None;
         let Some(owned) = self.get_mut(claim) else { return false };
         owned.committed = (next, now);
         owned.end_reached |= owned.end.is_some_and(|end| next >= end);
@@ -275,6 +274,12 @@ impl<F: Clone> Assignment<F> {
         if let Some(owned) = self.owned.get_mut(&partition) {
             owned.end_reached = false;
         }
+    }
+
+    /// Whether the last check found an unfinished partition, and no claim, commit or release has followed.
+    #[inline]
+    pub(super) const fn is_known_unfinished(&self) -> bool {
+        self.unfinished.is_some()
     }
 
     /// Whether every owned partition has reached its end. `is_idle`: all admitted records are terminal or
@@ -289,11 +294,10 @@ impl<F: Clone> Assignment<F> {
                 owned.end_reached |= owned.end.is_some_and(|end| owned.admitted >= end);
             }
         }
-        let known = self.unfinished.filter(|_| self.owned.len() > SCAN_MAX);
-        let mut all =
-            known.and_then(|id| self.owned.get(&id)).into_iter().chain(self.owned.values());
         // A draining partition is finished by its next owner.
-        let unfinished = all.find(|owned| !owned.end_reached || owned.draining);
+        let is_unfinished = |owned: &&Owned| !owned.end_reached || owned.draining;
+        let known = self.unfinished.and_then(|id| self.owned.get(&id)).filter(is_unfinished);
+        let unfinished = known.or_else(|| self.owned.values().find(is_unfinished));
         self.unfinished = unfinished.map(|owned| owned.claim.partition);
         self.unfinished.is_none()
     }

@@ -36,6 +36,30 @@ pub(crate) enum HookCall {
 }
 
 impl Effects {
+    /// Whether there is nothing to do, as after most turns.
+    #[inline]
+    pub(crate) const fn is_empty(&self) -> bool {
+        let Self {
+            hook,
+            seat,
+            starts: _,
+            credits: _,
+            wake_reader,
+            warnings,
+            circuit_closed,
+            drained,
+            wake_consumers,
+            wake_workers,
+            wake_driver,
+        } = self;
+        !(*wake_reader | *circuit_closed | *wake_workers | *wake_driver)
+            && hook.is_none()
+            && seat.is_none()
+            && warnings.is_empty()
+            && drained.is_empty()
+            && wake_consumers.is_empty()
+    }
+
     pub(crate) const fn wake_all(&mut self) {
         (self.wake_workers, self.wake_driver) = (true, true);
     }

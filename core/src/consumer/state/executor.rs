@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use crate::executor::{Chains, GroupExecutor};
+use crate::types::{Budget, Claim};
 
 /// Only the default executor isolates groups, which takes more than the public trait offers.
 pub(crate) enum Executor {
@@ -10,7 +11,24 @@ pub(crate) enum Executor {
     Custom(Box<dyn GroupExecutor>),
 }
 
+/// These methods run after every change, so they avoid a dynamic call for the default executor.
 impl Executor {
+    #[inline]
+    pub(super) fn credit(&mut self) -> Option<(Claim, Budget)> {
+        match self {
+            Self::Default(chains) => chains.credit(),
+            Self::Custom(executor) => executor.credit(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_over_budget(&mut self) -> bool {
+        match self {
+            Self::Default(chains) => chains.is_over_budget(),
+            Self::Custom(executor) => executor.is_over_budget(),
+        }
+    }
+
     #[inline]
     pub(super) fn chains(&self) -> Option<&Chains> {
         if let Self::Default(chains) = self { Some(chains) } else { None }

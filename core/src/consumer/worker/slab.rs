@@ -116,6 +116,11 @@ impl<F, L> FutureSlab<F, L> {
         self.free.last().map_or(self.slots.len() as u32, |index| *index)
     }
 
+    /// Whether the future in a slot was woken since its last poll.
+    pub(crate) fn is_woken(&self, index: u32) -> bool {
+        self.slots[index as usize].flag.listed.load(Ordering::SeqCst)
+    }
+
     /// The next slot that was woken, if there is one.
     pub(crate) fn next_woken(&mut self) -> Option<u32> {
         if self.round.is_empty() {
@@ -169,7 +174,9 @@ impl<F: Future, L> FutureSlab<F, L> {
     fn poll_future(&mut self, index: u32) -> Option<Result<F::Output, Panic>> {
         let slot = &mut self.slots[index as usize];
         // Before the poll: a wake-up that comes during it must be listed again.
-        slot.flag.listed.store(false, Ordering::SeqCst);
+        if slot.flag.listed.load(Ordering::SeqCst) {
+            slot.flag.listed.store(false, Ordering::SeqCst);
+        }
         let future = slot.future.as_mut().as_pin_mut()?;
         let mut cx = Context::from_waker(&slot.waker);
         let output = match catch_unwind(AssertUnwindSafe(|| future.poll(&mut cx))) {

@@ -47,7 +47,7 @@ impl Chains {
         for position in 0..it.len {
             entry = live.entries.next_of(entry);
             if position >= self.bodies_max {
-                let bytes = live.entries.get_mut(entry).drop_body();
+                let bytes = live.entries.drop_body(entry);
                 live.held.bytes -= bytes;
                 self.held.bytes -= bytes;
             }
@@ -90,7 +90,7 @@ impl Chains {
             let wanted = asked || (live.main_held().bytes < refill_below && !is_stalled(live, it));
             if wanted && !live.entries.get(entry).has_body() {
                 live.held.bytes += stored.record.size_bytes() as u64;
-                live.entries.get_mut(entry).fill(stored);
+                live.entries.fill(entry, stored);
             }
         }
         for chain in loaded {

@@ -248,7 +248,12 @@ impl Claims {
     }
 
     /// The next claim whose window has moved, and the window.
+    #[inline]
     pub(super) fn next_credit(&mut self) -> Option<(Claim, Budget)> {
+        if self.credit_queue.is_empty() { None } else { self.pop_credit() }
+    }
+
+    fn pop_credit(&mut self) -> Option<(Claim, Budget)> {
         while let Some(slot) = self.credit_queue.pop_front() {
             let slot = &mut self.slots[slot as usize];
             slot.queued = false;

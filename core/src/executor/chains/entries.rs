@@ -17,6 +17,8 @@ pub(super) const NIL: u32 = u32::MAX;
 pub(super) struct Entries {
     links: Vec<Link>,
     entries: Vec<Entry>,
+    /// Grows only as far as the slots that have held headers, because many logs have none.
+    headers: Vec<Headers>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -26,20 +28,19 @@ struct Link {
     chain: u32,
 }
 
-/// An unfinished record, in two cache lines. Smaller than a [`Stored`], because the offset is in
-/// the window and there is no padding.
+/// An unfinished record, within two cache lines. Smaller than a [`Stored`], because the offset and
+/// the headers are stored elsewhere and there is no padding.
 #[derive(Debug)]
-#[repr(align(64))]
+#[repr(align(32))]
 pub(super) struct Entry {
     key: Option<GroupKey>,
     payload: Option<Bytes>,
-    headers: Headers,
     timestamp: Timestamp,
     /// The sequence's complement: never zero, since no group has 2^64 - 1 predecessors.
     sequence: Option<NonZeroU64>,
     log_time: Timestamp,
     routing: RoutingEpoch,
-    /// Counted attempts that have ended, times eight, and three flags.
+    /// Counted attempts that have ended, times sixteen, and four flags.
     flags: u32,
 }
 
@@ -49,7 +50,9 @@ const BODY: u32 = 1;
 const TIMED: u32 = 2;
 /// The record must be diverted, regardless of its group's hold.
 const DIVERTED: u32 = 4;
-const ATTEMPT: u32 = 8;
+/// The record has headers.
+const HEADERS: u32 = 8;
+const ATTEMPT: u32 = 16;
 
 impl Entries {
     /// Puts a record into `slot`, moving its body out of `stored`; without it if `keep` is false.
@@ -63,7 +66,7 @@ impl Entries {
         let entry = &mut self.entries[slot as usize];
         entry.flags = 0;
         if keep {
-            entry.fill(stored);
+            self.fill(slot, stored);
         } else {
             entry.log_time = stored.log_time;
         }
@@ -73,7 +76,74 @@ impl Entries {
     #[inline]
     pub(super) fn clear(&mut self, slot: u32) -> u64 {
         self.links[slot as usize].chain = NIL;
-        self.entries[slot as usize].drop_body()
+        self.drop_body(slot)
+    }
+
+    /// Moves the body out of `stored` into a slot.
+    #[inline(always)]
+    pub(super) fn fill(&mut self, slot: u32, stored: &mut Stored) {
+        let (entry, timestamp) = (&mut self.entries[slot as usize], stored.record.timestamp());
+        (entry.key, entry.payload) = stored.record.take_key_and_payload();
+        entry.timestamp = timestamp.unwrap_or_default();
+        // Only `u64::MAX` has a zero complement, and no group reaches it.
+        entry.sequence = stored.sequence.and_then(|sequence| NonZeroU64::new(!sequence.get()));
+        entry.log_time = stored.log_time;
+        entry.routing = stored.routing;
+        entry.flags |= BODY | if timestamp.is_some() { TIMED } else { 0 };
+        if !stored.headers().is_empty() {
+            entry.flags |= HEADERS;
+            if self.headers.len() <= slot as usize {
+                self.headers.resize(slot as usize + 1, Headers::EMPTY);
+            }
+            self.headers[slot as usize] = stored.record.take_headers();
+        }
+    }
+
+    /// Drops the body in a slot; returns its bytes.
+    #[inline]
+    pub(super) fn drop_body(&mut self, slot: u32) -> u64 {
+        let bytes = self.bytes(slot);
+        let entry = &mut self.entries[slot as usize];
+        (entry.key, entry.payload) = (None, None);
+        if entry.flags & HEADERS != 0 {
+            self.headers[slot as usize] = Headers::EMPTY;
+        }
+        entry.flags &= !(BODY | TIMED | HEADERS);
+        bytes
+    }
+
+    /// The bytes of the body in a slot.
+    #[inline]
+    pub(super) fn bytes(&self, slot: u32) -> u64 {
+        let entry = self.get(slot);
+        let key = entry.key.as_ref().map_or(0, |key| key.as_bytes().len());
+        let headers = self.headers(slot).map_or(0, |headers| headers.encoded().len());
+        (key + entry.payload.as_ref().map_or(0, Bytes::len) + headers) as u64
+    }
+
+    /// Rebuilds the record in a slot, sharing its buffers: the entry keeps them for a retry. Requires a body.
+    #[inline(always)]
+    pub(super) fn stored(&self, slot: u32, offset: Offset) -> Stored {
+        let entry = self.get(slot);
+        let headers = self.headers(slot).map_or(Headers::EMPTY, Headers::clone);
+        let timestamp = (entry.flags & TIMED != 0).then_some(entry.timestamp);
+        Stored {
+            offset,
+            sequence: entry.sequence.map(|complement| Sequence::new(!complement.get())),
+            log_time: entry.log_time,
+            routing: entry.routing,
+            record: Record::from_parts(
+                entry.key.clone(),
+                entry.payload.clone(),
+                headers,
+                timestamp,
+            ),
+        }
+    }
+
+    #[inline]
+    fn headers(&self, slot: u32) -> Option<&Headers> {
+        (self.get(slot).flags & HEADERS != 0).then(|| &self.headers[slot as usize])
     }
 
     #[inline]
@@ -141,7 +211,10 @@ impl Entries {
         moved: &[Option<u32>],
         mut moved_in_chain: impl FnMut(u32, u32, u32),
     ) {
-        let Self { links, entries } = std::mem::take(self);
+        let Self { links, entries, headers } = std::mem::take(self);
+        self.headers =
+            headers.into_iter().zip(moved).filter_map(|(it, new)| new.and(Some(it))).collect();
+        self.headers.shrink_to_fit();
         let used = moved.iter().flatten().count();
         self.links.reserve_exact(used);
         self.entries.reserve_exact(used);
@@ -167,50 +240,12 @@ impl Entry {
     const FREE: Self = Self {
         key: None,
         payload: None,
-        headers: Headers::EMPTY,
         timestamp: Timestamp::from_millis(0),
         sequence: None,
         log_time: Timestamp::from_millis(0),
         routing: RoutingEpoch::new(0),
         flags: 0,
     };
-
-    /// Moves the body out of `stored` into the entry.
-    #[inline(always)]
-    pub(super) fn fill(&mut self, stored: &mut Stored) {
-        let timestamp = stored.record.timestamp();
-        let (key, payload, headers) = stored.record.take_parts();
-        self.key = key;
-        self.payload = payload;
-        if !headers.is_empty() {
-            self.headers = headers;
-        }
-        self.timestamp = timestamp.unwrap_or_default();
-        // Only `u64::MAX` has a zero complement, and no group reaches it.
-        self.sequence = stored.sequence.and_then(|sequence| NonZeroU64::new(!sequence.get()));
-        self.log_time = stored.log_time;
-        self.routing = stored.routing;
-        self.flags |= BODY | if timestamp.is_some() { TIMED } else { 0 };
-    }
-
-    /// Drops the body; returns its bytes.
-    #[inline]
-    pub(super) fn drop_body(&mut self) -> u64 {
-        let mut bytes = self.key.take().map_or(0, |key| key.as_bytes().len());
-        bytes += self.payload.take().map_or(0, |payload| payload.len());
-        // Most records have none.
-        if !self.headers.is_empty() {
-            bytes += std::mem::take(&mut self.headers).encoded().len();
-        }
-        self.flags &= !(BODY | TIMED);
-        bytes as u64
-    }
-
-    /// The bytes of the body.
-    pub(super) fn bytes(&self) -> u64 {
-        let key = self.key.as_ref().map_or(0, |key| key.as_bytes().len());
-        (key + self.payload.as_ref().map_or(0, Bytes::len) + self.headers.encoded().len()) as u64
-    }
 
     pub(super) const fn log_time(&self) -> Timestamp {
         self.log_time
@@ -225,7 +260,7 @@ impl Entry {
         self.flags / ATTEMPT
     }
 
-    /// Counts an attempt, saturating at about 500 million.
+    /// Counts an attempt, saturating at about 250 million.
     pub(super) const fn count_attempt(&mut self) {
         if self.flags < u32::MAX - ATTEMPT {
             self.flags += ATTEMPT;
@@ -239,20 +274,5 @@ impl Entry {
 
     pub(super) const fn is_diverted(&self) -> bool {
         self.flags & DIVERTED != 0
-    }
-
-    /// Rebuilds the record, sharing its buffers: the entry keeps them for a retry. Requires a body.
-    #[inline(always)]
-    pub(super) fn stored(&self, offset: Offset) -> Stored {
-        // Cloning an empty buffer costs a call; constructing one does not.
-        let headers = if self.headers.is_empty() { Headers::EMPTY } else { self.headers.clone() };
-        let timestamp = (self.flags & TIMED != 0).then_some(self.timestamp);
-        Stored {
-            offset,
-            sequence: self.sequence.map(|complement| Sequence::new(!complement.get())),
-            log_time: self.log_time,
-            routing: self.routing,
-            record: Record::from_parts(self.key.clone(), self.payload.clone(), headers, timestamp),
-        }
     }
 }

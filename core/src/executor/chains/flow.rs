@@ -249,10 +249,15 @@ impl Chains {
             it.state = State::Running;
             it.link.0 = id.index;
             if diverted {
-                let records = OneOrMany::One(entry.stored(offset));
+                let records = OneOrMany::One(live.entries.stored(head, offset));
                 return Next::Divert(Turn::new(id, claim, attempt, records));
             }
-            return Next::Run(Turn::new(id, claim, attempt, OneOrMany::One(entry.stored(offset))));
+            return Next::Run(Turn::new(
+                id,
+                claim,
+                attempt,
+                OneOrMany::One(live.entries.stored(head, offset)),
+            ));
         }
         let records = live.records(it, records_max);
         live.running += if it.is_isolated() { 0 } else { records.len() };
@@ -271,6 +276,7 @@ impl Chains {
         let (slot, free_at) = (it.slot, free_at(it.since, self.interval));
         let Some(live) = self.claims.live_mut(slot) else { unreachable!("a zombie has no claim") };
         live.open -= 1;
+        self.read_ahead.turn_ended(now.saturating_sub(it.since));
         live.running -= if it.is_isolated() { 0 } else { turn.records as usize };
         let terminal = verdict.terminal.min(turn.records);
         if self.aside != 0 {
@@ -332,7 +338,7 @@ impl LiveClaim {
         let ids = std::iter::successors(Some(first), |id| Some(self.entries.next_of(*id)))
             .take(max as usize)
             .take_while(|id| self.entries.get(*id).has_body());
-        let stored = |id| self.entries.get(id).stored(self.window.offset(id));
+        let stored = |id| self.entries.stored(id, self.window.offset(id));
         match ids.clone().count() {
             1 => OneOrMany::One(stored(first)),
             // Allocate the exact size, not `records_max`.

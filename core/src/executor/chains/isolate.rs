@@ -76,7 +76,7 @@ impl Chains {
         let it = self.groups.get_mut(chain);
         let entries = || live.entries.ring(it.tail, it.len);
         let offsets = entries().map(|entry| live.window.offset(entry)).collect();
-        let bytes = entries().map(|entry| live.entries.get(entry).bytes()).sum();
+        let bytes = entries().map(|entry| live.entries.bytes(entry)).sum();
         entries().for_each(|entry| live.window.detach(entry));
         let hash = GroupCursor::hash(scope.key.as_ref().map(AsRef::as_ref));
         it.isolated =
@@ -112,9 +112,8 @@ impl Chains {
         let Some(live) = self.claims.live(it.slot).filter(|live| !live.draining) else { return };
         let mut room = self.claims.pool().per_group();
         let fits = |entry: &u32| {
-            let entry = live.entries.get(*entry);
-            let fits = entry.has_body() && !room.is_spent();
-            room = room.minus(Budget::new(1, entry.bytes()));
+            let fits = live.entries.get(*entry).has_body() && !room.is_spent();
+            room = room.minus(Budget::new(1, live.entries.bytes(*entry)));
             fits
         };
         let keep = live.entries.ring(it.tail, it.len).take_while(fits).count().max(running) as u32;

@@ -20,6 +20,7 @@ mod overview;
 mod pace;
 mod pool;
 mod progress_limit;
+mod read_ahead;
 mod ready;
 mod revoke;
 mod timers;
@@ -38,6 +39,7 @@ use self::lag::LagCheck;
 use self::live_claim::LiveClaim;
 use self::ordering_key::{OrderingKey, OrderingRule};
 use self::pool::Pool;
+use self::read_ahead::ReadAhead;
 use self::ready::Ready;
 use self::timers::{Nanos, Timeline, TimerHeap};
 use self::turns::Turns;
@@ -66,7 +68,7 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// # Cost
 /// Each step is O(1) per record. Starting a back-off, linger or interval is O(log n), and revoking
 /// a partition is linear in its records. In steady state, only the record list of a multi-record
-/// turn is allocated. An active group with one record takes about 250 bytes plus the payload.
+/// turn is allocated. An active group with one record takes about 210 bytes plus the payload.
 /// Memory is kept for reuse, within the budget; a claim's record storage is freed with the claim.
 ///
 /// # Ordering
@@ -102,6 +104,7 @@ pub struct Chains {
     /// The claim of the last started turn, until its set-aside chains have been checked again.
     started: Option<u32>,
     ready: Ready,
+    read_ahead: ReadAhead,
     timers: TimerHeap,
     /// Removes empty chains once their interval ends. These timers need no wake-up.
     expiry: TimerHeap,
@@ -152,6 +155,8 @@ impl Chains {
             neighbors: Vec::new(),
             started: None,
             ready: Ready::new(),
+            // Batches fill up only if the reader is far ahead.
+            read_ahead: ReadAhead::new(options.batch_credit && options.turn_records_max == 1),
             timers: TimerHeap::default(),
             expiry: TimerHeap::default(),
             turns: Turns::new(),
@@ -284,6 +289,7 @@ impl GroupExecutor for Chains {
         }
     }
 
+    #[inline]
     fn credit(&mut self) -> Option<(Claim, Budget)> {
         self.claims.next_credit()
     }
@@ -292,8 +298,10 @@ impl GroupExecutor for Chains {
         self.claims.is_full(claim)
     }
 
+    #[inline]
     fn is_over_budget(&mut self) -> bool {
-        self.claims.is_over_budget(self.held, |live| bodies::is_active(live, &self.groups))
+        self.read_ahead.is_enough(self.ready.records(), self.held)
+            || self.claims.is_over_budget(self.held, |live| bodies::is_active(live, &self.groups))
     }
 
     fn explain(&self, scope: &Scope) -> Option<Explain> {
@@ -304,6 +312,7 @@ impl GroupExecutor for Chains {
         self.ordering.order
     }
 
+    #[inline]
     fn load(&self) -> Load {
         Load {
             groups: self.groups.len() - self.empty_chains,

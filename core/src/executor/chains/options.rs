@@ -101,7 +101,8 @@ impl ChainsOptions {
         self
     }
 
-    /// Whether small amounts of credit are collected for a short time, because each one causes a read.
+    /// Whether small amounts of credit are collected for a short time, because each one causes a read, and
+    /// reading pauses while quick turns have enough records.
     pub(crate) const fn batch_credit(mut self, yes: bool) -> Self {
         self.batch_credit = yes;
         self

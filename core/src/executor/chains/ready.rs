@@ -13,6 +13,7 @@ use super::entries::NIL;
 pub(super) struct Ready {
     queues: [Queue; 32],
     filled: u32,
+    records: u64,
     picks: u32,
     stamp: u32,
 }
@@ -58,11 +59,16 @@ impl Queue {
 
 impl Ready {
     pub(super) const fn new() -> Self {
-        Self { queues: [Queue::EMPTY; 32], filled: 0, picks: 0, stamp: 0 }
+        Self { queues: [Queue::EMPTY; 32], filled: 0, records: 0, picks: 0, stamp: 0 }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
         self.filled == 0
+    }
+
+    /// A lower bound for the records in the queues. It counts few of a long chain, whose records run one by one.
+    pub(super) const fn records(&self) -> u64 {
+        self.records
     }
 
     /// Puts a chain of at least one record at the end of the queue of its length.
@@ -73,12 +79,14 @@ impl Ready {
         groups.get_mut(chain).stamp = stamp;
         self.queues[queue].push(groups, chain);
         self.filled |= 1 << queue;
+        self.records += records_counted(queue);
     }
 
     /// Removes a chain. `len` must select the queue that it is in.
     pub(super) fn remove(&mut self, groups: &mut ChainTable, chain: u32, len: u32) {
         let queue = queue_of(len);
         self.queues[queue].remove(groups, chain);
+        self.records -= records_counted(queue);
         if self.queues[queue].is_empty() {
             self.filled &= !(1 << queue);
         }
@@ -106,6 +114,7 @@ impl Ready {
         let chain = self.queues[queue].first;
         let next = groups.get(chain).link.1;
         self.queues[queue].first = next;
+        self.records -= records_counted(queue);
         match next {
             NIL => {
                 self.queues[queue].last = NIL;
@@ -137,6 +146,11 @@ impl Ready {
         }
         oldest.1
     }
+}
+
+/// The least length of a chain in this queue, up to 64.
+fn records_counted(queue: usize) -> u64 {
+    1 << queue.min(6)
 }
 
 /// The base-2 logarithm of a non-zero length, rounded down.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::chain::Chain;
-use super::entries::Entry;
+use super::entries::{Entries, Entry, NIL};
 use super::*;
 use crate::AbsentKey;
 use crate::GroupState;
@@ -619,6 +619,62 @@ fn the_table_agrees_with_a_set() {
 /// five to eleven bytes of buckets. A million of them are to fit into 250 MB.
 #[test]
 fn a_live_group_is_small() {
-    assert!(size_of::<Entry>() <= 128, "{}", size_of::<Entry>());
+    assert!(size_of::<Entry>() <= 96, "{}", size_of::<Entry>());
     assert!(size_of::<Chain>() <= 80, "{}", size_of::<Chain>());
+}
+
+#[test]
+fn headers_follow_their_records_through_compaction_and_are_not_inherited() {
+    let mut records = [0, 1, 2, 3].map(|offset| stored(offset, Some("a"), 10));
+    for (index, value) in [(0, "first"), (2, "third")] {
+        records[index].record = records[index].record.clone().with_header("name", value);
+    }
+    let mut entries = Entries::default();
+    for (slot, record) in (0..).zip(&records) {
+        entries.put(slot, &mut record.clone(), slot, true);
+        entries.push(NIL, slot);
+    }
+    assert_eq!(entries.clear(0), records[0].record.size_bytes() as u64);
+    entries.compact(&[None, Some(0), Some(1), Some(2)], |_, _, _| {});
+    for (slot, record) in (0..).zip(&records[1..]) {
+        assert_eq!(entries.stored(slot, record.offset), *record);
+    }
+    entries.clear(1);
+    entries.put(1, &mut records[3].clone(), 1, true);
+    assert_eq!(entries.stored(1, records[3].offset), records[3]);
+}
+
+/// An executor as a consumer creates it, after 2,000 turns of this duration and with 5,000 groups ready.
+fn ready_after_turns_of(took: Duration, options: ChainsOptions) -> Bench {
+    let mut bench = Bench::new(options.batch_credit(true));
+    bench.assign(claim(0, 1), 0);
+    let records = (0..7_000).map(|offset| stored(offset, Some(&offset.to_string()), 10));
+    bench.admit_stored(claim(0, 1), records.collect());
+    for _ in 0..2_000 {
+        let turn = bench.run().unwrap();
+        bench.now += took;
+        bench.done(turn.id());
+    }
+    bench
+}
+
+#[test]
+fn reading_pauses_for_quick_turns_only_while_enough_records_can_run() {
+    let mut bench = ready_after_turns_of(Duration::from_micros(10), ChainsOptions::new());
+    assert!(bench.chains.is_over_budget());
+    for offset in 2_000..3_000 {
+        bench.chains.hold(&scope(0, &offset.to_string()), Some(Hold::Blocked));
+    }
+    assert!(!bench.chains.is_over_budget());
+    assert_eq!((bench.run_all().0.len(), bench.chains.ready.records()), (4_000, 0));
+}
+
+#[test]
+fn slow_turns_and_batches_read_up_to_the_budget() {
+    let batches = ChainsOptions::new().batch(16, Duration::ZERO);
+    for (took, options) in
+        [(Duration::from_millis(1), ChainsOptions::new()), (Duration::ZERO, batches)]
+    {
+        assert!(!ready_after_turns_of(took, options).chains.is_over_budget());
+    }
 }

@@ -111,6 +111,12 @@ impl Admission {
         }
     }
 
+    /// False if [`defers`](Self::defers) is false for every turn.
+    #[inline]
+    pub(super) fn may_defer(&self) -> bool {
+        self.pauses.has_any_scope() || self.is_circuit_open()
+    }
+
     /// Whether this turn must wait for a resume or for the circuit breaker.
     #[inline]
     pub(super) fn defers(&mut self, turn: &Turn) -> bool {

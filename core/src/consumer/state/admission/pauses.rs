@@ -43,6 +43,12 @@ impl Pauses {
         self.partitions.contains(partition) || self.has_group(key.as_ref())
     }
 
+    /// Whether any partition or key is paused.
+    #[inline]
+    pub(super) fn has_any_scope(&self) -> bool {
+        !self.partitions.is_empty() || !self.groups.is_empty()
+    }
+
     /// Checks every record, because a turn can have several keys under an order per partition.
     #[inline]
     pub(super) fn covers_turn(&self, turn: &Turn) -> bool {

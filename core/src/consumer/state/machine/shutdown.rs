@@ -29,6 +29,14 @@ impl State {
         if !self.config.options.until_end || self.lifecycle.stop_reason().is_some() {
             return;
         }
+        // A ready turn means that the executor is not idle.
+        let has_ready = self.executor.chains().is_some_and(Chains::has_ready);
+        if !(has_ready && !self.lifecycle.is_at_end() && self.assignment.is_known_unfinished()) {
+            self.update_end(effects);
+        }
+    }
+
+    fn update_end(&mut self, effects: &mut Effects) {
         let is_idle = || {
             barriers::is_idle(&*self.executor, &self.holds, &self.barriers, &self.dead_letters)
                 && !self.executor.chains().is_some_and(Chains::awaits_backlog)

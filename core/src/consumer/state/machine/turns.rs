@@ -75,6 +75,11 @@ impl State {
                 return true;
             }
             match self.next(now) {
+                // Each step below moves the turn, which costs more than its check.
+                Next::Run(turn) if self.starts_unchecked(&turn) => {
+                    self.note_start(&turn, now);
+                    started.push(turn);
+                }
                 Next::Run(turn) => {
                     if !(turn.is_redriven() && self.waits_for_group(&turn, now, effects))
                         && let Some(turn) = self.pass_barriers(turn, false, now, effects)
@@ -112,15 +117,29 @@ impl State {
         false
     }
 
-    /// Returns the turn unless the crash guard keeps it.
+    /// Whether nothing is in use that could hold back or shorten the turn.
     #[inline]
+    fn starts_unchecked(&self, turn: &Turn) -> bool {
+        !turn.is_redriven()
+            && self.barriers.is_empty()
+            && !self.admission.may_defer()
+            && self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle())
+            && self.config.options.extractor.is_none()
+    }
+
+    /// Returns the turn unless the crash guard keeps it.
     fn start(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
+        self.note_start(&turn, now);
+        self.guard_turn(turn, now, effects)
+    }
+
+    #[inline]
+    fn note_start(&mut self, turn: &Turn, now: Instant) {
         if turn.attempt() > 1 {
             self.retries.started(turn.id(), (turn.claim(), turn.offset()));
         }
-        self.holds.turn_taken(&turn);
-        self.admission.turn_started(&turn, now);
-        self.guard_turn(turn, now, effects)
+        self.holds.turn_taken(turn);
+        self.admission.turn_started(turn, now);
     }
 
     /// Redrives go before new records.
@@ -139,6 +158,7 @@ impl State {
         }
     }
 
+    #[inline]
     pub(crate) fn end_turn(&mut self, mut ended: Ended, now: Instant, effects: &mut Effects) {
         let progressed = ended.verdict.terminal > 0;
         self.retries.ended(ended.id, progressed || ended.exhausted.is_some());
@@ -194,29 +214,26 @@ impl State {
         }
     }
 
-    /// The next turn for a stream, unless `concurrency` deliveries are out. `buffer` is an empty vector.
-    pub(crate) fn deliver(
-        &mut self,
-        buffer: &mut Vec<Turn>,
-        now: Instant,
-        effects: &mut Effects,
-    ) -> Option<Turn> {
+    /// Puts the next turn for a stream into the empty `buffer`, unless `concurrency` deliveries are out.
+    pub(crate) fn deliver(&mut self, buffer: &mut Vec<Turn>, now: Instant, effects: &mut Effects) {
         if self.lifecycle.holders() < self.admission.concurrency() {
             self.take_turns(1, now, buffer, effects);
         }
-        buffer.pop().inspect(|_| self.lifecycle.add_holder())
+        if !buffer.is_empty() {
+            self.lifecycle.add_holder();
+        }
     }
 
     /// Ends a delivery. Fails if the verdict is too late to count.
     pub(crate) fn end_delivery(
         &mut self,
-        running: &Running,
+        turn: &Turn,
         mut ended: Ended,
         now: Instant,
         effects: &mut Effects,
     ) -> Result<(), Error> {
-        let claim = running.claim;
-        self.retries.judged((claim, running.offset));
+        let claim = turn.claim();
+        self.retries.judged((claim, turn.offset()));
         let mut late = (!self.assignment.owns(claim)).then_some(ErrorKind::Fenced);
         if self.lifecycle.is_drained() || self.lifecycle.is_closed() {
             // The last commit may have begun. The caller gets an error and may undo its effect, so the record
@@ -224,7 +241,7 @@ impl State {
             (ended.verdict, ended.end) = (Verdict::again(now, false), TurnEnd::Cancelled);
             late = Some(ErrorKind::Closed);
         }
-        observe(&self.config, claim, |events| events.ended(running, &ended));
+        observe(&self.config, claim, |events| events.ended(&Running::of(turn), &ended));
         self.end_turn(ended, now, effects);
         effects.wake_workers = true;
         let Some(kind) = late else { return Ok(()) };
@@ -233,8 +250,8 @@ impl State {
     }
 
     /// A delivery was dropped without a verdict.
-    pub(crate) fn abandon(&mut self, running: &Running, now: Instant, effects: &mut Effects) {
-        let Running { id, claim, offset, .. } = *running;
+    pub(crate) fn abandon(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
+        let (id, claim, offset) = (turn.id(), turn.claim(), turn.offset());
         let owned = self.assignment.owns(claim);
         let times = if owned { self.retries.abandoned((claim, offset)) } else { 1 };
         if times >= ABANDONED_MAX {
@@ -247,7 +264,7 @@ impl State {
         let back_off = ABANDONED_BACK_OFF.saturating_mul(1 << (times - 1).min(8));
         let ended = Ended { end: TurnEnd::Released, ..Ended::cancelled(id, later(now, back_off)) };
         self.summary.deliveries_abandoned += 1;
-        observe(&self.config, claim, |events| events.ended(running, &ended));
+        observe(&self.config, claim, |events| events.ended(&Running::of(turn), &ended));
         self.end_turn(ended, now, effects);
         effects.wake_workers = true;
     }
