@@ -22,7 +22,8 @@ use crate::{Error, ErrorKind};
 ///
 /// A log knows nothing about consumers or progress. It accepts batches in call order, reports an
 /// outcome for each record, and serves the records that have reached [`LogInfo::delivers`]. No
-/// method may block its thread for long: a backend that does blocking I/O needs its own thread.
+/// method but [`append_blocking`](Self::append_blocking) may block its thread for long: a backend that
+/// does blocking I/O needs its own thread.
 ///
 /// **`append` is not async.** The order is fixed *at the call*, so records that one thread appends
 /// in order are stored in order, however their futures are polled, joined or dropped:
@@ -97,6 +98,17 @@ pub trait Log: Send + Sync {
     /// The call itself cannot fail. Each record's [`Outcome`] is stored, refused (with the record)
     /// or unknown.
     fn append(&self, batch: Batch) -> Appending;
+
+    /// Like [`append`](Self::append), for a caller that will block its thread until the outcomes are
+    /// known. The log may write and sync on that thread before it returns, so never call this from async
+    /// code. The returned future may still be pending.
+    ///
+    /// # For implementors
+    /// The default calls `append`, which is always correct. Override it to save the hand-over to another
+    /// thread. Both methods share one call order.
+    fn append_blocking(&self, batch: Batch) -> Appending {
+        self.append(batch)
+    }
 
     /// Reads from several partitions, up to `max` in total and up to each [`Want::max`]. If any
     /// requested partition has records, at least one is returned, even if it exceeds the budgets.
@@ -253,6 +265,7 @@ macro_rules! forward_log {
             fn info(&self) -> Arc<LogInfo> { (**self).info() }
             fn cleanup_policy(&self) -> CleanupPolicy { (**self).cleanup_policy() }
             fn append(&self, batch: Batch) -> Appending { (**self).append(batch) }
+            fn append_blocking(&self, batch: Batch) -> Appending { (**self).append_blocking(batch) }
             async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
                 (**self).read(wants, max).await
             }

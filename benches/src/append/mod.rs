@@ -27,10 +27,14 @@ use stage::{Round, Stage, Tally};
 /// Partitions and groups mean something to procession; raft-engine takes a group as its region,
 /// the others have neither.
 ///
+/// procession calls `send` for each record. procession-blocking makes one blocking call with
+/// `--in-flight` records, as the peers do. procession-many keeps two `send_many` calls in flight,
+/// each with half of them. The first of these three that runs is the numerator of the ratios.
+///
 /// The limits, raw-append and raw-preallocated, are one thread that writes as many bytes a round
-/// as procession did in the same run and syncs: at the end of a growing file, or in a zero-filled
-/// one from its start again and again. Where procession did not run, a round is payload ×
-/// producers × in-flight.
+/// as that contender did in the same run and syncs: at the end of a growing file, or in a
+/// zero-filled one from its start again and again. Where procession did not run, a round is
+/// payload × producers × in-flight.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
     /// Payload of a record, in bytes
@@ -108,13 +112,16 @@ trait Contender {
     fn run(&self, stage: &Stage<'_>) -> Result<Tally>;
 }
 
-/// The contender whose rounds the raw ones repeat, and whose rate stands on top of the ratios.
+/// The prefix of procession's contenders. The first of them that runs sizes the rounds of the raw
+/// ones, and is the numerator of the ratios.
 const OURS: &str = "procession";
 
 /// In the order in which they run: [`OURS`] first, because its rounds size those of the limits.
 fn contenders() -> Vec<Box<dyn Contender>> {
     vec![
-        Box::new(procession::Procession),
+        Box::new(procession::Procession::Async),
+        Box::new(procession::Procession::Blocking),
+        Box::new(procession::Procession::Many),
         Box::new(raft_engine::RaftEngine),
         Box::new(okaywal::OkayWal),
         Box::new(persistent_queue::PersistentQueue),
@@ -132,6 +139,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         args.producers
     );
     let chosen = choose(&args)?;
+    let ours = chosen.iter().map(|it| it.name()).find(|it| it.starts_with(OURS)).unwrap_or(OURS);
     let mut tallies: Vec<Vec<Tally>> = chosen.iter().map(|_| Vec::new()).collect();
 
     let ticks = stage::ticks(args.seconds) * u64::from(args.runs) * chosen.len() as u64;
@@ -145,7 +153,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
             let tally = contender
                 .run(&stage)
                 .with_context(|| format!("append with contender {}", contender.name()))?;
-            if contender.name() == OURS && args.round_bytes.is_none() {
+            if contender.name() == ours && args.round_bytes.is_none() {
                 round = tally.round.unwrap_or(round);
             }
             tallies.push(tally);
@@ -171,7 +179,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         println!("{}", line(contender.name(), tallies));
         rates.push((contender.name(), tallies.iter().map(rate).collect()));
     }
-    if let Some(line) = ratios(&rates, OURS, raw::Raw::Append.name()) {
+    if let Some(line) = ratios(&rates, ours, raw::Raw::Append.name()) {
         println!("{line}");
     }
     Ok(())

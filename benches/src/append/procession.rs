@@ -1,4 +1,4 @@
-//! The product's file log: one `send` a record, its receipt awaited in the order of the calls.
+//! The product's file log, through each of the producer's send methods.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -8,21 +8,32 @@ use bytes::Bytes;
 use futures::executor::block_on;
 use procession::{Durability, FileLog, GroupKey, Producer, Record};
 
-use super::stage::{Round, Stage, Tally};
+use super::stage::{Lane, Round, Stage, Tally};
 use super::{Contender, Durability as Wanted};
 use crate::filled::FRAME_HEADER;
 use crate::keys;
 
-/// One handle a producer thread, `--in-flight` sends on their way from each.
-#[derive(Debug)]
-pub(super) struct Procession;
+/// One `Producer` per thread, with at most `--in-flight` records unacknowledged.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Procession {
+    /// One `send` per record, awaited in call order.
+    Async,
+    /// One blocking call with `--in-flight` records, as the peers get.
+    Blocking,
+    /// Two `send_many` calls in flight, each with half of the records.
+    Many,
+}
 
 /// Bytes of a round beside its frames: the log's format.
 const ROUND_HEADER: u64 = 80;
 
 impl Contender for Procession {
     fn name(&self) -> &'static str {
-        super::OURS
+        match self {
+            Self::Async => super::OURS,
+            Self::Blocking => "procession-blocking",
+            Self::Many => "procession-many",
+        }
     }
 
     fn offers(&self, _: Wanted) -> bool {
@@ -43,19 +54,14 @@ impl Contender for Procession {
             let producer = Producer::new(log.clone());
             // A buffer of its own, as a real payload would be.
             let payload = Bytes::copy_from_slice(&payload);
-            let mut sends = VecDeque::with_capacity(in_flight);
-            block_on(async {
-                loop {
-                    while lane.open() && sends.len() < in_flight {
-                        let key = groups[lane.draw() as usize].clone();
-                        let begun = Instant::now();
-                        sends.push_back((begun, producer.send(Record::new(key, payload.clone()))));
-                    }
-                    let Some((begun, sending)) = sends.pop_front() else { return Ok(()) };
-                    sending.await?;
-                    lane.confirmed(begun, 1);
-                }
-            })
+            let record = |lane: &mut Lane<'_>| {
+                Record::new(groups[lane.draw() as usize].clone(), payload.clone())
+            };
+            match self {
+                Self::Async => block_on(send_singly(&producer, lane, in_flight, record)),
+                Self::Blocking => send_blocking(&producer, lane, in_flight, record),
+                Self::Many => block_on(send_many(&producer, lane, in_flight, record)),
+            }
         })?;
         // Written bytes would count the segments that are filled with zeros ahead of time.
         let record = FRAME_HEADER + keys::NAME_BYTES as u64 + u64::from(stage.args.payload);
@@ -66,5 +72,60 @@ impl Contender for Procession {
         }
         block_on(log.close())?;
         Ok(tally)
+    }
+}
+
+async fn send_singly(
+    producer: &Producer,
+    lane: &mut Lane<'_>,
+    in_flight: usize,
+    record: impl Fn(&mut Lane<'_>) -> Record,
+) -> Result<()> {
+    let mut sends = VecDeque::with_capacity(in_flight);
+    loop {
+        while lane.open() && sends.len() < in_flight {
+            let record = record(lane);
+            sends.push_back((Instant::now(), producer.send(record)));
+        }
+        let Some((begun, sending)) = sends.pop_front() else { return Ok(()) };
+        sending.await?;
+        lane.confirmed(begun, 1);
+    }
+}
+
+fn send_blocking(
+    producer: &Producer,
+    lane: &mut Lane<'_>,
+    in_flight: usize,
+    record: impl Fn(&mut Lane<'_>) -> Record,
+) -> Result<()> {
+    while lane.open() {
+        let begun = Instant::now();
+        if in_flight == 1 {
+            producer.send_blocking(record(lane))?;
+        } else {
+            let results = producer.send_many_blocking((0..in_flight).map(|_| record(lane)));
+            results.into_iter().try_for_each(|result| result.map(drop))?;
+        }
+        lane.confirmed(begun, in_flight as u64);
+    }
+    Ok(())
+}
+
+async fn send_many(
+    producer: &Producer,
+    lane: &mut Lane<'_>,
+    in_flight: usize,
+    record: impl Fn(&mut Lane<'_>) -> Record,
+) -> Result<()> {
+    let calls = in_flight.min(2);
+    let (mut sends, count) = (VecDeque::new(), in_flight / calls);
+    loop {
+        while lane.open() && sends.len() < calls {
+            sends.push_back((Instant::now(), producer.send_many((0..count).map(|_| record(lane)))));
+        }
+        let Some((begun, sending)) = sends.pop_front() else { return Ok(()) };
+        sending.await.into_iter().try_for_each(|result| result.map(drop))?;
+        lane.confirmed(begun, count as u64);
     }
 }

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use shuttle::future::block_on;
 use shuttle::thread::{self, JoinHandle};
 
-use super::queue::SendQueue;
+use super::queue::{Caller, SendQueue};
 use super::sending::Sending;
 use crate::interleavings::{Quiet, explore};
 use crate::log::Batch;
@@ -16,7 +16,7 @@ use crate::types::{Partition, Record};
 /// Sends a record that counts as `bytes`. The tests bound the queue at 20 bytes.
 fn send(queue: &Arc<SendQueue>, sender: usize, number: u8, bytes: u64) -> Sending {
     let record = Record::new(["a", "b"][sender], vec![number]);
-    Sending::new(queue.submit(Batch::one(Partition::new(0), record), bytes))
+    Sending::new(queue.submit(Batch::one(Partition::new(0), record), bytes, Caller::Async))
 }
 
 /// The numbers of each sender, in the order in which the log got them.

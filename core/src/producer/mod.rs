@@ -10,10 +10,13 @@ mod metered;
 mod observed;
 mod queue;
 mod sending;
+mod sending_many;
+mod tracking;
 
 pub use error::SendError;
 pub use identity::IdentityBuilder;
 pub use sending::Sending;
+pub use sending_many::SendingMany;
 
 use std::fmt;
 use std::future::Future;
@@ -21,13 +24,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::SystemTime;
 
-use crate::log::{Batch, Durability, Enlisted, Log, Stamp};
+use crate::log::{Batch, Durability, Enlisted, Log, LogInfo, Receipt, Stamp};
 #[cfg(feature = "record")]
 use crate::observe::Observing;
 use crate::router::Router;
+use crate::runtime::block_on;
 use crate::types::{OneOrMany, Partition, Record, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
-use queue::SendQueue;
+use queue::{Caller, SendQueue};
+use tracking::Tracking;
+
+/// `send_many` appends batches of at most this many bytes and records. A log can then write one while the
+/// next is prepared, and other senders wait only briefly for its lock.
+const BATCH_BYTES_MAX: u64 = 256 << 10;
+const BATCH_RECORDS_MAX: usize = 1024;
 
 /// Sends records to a log. Cheap to clone; clones share one limit of bytes in flight.
 ///
@@ -45,8 +55,8 @@ use queue::SendQueue;
 /// ```
 ///
 /// # Ordering
-/// Records are stored in the order of the calls to [`send`](Self::send), however their futures are
-/// polled. A refused record leaves no gap and does not stop later sends. If a record must not be
+/// Records are stored in the order of the calls to [`send`](Self::send) and the other send methods,
+/// however their futures are polled. A refused record leaves no gap and does not stop later sends. If a record must not be
 /// stored without its predecessor, await each receipt before the next send.
 ///
 /// # Durability
@@ -203,7 +213,76 @@ impl Producer {
     /// # Errors
     /// The future resolves with a [`SendError`], which contains the record if it was refused.
     pub fn send(&self, record: Record) -> Sending {
-        self.send_numbered(record, None)
+        self.send_numbered(record, None, Caller::Async)
+    }
+
+    /// Sends one record and blocks the thread until it has a receipt. Do not call this from async code,
+    /// where it would stall the executor: use [`send`](Self::send).
+    ///
+    /// It works on every log. An idle file log writes and syncs the record on the calling thread, which
+    /// is faster than awaiting one `send` at a time. A shared handle does not, nor does a producer
+    /// with an observer.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # fn f(producer: Producer) -> Result<(), SendError> {
+    /// let receipt = producer.send_blocking(Record::new("case-7", "opened"))?;
+    /// println!("stored at {}", receipt.offset);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Ordering
+    /// The record is stored after those of earlier calls to any send method, even if their futures
+    /// have not been polled.
+    ///
+    /// # Errors
+    /// As for [`send`](Self::send).
+    pub fn send_blocking(&self, record: Record) -> Result<Receipt, SendError> {
+        block_on(self.send_numbered(record, None, Caller::Blocking))
+    }
+
+    /// Sends many records, like one [`send`](Self::send) for each but with less CPU per record. The
+    /// call consumes the iterator, and the future resolves with one result per record, in the same order.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # async fn f(producer: Producer) -> Result<(), SendError> {
+    /// let records = ["opened", "paid", "closed"].map(|event| Record::new("case-7", event));
+    /// for result in producer.send_many(records).await {
+    ///     println!("stored at {}", result?.offset);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// The records go to the log in batches, each within the limit of
+    /// [bytes in flight](ProducerBuilder::bytes_in_flight_max). The future holds those that wait, so
+    /// divide a large input into several calls. An [idempotent](ProducerBuilder::id) producer, or one
+    /// with an observer, appends the records singly and saves no CPU.
+    ///
+    /// # Ordering
+    /// The records are stored in the iterator's order, after those of earlier calls. Records from other
+    /// threads may be stored between them.
+    ///
+    /// # Errors
+    /// The call is **not atomic**, so check every result. A refused record is returned in its
+    /// [`SendError`] and does not stop later ones, even with the same key. After a crash, the log may
+    /// have only some of the records.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels the records that still wait for capacity, which are the last ones.
+    /// The others may still be stored.
+    pub fn send_many(&self, records: impl IntoIterator<Item = Record>) -> SendingMany {
+        self.send_batches(&mut records.into_iter(), Caller::Async)
+    }
+
+    /// Like [`send_many`](Self::send_many), but blocks the thread until every record has a result, as
+    /// [`send_blocking`](Self::send_blocking) does. Do not call this from async code.
+    #[must_use = "each record may have failed"]
+    pub fn send_many_blocking(
+        &self,
+        records: impl IntoIterator<Item = Record>,
+    ) -> Vec<Result<Receipt, SendError>> {
+        block_on(self.send_batches(&mut records.into_iter(), Caller::Blocking))
     }
 
     /// Sends one record with an explicit number: the application's own, or [`SendError::number`]
@@ -223,7 +302,7 @@ impl Producer {
     /// idempotent.
     pub fn send_as(&self, number: u64, record: Record) -> Sending {
         match self.shared.enlisted {
-            Some(_) => self.send_numbered(record, Some(number)),
+            Some(_) => self.send_numbered(record, Some(number), Caller::Async),
             None => {
                 let error = identity::missing_identity(&self.shared.log.info().name);
                 Sending::refused(record, error)
@@ -237,49 +316,112 @@ impl Producer {
         self.shared.enlisted
     }
 
-    fn send_numbered(&self, record: Record, base: Option<u64>) -> Sending {
+    fn send_numbered(&self, record: Record, base: Option<u64>, caller: Caller) -> Sending {
+        let (record, tracking) = self.track(record);
+        self.route_and_append(record, base, caller).tracked(tracking)
+    }
+
+    /// Starts the metrics and the span of a send, which may add a header to the record.
+    #[inline]
+    fn track(&self, record: Record) -> (Record, Tracking) {
         #[cfg(feature = "opentelemetry")]
         let (span, record) = crate::trace_context::start_send(
             || self.shared.log.info().name.clone(),
             record,
             self.shared.enlisted.is_none(),
         );
-        #[cfg(feature = "metrics")]
-        let metered = self.shared.metrics.start(&*self.shared.log);
-        let sending = self.route_and_append(record, base);
-        #[cfg(feature = "metrics")]
-        let sending = sending.metered(metered);
-        #[cfg(feature = "opentelemetry")]
-        let sending = sending.in_span(span);
-        sending
+        let tracking = Tracking {
+            #[cfg(feature = "metrics")]
+            metered: self.shared.metrics.start(&*self.shared.log),
+            #[cfg(feature = "opentelemetry")]
+            span: (!span.is_disabled()).then(|| Box::new(span)),
+        };
+        (record, tracking)
     }
 
-    fn route_and_append(&self, record: Record, base: Option<u64>) -> Sending {
-        let record = match record.timestamp() {
-            Some(_) => record,
-            None => record.with_timestamp(Timestamp::from(SystemTime::now())),
-        };
-        let partition = match self.partition(&record) {
-            Ok(partition) => partition,
-            Err(error) => return Sending::refused(record, error),
-        };
+    fn route_and_append(&self, record: Record, base: Option<u64>, caller: Caller) -> Sending {
+        let record = or_timestamp(record, || SystemTime::now().into());
+        let info = self.shared.log.info();
+        if self.is_refused(&record) {
+            let error = Error::new(
+                ErrorKind::Unsupported,
+                format!("send to log \"{}\"", info.name),
+            )
+            .with_hint(
+                "the record has no key; add one, or allow keyless records with `absent_key`",
+            );
+            return Sending::refused(record, error);
+        }
+        let partition = self.route(&info, &record);
         #[cfg(feature = "record")]
         if let (Some(observer), Some(key), None) = (self.shared.observing.get(), record.key(), base)
         {
             return self.send_observed(observer, key, partition, &record);
         }
-        self.append(partition, record, base)
+        self.append(partition, record, base, caller)
     }
 
-    fn append(&self, partition: Partition, record: Record, base: Option<u64>) -> Sending {
-        // Count at least one byte, so that empty records are limited too and `flush` waits for
-        // them.
-        let bytes = record.size_bytes().max(1) as u64;
+    fn append(
+        &self,
+        partition: Partition,
+        record: Record,
+        base: Option<u64>,
+        caller: Caller,
+    ) -> Sending {
+        let bytes = bytes_in_flight(&record);
         let records = OneOrMany::One((partition, record));
         let stamp =
             self.shared.enlisted.map(|e| Stamp { producer: e.producer, epoch: e.epoch, base });
         let batch = Batch { records, durability: self.shared.durability, stamp, permit: None };
-        Sending::new(self.shared.queue.submit(batch, bytes))
+        Sending::new(self.shared.queue.submit(batch, bytes, caller))
+    }
+
+    /// Only the last append may block, so that the log writes the earlier ones meanwhile.
+    fn send_batches(&self, records: &mut dyn Iterator<Item = Record>, last: Caller) -> SendingMany {
+        let (mut sending, mut batch) = (SendingMany::new(), OpenBatch::default());
+        let bytes_max = self.shared.queue.bytes_max().min(BATCH_BYTES_MAX);
+        // In a stamped batch, a refused record would leave a gap in the numbers of the later ones.
+        let singly = self.shared.enlisted.is_some();
+        #[cfg(feature = "record")]
+        let singly = singly || self.shared.observing.get().is_some();
+        while let Some(record) = records.next() {
+            if singly || self.is_refused(&record) {
+                self.append_batch(&mut batch, Caller::Async, &mut sending);
+                sending.push_one(self.send(record));
+                continue;
+            }
+            let (record, tracking) = self.track(record);
+            let bytes = bytes_in_flight(&record);
+            if batch.bytes + bytes > bytes_max || batch.records.len() == BATCH_RECORDS_MAX {
+                self.append_batch(&mut batch, Caller::Async, &mut sending);
+            }
+            if batch.records.is_empty() {
+                let expected = (records.size_hint().0 as u64).min(bytes_max / bytes) as usize;
+                batch.records.reserve(expected.min(BATCH_RECORDS_MAX) + 1);
+            }
+            let now = || *batch.time.get_or_insert_with(|| SystemTime::now().into());
+            let record = or_timestamp(record, now);
+            batch.records.push((Partition::new(0), record));
+            batch.tracking.push(tracking);
+            batch.bytes += bytes;
+        }
+        self.append_batch(&mut batch, last, &mut sending);
+        sending
+    }
+
+    fn append_batch(&self, batch: &mut OpenBatch, caller: Caller, sending: &mut SendingMany) {
+        let OpenBatch { mut records, tracking, bytes, .. } = std::mem::take(batch);
+        if records.is_empty() {
+            return;
+        }
+        // Routed only now, because the log may be resized while a slow iterator runs.
+        let info = self.shared.log.info();
+        for (partition, record) in &mut records {
+            *partition = self.route(&info, record);
+        }
+        let (records, durability) = (OneOrMany::Many(records), self.shared.durability);
+        let batch = Batch { records, durability, stamp: None, permit: None };
+        sending.push_batch(self.shared.queue.submit(batch, bytes, caller), tracking);
     }
 
     /// Sends the record with the number that the observer assigns, and reports its outcome.
@@ -297,7 +439,9 @@ impl Producer {
                 let numbered = record.clone().with_header(crate::NUMBER_HEADER, number.to_string());
                 let (observing, record) = (self.shared.observing.clone(), record.clone());
                 let send = observed::ObservedSend::new(observing, info.uuid, record, number);
-                sending = Some(self.append(partition, numbered, None).observed(send));
+                // The observer holds a lock, so the log must not block.
+                sending =
+                    Some(self.append(partition, numbered, None, Caller::Async).observed(send));
             }
         });
         sending.unwrap_or_else(|| {
@@ -318,25 +462,43 @@ impl Producer {
         async move { queue.idle().await }
     }
 
-    fn partition(&self, record: &Record) -> Result<Partition, Error> {
-        let Shared { log, absent_key, .. } = &*self.shared;
-        let info = log.info();
-        let count = info.partitions;
-        match (record.key(), absent_key) {
-            (Some(key), _) => Ok(Partition::new(info.router.route(key.as_ref(), count))),
-            (None, AbsentKey::Serial) => Ok(Partition::new(info.router.route(b"", count))),
-            (None, AbsentKey::Spread) => {
-                let next = self.shared.next_spread.fetch_add(1, Ordering::Relaxed);
-                Ok(Partition::new(next % count.get()))
-            }
-            (None, AbsentKey::Reject) => {
-                let operation = format!("send to log \"{}\"", info.name);
-                Err(Error::new(ErrorKind::Unsupported, operation).with_hint(
-                    "the record has no key; add one, or allow keyless records with `absent_key`",
-                ))
-            }
-        }
+    fn is_refused(&self, record: &Record) -> bool {
+        record.key().is_none() && self.shared.absent_key == AbsentKey::Reject
     }
+
+    fn route(&self, info: &LogInfo, record: &Record) -> Partition {
+        let count = info.partitions;
+        Partition::new(match (record.key(), self.shared.absent_key) {
+            (Some(key), _) => info.router.route(key.as_ref(), count),
+            (None, AbsentKey::Spread) => {
+                self.shared.next_spread.fetch_add(1, Ordering::Relaxed) % count.get()
+            }
+            (None, AbsentKey::Serial | AbsentKey::Reject) => info.router.route(b"", count),
+        })
+    }
+}
+
+/// The records of `send_many` that are not routed and appended yet.
+#[derive(Default)]
+struct OpenBatch {
+    records: Vec<(Partition, Record)>,
+    tracking: Vec<Tracking>,
+    bytes: u64,
+    /// The timestamp of those that had none.
+    time: Option<Timestamp>,
+}
+
+fn or_timestamp(record: Record, now: impl FnOnce() -> Timestamp) -> Record {
+    match record.timestamp() {
+        Some(_) => record,
+        None => record.with_timestamp(now()),
+    }
+}
+
+/// What a record counts towards the bytes in flight. At least one byte, so that empty records are
+/// limited too and `flush` waits for them.
+fn bytes_in_flight(record: &Record) -> u64 {
+    record.size_bytes().max(1) as u64
 }
 
 impl fmt::Debug for Producer {

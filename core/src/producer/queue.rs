@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
-use crate::log::{Appending, Batch, Log};
+use crate::log::{Appending, Batch, Log, Outcome};
 use crate::signal::{Seen, Signal};
 use crate::sync::{Mutex, lock};
 use crate::types::{AbsentKey, Credit, OneOrMany, Partition, Permit};
@@ -31,10 +32,41 @@ struct QueueState {
     dispatching: bool,
 }
 
-/// The result of [`SendQueue::submit`].
+/// Whether the sender's thread will block until it has the outcomes.
+#[derive(Clone, Copy)]
+pub(super) enum Caller {
+    Async,
+    Blocking,
+}
+
+/// The result of [`SendQueue::submit`]. Dropping it cancels a batch that is still queued.
 pub(super) enum Submitted {
     Appending(Appending),
     Queued(Arc<QueuedSend>),
+}
+
+impl Submitted {
+    /// The outcomes, and the number of the first record if the batch is stamped.
+    #[inline]
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<(OneOrMany<Outcome>, Option<u64>)> {
+        loop {
+            match self {
+                Self::Appending(appending) => {
+                    let number = appending.base();
+                    return Pin::new(appending).poll(cx).map(|outcomes| (outcomes, number));
+                }
+                Self::Queued(queued) => *self = Self::Appending(ready!(queued.poll(cx))),
+            }
+        }
+    }
+}
+
+impl Drop for Submitted {
+    fn drop(&mut self) {
+        if let Self::Queued(queued) = self {
+            queued.cancel();
+        }
+    }
 }
 
 impl SendQueue {
@@ -50,7 +82,7 @@ impl SendQueue {
     }
 
     /// Appends the batch now if it fits and no earlier send is waiting; otherwise queues it.
-    pub(super) fn submit(self: &Arc<Self>, batch: Batch, bytes: u64) -> Submitted {
+    pub(super) fn submit(self: &Arc<Self>, batch: Batch, bytes: u64, caller: Caller) -> Submitted {
         {
             let mut state = lock(&self.state);
             let first = state.waiting.is_empty() && !state.dispatching;
@@ -65,7 +97,11 @@ impl SendQueue {
         }
         // Append without the lock: a log may drop the permit inside `append`, which locks again.
         // One thread's sends stay in order, because this call returns only after the append.
-        Submitted::Appending(self.append(batch, bytes))
+        Submitted::Appending(self.append(batch, bytes, caller))
+    }
+
+    pub(super) const fn bytes_max(&self) -> u64 {
+        self.bytes_max
     }
 
     /// Resolves when nothing is queued or in flight.
@@ -76,20 +112,26 @@ impl SendQueue {
         }
     }
 
-    fn append(&self, mut batch: Batch, bytes: u64) -> Appending {
+    fn append(&self, mut batch: Batch, bytes: u64, caller: Caller) -> Appending {
         batch.permit = Some(Permit::new(Arc::clone(&self.permit_source), bytes));
-        self.log.append(batch)
+        match caller {
+            Caller::Async => self.log.append(batch),
+            Caller::Blocking => self.log.append_blocking(batch),
+        }
     }
 
     /// The log may have been resized while the send waited. It reroutes records that have a key, but it cannot
     /// know that those without one are a group.
     fn reroute(&self, mut batch: Batch) -> Batch {
-        if self.absent_key == AbsentKey::Serial
-            && let OneOrMany::One((partition, record)) = &mut batch.records
-            && record.key().is_none()
-        {
+        if self.absent_key == AbsentKey::Serial {
+            let records = match &mut batch.records {
+                OneOrMany::One(one) => std::slice::from_mut(one),
+                OneOrMany::Many(many) => many,
+            };
             let info = self.log.info();
-            *partition = Partition::new(info.router.route(b"", info.partitions));
+            for (partition, _) in records.iter_mut().filter(|(_, record)| record.key().is_none()) {
+                *partition = Partition::new(info.router.route(b"", info.partitions));
+            }
         }
         batch
     }
@@ -115,7 +157,8 @@ impl SendQueue {
             };
             state.in_flight_bytes += first.bytes;
             drop(state);
-            first.set_appended(self.append(self.reroute(batch), first.bytes));
+            // This is not the sender's thread, so it must not block.
+            first.set_appended(self.append(self.reroute(batch), first.bytes, Caller::Async));
             state = lock(&self.state);
         }
         state.dispatching = false;
@@ -183,7 +226,7 @@ enum SendState {
 
 impl QueuedSend {
     /// Ready once the batch was passed to the log.
-    pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<Appending> {
+    fn poll(&self, cx: &Context<'_>) -> Poll<Appending> {
         let mut state = lock(&self.state);
         if let SendState::Queued(_, waker) | SendState::Dispatching(waker) = &mut *state {
             *waker = Some(cx.waker().clone());
@@ -196,7 +239,7 @@ impl QueuedSend {
     }
 
     /// Drops the batch if it is still queued.
-    pub(super) fn cancel(&self) {
+    fn cancel(&self) {
         let before = mem::replace(&mut *lock(&self.state), SendState::Cancelled);
         if let SendState::Queued(batch, _) = before {
             drop(batch);

@@ -17,6 +17,7 @@ use procession_core::{
 use super::handles::Handles;
 use super::remote::Remote;
 use crate::append::enlist::enlist;
+use crate::append::shared_writer::WriterHandle;
 use crate::disk::DiskFile;
 use crate::recovery::report::RecoveryReport;
 use crate::socket::{Listener, Server};
@@ -78,6 +79,7 @@ pub(super) enum Backend {
 
 pub(super) struct Inner {
     pub(super) handles: Handles,
+    writer: WriterHandle,
     report: RecoveryReport,
     /// Joined on drop. Empty after `close`, and in a stepped log.
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -173,13 +175,14 @@ impl FileLog {
     /// [`WorkerGuard`].
     pub(super) fn new(
         handles: Handles,
+        writer: WriterHandle,
         report: RecoveryReport,
         threads: Vec<JoinHandle<()>>,
         server: Option<(Server, JoinHandle<()>)>,
         stopped: oneshot::Receiver<()>,
     ) -> Self {
         let (threads, stopped) = (Mutex::new(threads), stopped.shared());
-        let inner = Inner { handles, report, threads, server: Mutex::new(server), stopped };
+        let inner = Inner { handles, writer, report, threads, server: Mutex::new(server), stopped };
         Self(Backend::Local(Arc::new(inner)))
     }
 }
@@ -236,6 +239,15 @@ impl Log for FileLog {
         match &self.0 {
             Backend::Local(log) => log.handles.appender.append(batch),
             Backend::Shared(log) => log.append(batch),
+        }
+    }
+
+    fn append_blocking(&self, batch: Batch) -> Appending {
+        match &self.0 {
+            Backend::Local(log) => {
+                log.handles.appender.append_with(batch, |parker| log.writer.write_or_wake(parker))
+            }
+            Backend::Shared(log) => log.append_blocking(batch),
         }
     }
 

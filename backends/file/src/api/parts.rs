@@ -7,6 +7,7 @@ use procession_core::Error;
 
 use super::handles::Handles;
 use super::log::{FileLog, WorkerGuard};
+use crate::append::shared_writer::SharedWriter;
 use crate::append::writer::Writer;
 use crate::disk::DiskFile;
 use crate::errors::spawn_failed;
@@ -38,6 +39,7 @@ impl Parts {
             let service = Service::new(stream, appender, workers, membership, cleanup);
             Server::start(listener, service, Arc::clone(&guard))
         });
+        let (writer, writer_handle) = SharedWriter::new(writer);
         let spawned = [
             spawn("write", writer, Arc::clone(&guard)),
             spawn("read", handles.reader(), Arc::clone(&guard)),
@@ -46,7 +48,7 @@ impl Parts {
         ];
         let mut failed = None;
         let threads = spawned.into_iter().filter_map(|t| t.map_err(|e| failed = Some(e)).ok());
-        let log = FileLog::new(handles, report, threads.collect(), server, stopped);
+        let log = FileLog::new(handles, writer_handle, report, threads.collect(), server, stopped);
         match failed {
             // Dropping the log stops the threads that did start.
             Some(e) => Err(spawn_failed("open the log", log.path(), e)),

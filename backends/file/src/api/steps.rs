@@ -8,6 +8,7 @@ use futures::channel::oneshot;
 
 use super::log::{FileLog, WorkerGuard};
 use super::parts::Parts;
+use crate::append::shared_writer::WriterHandle;
 use crate::disk::Clock;
 use crate::worker::{StepOutcome, Worker};
 
@@ -67,7 +68,7 @@ impl Steps {
         ];
         let (on_stop, stopped) = oneshot::channel();
         let clock = Arc::clone(&handles.clock);
-        let log = FileLog::new(handles, report, Vec::new(), None, stopped);
+        let log = FileLog::new(handles, WriterHandle::default(), report, Vec::new(), None, stopped);
         (log, Self { clock, slots, guard: Some((None, lock, on_stop)) })
     }
 

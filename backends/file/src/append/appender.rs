@@ -49,14 +49,26 @@ impl Appender {
 
     /// Queues a batch. Batches are stored in call order.
     pub(crate) fn append(&self, batch: Batch) -> Appending {
+        self.append_with(batch, Parker::unpark)
+    }
+
+    /// Like [`append`](Self::append), but calls `start_write` outside the append lock if the writer
+    /// must be woken. It must wake the writer or do its work.
+    pub(crate) fn append_with(&self, batch: Batch, start_write: impl FnOnce(&Parker)) -> Appending {
         let level = level_of(&batch, self.durability);
+        let wake = || match level {
+            // The sender does not wait for the write.
+            Durability::Buffered => self.parker.unpark(),
+            _ => start_write(&self.parker),
+        };
         let plain = batch.stamp.is_none() && level <= Durability::Synced;
         // Fast path: a single unstamped record joins the open write group without an allocation.
         let (partition, record) = match batch.records {
             OneOrMany::One(record) if plain => record,
             _ => {
-                let count = batch.records.len();
-                return self.append_pending(prepare(&self.stream, batch, level), count);
+                let count = batch.records.len() as u32;
+                let batch = self.queue_pending(prepare(&self.stream, batch, level), wake);
+                return Appending::waiting(batch, 0, count);
             }
         };
         if let Some(error) = validate(&self.stream, partition, &record, level) {
@@ -69,10 +81,8 @@ impl Appender {
         if !(matches!(queue.state(), State::Open) && backlog.is_empty() && queue.make_room(size)) {
             drop(guard);
             let waiting = VecDeque::from([(0, prepared)]);
-            return self.append_pending(
-                PendingBatch::new(vec![None], waiting, level, None, batch.permit),
-                1,
-            );
+            let batch = PendingBatch::new(vec![None], waiting, level, None, batch.permit);
+            return Appending::waiting(self.queue_pending(batch, wake), 0, 1);
         }
         let (write_group, at) = queue.current();
         let write_group = Arc::clone(write_group);
@@ -87,7 +97,7 @@ impl Appender {
         let receipt = queue.acks_immediately(level).then(|| queue.receipt(at, level));
         drop(guard);
         if at == 0 {
-            self.parker.unpark();
+            wake();
         }
         match receipt {
             Some(receipt) => Appending::ready(Outcome::Stored(receipt)),
@@ -100,7 +110,8 @@ impl Appender {
     pub(crate) fn append_run(&self, batch: Batch, starts: Vec<usize>) -> Arc<dyn Receipts> {
         let level = level_of(&batch, self.durability);
         let batch = prepare(&self.stream, batch, level);
-        self.queue_pending(batch.into_run(starts, follows_failure(&self.stream)))
+        let run = batch.into_run(starts, follows_failure(&self.stream));
+        self.queue_pending(run, || self.parker.unpark())
     }
 
     /// Changes the partition count, and waits until that is durable.
@@ -210,11 +221,7 @@ impl Appender {
         unwritten
     }
 
-    fn append_pending(&self, batch: PendingBatch, count: usize) -> Appending {
-        Appending::waiting(self.queue_pending(batch), 0, count as u32)
-    }
-
-    fn queue_pending(&self, batch: PendingBatch) -> Arc<PendingBatch> {
+    fn queue_pending(&self, batch: PendingBatch, wake: impl FnOnce()) -> Arc<PendingBatch> {
         let batch = Arc::new(batch);
         let mut guard = self.lock();
         let (queue, backlog) = &mut *guard;
@@ -229,7 +236,7 @@ impl Appender {
         }
         drop(guard);
         if admitted.is_some_and(|admitted| admitted.pushed) {
-            self.parker.unpark();
+            wake();
         }
         batch
     }

@@ -10,6 +10,7 @@ pub(crate) mod queue;
 pub(crate) mod refusal;
 mod resize;
 mod sealed;
+pub(crate) mod shared_writer;
 mod shutdown;
 pub(crate) mod write_group;
 pub(crate) mod writer;

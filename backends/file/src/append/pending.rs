@@ -126,8 +126,7 @@ impl PendingBatch {
                     continue;
                 }
             };
-            let (write_group, at) = queue.current();
-            let write_group = Arc::clone(write_group);
+            let (_, at) = queue.current();
             if let Err(e) = queue.push(&prepared, stamp, &now) {
                 state.refuse_record(number, prepared, failed(e));
                 continue;
@@ -137,10 +136,11 @@ impl PendingBatch {
                 let receipt = queue.receipt(at, Durability::Buffered);
                 state.outcomes[number] = Some(Outcome::Stored(receipt));
             } else {
+                let (write_group, _) = queue.current();
                 match state.queued.last_mut() {
-                    Some(part) if part.continues_at(&write_group, at) => part.records.push(number),
+                    Some(part) if part.continues_at(write_group, at) => part.records.push(number),
                     _ => {
-                        let records = vec![number];
+                        let (write_group, records) = (Arc::clone(write_group), vec![number]);
                         state.queued.push(QueuedRun { write_group, repeat: 0, first: at, records });
                     }
                 }

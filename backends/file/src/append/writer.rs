@@ -14,7 +14,7 @@ use super::layout::{self, Layout};
 use super::queue::{State, WritePosition};
 use super::resize;
 use super::sealed::{SealedWrite, SegmentRoll};
-use super::write_group::WriteOutcome;
+use super::write_group::{WriteGroup, WriteOutcome};
 use crate::disk::{DiskFile, write_all};
 use crate::errors::{is_full, poisoned, system};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, QUIET, StreamPosition};
@@ -67,6 +67,8 @@ pub(crate) struct Writer {
     routing: u32,
     /// Set while the mark of a resize is queued.
     resizing: Option<Reply<()>>,
+    /// Set while a blocking append writes it.
+    with_caller: Option<Arc<WriteGroup>>,
     stopped: bool,
     #[cfg(feature = "metrics")]
     timed_sync: timed_sync::TimedSync,
@@ -101,6 +103,7 @@ impl Writer {
             checkpointed: byte,
             routing: stream.info.routing.get(),
             resizing: None,
+            with_caller: None,
             #[cfg(feature = "metrics")]
             timed_sync: timed_sync::TimedSync::new(&stream.info.name),
             config,
@@ -117,6 +120,42 @@ impl Writer {
             log_number,
             time,
             stopped,
+        }
+    }
+
+    /// Writes the oldest write group on the thread of a blocking append. Returns whether the writer
+    /// thread must be woken.
+    pub(super) fn write_for_caller(&mut self) -> bool {
+        if self.stopped {
+            return true;
+        }
+        let before = self.next_due();
+        if let (Some(sealed), _) = self.appender.next_write() {
+            self.with_caller = Some(Arc::clone(&sealed.write_group));
+            self.write(sealed);
+            self.with_caller = None;
+        }
+        // The writer thread wakes by `before` at the latest, and then computes its next deadline.
+        let is_due_earlier = self.next_due().is_some_and(|due| before.is_none_or(|at| due < at));
+        self.stopped || is_due_earlier || !self.appender.with_queue(|queue| queue.is_empty())
+    }
+
+    /// Poisons the log after a panic in [`write_for_caller`](Self::write_for_caller).
+    pub(super) fn abandon(&mut self) {
+        let operation = format!("append to log \"{}\"", self.stream.info.name);
+        let cause = io::Error::other("a thread panicked during a blocking append");
+        let error = poisoned(operation, &self.segment.path, cause);
+        self.poison(error.clone(), |_, _| {}, None);
+        if let Some(write_group) = self.with_caller.take() {
+            write_group.resolve(WriteOutcome::Unknown(error));
+        }
+    }
+
+    /// When [`idle`](Self::idle) has a sync or a mark to do.
+    fn next_due(&self) -> Option<Duration> {
+        match &self.unsynced {
+            Some((since, _)) => Some(*since + self.config.sync_lag),
+            None => self.unproven_since.map(|since| since + MARK_DELAY),
         }
     }
 
@@ -401,26 +440,20 @@ impl Writer {
     }
 
     fn idle(&mut self) -> Result<StepOutcome, io::Error> {
+        let Some(due) = self.next_due() else { return Ok(StepOutcome::Idle(None)) };
         let now = self.appender.clock().now();
-        if let Some((since, _)) = &self.unsynced {
-            let due = *since + self.config.sync_lag;
-            if now < due {
-                return Ok(StepOutcome::Idle(Some(due - now)));
-            }
+        if now < due {
+            return Ok(StepOutcome::Idle(Some(due - now)));
+        }
+        if self.unsynced.is_some() {
             self.sync()?;
             return Ok(StepOutcome::More);
         }
-        if let Some(since) = self.unproven_since {
-            let due = since + MARK_DELAY;
-            if now < due {
-                return Ok(StepOutcome::Idle(Some(due - now)));
-            }
-            self.unproven_since = None;
-            if self.reserve_mark() {
-                self.mark(QUIET)?;
-                self.checkpoint.write(self.extent());
-                return Ok(StepOutcome::More);
-            }
+        self.unproven_since = None;
+        if self.reserve_mark() {
+            self.mark(QUIET)?;
+            self.checkpoint.write(self.extent());
+            return Ok(StepOutcome::More);
         }
         Ok(StepOutcome::Idle(None))
     }

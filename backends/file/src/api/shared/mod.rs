@@ -200,6 +200,11 @@ impl Log for SharedLog {
         self.connection.append(self.host.view().reader.stream(), batch)
     }
 
+    fn append_blocking(&self, batch: Batch) -> Appending {
+        // Also in the primary, records go through the socket, which numbers them for a takeover.
+        self.append(batch)
+    }
+
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
         patiently(|| self.consistent(|view| async move { view.reader.read(wants, max).await }))
             .await
