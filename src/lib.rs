@@ -158,7 +158,7 @@ pub mod producer {
     pub use procession_core::{
         Durability, EVENT_ID_HEADER, GroupKey, Headers, HeadersIter, IdentityBuilder, Producer,
         ProducerBuilder, ProducerId, Receipt, Receipts, Record, Router, RouterId, SendError,
-        Sending, Sequence, SipRouter, Timestamp, router,
+        Sending, SendingMany, Sequence, SipRouter, Timestamp, router,
     };
 }
 

@@ -243,3 +243,73 @@ fn every_record_gets_a_timestamp_and_keeps_its_own() {
     assert!(times[0].unwrap().as_millis() > 0);
     assert_eq!(times[1], Some(own));
 }
+
+#[test]
+fn send_many_has_a_result_for_each_record_and_returns_the_refused_ones() {
+    let log = MemoryLog::builder().partitions(1).record_bytes_max(100).build().unwrap();
+    let producer = Producer::new(log.clone());
+    let keyless = Record::from_parts(None, Some("x".into()), Default::default(), None);
+    let large = record(9).with_header("name", "value");
+    let records = [record(0), keyless, record(1), large, record(2)];
+    let results = block_on(producer.send_many(records.clone()));
+    let offsets =
+        results.iter().map(|it| it.as_ref().map(|r| r.offset.get()).map_err(|e| e.kind()));
+    let (unsupported, too_large) = (Err(ErrorKind::Unsupported), Err(ErrorKind::TooLarge));
+    assert_eq!(offsets.collect::<Vec<_>>(), [Ok(0), unsupported, Ok(1), too_large, Ok(2)]);
+    for at in [1, 3] {
+        let back = results[at].as_ref().unwrap_err().record().unwrap();
+        assert_eq!(back.payload(), records[at].payload());
+        assert!(back.timestamp().is_some());
+    }
+    assert_eq!(stored(&log), [0, 1, 2]);
+    assert!(producer.send_many_blocking([]).is_empty());
+}
+
+#[test]
+fn send_many_routes_each_record_as_send_does() {
+    let producer = Producer::builder(MemoryLog::new(7)).absent_key(AbsentKey::Serial).build();
+    let keyless = Record::from_parts(None, Some("x".into()), Default::default(), None);
+    let records = (0..3000).map(|n| Record::new(n.to_string(), "x")).chain([keyless]);
+    let many = producer.send_many_blocking(records.clone());
+    let singly = records.map(|record| producer.send_blocking(record).unwrap().partition);
+    assert!(many.into_iter().map(|result| result.unwrap().partition).eq(singly));
+}
+
+#[test]
+fn send_many_stays_within_the_bytes_in_flight_and_later_sends_wait_behind_it() {
+    let log = Slow::new(MemoryLog::new(1));
+    let producer = Producer::builder(log.clone()).bytes_in_flight_max(250).build();
+    let mut many = pin!(producer.send_many((0..6).map(record)));
+    let later = producer.send(record(6));
+    for count in [2, 4, 6] {
+        assert_eq!(stored(&log.inner), (0..count).collect::<Vec<_>>());
+        assert_eq!(poll_once(many.as_mut()).is_ready(), count == 6);
+        log.write_one();
+    }
+    assert_ready(later);
+    assert_eq!(stored(&log.inner), (0..7).collect::<Vec<_>>());
+}
+
+#[test]
+fn dropping_send_many_cancels_its_waiting_records_without_a_gap() {
+    let log = Slow::new(MemoryLog::new(1));
+    let producer = Producer::builder(log.clone()).bytes_in_flight_max(300).build();
+    let _first = producer.send(record(0));
+    // The last record would fit if the three before it were cancelled first.
+    drop(producer.send_many((1..5).map(record)));
+    assert_ready(producer.send(record(5)));
+    assert_eq!(stored(&log.inner), [0, 5]);
+}
+
+#[test]
+fn a_blocking_send_does_not_pass_a_send_that_waits_for_capacity() {
+    let log = Slow::new(MemoryLog::new(1));
+    let producer = Producer::builder(log.clone()).bytes_in_flight_max(300).build();
+    let _sends = (producer.send(record(0)), producer.send_many((1..4).map(record)));
+    std::thread::scope(|scope| {
+        let blocked = scope.spawn(|| producer.send_blocking(record(4)));
+        log.write_one();
+        log.write_one();
+        assert_eq!(blocked.join().unwrap().unwrap().offset, Offset::new(4));
+    });
+}

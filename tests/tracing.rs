@@ -217,6 +217,17 @@ async fn a_batch_links_to_the_send_of_each_record() {
 }
 
 #[tokio::test]
+async fn send_many_has_a_span_and_a_trace_context_for_each_record() {
+    LazyLock::force(&CAPTURED);
+    let log = MemoryLog::builder().name("many").record_bytes_max(200).build().unwrap();
+    let records = [Record::new("a", "1"), Record::new("a", vec![0; 300])];
+    let error = log.producer().send_many(records).await.remove(1).unwrap_err();
+    let statuses: Vec<_> = spans("send many").into_iter().map(|span| span.status).collect();
+    assert_eq!(statuses, [Status::Unset, Status::error(error.to_string())]);
+    assert!(error.record().unwrap().headers().get("traceparent").is_some());
+}
+
+#[tokio::test]
 async fn a_refused_send_has_an_error_status() {
     LazyLock::force(&CAPTURED);
     let log = MemoryLog::builder().name("refusing").build().unwrap();

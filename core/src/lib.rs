@@ -72,7 +72,7 @@ pub use observe::{
 pub use offsets::{
     PartitionSeek, SeekRequest, SeekTo, SkipRequest, SkippedRecord, SubscriptionOffsets,
 };
-pub use producer::{IdentityBuilder, Producer, ProducerBuilder, SendError, Sending};
+pub use producer::{IdentityBuilder, Producer, ProducerBuilder, SendError, Sending, SendingMany};
 pub use resize::{Barrier, Growth, Predecessor, Resize};
 pub use router::{Router, RouterId, SipRouter, router};
 pub use runtime::{Bare, BoxFuture, Runtime, Timer, spawn_blocking};

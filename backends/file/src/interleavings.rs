@@ -1,4 +1,4 @@
-//! Checks the parker and write groups under many thread schedules. Run by `scripts/interleavings`;
+//! Checks the parker, write groups and blocking appends under many thread schedules. Run by `scripts/interleavings`;
 //! `core/src/interleavings.rs` describes what shuttle can observe.
 
 use std::collections::VecDeque;
@@ -6,12 +6,15 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Durability, Outcome, Receipts};
+use procession_core::{Batch, Durability, Outcome, Partition, Receipts, Record};
 use shuttle::future::block_on;
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, Runner, thread};
 
+use crate::FileLog;
+use crate::append::shared_writer::SharedWriter;
 use crate::append::write_group::{Entry, WriteGroup, WriteOutcome};
+use crate::disk::MemoryDisk;
 use crate::sync::Mutex;
 use crate::worker::{Parker, StepOutcome, Worker, run};
 
@@ -106,5 +109,43 @@ fn whoever_asks_while_a_round_is_resolved_gets_its_own_receipt() {
         let entry = |number: u64| Entry { offset: 7 + number, sequence: 0, partition: 0, at: 0 };
         write_group.resolve(WriteOutcome::Stored(vec![entry(0), entry(1)], Durability::Synced));
         waits.into_iter().for_each(|wait| wait.join().unwrap());
+    });
+}
+
+/// Two threads mix blocking and async appends, and one of them then closes the log. A lost wake-up of
+/// the writer thread is a deadlock.
+#[test]
+fn blocking_appends_share_the_writer_with_its_thread_and_keep_their_order() {
+    explore(1_000, || {
+        let options = FileLog::open("/log").disk(Arc::new(MemoryDisk::new())).partitions(1);
+        let options = options.segment_bytes(64 << 10).round_bytes_max(16 << 10);
+        let parts = options.record_bytes_max(4 << 10).progress_bytes(4 << 10).open_parts().unwrap();
+        let appender = Arc::clone(&parts.handles.appender);
+        let (writer, handle) = SharedWriter::new(parts.writer);
+        let writer = thread::spawn(move || run(writer, Duration::ZERO));
+        let (handle, closing) = (Arc::new(handle), Arc::clone(&appender));
+        // The sequences of the records that were stored before the log closed.
+        let send = move |key: &'static str, blocking: [bool; 3]| {
+            let append = |is_blocking| {
+                let batch = Batch::one(Partition::new(0), Record::new(key, "x"));
+                match is_blocking {
+                    true => appender.append_with(batch, |parker| handle.write_or_wake(parker)),
+                    false => appender.append(batch),
+                }
+            };
+            let outcomes = blocking.map(append).into_iter().flat_map(block_on);
+            let sequences = outcomes.filter_map(|outcome| match outcome {
+                Outcome::Stored(receipt) => receipt.sequence.map(|sequence| sequence.get()),
+                Outcome::Refused(..) => None,
+                other => panic!("{other:?}"),
+            });
+            sequences.collect::<Vec<_>>()
+        };
+        let other = send.clone();
+        let other = thread::spawn(move || other("a", [true, false, true]));
+        assert_eq!(send("b", [false, true, true]), [0, 1, 2]);
+        closing.close();
+        assert!([0, 1, 2].starts_with(&other.join().unwrap()));
+        writer.join().unwrap();
     });
 }

@@ -240,6 +240,10 @@ impl Log for FileReader {
         refuse_all(self.0.reads.stream(), batch, &self.read_only_error())
     }
 
+    fn append_blocking(&self, batch: Batch) -> Appending {
+        self.append(batch)
+    }
+
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
         self.0.reads.read(wants, max).await
     }

@@ -3,6 +3,7 @@
 mod appending;
 mod backup;
 mod basics;
+mod blocking;
 mod closing;
 #[cfg(feature = "lz4")]
 mod compression;

@@ -26,6 +26,21 @@ fn many_appends_in_flight_keep_their_order_and_are_readable_at_once() {
 }
 
 #[test]
+fn blocking_sends_and_sends_of_many_keep_their_order_on_shared_handles() {
+    let parent = tempfile::tempdir().unwrap();
+    let shared = || options(&parent.path().join("log")).shared().open_blocking().unwrap();
+    let (primary, client) = (shared(), shared());
+    let mut records = (0..).map(|number: usize| Record::new("k", number.to_string()));
+    for producer in [primary.producer(), client.producer()] {
+        let many = producer.send_many(records.by_ref().take(2000));
+        producer.send_blocking(records.next().unwrap()).unwrap();
+        let results = producer.send_many_blocking(records.by_ref().take(9));
+        assert!(results.iter().chain(&block_on(many)).all(Result::is_ok));
+    }
+    assert!(contents(&client).into_iter().eq(0..4020));
+}
+
+#[test]
 fn a_receipt_of_a_client_is_synced_whatever_the_options_say() {
     let parent = tempfile::tempdir().unwrap();
     let buffered = options(&parent.path().join("log")).durability(Durability::Buffered);
