@@ -66,6 +66,7 @@ impl Slots {
         live.held = live.held.plus(size);
         self.held = self.held.plus(size);
         self.arrivals += 1;
+        let rank = live.next_rank(self.row.rank());
 
         let name = self.name_of(stored.record.key(), Some(stored.offset));
         let name = name.unwrap_or(Name::Own(stored.offset));
@@ -78,7 +79,7 @@ impl Slots {
             }
         };
         let records = &mut self.partitions[partition].groups[group].records;
-        records.push_back(Waiting { stored, place, arrival: self.arrivals });
+        records.push_back(Waiting { stored, place, arrival: self.arrivals, rank });
         if records.len() == 1 {
             self.settle(GroupIndex { partition, group }, now);
         }
@@ -98,7 +99,7 @@ impl Slots {
         if group.turn.is_some() {
             return;
         }
-        let Some(arrival) = group.records.front().map(|head| head.arrival) else {
+        let Some(&Waiting { arrival, rank, .. }) = group.records.front() else {
             partition.remove(at.group);
             self.groups -= 1;
             return;
@@ -116,7 +117,7 @@ impl Slots {
         partition.groups[at.group].wait = wait;
         match wait {
             Wait::Aside => {}
-            Wait::InSlot(arrival) => self.row.enter(slot, arrival, at),
+            Wait::InSlot(arrival) => self.row.enter(slot, arrival, rank, at),
             Wait::Until(until) => drop(self.alarms.insert((until, at))),
         }
     }
@@ -181,6 +182,10 @@ impl Slots {
                         (None, true)
                     }
                 };
+                // With its old rank, a record that keeps failing would always start first.
+                if let Some(head) = group.records.front_mut() {
+                    head.rank = live.next_rank(self.row.rank());
+                }
                 group.not_before = not_before;
                 group.attempts = group.attempts.saturating_add(u32::from(counted));
             }

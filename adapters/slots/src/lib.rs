@@ -49,6 +49,9 @@
 //! - A record waits until the earlier records of its group have finished, including their retries.
 //! - It also waits for a *running* turn of any group in its slot. It does not wait for a group that
 //!   is backing off, is held, or is waiting for a turn of an earlier claim.
+//! - At the concurrency limit, partitions get equal shares of the turns, and each starts its records
+//!   in offset order as far as its slots allow. A new or idle partition goes first for at most two
+//!   batches.
 //! - The next batch waits for the slowest record of the current one. A slow, backing-off or blocked
 //!   group therefore eventually stalls its partition. It does not stall other partitions, even with
 //!   [shared](SlotsOptions::shared) slots.

@@ -75,6 +75,8 @@ pub(crate) struct Waiting {
     pub(crate) place: u32,
     /// How many records had come before it, to the executor.
     pub(crate) arrival: u64,
+    /// Decides which slot starts next; see [`Row`](crate::row::Row).
+    pub(crate) rank: u64,
 }
 
 /// A claim that was not fenced.
@@ -95,6 +97,8 @@ pub(crate) struct Live {
     /// The largest window that was announced.
     pub(crate) announced: Budget,
     pub(crate) committed: Progress,
+    /// The last rank that was given to a record.
+    rank: u64,
 }
 
 impl Partition {
@@ -158,7 +162,15 @@ impl Live {
             before: Budget::ZERO,
             announced: Budget::ZERO,
             committed: progress.clone(),
+            rank: 0,
         }
+    }
+
+    /// The rank of the next record. It is at most two batches below the highest rank that has `started`,
+    /// which limits how long a new or idle partition goes before the others.
+    pub(crate) fn next_rank(&mut self, started: u64) -> u64 {
+        self.rank = self.rank.max(started.saturating_sub(2 * self.batch.size())) + 1;
+        self.rank
     }
 
     /// A record is held no longer; returns its size.

@@ -1,6 +1,6 @@
 //! The slots: a fixed number of serial lanes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies a group by its partition's index and its index in that partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,20 +11,26 @@ pub(crate) struct GroupIndex {
 
 /// All slots. Each runs one turn at a time, for the runnable group whose head arrived first. Groups
 /// that cannot run are not queued here, so they block no other group.
+///
+/// At the concurrency limit, the slot whose next record has the lowest *rank* starts first. Each
+/// partition numbers its records, so this is fair queueing among partitions. The slots of a batch
+/// then finish close together; in round-robin order, the busiest one would run on alone.
 #[derive(Debug, Default)]
 pub(crate) struct Row {
     slots: Vec<Slot>,
-    /// Slots that may have something to start; the first one has, after [`tidy`](Self::tidy).
-    next: VecDeque<usize>,
+    /// The slots that can start a turn, by rank.
+    next: BTreeSet<(u64, usize)>,
+    /// The highest rank that has started.
+    rank: u64,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// Groups whose heads may run, by when these came.
-    ready: BTreeMap<u64, GroupIndex>,
+    /// Groups whose heads may run, and the ranks of these, by when they came.
+    ready: BTreeMap<u64, (u64, GroupIndex)>,
     busy: bool,
-    /// It is in `next`.
-    listed: bool,
+    /// Its rank in `next`.
+    listed: Option<u64>,
 }
 
 impl Row {
@@ -36,22 +42,24 @@ impl Row {
     }
 
     /// The head of this group, which came as the `arrival`th record of all, may run.
-    pub(crate) fn enter(&mut self, slot: usize, arrival: u64, group: GroupIndex) {
-        self.slots[slot].ready.insert(arrival, group);
+    pub(crate) fn enter(&mut self, slot: usize, arrival: u64, rank: u64, group: GroupIndex) {
+        self.slots[slot].ready.insert(arrival, (rank, group));
         self.list(slot);
     }
 
     /// It may not after all.
     pub(crate) fn leave(&mut self, slot: usize, arrival: u64) {
         self.slots[slot].ready.remove(&arrival);
+        self.list(slot);
     }
 
-    /// The group to run next, whose slot is busy from now on. Slots take turns.
+    /// The group to run next, whose slot is busy from now on.
     pub(crate) fn start(&mut self) -> Option<GroupIndex> {
-        self.tidy();
-        let slot = &mut self.slots[self.next.pop_front()?];
-        (slot.listed, slot.busy) = (false, true);
-        slot.ready.pop_first().map(|(_, group)| group)
+        let (rank, slot) = self.next.pop_first()?;
+        self.rank = self.rank.max(rank);
+        let slot = &mut self.slots[slot];
+        (slot.listed, slot.busy) = (None, true);
+        slot.ready.pop_first().map(|(_, (_, group))| group)
     }
 
     /// The turn in this slot has ended, or is none of its business any more.
@@ -61,33 +69,27 @@ impl Row {
     }
 
     /// Whether anything can start.
-    pub(crate) fn can_start(&mut self) -> bool {
-        self.tidy();
+    pub(crate) fn can_start(&self) -> bool {
         !self.next.is_empty()
     }
 
+    /// The highest rank that has started.
+    pub(crate) const fn rank(&self) -> u64 {
+        self.rank
+    }
+
+    /// Updates the slot's entry in `next`.
     fn list(&mut self, index: usize) {
         let slot = &mut self.slots[index];
-        if !slot.listed && slot.can_start() {
-            slot.listed = true;
-            self.next.push_back(index);
+        let first = slot.ready.first_key_value().filter(|_| !slot.busy);
+        let rank = first.map(|(_, (rank, _))| *rank);
+        let before = std::mem::replace(&mut slot.listed, rank);
+        if before == rank {
+            return;
         }
-    }
-
-    /// Drops leading slots that have nothing to start any more.
-    fn tidy(&mut self) {
-        while let Some(slot) = self.next.front().map(|slot| &mut self.slots[*slot]) {
-            if slot.can_start() {
-                return;
-            }
-            slot.listed = false;
-            self.next.pop_front();
+        if let Some(before) = before {
+            self.next.remove(&(before, index));
         }
-    }
-}
-
-impl Slot {
-    fn can_start(&self) -> bool {
-        !self.busy && !self.ready.is_empty()
+        self.next.extend(rank.map(|rank| (rank, index)));
     }
 }

@@ -287,3 +287,50 @@ fn a_batch_is_no_larger_than_the_share_of_the_budget() {
     let claims = [0, 1].map(|partition| world.assign(partition, 1));
     assert_eq!(world.credits(), claims.map(|claim| (claim, 5)));
 }
+
+/// Runs one turn at a time, as with a concurrency of one, and returns their claims and offsets.
+fn one_by_one(world: &mut World, turns: usize) -> Vec<(Claim, u64)> {
+    let mut ran = Vec::new();
+    while ran.len() < turns {
+        match world.slots.next(world.now) {
+            Next::Run(turn) => {
+                world.end(&turn, Verdict::done(1));
+                ran.push((turn.claim(), turn.offset().get()));
+            }
+            Next::Commit(claim) => world.commit(claim),
+            other => panic!("a turn is ready: {other:?}"),
+        }
+    }
+    ran
+}
+
+#[test]
+fn a_busy_slot_keeps_pace_with_its_batch_at_the_concurrency_limit() {
+    let mut world = World::new(SlotsOptions::new());
+    let claim = world.assign(0, 1);
+    world.admit(claim, 0, ["a", "a", "b", "a", "c", "a"]);
+    assert_eq!(one_by_one(&mut world, 6), [0, 1, 2, 3, 4, 5].map(|offset| (claim, offset)));
+}
+
+#[test]
+fn a_new_partition_goes_first_for_at_most_two_batches() {
+    let mut world = World::new(one_slot().batch(4, 4));
+    let old = world.assign(0, 1);
+    world.admit(old, 0, ["a"; 100]);
+    one_by_one(&mut world, 50);
+    let new = world.assign(1, 1);
+    world.admit(new, 0, ["a"; 100]);
+    let claims: Vec<_> = one_by_one(&mut world, 14).into_iter().map(|(claim, _)| claim).collect();
+    assert_eq!(claims[..8], [new; 8]);
+    assert_eq!(claims[8..], [old, new, old, new, old, new]);
+}
+
+#[test]
+fn a_record_that_is_retried_at_once_lets_other_slots_start() {
+    let mut world = World::new(SlotsOptions::new());
+    let claim = world.assign(0, 1);
+    world.admit(claim, 0, ["a", "b"]);
+    let Next::Run(turn) = world.slots.next(world.now) else { panic!("\"a\" is ready") };
+    world.end(&turn, Verdict::again(world.now, true));
+    assert_eq!(one_by_one(&mut world, 2), [(claim, 1), (claim, 0)]);
+}

@@ -50,6 +50,11 @@ impl Feed {
         self.next < self.records.len()
     }
 
+    /// Whether [`next`](Self::next) can return a record or another event without polling.
+    pub(crate) fn holds_events(&self) -> bool {
+        self.holds_records() || !lock(&self.callbacks).is_empty()
+    }
+
     /// The next event, or `None` after `timeout` or a wake-up. If no records remain, polls up to
     /// `batch_max`.
     pub(crate) fn next(&mut self, timeout: Duration, batch_max: usize) -> Option<EventKind<'_>> {

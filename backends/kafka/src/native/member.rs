@@ -2,13 +2,15 @@
 //!
 //! It uses callbacks instead of events, because only then does librdkafka return records in
 //! batches, which saves a fifth of its per-record cost. Callbacks run on the polling thread and
-//! enqueue their event, which the [`Feed`] returns after the records that preceded it.
+//! enqueue their event, which the [`Feed`] returns after the records that preceded it. The commit
+//! callback runs on librdkafka's background thread, so responses also arrive while polling has stopped.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 use std::time::Duration;
 
 use rdkafka::TopicPartitionList;
@@ -51,6 +53,8 @@ pub(crate) struct MemberInfo {
 #[derive(Default)]
 struct MemberContext {
     events: Callbacks,
+    /// Woken by each commit response.
+    committer: OnceLock<Waker>,
     /// The client is closing, so the callback answers rebalances itself.
     is_closing: AtomicBool,
     rebootstrap: Rebootstrap,
@@ -147,9 +151,16 @@ impl GroupClient {
     }
 
     /// Commits asynchronously. The feed returns the response as [`EventKind::Committed`] with the same
-    /// `id`.
-    pub(crate) fn commit(&self, offsets: &TopicPartitionList, id: usize) -> Result<(), Code> {
-        let queue = self.queue();
+    /// `id`, and `waker` is woken for it. All calls must pass the same waker.
+    pub(crate) fn commit(
+        &self,
+        offsets: &TopicPartitionList,
+        id: usize,
+        waker: &Waker,
+    ) -> Result<(), Code> {
+        self.client.context().committer.get_or_init(|| waker.clone());
+        // Without a background thread, the response arrives with the next poll.
+        let queue = Queue::background(&self.client).unwrap_or_else(|| self.queue());
         // SAFETY: all are alive during the call, which copies the list and keeps the queue. The opaque
         // pointer is never dereferenced: it only carries the id.
         result(unsafe {
@@ -329,8 +340,15 @@ unsafe extern "C" fn committed(
     partitions: *mut rd_kafka_topic_partition_list_t,
     id: *mut c_void,
 ) {
-    // SAFETY: librdkafka calls this with a live client, and a valid list or none.
-    unsafe { enqueue(client, EventKind::Committed(id.addr(), locations(partitions), result(code))) }
+    // SAFETY: librdkafka calls this with a valid list or none, and a client whose context is a
+    // `MemberContext`. The context outlives the background thread, which the client joins.
+    let (context, partitions) = unsafe {
+        (&*bindings::rd_kafka_opaque(client).cast::<MemberContext>(), locations(partitions))
+    };
+    lock(&context.events).push_back(EventKind::Committed(id.addr(), partitions, result(code)));
+    if let Some(committer) = context.committer.get() {
+        committer.wake_by_ref();
+    }
 }
 
 /// The error callback, for errors that concern no partition.

@@ -40,6 +40,14 @@ impl Queue {
         Self(NonNull::new(queue).expect("every client has a main queue"))
     }
 
+    /// The queue whose callbacks run on librdkafka's background thread, which the first call starts.
+    /// `None` if the thread cannot be started.
+    pub(super) fn background<C: ClientContext>(client: &Client<C>) -> Option<Self> {
+        // SAFETY: the client is alive; the call returns null or adds a reference, which `drop` releases.
+        NonNull::new(unsafe { bindings::rd_kafka_queue_get_background(client.native_ptr()) })
+            .map(Self)
+    }
+
     /// The next event, or `None` after `timeout`, or once [`wake`](Self::wake) was called.
     pub(crate) fn poll(&self, timeout: Duration) -> Option<Event> {
         // SAFETY: the queue is alive; the event is ours, or null.

@@ -338,15 +338,19 @@ impl PollLoop {
     // ---- Events ----------------------------------------------------------------------------
 
     fn serve_events(&mut self) {
-        if let Some(until) = self.buffers.full_until() {
+        // Commit responses are served even while a buffer is full, because its window may open only
+        // after one.
+        let full_until = self.buffers.full_until();
+        if let Some(until) = full_until.filter(|_| !self.feed.holds_events()) {
             return self.mailbox.wait_until(until);
         }
         let (mut wait, mut served) = (self.wait(), 0);
         // Empty the feed before returning. A partition may restart at a lower offset before the
         // next call, and leftover records would then look new.
         loop {
-            let left = self.buffers.batch_max().saturating_sub(served);
-            if left == 0 && !self.feed.holds_records() {
+            let batch_max = if full_until.is_some() { 0 } else { self.buffers.batch_max() };
+            let left = batch_max.saturating_sub(served);
+            if left == 0 && !self.feed.holds_events() {
                 return;
             }
             let Some(kind) = self.feed.next(wait, left) else { return };

@@ -17,6 +17,11 @@ use procession_core::{Budget, Chunk, Claim, Offset, PartitionId, Stored};
 /// The normal size of one buffer, on top of the consumer's budget. It always fits one record. A
 /// larger buffer would only cause cache misses.
 const BUFFER: Budget = Budget::new(1024, 256 << 10);
+/// A window that opens in large steps, such as the batches of `Slots`, needs that many steps prefetched.
+/// Otherwise its buffer runs empty while polling has stopped for another partition.
+const STEPS_AHEAD: u64 = 8;
+/// The largest multiple of [`BUFFER`] that prefetching those steps may take.
+const BUFFER_SCALE_MAX: u64 = 4;
 /// How long polling stops for a full buffer, once each time it fills. This delays all partitions.
 const FULL_WAIT: Duration = Duration::from_millis(50);
 /// A slow partition may hold an equal share of this. It is paused above its share and resumed at
@@ -86,6 +91,8 @@ pub(crate) struct PartitionBuffer {
     /// The cumulative credit, and how much of it has been used.
     window: Budget,
     used: Budget,
+    /// By how many records the window last grew.
+    step: u64,
     /// Everything below this offset has been delivered.
     delivered: Offset,
     records: VecDeque<Stored>,
@@ -123,6 +130,7 @@ impl FetchBuffers {
             last: None,
             window: Budget::ZERO,
             used: Budget::ZERO,
+            step: 0,
             delivered: from,
             records: VecDeque::new(),
             bytes: 0,
@@ -143,7 +151,10 @@ impl FetchBuffers {
         if let Some(buffer) = self.get_mut(claim.partition)
             && buffer.claim == claim
         {
-            buffer.window.records = buffer.window.records.max(window.records);
+            if window.records > buffer.window.records {
+                buffer.step = window.records - buffer.window.records;
+                buffer.window.records = window.records;
+            }
             buffer.window.bytes = buffer.window.bytes.max(window.bytes);
             self.touch(claim.partition);
         }
@@ -395,6 +406,13 @@ impl PartitionBuffer {
         Budget::new(self.records.len() as u64, self.bytes)
     }
 
+    /// The size at which polling waits for room. It exceeds [`BUFFER`] only within half of the `share`.
+    fn normal_size(&self, share: Budget) -> Budget {
+        let records = self.step.saturating_mul(STEPS_AHEAD).min(share.records / 2);
+        let scale = (records / BUFFER.records).clamp(1, BUFFER_SCALE_MAX);
+        Budget::new(BUFFER.records * scale, BUFFER.bytes * scale)
+    }
+
     fn pause_or_resume(&mut self, limits: Limits, now: Instant) -> Option<FlowControl> {
         let held = self.held();
         // A paused partition resumes at half of what paused it.
@@ -404,7 +422,7 @@ impl PartitionBuffer {
             && limits.low_share.is_some_and(|share| reaches(with_next, divide(share, parts)));
         self.is_slow &= held.records > 0 || lacks_room;
         let since = self.full_since.take().unwrap_or(now);
-        if !self.is_slow && (lacks_room || reaches(held, BUFFER)) {
+        if !self.is_slow && (lacks_room || reaches(held, self.normal_size(limits.share))) {
             if limits.may_wait && !self.paused && now < since + FULL_WAIT {
                 self.full_since = Some(since);
                 return None;

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
+use futures::task::waker_ref;
 use procession_core::ErrorKind;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
@@ -126,7 +127,7 @@ impl PollLoop {
             let characters_max = self.join_config.options.progress_bytes_max;
             element.set_metadata(metadata.encode(offset, origin, characters_max));
         }
-        match self.client.commit(&list, id) {
+        match self.client.commit(&list, id, &waker_ref(&self.mailbox)) {
             Ok(()) => self.unanswered.sent(id, member),
             Err(code) => self.tracker.on_response(id, |_| Err(code), Instant::now()),
         }

@@ -1,6 +1,8 @@
 //! How position errors from librdkafka affect the run.
 
-use procession_core::{Epoch, ErrorKind, LogId, Partition};
+use procession_core::{
+    Epoch, ErrorKind, Headers, LogId, Partition, Record, RoutingEpoch, Stored, Timestamp,
+};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::mocking::MockCluster;
 use rdkafka::types::RDKafkaRespErr;
@@ -84,4 +86,31 @@ fn a_topic_that_is_not_known_yet_is_read_as_soon_as_it_is() {
     cluster.topic_error("topic", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).unwrap();
     until(&|driver| driver.assignment.owned().contains(&P));
     assert!(matches!(recorder.next_event(), Event::Assigned(partitions) if partitions == [P]));
+}
+
+/// With `Slots`, only the response opens the window that empties the buffer.
+#[test]
+fn a_commit_response_is_served_while_polling_has_stopped_for_a_full_buffer() {
+    let cluster = MockCluster::new(1).unwrap();
+    cluster.create_topic("topic", 1, 1).unwrap();
+    let (mut driver, _recorder, _) = driver(&cluster);
+    driver.mailbox.open(driver.client.queue());
+    for offset in (100..2000).map(Offset::new) {
+        let (log_time, routing) = (Timestamp::from_millis(0), RoutingEpoch::new(1));
+        let record = Record::from_parts(None, None, Headers::EMPTY, None);
+        driver.buffers.push(P, Stored { offset, sequence: None, log_time, routing, record }, 0);
+    }
+    let deadline = Instant::now() + Duration::from_secs(60);
+    driver.buffers.flow_control(deadline, &mut Vec::new());
+    assert!(driver.buffers.full_until().is_some_and(|until| until > deadline));
+
+    let (id, _) = driver.tracker.begin_epoch_commit(Vec::new(), Instant::now());
+    let mut offsets = TopicPartitionList::new();
+    driver.add(&mut offsets, P, Offset::new(100));
+    driver.client.commit(&offsets, id, &waker_ref(&driver.mailbox)).unwrap();
+    while driver.tracker.is_waiting() {
+        driver.handle_commands();
+        driver.serve_events();
+        assert!(Instant::now() < deadline, "the response did not end the wait");
+    }
 }

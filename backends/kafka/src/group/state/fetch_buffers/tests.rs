@@ -174,6 +174,25 @@ fn a_full_buffer_that_drains_in_time_is_not_paused() {
     assert_eq!(buffers.full_until(), None);
 }
 
+#[test]
+fn a_window_that_opens_in_large_steps_gets_a_larger_buffer_within_its_share() {
+    for (partitions, step, size) in
+        [(8, 100, 1024), (8, 256, 2048), (8, 3000, 4096), (64, 3000, 1024)]
+    {
+        let (mut buffers, now) = (started(step), Instant::now());
+        for number in 1..partitions {
+            let claim = Claim { partition: partition_id(1, number), epoch: Epoch::FIRST };
+            assert!(buffers.start(claim, Offset::ZERO));
+        }
+        let mut offsets = 5..;
+        while buffers.full_until().is_none() {
+            buffers.push(P, record(offsets.next().unwrap(), 1), 0);
+            steps_at(&mut buffers, now);
+        }
+        assert_eq!(buffers.held.records, size, "{partitions} partitions, steps of {step}");
+    }
+}
+
 /// Endless backlogs, served like librdkafka after a resume: always from the first partition that is not paused.
 struct Backlogs {
     buffers: FetchBuffers,
