@@ -2,12 +2,16 @@
 //!
 //! No runtime value: turns run inside the future that this thread polls, and `async-io` has its timers.
 
+mod barrier;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use pcbench::{Args, Payload, Probe};
 use procession::{Budget, Error, ErrorKind, KafkaLog, Retry, Slots, Turn};
+
+use crate::barrier::Batches;
 
 fn main() -> Result<(), Error> {
     let args = Arc::new(Args::parse(std::env::args().skip(1)));
@@ -22,7 +26,10 @@ fn main() -> Result<(), Error> {
         let mut consumer =
             log.subscribe(args.need("group")).concurrency(args.num("concurrency", 100) as usize);
         let name = if args.has("slots") { "procession-slots" } else { "procession" };
-        if args.has("slots") {
+        let batches = (args.has("slots") && args.num("work-us", 0) > 0).then(Batches::default);
+        if let Some(batches) = &batches {
+            consumer = consumer.executor(batches.executor());
+        } else if args.has("slots") {
             consumer = consumer.executor(Slots::default());
         }
         if let Some(records) = args.get("budget") {
@@ -62,7 +69,11 @@ fn main() -> Result<(), Error> {
             }
         });
         let (summary, ()) = futures_lite::future::zip(run, over).await;
-        println!("{}", probe.line(name));
+        let line = probe.line(name);
+        println!(
+            "{line}{}",
+            batches.map(|batches| batches.fields(&args, &line)).unwrap_or_default()
+        );
         summary.map(drop)
     })
 }
