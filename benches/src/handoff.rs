@@ -140,7 +140,8 @@ fn line(watched: &Figures, sync: &Histogram<u64>, in_time: u64) -> String {
         "moved={} pause_p50_ms={:.2} pause_p99_ms={:.2} pause_max_ms={:.2} turn_p50_ms={:.2} \
          sync_p50_ms={:.3} turn_and_2_syncs_p50_ms={:.2} turn_and_2_syncs_p99_ms={:.2} \
          p50_over={:.2} p99_over={:.2} let_go_p50_ms={:.2} \
-         claimed_p50_ms={:.2} first_turn_p50_ms={:.2} records={in_time} repeats={}",
+         claimed_p50_ms={:.2} first_turn_p50_ms={:.2} let_go_p99_ms={:.2} claimed_p99_ms={:.2} \
+         first_turn_p99_ms={:.2} records={in_time} repeats={}",
         pauses.len(),
         ms(pauses, 0.5),
         ms(pauses, 0.99),
@@ -154,6 +155,9 @@ fn line(watched: &Figures, sync: &Histogram<u64>, in_time: u64) -> String {
         ms(&watched.parts[0], 0.5),
         ms(&watched.parts[1], 0.5),
         ms(&watched.parts[2], 0.5),
+        ms(&watched.parts[0], 0.99),
+        ms(&watched.parts[1], 0.99),
+        ms(&watched.parts[2], 0.99),
         watched.repeats,
     )
 }

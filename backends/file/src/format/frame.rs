@@ -187,6 +187,7 @@ impl Frame {
     }
 
     /// The frame at the start of `bytes`, whole and with the right checksum.
+    #[inline]
     pub(crate) fn check(bytes: &[u8], salt: Salt) -> Option<Self> {
         let frame = Self::peek(bytes, bytes.len())?;
         let crc = crc32c::crc32c_append(salt.0, &bytes[4..frame.length]);
@@ -228,6 +229,7 @@ impl Frame {
     }
 
     /// The record of the frame at `at`; `part` supplies the bytes of its key, headers and payload.
+    #[inline]
     pub(crate) fn record_with(
         &self,
         at: usize,
@@ -238,7 +240,7 @@ impl Frame {
         let payload_at = headers_at + self.headers_len;
         let key = self.has_key().then(|| GroupKey::from(part(key_at..headers_at)));
         let headers = if self.headers_len == 0 {
-            Headers::default()
+            Headers::EMPTY
         } else {
             Headers::decode(part(headers_at..payload_at)).ok()?
         };

@@ -15,7 +15,7 @@ const SHARED_MAX: usize = SLAB / 8;
 /// The quota is half of the most bytes that one read has asked for, within these limits. A consumer
 /// asks for what is left of its budget.
 const QUOTA_MIN: u64 = 512 << 10;
-const QUOTA_MAX: u64 = 32 << 20;
+const QUOTA_MAX: u64 = 256 << 20;
 /// How many filled slabs each read checks for reuse.
 const CHECKS: usize = 256;
 /// Unused slabs beyond this many are freed.
@@ -48,12 +48,14 @@ impl Copier {
         self.filled.extend(current);
     }
 
+    #[inline]
     pub(super) fn copy(&mut self, part: &[u8]) -> Bytes {
         let Some(slab) = self.slab_for(part.len()) else { return Bytes::copy_from_slice(part) };
         slab.extend_from_slice(part);
         slab.split().freeze()
     }
 
+    #[inline]
     fn slab_for(&mut self, bytes: usize) -> Option<&mut BytesMut> {
         if bytes == 0 || bytes > SHARED_MAX {
             return None;

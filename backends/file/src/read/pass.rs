@@ -6,6 +6,7 @@ use procession_core::{
     Barrier, Budget, GroupKey, Offset, Partition, RoutingEpoch, Stored, Timestamp,
 };
 
+use super::blocks::BLOCK;
 use super::copier::Copier;
 use super::scan::{Scan, ScanError};
 use crate::format::batch::BatchHeader;
@@ -17,6 +18,11 @@ use crate::segment::stream::SegmentStream;
 
 /// A pass that has found something stops after so many bytes.
 const PASS_MAX: u64 = if cfg!(test) { 1 << 14 } else { 1 << 23 };
+/// It also stops if other requests are waiting, which it checks at this interval. Each track adds 4 KiB, because
+/// starting a pass has a cost per track.
+const TIME_SLICE: u64 = BLOCK as u64;
+/// The most records for which a track allocates room in advance.
+const RESERVE_MAX: u64 = 4096;
 /// After this many unwanted bytes, a pass asks the index whether it can skip ahead. That costs a
 /// lookup per track, so each track adds 64 bytes.
 const GAP: usize = if cfg!(test) { 1 << 7 } else { 1 << 11 };
@@ -136,6 +142,10 @@ pub(super) struct Pass<'a> {
     pub(super) orphans: Vec<Orphan>,
     /// Tracks that are not done.
     open: usize,
+    /// The value of `scanned` above which the pass next checks whether to stop.
+    slice_end: u64,
+    /// Whether other requests wait for the reader.
+    others_wait: &'a dyn Fn() -> bool,
     stream: &'a SegmentStream,
     routes: Arc<Routes>,
     copier: &'a mut Copier,
@@ -143,12 +153,17 @@ pub(super) struct Pass<'a> {
 
 const UNWANTED: u32 = u32::MAX;
 
+const fn time_slice(tracks: usize) -> u64 {
+    TIME_SLICE + 4096 * tracks as u64
+}
+
 impl<'a> Pass<'a> {
     pub(super) fn new(
         tracks: &'a mut [Track],
         stream: &'a SegmentStream,
         max: Budget,
         copier: &'a mut Copier,
+        others_wait: &'a dyn Fn() -> bool,
     ) -> Self {
         let mut by_partition = vec![UNWANTED; stream.width()];
         for (number, track) in tracks.iter_mut().enumerate() {
@@ -163,6 +178,8 @@ impl<'a> Pass<'a> {
         let at = Start { segment: 0, frame: 0, batch: 0 };
         let open = tracks.iter().filter(|t| !t.done).count();
         Self {
+            slice_end: time_slice(tracks.len()),
+            others_wait,
             tracks,
             by_partition,
             left: max,
@@ -246,6 +263,12 @@ impl<'a> Pass<'a> {
                 } else {
                     gap + frame.length
                 };
+                if self.found && self.scanned > self.slice_end {
+                    self.slice_end = self.scanned + time_slice(self.tracks.len());
+                    if (self.others_wait)() {
+                        self.open = 0;
+                    }
+                }
                 if self.is_over() {
                     return Ok(());
                 }
@@ -300,6 +323,13 @@ impl<'a> Pass<'a> {
             track.done = true;
             self.open -= 1;
             return Ok(true);
+        }
+        if track.records.is_empty() {
+            // Assumes records of this size, spread about evenly over the tracks.
+            let count = |left: Budget| left.records.min(left.bytes / size.max(1));
+            let share = count(self.left).min(RESERVE_MAX) * 5 / 4 / self.open.max(1) as u64;
+            let stored = track.end.saturating_sub(frame.place.offset);
+            track.records.reserve_exact(share.min(count(track.left)).min(stored) as usize);
         }
         let record = scan.record(frame, at, self.copier)?;
         let used = Budget::new(1, size);

@@ -188,7 +188,8 @@ impl Reader {
         self.position(&mut tracks, &segments)?;
         // An error drops the cache, so that a restored file is read again.
         let mut blocks = std::mem::take(&mut self.blocks);
-        let mut pass = Pass::new(&mut tracks, &self.stream, max, copier);
+        let others_wait = || self.mailbox.status().0 > 0;
+        let mut pass = Pass::new(&mut tracks, &self.stream, max, copier, &others_wait);
         while let Some(start) = pass.next_start() {
             let segment = &segments[start.segment];
             let file = self.source.open(segment)?;

@@ -58,7 +58,21 @@ impl<'a> Scan<'a> {
 
     /// The frame at `at`, fully loaded and verified. Even unwanted frames are verified, because a
     /// damaged partition number could hide a wanted one.
+    #[inline]
     pub(super) fn frame(&mut self, at: u64, end: u64) -> Result<Frame, ScanError> {
+        let from = at.checked_sub(self.block_at).map(|from| from as usize);
+        if let Some(loaded) = from.and_then(|from| self.block.get(from..))
+            && let loaded = &loaded[..loaded.len().min(end.saturating_sub(at) as usize)]
+            && let Some(frame) = Frame::check(loaded, self.segment.salt)
+        {
+            return Ok(frame);
+        }
+        self.load_frame(at, end)
+    }
+
+    /// Handles a frame that is damaged or not completely in the current block.
+    #[cold]
+    fn load_frame(&mut self, at: u64, end: u64) -> Result<Frame, ScanError> {
         if at + FRAME_HEADER as u64 > end {
             return Err(ScanError::Damaged(at));
         }
@@ -71,6 +85,7 @@ impl<'a> Scan<'a> {
     }
 
     /// A copy of the record whose frame was just checked.
+    #[inline]
     pub(super) fn record(
         &self,
         frame: &Frame,
@@ -105,7 +120,10 @@ impl<'a> Scan<'a> {
         // After a large frame, read only the next headers: a partial frame would be read twice.
         let mut size = len + BATCH_HEADER + FRAME_HEADER;
         if len < BLOCK / 8 {
-            size = size.max(self.block_bytes);
+            // Cached blocks count too, so that a sequential reader keeps reading full blocks.
+            let follows = at <= self.block_at + self.block.len() as u64;
+            let grown = if follows { (2 * self.block.len()).min(BLOCK) } else { 0 };
+            size = size.max(self.block_bytes).max(grown);
             self.block_bytes = (2 * size).min(BLOCK);
         }
         let size = (size as u64).min(self.end.saturating_sub(at)) as usize;

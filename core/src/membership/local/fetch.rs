@@ -14,14 +14,15 @@ use crate::{Error, ErrorKind};
 
 /// The limit of one read, which bounds the memory that it takes on top of the consumer's budget.
 const READ_MAX: Budget = Budget::new(4096, 1 << 20);
-/// The limit of the first read after a claim. It is small so that turns resume soon after a handoff.
+/// The limit of a partition's first read after a claim. It is small so that turns resume soon after a handoff.
 const FIRST_READ_MAX: Budget = Budget::new(64, 64 << 10);
 
 /// Reads one log while there is credit and data, and otherwise waits for them. Returns only on
 /// error. `grown` gets the number of readable partitions at the start and whenever it grows.
 ///
 /// Partitions that got nothing from one read are requested alone in the next. Otherwise a log
-/// could serve one lagging partition indefinitely and starve the others.
+/// could serve one lagging partition indefinitely and starve the others. Newly claimed partitions
+/// go before all others, and interrupt a read that is in flight.
 pub(super) async fn fetch(
     member: &MemberHandle,
     id: LogId,
@@ -47,19 +48,24 @@ pub(super) async fn fetch(
         }
         let is_unserved =
             |(claim, want): &(Claim, Want)| unserved.get(&want.partition) == Some(claim);
-        let only_unserved = wants.iter().any(is_unserved);
+        let fresh = member.keep_fresh(&mut wants);
+        let only_unserved = !fresh && wants.iter().any(is_unserved);
         if only_unserved {
             wants.retain(is_unserved);
         }
-        let mut max = READ_MAX;
-        let fresh = wants.iter().any(|(claim, _)| member.is_fresh(*claim));
-        if fresh {
-            wants.retain(|(claim, _)| member.is_fresh(*claim));
-            max = FIRST_READ_MAX;
-        }
-        member.mark_requested(&wants);
-        let request: Vec<Want> = wants.iter().map(|(_, want)| *want).collect();
-        let chunks = match log.read(&request, max).await {
+        let max = if fresh { FIRST_READ_MAX } else { Budget::MAX };
+        let limited = |want: &Want| Want { max: want.max.each(max, u64::min), ..*want };
+        let request: Vec<Want> = wants.iter().map(|(_, want)| limited(want)).collect();
+        let read = log.read(&request, READ_MAX);
+        let result = if fresh {
+            read.await
+        } else {
+            match select(read, pin!(member.fresh_claim(id))).await {
+                Either::Left((result, _)) => result,
+                Either::Right(((), _)) => continue,
+            }
+        };
+        let chunks = match result {
             Ok(chunks) => chunks,
             Err(error) if error.kind() == ErrorKind::Trimmed => {
                 match skip_trimmed(member, out_of_range, log, &wants, error).await {

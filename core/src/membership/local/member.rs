@@ -21,6 +21,8 @@ pub(super) struct MemberHandle {
     logs: Vec<LogUuid>,
     positions: Mutex<HashMap<PartitionId, FetchPosition>>,
     positions_changed: Signal,
+    /// Like `positions_changed`, for fresh positions only.
+    fresh_changed: Signal,
 }
 
 struct FetchPosition {
@@ -34,9 +36,19 @@ struct FetchPosition {
     fresh: bool,
 }
 
+impl FetchPosition {
+    /// The read that credit allows, if the partition is in this log.
+    fn want(&self, log: LogId) -> Option<Want> {
+        let max = self.window.minus(self.delivered);
+        let want = Want { partition: self.claim.partition.partition, from: self.next?, max };
+        (self.claim.partition.log == log && !max.is_spent()).then_some(want)
+    }
+}
+
 impl MemberHandle {
     pub(super) fn new(inlet: Arc<dyn Inlet>, logs: Vec<LogUuid>) -> Self {
-        Self { inlet, logs, positions: Mutex::default(), positions_changed: Signal::default() }
+        let (positions_changed, fresh_changed) = (Signal::default(), Signal::default());
+        Self { inlet, logs, positions: Mutex::default(), positions_changed, fresh_changed }
     }
 
     /// Notifies the consumer that it owns these partitions.
@@ -82,33 +94,32 @@ impl MemberHandle {
     /// The reads that credit allows in one log, ordered by partition.
     pub(super) fn wants(&self, log: LogId) -> Vec<(Claim, Want)> {
         let positions = lock(&self.positions);
-        let mut wants: Vec<_> = positions
-            .values()
-            .filter(|position| position.claim.partition.log == log)
-            .filter_map(|position| {
-                let max = position.window.minus(position.delivered);
-                let partition = position.claim.partition.partition;
-                let want = Want { partition, from: position.next?, max };
-                (!max.is_spent()).then_some((position.claim, want))
-            })
-            .collect();
+        let mut wants: Vec<_> =
+            positions.values().filter_map(|it| Some((it.claim, it.want(log)?))).collect();
         wants.sort_unstable_by_key(|(claim, _)| *claim);
         wants
     }
 
-    /// Whether no read was issued under this claim yet.
-    pub(super) fn is_fresh(&self, claim: Claim) -> bool {
-        lock(&self.positions)
-            .get(&claim.partition)
-            .is_some_and(|position| position.claim == claim && position.fresh)
+    /// If some of these claims are fresh, removes the others and returns true. They then count as requested.
+    pub(super) fn keep_fresh(&self, wants: &mut Vec<(Claim, Want)>) -> bool {
+        let mut positions = lock(&self.positions);
+        let take_fresh = |(claim, _): &(Claim, Want)| {
+            let position = positions.get_mut(&claim.partition);
+            position.is_some_and(|it| it.claim == *claim && std::mem::take(&mut it.fresh))
+        };
+        let fresh: Vec<_> = wants.iter().copied().filter(take_fresh).collect();
+        let found = !fresh.is_empty();
+        if found {
+            *wants = fresh;
+        }
+        found
     }
 
-    pub(super) fn mark_requested(&self, wants: &[(Claim, Want)]) {
-        let mut positions = lock(&self.positions);
-        for (claim, _) in wants {
-            if let Some(position) = positions.get_mut(&claim.partition) {
-                position.fresh = false;
-            }
+    /// Waits until a fresh claim in this log can be read.
+    pub(super) async fn fresh_claim(&self, log: LogId) {
+        let mut seen = Seen::default();
+        while !lock(&self.positions).values().any(|it| it.fresh && it.want(log).is_some()) {
+            self.fresh_changed.changed(&mut seen).await;
         }
     }
 
@@ -149,8 +160,12 @@ impl MemberHandle {
         }
         if position.claim == claim {
             change(position);
+            let is_fresh = position.fresh;
             drop(positions);
             self.positions_changed.notify();
+            if is_fresh {
+                self.fresh_changed.notify();
+            }
         }
     }
 
