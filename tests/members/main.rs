@@ -12,6 +12,7 @@ mod attacks;
 mod churn;
 mod claims;
 mod ends;
+mod first_reads;
 mod gates;
 mod handoffs;
 mod real_threads;

@@ -185,3 +185,25 @@ fn one_pass_serves_wants_that_lie_far_apart() {
     let firsts: Vec<u64> = chunks.iter().map(|c| c.records[0].offset.get()).collect();
     assert_eq!(firsts, [0, 130, 66]);
 }
+
+#[test]
+fn a_long_read_ends_early_while_another_request_waits() {
+    let (log, mut steps) = options(&MemoryDisk::new()).open_stepped().unwrap();
+    let mut finish = || {
+        while let Some(worker) = steps.ready().first().copied() {
+            steps.step(worker);
+        }
+    };
+    for n in 0..200 {
+        drop(log.append(Batch::one(Partition::new(0), Record::new("a", vec![n; 100]))));
+    }
+    finish();
+    let want = [Want { partition: Partition::new(0), from: Offset::ZERO, max: Budget::MAX }];
+    let mut reads = [log.read(&want, Budget::MAX), log.read(&want, Budget::MAX)];
+    assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
+    finish();
+    let [first, second] = reads.map(|read| block_on(read).unwrap().remove(0));
+    assert!((1..second.records.len()).contains(&first.records.len()));
+    assert_eq!(first.records, second.records[..first.records.len()]);
+    assert_eq!(first.next.get(), first.records.len() as u64);
+}

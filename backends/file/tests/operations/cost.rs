@@ -29,6 +29,19 @@ fn small_sequential_reads_read_the_data_about_once() {
 }
 
 #[test]
+fn consecutive_reads_continue_in_full_blocks() {
+    let disk = Counted::new(MemoryDisk::new());
+    let log = options(&disk).partitions(1).open_blocking().unwrap();
+    append(&log, 0..40_000);
+    disk.take_calls();
+    for from in (0..40_000).step_by(500) {
+        assert_eq!(read(&log, 0, from, 500).len(), 500);
+    }
+    let (calls, blocks) = (disk.take_calls(), 40_000 * FRAME / (256 << 10));
+    assert!(calls <= blocks + 10, "{calls} calls for {blocks} blocks");
+}
+
+#[test]
 fn one_record_of_a_large_write_is_read_without_the_rest() {
     for compression in COMPRESSIONS {
         let disk = Counted::new(MemoryDisk::new());
