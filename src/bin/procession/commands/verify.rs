@@ -79,8 +79,8 @@ pub(crate) fn run(args: &Args, out: Output) -> Result<(), CliError> {
         return Ok(());
     }
     Err(format!(
-        "{} has {}; restore the files from a backup, or open the log with `skip_corruption(true)` to continue \
-         without the damaged data",
+        "{} has {}; restore the files from a backup. If `meta` is intact, you can also open the log with \
+         `skip_corruption(true)` to continue without the damaged data",
         path.display(),
         count(damage.len() as u64 + damage_omitted, "fault")
     )
