@@ -615,7 +615,8 @@ pub struct Chunk {
 
 impl Chunk {
     /// Whether any record was appended after a resize.
-    pub(crate) fn follows_resize(&self) -> bool {
+    #[must_use]
+    pub fn follows_resize(&self) -> bool {
         self.records.last().is_some_and(|last| last.routing > RoutingEpoch::FIRST)
     }
 }

@@ -280,6 +280,10 @@ impl Log for FileReader {
         Ok(self.stream().resizes())
     }
 
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        chunk.follows_resize()
+    }
+
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
         self.0.reads.barriers(chunk).await
     }

@@ -302,6 +302,10 @@ impl Log for FileLog {
         }
     }
 
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        chunk.follows_resize()
+    }
+
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
         match &self.0 {
             Backend::Local(log) => log.handles.reads.barriers(chunk).await,

@@ -242,6 +242,10 @@ impl Log for SharedLog {
         self.consistent(|view| async move { view.reader.resizes().await }).await
     }
 
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        chunk.follows_resize()
+    }
+
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
         self.consistent(|view| async move { view.reader.barriers(chunk).await }).await
     }
