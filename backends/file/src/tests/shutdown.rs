@@ -315,9 +315,9 @@ fn a_crash_at_any_step_of_a_close_or_the_next_open_and_append_loses_nothing() {
         disk.power_off_after(0);
         drop(log);
         if is_power_cut {
-            disk.crash(changes)
+            disk.crash(changes);
         } else {
-            disk.heal()
+            disk.heal();
         }
         let found = opens_as_by_a_scan(&image(&disk)).unwrap();
         for Receipt { partition, offset, sequence, .. } in acknowledged.into_iter().flatten() {

@@ -74,9 +74,11 @@ fn a_blocked_group_waits_until_it_is_released() {
 fn a_failure_after_the_partition_was_lost_does_not_stop_the_consumer() {
     let (now, effects) = (Instant::now(), &mut Effects::default());
     let mut state = state(Policy::Stop, now);
-    let running = take(&mut state, now);
+    let mut turns = Vec::new();
+    state.take_turns(10, now, &mut turns, &mut Effects::default());
     assert_eq!(state.release(&[PARTITION], now, effects), [PARTITION]);
-    let result = state.end_delivery(&running[0], reject(&state, &running[0], now), now, effects);
+    let ended = reject(&state, &Running::of(&turns[0]), now);
+    let result = state.end_delivery(&turns[0], ended, now, effects);
     assert_eq!(result.unwrap_err().kind(), ErrorKind::Fenced);
     assert_eq!(state.lifecycle().stop_reason(), None);
 }
