@@ -8,7 +8,8 @@ use futures::executor::block_on;
 use procession::*;
 use procession_memory::{MemoryLog, MemoryStore};
 
-use crate::support;
+use crate::common::{builder, ms, run_during};
+use crate::support::{self, Virtual};
 
 /// A log that serves one partition a read, the lowest that has anything. The contract allows it, and
 /// the file log does it while one partition is far behind: its pass over the stream ends before it
@@ -71,6 +72,52 @@ fn a_partition_that_is_far_behind_delays_no_other() {
     assert_eq!(summary.unwrap().turns_done as usize, BACKLOG + 1);
     let before = before.load(Ordering::SeqCst);
     assert!(before < BACKLOG / 4, "the other partition waited for {before} records");
+}
+
+#[test]
+fn a_rate_limited_backlog_of_quick_turns_does_not_keep_other_partitions_unread() {
+    let world = Virtual::new();
+    let log = MemoryLog::builder().partitions(2).router(first_byte()).build().unwrap();
+    let backlog = (0..30_000).map(|n| (format!("0{}", n % 100), "x".into()));
+    world.block_on(support::fill(log.clone(), backlog));
+    let others = AtomicUsize::new(0);
+    let handler = async |turn: Turn| {
+        others.fetch_add(turn.partition().partition.get() as usize, Ordering::SeqCst);
+        Ok(())
+    };
+    let builder = builder(&world, &log, &MemoryStore::new()).turns_per_second(100);
+    run_during(&world, builder, handler, async |_| {
+        world.sleep(ms(15_000)).await;
+        // The first record may meet a read that began before the pause.
+        for sent in 1..=2 {
+            support::fill(log.clone(), [("1".to_owned(), "x".to_owned())]).await;
+            world.sleep(ms(30_000)).await;
+            assert_eq!(others.load(Ordering::SeqCst), sent);
+        }
+    });
+}
+
+#[test]
+fn logs_with_backlogs_of_quick_turns_advance_together() {
+    const BACKLOG: usize = 40_000;
+    let (world, logs) = (Virtual::new(), [MemoryLog::new(1), MemoryLog::new(1)]);
+    for log in &logs {
+        let backlog = (0..BACKLOG).map(|n| (format!("{}", n % 5000), "x".into()));
+        world.block_on(support::fill(log.clone(), backlog));
+    }
+    let (done, lead) = ([AtomicUsize::new(0), AtomicUsize::new(0)], AtomicUsize::new(0));
+    let handler = async |turn: Turn| {
+        done[turn.partition().log.get() as usize].fetch_add(1, Ordering::SeqCst);
+        let [first, second] = done.each_ref().map(|it| it.load(Ordering::SeqCst));
+        lead.fetch_max(first.abs_diff(second), Ordering::SeqCst);
+        Ok::<_, Error>(())
+    };
+    // The budget is smaller than the backlogs, so reading continues after the first pause.
+    let builder = builder(&world, &logs[0], &MemoryStore::new()).log(logs[1].clone());
+    let builder = builder.budget(Budget::new(24_000, 64 << 20)).until_end();
+    world.block_on(builder.run_local(handler)).unwrap();
+    let lead = lead.load(Ordering::SeqCst);
+    assert!(lead < BACKLOG / 2, "one log was {lead} records ahead");
 }
 
 fn first_byte() -> impl Router {

@@ -215,6 +215,7 @@ impl GroupExecutor for Chains {
         let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
         self.admissions += 1;
+        self.read_ahead.admitted(now);
         self.admit_chunk(slot, chunk, now);
     }
 

@@ -19,20 +19,29 @@ const SCORE_MAX: u32 = 8192;
 const ENOUGH: Budget = Budget::new(4096, 2 << 20);
 /// Fewer records are never enough, however large.
 const RECORDS_MIN: u64 = 512;
+/// Quick turns can still be far apart, as under a rate limit. Other partitions wait at most this long for a read.
+const PAUSE_MAX: Nanos = 50_000_000;
 
 #[derive(Debug)]
 pub(super) struct ReadAhead {
     is_enabled: bool,
     score: u32,
+    read_at: Nanos,
+    is_overdue: bool,
 }
 
 impl ReadAhead {
     pub(super) const fn new(is_enabled: bool) -> Self {
-        Self { is_enabled, score: 0 }
+        Self { is_enabled, score: 0, read_at: 0, is_overdue: false }
+    }
+
+    pub(super) const fn admitted(&mut self, now: Nanos) {
+        (self.read_at, self.is_overdue) = (now, false);
     }
 
     #[inline]
-    pub(super) fn turn_ended(&mut self, took: Nanos) {
+    pub(super) fn turn_ended(&mut self, took: Nanos, now: Nanos) {
+        self.is_overdue = now.saturating_sub(self.read_at) >= PAUSE_MAX;
         self.score = match took < QUICK {
             true => (self.score + 1).min(SCORE_MAX),
             false => self.score.saturating_sub(SLOW_WEIGHT),
@@ -44,6 +53,7 @@ impl ReadAhead {
     pub(super) const fn is_enough(&self, ready: u64, held: Budget) -> bool {
         self.is_enabled
             && self.score >= SCORE_QUICK
+            && !self.is_overdue
             && ready >= RECORDS_MIN
             && (ready >= ENOUGH.records
                 || ready.saturating_mul(held.bytes) >= ENOUGH.bytes.saturating_mul(held.records))
@@ -59,7 +69,7 @@ mod tests {
     fn after(turns: &[(u32, Nanos)]) -> ReadAhead {
         let mut ahead = ReadAhead::new(true);
         for (count, took) in turns {
-            (0..*count).for_each(|_| ahead.turn_ended(*took));
+            (0..*count).for_each(|_| ahead.turn_ended(*took, 0));
         }
         ahead
     }
@@ -75,6 +85,16 @@ mod tests {
     fn slow_turns_resume_reading_and_one_preemption_does_not() {
         assert!(after(&[(100_000, 0), (64, QUICK)]).is_enough(10_000, SMALL));
         assert!(!after(&[(100_000, 0), (512, QUICK)]).is_enough(10_000, SMALL));
+    }
+
+    #[test]
+    fn a_long_pause_ends_for_one_read() {
+        let mut ahead = after(&[(1024, 0)]);
+        ahead.turn_ended(0, PAUSE_MAX);
+        assert!(!ahead.is_enough(10_000, SMALL));
+        ahead.admitted(PAUSE_MAX);
+        ahead.turn_ended(0, 2 * PAUSE_MAX - 1);
+        assert!(ahead.is_enough(10_000, SMALL));
     }
 
     #[test]

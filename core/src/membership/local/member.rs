@@ -10,6 +10,7 @@ use futures::future::join;
 use super::table::LogPartition;
 use crate::log::{Chunk, Want};
 use crate::membership::{Event, Inlet};
+use crate::runtime::yield_now;
 use crate::signal::{Seen, Signal};
 use crate::sync::{Mutex, lock};
 use crate::types::{Budget, Claim, LogId, LogUuid, Offset, PartitionId};
@@ -88,7 +89,17 @@ impl MemberHandle {
 
     /// Waits until the consumer's byte budget allows another chunk.
     pub(super) async fn ready(&self) {
-        poll_fn(|cx| self.inlet.poll_ready(cx)).await;
+        let mut has_waited = false;
+        poll_fn(|cx| {
+            let poll = self.inlet.poll_ready(cx);
+            has_waited |= poll.is_pending();
+            poll
+        })
+        .await;
+        if has_waited {
+            // The readers of the other logs must see the room too, before this one fills it.
+            yield_now().await;
+        }
     }
 
     /// The reads that credit allows in one log, ordered by partition.
