@@ -94,6 +94,14 @@ impl Future for Sending {
     }
 }
 
+// Version 0.1.0 has this impl, so it is part of the API.
+impl Drop for Sending {
+    fn drop(&mut self) {
+        // Cancels a record that waits for capacity.
+        self.state = State::Refused(None);
+    }
+}
+
 #[inline]
 pub(super) fn into_result(
     outcome: Option<Outcome>,
