@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession_core::BoxError;
+use procession_kafka::KafkaLog;
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
@@ -64,6 +65,10 @@ fn client(addresses: &str) -> ClientConfig {
 impl Broker {
     pub(super) fn reach(addresses: String) -> Result<Self, BoxError> {
         let state = std::env::var_os("PROCESSION_KAFKA_STATE").filter(|state| !state.is_empty());
+        // procession's first client disables OpenSSL's cleanup at exit, which can abort the process while
+        // other clients close. It must precede any plain rdkafka client, and need not connect.
+        let first = KafkaLog::connect(&addresses, "none").connect_within(Duration::from_millis(1));
+        drop(first.connect_blocking());
         let admin = client(&addresses).create()?;
         Ok(Self { addresses, state: state.map(PathBuf::from), admin })
     }
