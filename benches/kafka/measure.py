@@ -19,16 +19,26 @@ import time
 import uuid
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-RUST = [os.path.join(HERE, "rust", "target", "release", "pcbench")]
+
+
+def binary(package, name):
+    """A Rust program: from the folder in PCBENCH_BIN, or else from its package's build."""
+    return os.path.join(os.environ.get("PCBENCH_BIN") or os.path.join(HERE, package, "target", "release"), name)
+
+
+RUST = [binary("rust", "pcbench")]
 JAVA = ["java", *shlex.split(os.environ.get("PCBENCH_JAVA_OPTS", "-Xmx2g")), "-cp",
         os.path.join(HERE, "java", "target", "classes") + ":" + os.path.join(HERE, "java", "libs", "*"), "pcbench.Main"]
-OURS = [os.path.join(HERE, "procession", "target", "release", "kafka-arm")]
+OURS = [binary("procession", "kafka-arm")]
+PROSODY = [binary("prosody", "prosody-arm")]
 EAGER = ["-X", "fetch.queue.backoff.ms=10"]  # without it librdkafka waits a second whenever its queue is full
 
 # name -> command; run with the common flags behind it
 ARMS = {
     "procession": OURS,
     "procession-slots": [*OURS, "--slots"],
+    "prosody": PROSODY,
+    "prosody-tuned": [*PROSODY, "--max-uncommitted", "1000000"],
     "rust-drain": [*RUST, "drain", *EAGER],
     "rust-drain-default": [*RUST, "drain"],
     "java-drain": [*JAVA, "drain"],
@@ -43,13 +53,15 @@ ARMS = {
 }
 
 PC = ["pc-key-async", "pc-key-sync", "pc-unordered-async"]
+PROSODIES = ["prosody", "prosody-tuned"]
 SLOW = dict(slow_count=5, slow_ms=2000, slow_from=0.01, slow_step=0.001)
 LIVE_SLOW = dict(slow_count=5, slow_ms=2000, slow_from=0.20, slow_step=0.01)
 
 
 def workload(name, kind="backlog", records=0, partitions=8, keys=1000, work_us=0, zipf=0.0, concurrency=100, arms=(),
              fewer=None, rate=0, reps=None, slow_count=0, slow_ms=0, slow_from=0.0, slow_step=0.0, failing_s=0,
-             commit_interval_ms=5000, settle_s=0.0, work_step_us=0, tell_at=0, timeout_s=0, unasked=True, note=""):
+             commit_interval_ms=5000, settle_s=0.0, work_step_us=0, tell_at=0, timeout_s=0, unasked=True,
+             round_robin=False, note=""):
     arms = [*(["procession", "procession-slots"] if name in ("W0", "W1", "W10") else ["procession"]), *arms]
     w = dict(locals())
     w["fewer"] = fewer or {}
@@ -59,14 +71,18 @@ def workload(name, kind="backlog", records=0, partitions=8, keys=1000, work_us=0
 WORKLOADS = [
     workload("W0", records=1_000_000, keys=10_000, reps=5, note="no work",
              arms=["rust-drain", "rust-drain-default", "java-drain", "rust-serial", "rust-lanes", *PC,
-                   "pc-key-async-buf5000", "pc-partition-async"], fewer={"pc-partition-async": 20_000}),
+                   "pc-key-async-buf5000", "pc-partition-async", *PROSODIES], fewer={"pc-partition-async": 20_000}),
     *(workload(f"W0-c{places}", records=1_000_000, keys=10_000, concurrency=places, note=f"no work, concurrency {places:,}",
-               arms=["pc-key-async"], fewer={"pc-key-async": 200_000}) for places in (10, 1000, 5000)),
+               arms=["rust-drain", "pc-key-async"], fewer={"pc-key-async": 200_000}) for places in (10, 1000, 5000)),
     workload("W1", records=350_000, work_us=1000, note="1 ms a record",
-             arms=["rust-serial", "rust-lanes", *PC, "pc-key-async-buf5000", "pc-partition-async"],
+             arms=["rust-serial", "rust-lanes", *PC, "pc-key-async-buf5000", "pc-partition-async", *PROSODIES],
              fewer={"rust-serial": 70_000, "pc-partition-async": 10_000}),
     workload("W10", records=100_000, work_us=10_000, note="10 ms a record",
-             arms=["rust-serial", "rust-lanes", *PC], fewer={"rust-serial": 8_000}),
+             arms=["rust-serial", "rust-lanes", *PC, *PROSODIES], fewer={"rust-serial": 8_000}),
+    workload("W100", records=500_000, keys=5000, round_robin=True, work_us=100_000, concurrency=5000,
+             note="5,000 keys at once, 100 ms a record", arms=["pc-key-async", *PROSODIES]),
+    workload("W100-unique", records=100_000, keys=100_000, round_robin=True, partitions=10, work_us=100_000, concurrency=5000,
+             note="the same with a new key for every record, as in llingr's benchmark", arms=["pc-key-async", *PROSODIES]),
     workload("W5", records=20_000, work_us=5000, reps=5, note="5 ms a record, 20,000 records",
              arms=["rust-serial", "rust-lanes", *PC]),
     workload("WZ", records=100_000, work_us=1000, zipf=0.99, note="Zipf 0.99 over 1,000 keys, 1 ms a record",
@@ -142,7 +158,7 @@ class Bench:
 
     # -- topics -----------------------------------------------------------------------------------------------------
     def topic(self, w, records, live=False):
-        shape = (w["partitions"], w["keys"], w["zipf"], records, w["slow_count"], w["slow_from"], w["slow_step"])
+        shape = (w["partitions"], w["keys"], w["zipf"], records, w["slow_count"], w["slow_from"], w["slow_step"], w["round_robin"])
         if not live and shape in self.topics:
             return self.topics[shape]
         name = f"{w['name'].lower()}-{records}-{self.tag}" + (f"-{uuid.uuid4().hex[:6]}" if live else "")
@@ -159,6 +175,8 @@ class Bench:
     def fill(self, w, topic, records, rate=0):
         cmd = [*RUST, "fill", "--brokers", self.a.brokers, "--topic", topic, "--records", str(records),
                "--keys", str(w["keys"]), "--payload-min", "100", "--payload-max", "256", "--seed", "42"]
+        if w["round_robin"]:
+            cmd += ["--round-robin"]
         if w["zipf"]:
             cmd += ["--zipf", str(w["zipf"])]
         if w["slow_count"]:
@@ -242,6 +260,9 @@ class Bench:
     def once(self, w, arm, rep):
         w = dict(w, work_us=w["work_us"] + w["work_step_us"] * ((rep - 1) % 3))
         records = w["fewer"].get(arm, w["records"])
+        if 0 < self.a.records_max < records:
+            w["tell_at"] = w["tell_at"] * self.a.records_max // records
+            records = self.a.records_max
         cmd = ARMS[arm]
         group = f"g-{uuid.uuid4().hex[:10]}"
         if w["kind"] == "live":
@@ -313,14 +334,21 @@ def ideal(w, records, filled, row):
         return dict(ideal_s=round(whole, 3), ratio_to_ideal=round(whole / float(row["elapsed_s"]), 3),
                     others_ideal_s=round(others, 3))
     least = max(records * work / min(slots, w["keys"]), int(filled["hottest_key_records"]) * work)
-    return dict(ideal_s=round(least, 3), ratio_to_ideal=round(least / float(row["elapsed_s"]), 3))
+    shares = dict(ratio_to_ideal=least / float(row["elapsed_s"]))
+    stretch = float(row["work_ms_mean"]) / 1000 / work  # a sleep takes longer than its nominal time
+    shares["ratio_to_measured_ideal"] = shares["ratio_to_ideal"] * stretch
+    if "barrier_s" in row:
+        shares["ratio_to_barrier"] = float(row["barrier_nominal_s"]) / float(row["elapsed_s"])
+        shares["ratio_to_measured_barrier"] = float(row["barrier_s"]) / float(row["elapsed_s"])
+    return dict(ideal_s=round(least, 3), **{name: round(share, 4) for name, share in shares.items()})
 
 
 RUN_COLUMNS = ["workload", "arm", "rep", "attempt", "disturbed", "failed", "records", "elapsed_s", "records_per_s",
                "second_half_per_s", "startup_s", "ideal_s", "ratio_to_ideal", "work_ms_mean", "others_finish_s",
                "others_ideal_s", "p50_ms", "p99_ms", "p999_ms", "max_ms", "first_life_finished", "redelivered",
                "reordered", "overlaps", "duplicates", "committed_lag", "user_s", "sys_s", "cpu_s", "rss_mb",
-               "broker_cpu_s", "wall_s", "foreign_cores"]
+               "broker_cpu_s", "wall_s", "foreign_cores", "ratio_to_measured_ideal", "ratio_to_barrier",
+               "ratio_to_measured_barrier"]
 
 
 def write_runs(out, rows):
@@ -339,6 +367,7 @@ def main():
     p.add_argument("--arms", default="", help="regular expression an arm's whole name must match (all)")
     p.add_argument("--extra", action="append", default=[], metavar="NAME=COMMAND", help="a further arm, in every workload")
     p.add_argument("--reps", type=int, default=0, help="runs of each (3; W5: 5)")
+    p.add_argument("--records-max", type=int, default=0, help="at most so many records, for a smoke test (no limit)")
     p.add_argument("--attempts", type=int, default=3, help="times a disturbed run is tried (3)")
     p.add_argument("--quiet-cores", type=float, default=0.10, help="others' CPU use, in cores, below which a run starts")
     p.add_argument("--disturbed-cores", type=float, default=0.15, help="others' CPU use above which a run counts as disturbed")
