@@ -2,7 +2,7 @@
 //!
 //! A figure alone says little on a shared machine; a ratio of two figures from the same minute
 //! says more. So every command runs its contenders in turn, and ends with a line of ratios. What
-//! each command measures, and where contenders are unlike, is said in `README.md`.
+//! each command measures, and where contenders are unlike, is said in `METHODS.md`.
 
 mod append;
 mod cache;
@@ -22,6 +22,7 @@ mod process;
 mod report;
 mod slots;
 mod syncs;
+mod workers;
 
 use clap::{Parser, Subcommand};
 
@@ -45,6 +46,7 @@ enum Command {
     Memory(memory::Args),
     Open(open::Args),
     Slots(slots::Args),
+    Workers(workers::Args),
     #[command(hide = true)]
     Child(child::Args),
 }
@@ -61,6 +63,7 @@ fn main() -> anyhow::Result<()> {
         Command::Memory(args) => memory::run(&args),
         Command::Open(args) => open::run(&args),
         Command::Slots(args) => slots::run(&args),
+        Command::Workers(args) => workers::run(&args),
         Command::Child(args) => child::run(args),
     }
 }

@@ -112,6 +112,8 @@ struct Tally {
     others: Duration,
     /// The least that takes, with turns as long as these were.
     ideal: Duration,
+    /// The same if every turn took its nominal time.
+    nominal: Duration,
     /// To the end of the last turn of all.
     all: Duration,
 }
@@ -130,12 +132,14 @@ impl Tally {
         let groups = load.groups.iter().copied().max().unwrap_or(0) as usize + 1;
         let mut last: Vec<Option<TurnTaken>> = vec![None; groups];
         let mut busy = vec![Duration::ZERO; groups];
+        let mut nominal = busy.clone();
         for turn in &turns {
             let group = turn.group as usize;
             if let Some(last) = last[group].replace(*turn) {
                 ensure!(last.end <= turn.begin, "group {group}: {last:?}, then {turn:?}");
             }
             busy[group] += turn.end - turn.begin;
+            nominal[group] += load.work(turn.group);
         }
         let first = turns.iter().map(|turn| turn.begin).min().context("turns")?;
         let ends = |of: fn(&&TurnTaken) -> bool| turns.iter().filter(of).map(|turn| turn.end).max();
@@ -143,9 +147,11 @@ impl Tally {
         let all = ends(|_| true).context("turns")?;
         // The slow group takes one place all the time; the others share the rest, and none of them
         // is done before its own turns are, one after the other.
-        let shared = busy[1..].iter().sum::<Duration>() / (load.concurrency as u32 - 1);
-        let longest = busy[1..].iter().copied().max().unwrap_or_default();
-        Ok(Self { others: others - first, ideal: shared.max(longest), all: all - first })
+        let [ideal, nominal] = [busy, nominal].map(|busy| {
+            let shared = busy[1..].iter().sum::<Duration>() / (load.concurrency as u32 - 1);
+            busy[1..].iter().copied().fold(shared, Duration::max)
+        });
+        Ok(Self { others: others - first, ideal, nominal, all: all - first })
     }
 
     fn over_ideal(&self) -> f64 {
@@ -198,10 +204,12 @@ pub(super) fn run(args: &super::Args) -> Result<()> {
         };
         let over = median(tallies.iter().map(Tally::over_ideal));
         println!(
-            "contender={name} others_ms={:.1} ideal_ms={:.1} others_over_ideal={over:.2} all_ms={:.0}",
+            "contender={name} others_ms={:.1} ideal_ms={:.1} others_over_ideal={over:.2} all_ms={:.0} \
+             nominal_ideal_ms={:.1}",
             millis(&|t| t.others),
             millis(&|t| t.ideal),
             millis(&|t| t.all),
+            millis(&|t| t.nominal),
         );
         ratios += &format!(" {name}={over:.2}");
     }
@@ -230,6 +238,8 @@ mod tests {
             let load = load();
             let tally = Tally::of(&load, &contender(&load)?).with_context(|| (*name).to_owned())?;
             assert!(tally.others <= tally.all, "{name}: {tally:?}");
+            // 36 fast turns of 1 ms on two places.
+            assert_eq!(tally.nominal, Duration::from_millis(18), "{name}");
             // The slow group leaves its place between two turns, so the ideal can be passed, but
             // never by more than that place.
             assert!(tally.over_ideal() >= 2.0 / 3.0, "{name}: {tally:?}");
