@@ -1,0 +1,119 @@
+"""Builds and runs the benchmarks, and regenerates their tables, CSV file and plot.
+
+Writes benches/results.csv, the tables in benches/README.md, and docs/benchmarks.svg.
+Cases that are not selected keep their stored figures.
+"""
+
+import argparse
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from . import build, plot, results, tables
+from .cases import CASES, Case, KafkaCase
+from .execute import Broker, Settings, measure
+from .paths import BENCHES, ROOT, TARGET
+from .results import BenchmarkError, Sample
+from .targets import TARGETS
+
+RUNS_MIN = 5
+
+
+def main() -> None:
+    args = parse_arguments()
+    # Lets the broker be stopped on SIGTERM as on Ctrl-C.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        run(args)
+    except (BenchmarkError, OSError, subprocess.CalledProcessError) as error:
+        sys.exit(f"benches/run: {error}")
+    except KeyboardInterrupt:
+        sys.exit("benches/run: interrupted; the finished cases are saved")
+
+
+def parse_arguments() -> argparse.Namespace:
+    listing = "\n".join(f"  {case.name:20}{case.title}" for case in CASES)
+    parser = argparse.ArgumentParser(
+        prog="benches/run",
+        description=__doc__,
+        epilog=f"cases:\n{listing}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("cases", nargs="*", metavar="CASE", help="a case, or a pattern such as 'kafka-*' (default: those with a target)")
+    add("--peers", action="store_true", help="also measure the Kafka peers, which takes much longer")
+    add("--runs", type=int, help=f"runs of each contender (default and minimum: {RUNS_MIN})")
+    add("--redraw", action="store_true", help="only regenerate the tables and the plot from the CSV file")
+    add("--bin-dir", type=Path, help="use the Rust programs in this folder instead of building them")
+    add("--smoke", action="store_true", help="one tiny run; writes only to benches/target/smoke")
+    args = parser.parse_args()
+    if args.runs is None:
+        args.runs = 1 if args.smoke else RUNS_MIN
+    if args.runs < (1 if args.smoke else RUNS_MIN):
+        parser.error(f"--runs must be at least {RUNS_MIN}, or 1 with --smoke")
+    if args.redraw and args.cases:
+        parser.error("--redraw draws every case; remove the case names")
+    return args
+
+
+def run(args: argparse.Namespace) -> None:
+    output = Output(TARGET / "smoke" if args.smoke else ROOT)
+    samples = results.read(output.data)
+    output.draw(samples)
+    if args.redraw:
+        return
+
+    cases = select(args.cases)
+    folder = build.prepare(cases, args.peers, args.bin_dir)
+    settings = Settings(folder, args.runs, args.peers, args.smoke)
+    failed, begun = [], time.monotonic()
+    with ExitStack() as stack:
+        broker = None
+        for case in cases:
+            # Kafka cases come last, so the broker does not disturb the others.
+            if isinstance(case, KafkaCase) and broker is None:
+                broker = stack.enter_context(Broker())
+            print(f"[{time.monotonic() - begun:4.0f} s] {case.name}: {case.title}", flush=True)
+            try:
+                measured = measure(case, settings, broker)
+            except (BenchmarkError, subprocess.CalledProcessError) as error:
+                print(f"{case.name} failed: {error}", file=sys.stderr)
+                failed.append(case.name)
+                continue
+            kept = case.peers if isinstance(case, KafkaCase) and not args.peers else ()
+            samples = [s for s in samples if s.case != case.name or s.contender in kept] + measured
+            results.write(output.data, samples)
+            output.draw(samples)
+    print(f"\n{tables.targets(samples)}\n\nMeasured in {time.monotonic() - begun:.0f} s. See {output.page}")
+    if failed:
+        raise BenchmarkError(f"these cases failed and keep their stored figures: {' '.join(failed)}")
+
+
+def select(patterns: list[str]) -> list[Case]:
+    for pattern in patterns:
+        if not any(case.matches(pattern) for case in CASES):
+            raise BenchmarkError(f"no case {pattern}; see --help")
+    patterns = patterns or [target.case for target in TARGETS]
+    return [case for case in CASES if any(map(case.matches, patterns))]
+
+
+class Output:
+    """The generated files, below the repository's root or another folder."""
+
+    def __init__(self, root: Path) -> None:
+        self.data = root / "benches" / "results.csv"
+        self.page = root / "benches" / "README.md"
+        self.plot = root / "docs" / "benchmarks.svg"
+
+    def draw(self, samples: list[Sample]) -> None:
+        page = tables.insert((BENCHES / "README.md").read_text(encoding="utf-8"), samples)
+        for path, content in ((self.page, page), (self.plot, plot.draw(samples))):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(content, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,205 @@
+"""What is measured, and which figures of it are stored."""
+
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+# The commit that some targets are relative to.
+BASELINE = "9b11103"
+
+# The heading of each figure, by its key in the benchmarks' output.
+HEADINGS = {
+    "records_per_s": "Records/s",
+    "cpu_ns_per_record": "CPU ns per record",
+    "p50_us": "p50 µs",
+    "p99_us": "p99 µs",
+    "sync_preallocated_p50_us": "One sync, p50 µs",
+    "others_ms": "Other groups, ms",
+    "ideal_ms": "Ideal with measured turns, ms",
+    "nominal_ideal_ms": "Ideal with nominal turns, ms",
+    "all_ms": "All groups, ms",
+    "pause_p50_ms": "Pause p50, ms",
+    "pause_p99_ms": "Pause p99, ms",
+    "turn_and_2_syncs_p99_ms": "One turn and two syncs, p99 ms",
+    "open_ms": "Open, ms",
+    "above_payload_mb": "Above the payload, MB",
+    "above_open_logs_mb": "Above the open logs, MB",
+    "wakeups_per_s": "Wake-ups/s",
+    "ratio_to_ideal": "Of the ideal, nominal",
+    "ratio_to_measured_ideal": "Of the ideal, measured",
+    "ratio_to_barrier": "Of the barrier's bound, nominal",
+    "ratio_to_measured_barrier": "Of the barrier's bound, measured",
+    "redelivered": "Finished records that run again",
+    "cpu_s": "CPU s",
+    "rss_mb": "Peak RSS, MiB",
+}
+
+
+@dataclass(frozen=True)
+class Case:
+    """Contenders that run in turn, so that their figures can be compared."""
+
+    name: str
+    title: str
+    # The marker in README.md of the table that shows it.
+    table: str
+    keys: tuple[str, ...]
+
+    def matches(self, pattern: str) -> bool:
+        return fnmatchcase(self.name, pattern)
+
+
+@dataclass(frozen=True)
+class Variant:
+    """One call of procession-benches in each run."""
+
+    # Appended to the names of its contenders.
+    suffix: str = ""
+    arguments: str = ""
+    baseline: bool = False
+
+
+@dataclass(frozen=True)
+class LocalCase(Case):
+    """A command of procession-benches. `smoke` replaces `size` in a smoke test."""
+
+    command: str
+    size: str
+    smoke: str
+    variants: tuple[Variant, ...] = (Variant(),)
+
+
+@dataclass(frozen=True)
+class KafkaCase(Case):
+    """A workload of kafka/measure.py."""
+
+    workload: str
+    arms: tuple[str, ...]
+    # Measured only with --peers.
+    peers: tuple[str, ...]
+
+
+RATE = ("records_per_s",)
+CONSUME = (*RATE, "cpu_ns_per_record")
+AT_BASELINE = f" at {BASELINE}"
+BATCHED = ", batched"
+APPENDERS = "procession,procession-blocking,raft-engine,okaywal,persistent-queue,raw-preallocated"
+
+
+def append(name: str, title: str, shape: str, seconds: int, *more: Variant) -> LocalCase:
+    return LocalCase(
+        name, title, "appends", (*RATE, "p50_us", "p99_us"),
+        f"append --runs 1 --payload 256 --durability synced {shape}", f"--seconds {seconds}", "--seconds 0.1",
+        (Variant(arguments=f"--contenders {APPENDERS}"), *more),
+    )
+
+
+LOCAL = [
+    append("append-one", "One send at a time", "--producers 1 --in-flight 1 --partitions 1", 2),
+    append(
+        "append-in-flight", "1,024 sends in flight", "--producers 1 --in-flight 1024 --partitions 1", 3,
+        # A call of its own, so that the baseline's writes are as large as those of `send_many`.
+        Variant(BATCHED, "--contenders procession-many,raw-preallocated"),
+    ),
+    append("append-producers", "16 producers", "--producers 16 --in-flight 1 --partitions 8", 2),
+    LocalCase(
+        "consume-warm", "Warm read, 256 B records", "consuming", CONSUME,
+        "consume --runs 1", "--records 1000000", "--records 2000",
+        (
+            Variant(),
+            Variant(" stream", "--api stream --contenders procession"),
+            Variant(AT_BASELINE, "--contenders procession", baseline=True),
+        ),
+    ),
+    LocalCase(
+        "consume-cold", "Cold read, 4 KiB records", "consuming", CONSUME,
+        "consume --runs 1 --cache cold --payload 4096 --contenders procession,bare-read",
+        "--records 200000", "--records 500",
+    ),
+    LocalCase(
+        "executor", "Scheduling without I/O, 10,000 groups", "consuming", RATE,
+        "executor --runs 1 --groups 10000", "--records 2000000", "--records 2000",
+    ),
+    LocalCase(
+        "workers", "100 µs of CPU per record", "consuming", RATE,
+        "workers --runs 1 --work-us 100", "--records 20000", "--records 200",
+    ),
+    LocalCase(
+        "redrive", "Redrive of 100,000 records", "consuming", RATE,
+        "failures --runs 1 --contenders back", "--parked 100000", "--parked 500",
+    ),
+    LocalCase(
+        "slow-group", "One slow group", "slow-group", ("others_ms", "ideal_ms", "nominal_ideal_ms"),
+        "consume --runs 1 --slow-group", "--records 1000", "--records 40",
+    ),
+    LocalCase(
+        "failures", "1 % of the records or groups fail", "failures", ("all_ms", "others_ms"),
+        "failures --runs 1 --contenders beside", "--records 300000", "--records 2000",
+    ),
+    LocalCase(
+        "latency", "From a send to its turn", "latency", ("p50_us", "p99_us", "sync_preallocated_p50_us"),
+        "latency --runs 1", "--records 1000", "--records 50",
+        (Variant(", one at a time"), Variant(", 1,000 records/s", "--rate 1000")),
+    ),
+    LocalCase(
+        "handoff", "Handoff of a partition", "handoff", ("pause_p50_ms", "pause_p99_ms", "turn_and_2_syncs_p99_ms"),
+        "handoff --contenders procession", "--seconds 10", "--seconds 1",
+    ),
+    LocalCase(
+        "open", "Opening a log", "open", ("open_ms",),
+        "open --runs 1", "--sizes-gb 0.1,1,4", "--sizes-gb 0.1",
+        (Variant(), Variant(AT_BASELINE, baseline=True)),
+    ),
+    LocalCase(
+        "memory", "1,000,000 waiting or 100,000 parked groups", "memory", ("above_payload_mb", "above_open_logs_mb"),
+        "memory --contenders chains,waiting,parked", "--groups 1000000", "--groups 5000",
+    ),
+    LocalCase("idle", "An idle log and consumer", "idle", ("wakeups_per_s",), "idle", "--seconds 2", "--seconds 1"),
+]
+
+OURS, SLOTS, BARE = "procession", "procession-slots", "rust-drain"
+PARALLEL_CONSUMER, LANES = "pc-key-async", "rust-lanes"
+PEERS = ("prosody", "prosody-tuned", PARALLEL_CONSUMER)
+COST = ("cpu_s", "rss_mb")
+IDEAL = ("ratio_to_ideal", "ratio_to_measured_ideal")
+BARRIER = ("ratio_to_barrier", "ratio_to_measured_barrier")
+CONCURRENCIES = (10, 1000, 5000)
+
+KAFKA = [
+    KafkaCase(
+        "kafka-0ms", "100 concurrent turns", "kafka-no-work", (*RATE, *COST),
+        "W0", (OURS, SLOTS, BARE), (*PEERS, LANES),
+    ),
+    *(
+        KafkaCase(
+            f"kafka-0ms-{turns}", f"{turns:,} concurrent turns", "kafka-no-work", (*RATE, *COST),
+            f"W0-c{turns}", (OURS, BARE), (PARALLEL_CONSUMER,),
+        )
+        for turns in CONCURRENCIES
+    ),
+    *(
+        KafkaCase(
+            f"kafka-{ms}ms", f"{ms} ms, 1,000 keys", "kafka-work", (*IDEAL, *BARRIER, *COST),
+            f"W{ms}", (OURS, SLOTS), (*PEERS, LANES),
+        )
+        for ms in (1, 10)
+    ),
+    KafkaCase("kafka-100ms", "100 ms, 5,000 keys", "kafka-work", (*IDEAL, *COST), "W100", (OURS,), PEERS),
+    KafkaCase(
+        "kafka-100ms-unique", "100 ms, unique keys", "kafka-work", (*IDEAL, *COST),
+        "W100-unique", (OURS,), PEERS,
+    ),
+    KafkaCase(
+        "kafka-5ms", "5 ms, 20,000 records", "kafka-work", (*IDEAL, *COST),
+        "W5", (OURS,), (PARALLEL_CONSUMER, LANES),
+    ),
+    KafkaCase(
+        "kafka-zipf", "1 ms, Zipf 0.99", "kafka-work", (*IDEAL, *COST),
+        "WZ", (OURS,), (PARALLEL_CONSUMER, LANES),
+    ),
+    KafkaCase(
+        "kafka-crash", "A crash behind a stuck record", "kafka-crash", ("redelivered",),
+        "WCRASH", (OURS,), (PARALLEL_CONSUMER, "rust-lanes-per-key"),
+    ),
+]
+
+CASES: list[Case] = [*LOCAL, *KAFKA]

@@ -1,0 +1,131 @@
+"""Runs a case through procession-benches or kafka/measure.py, and collects its samples."""
+
+import csv
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from .build import BASELINE_BENCHMARKS, BENCHMARKS
+from .cases import Case, KafkaCase, LocalCase
+from .paths import KAFKA, ROOT, TARGET
+from .results import BenchmarkError, Origin, Sample
+
+
+@dataclass(frozen=True)
+class Settings:
+    programs: Path
+    runs: int
+    peers: bool
+    smoke: bool
+
+
+class Broker:
+    """A broker of kafka/broker.sh on free loopback ports. Leaving the context deletes its data."""
+
+    def __enter__(self) -> Self:
+        self._state = tempfile.TemporaryDirectory(prefix="procession-broker-")
+        self._environment = {**os.environ, "PCBENCH_STATE": self._state.name, "PCBENCH_PORT": str(free_ports())}
+        try:
+            started = fields(self._call("start"))
+        except BaseException:
+            self.__exit__()
+            raise
+        self.arguments = ["--brokers", started["broker"], "--broker-pid", started["pid"]]
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._call("stop")
+        self._state.cleanup()
+
+    def _call(self, action: str) -> str:
+        return subprocess.check_output([KAFKA / "broker.sh", action], env=self._environment, text=True)
+
+
+def free_ports() -> int:
+    """The first of two consecutive free ports."""
+    for _ in range(100):
+        with socket.socket() as first, socket.socket() as second:
+            first.bind(("127.0.0.1", 0))
+            port: int = first.getsockname()[1]
+            try:
+                second.bind(("127.0.0.1", port + 1))
+            except (OSError, OverflowError):
+                continue
+            return port
+    raise BenchmarkError("cannot find two free ports for the broker")
+
+
+def measure(case: Case, settings: Settings, broker: Broker | None) -> list[Sample]:
+    commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True)
+    origin = Origin(time.strftime("%Y-%m-%d"), commit.strip(), len(os.sched_getaffinity(0)))
+    if isinstance(case, LocalCase):
+        return measure_locally(case, settings, origin)
+    assert isinstance(case, KafkaCase) and broker is not None
+    return measure_on_kafka(case, settings, broker, origin)
+
+
+def measure_locally(case: LocalCase, settings: Settings, origin: Origin) -> list[Sample]:
+    """Asks for one run at a time, to get each run's figures and to alternate between binaries."""
+    arguments = f"{case.command} {case.smoke if settings.smoke else case.size}".split()
+    # A prebuilt binary would otherwise write to the folder that it was built in.
+    arguments += [] if arguments[0] == "executor" else ["--dir", str(TARGET / "bench-data")]
+    samples = []
+    for run in range(1, settings.runs + 1):
+        for variant in case.variants:
+            program = settings.programs / (BASELINE_BENCHMARKS if variant.baseline else BENCHMARKS)
+            output = subprocess.check_output([str(program), *arguments, *variant.arguments.split()], text=True)
+            lines = [line for line in map(fields, output.splitlines()) if figures(case, line)]
+            if not lines:
+                raise BenchmarkError(f"{program} printed none of {', '.join(case.keys)}:\n{output}")
+            for line in lines:
+                # The lines of `open` name a log instead of a contender.
+                name = line.get("contender") or "{size_gb} GB, {end}, {cache}".format(**line)
+                samples.append(Sample(case.name, name + variant.suffix, run, origin, figures(case, line)))
+    return samples
+
+
+def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin: Origin) -> list[Sample]:
+    arms = case.arms + (case.peers if settings.peers else ())
+    out = TARGET / "kafka" / case.name
+    command = [sys.executable, str(KAFKA / "measure.py"), *broker.arguments, "--out", str(out)]
+    command += ["--only", case.workload, "--arms", "|".join(arms), "--reps", str(settings.runs)]
+    if settings.smoke:
+        command += ["--records-max", "2000", "--wait-s", "-1", "--attempts", "1"]
+    else:
+        command += ["--wait-s", "60", "--attempts", "2"]
+    out.mkdir(parents=True, exist_ok=True)
+    with (out / "output.txt").open("w") as output:
+        environment = {**os.environ, "PCBENCH_BIN": str(settings.programs)}
+        subprocess.run(command, env=environment, stdout=output, check=True)
+
+    # A disturbed run is repeated, and its last attempt counts. An order violation counts in any attempt.
+    samples: dict[tuple[str, int], Sample] = {}
+    for row in csv.DictReader((out / "runs.csv").read_text().splitlines()):
+        arm, run, found = row["arm"], int(row["rep"]), problem(row)
+        if arm in case.arms and found in ("failed", "out of order"):
+            raise BenchmarkError(f"run {run} of {arm}: {found}; see {out}")
+        if (arm, run) not in samples or samples[arm, run].problem != "out of order":
+            samples[arm, run] = Sample(case.name, arm, run, origin, {} if row["failed"] else figures(case, row), found)
+    return list(samples.values())
+
+
+def problem(row: dict[str, str]) -> str:
+    if row["failed"]:
+        return "failed"
+    if int(row["reordered"]) or int(row["overlaps"]):
+        return "out of order"
+    return "disturbed" if row["disturbed"] == "1" else ""
+
+
+def fields(text: str) -> dict[str, str]:
+    return dict(pair.split("=", 1) for pair in text.split() if "=" in pair)
+
+
+def figures(case: Case, line: dict[str, str]) -> dict[str, float]:
+    return {key: float(line[key]) for key in case.keys if line.get(key)}

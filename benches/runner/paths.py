@@ -1,0 +1,8 @@
+"""Folders of the repository."""
+
+from pathlib import Path
+
+BENCHES = Path(__file__).resolve().parent.parent
+ROOT = BENCHES.parent
+KAFKA = BENCHES / "kafka"
+TARGET = BENCHES / "target"

@@ -1,0 +1,82 @@
+"""The Markdown tables between the markers of README.md."""
+
+import re
+from collections import Counter
+
+from .cases import CASES, HEADINGS, Case, KafkaCase
+from .results import BenchmarkError, Sample, Spread
+from .targets import TARGETS, Target
+
+MARKED = re.compile(r"(<!-- table: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
+UNMEASURED = "Not measured"
+
+
+def insert(page: str, samples: list[Sample]) -> str:
+    contents = {"targets": targets(samples), "origin": origin(samples)}
+    for name in {case.table for case in CASES}:
+        contents[name] = details([case for case in CASES if case.table == name], samples)
+    if unmatched := contents.keys() ^ {match[2] for match in MARKED.finditer(page)}:
+        raise BenchmarkError(f"README.md and the cases disagree about these tables: {', '.join(sorted(unmatched))}")
+    return MARKED.sub(lambda match: f"{match[1]}\n{contents[match[2]]}\n\n{match[3]}", page)
+
+
+def origin(samples: list[Sample]) -> str:
+    runs = Counter((s.case, s.contender) for s in samples).values()
+    if not runs:
+        return f"{UNMEASURED}."
+    origins = sorted({f"on {s.origin.date} at commit {s.origin.commit} with {s.origin.cores} cores" for s in samples})
+    count = str(min(runs)) if min(runs) == max(runs) else f"{min(runs)} to {max(runs)}"
+    return f"Measured {'; '.join(origins)}. Runs per figure: {count}."
+
+
+def targets(samples: list[Sample]) -> str:
+    rows = [[t.path, t.unit, result(t, t.result(samples)), goal(t), f"`{t.case}`"] for t in TARGETS]
+    return table(["Path", "Figure", "Result", "Target", "Case"], "|---|---|--:|--:|---|", rows)
+
+
+def result(target: Target, spread: Spread | None) -> str:
+    if spread is None:
+        return UNMEASURED
+    return cell(spread) if target.is_met(spread.median) else f"**{cell(spread)}**"
+
+
+def goal(target: Target) -> str:
+    return f"{'≤' if target.is_upper_limit else '≥'} {target.goal:g}"
+
+
+def details(cases: list[Case], samples: list[Sample]) -> str:
+    keys = list(dict.fromkeys(key for case in cases for key in case.keys))
+    rows = []
+    for case in cases:
+        own = [s for s in samples if s.case == case.name]
+        names = list(dict.fromkeys(s.contender for s in own))
+        if isinstance(case, KafkaCase):
+            names = [arm for arm in case.arms + case.peers if arm in names]
+        for index, name in enumerate(names):
+            runs = [s for s in own if s.contender == name]
+            spreads = [Spread.of([s.figures[key] for s in runs if key in s.figures]) for key in keys]
+            problems = Counter(s.problem for s in runs if s.problem)
+            label = name + "".join(f" ({count} {problem})" for problem, count in problems.items())
+            rows.append([case.title if index == 0 else "", label, *(cell(s) if s else "" for s in spreads)])
+    if not rows:
+        return f"{UNMEASURED}."
+    headings = ["Case", "Contender", *(HEADINGS[key] for key in keys)]
+    # A table of one case needs no column for it.
+    first = 1 if len(cases) == 1 else 0
+    return table(headings[first:], "|" + "---|" * (2 - first) + "--:|" * len(keys), [row[first:] for row in rows])
+
+
+def table(headings: list[str], rule: str, rows: list[list[str]]) -> str:
+    lines = [f"| {' | '.join(row)} |" for row in [headings, *rows]]
+    return "\n".join([lines[0], rule, *lines[1:]])
+
+
+def cell(spread: Spread) -> str:
+    return f"{number(spread.median)} ({number(spread.low)}–{number(spread.high)})"
+
+
+def number(value: float) -> str:
+    """Three significant digits, and at most three decimals."""
+    rounded = float(f"{value:.3g}")
+    decimals = 0 if rounded >= 100 or rounded == 0 else 1 if rounded >= 10 else 2 if rounded >= 1 else 3
+    return f"{rounded:,.{decimals}f}"
