@@ -13,11 +13,11 @@ BENCHMARKS = "procession-benches"
 BASELINE_BENCHMARKS = f"{BENCHMARKS}-{BASELINE}"
 BASELINE_SOURCE = TARGET / BASELINE
 
-# The package and the binary of each program.
+# The workspace and the package of each program. Two of them share one build of librdkafka.
 PROGRAMS = {
     BENCHMARKS: (BENCHES, BENCHMARKS),
     BASELINE_BENCHMARKS: (BASELINE_SOURCE / "benches", BENCHMARKS),
-    "pcbench": (KAFKA / "rust", "pcbench"),
+    "pcbench": (KAFKA / "procession", "pcbench"),
     "kafka-arm": (KAFKA / "procession", "kafka-arm"),
     "prosody-arm": (KAFKA / "prosody", "prosody-arm"),
 }

@@ -37,7 +37,7 @@ pub(crate) struct Args {
     /// The column or top-level field whose value is the record's key
     #[arg(long, value_name = "FIELD")]
     key: String,
-    /// The partition count of a new file log [default: 8]; an existing log must match it
+    /// The partition count of a new file log [default: 8]; an existing log must have it, or have had it before a resize
     #[arg(long, value_name = "N")]
     partitions: Option<NonZeroU32>,
     /// The encoding of input that is not UTF-8 or UTF-16, such as windows-1252
