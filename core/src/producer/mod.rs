@@ -1,5 +1,6 @@
 //! The producer: routes records and appends them to a log.
 
+mod batches;
 mod error;
 mod identity;
 #[cfg(all(test, procession_shuttle))]
@@ -33,11 +34,6 @@ use crate::types::{OneOrMany, Partition, Record, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
 use queue::{Caller, SendQueue};
 use tracking::Tracking;
-
-/// `send_many` appends batches of at most this many bytes and records. A log can then write one while the
-/// next is prepared, and other senders wait only briefly for its lock.
-const BATCH_BYTES_MAX: u64 = 256 << 10;
-const BATCH_RECORDS_MAX: usize = 1024;
 
 /// Sends records to a log. Cheap to clone; clones share one limit of bytes in flight.
 ///
@@ -376,54 +372,6 @@ impl Producer {
         Sending::new(self.shared.queue.submit(batch, bytes, caller))
     }
 
-    /// Only the last append may block, so that the log writes the earlier ones meanwhile.
-    fn send_batches(&self, records: &mut dyn Iterator<Item = Record>, last: Caller) -> SendingMany {
-        let (mut sending, mut batch) = (SendingMany::new(), OpenBatch::default());
-        let bytes_max = self.shared.queue.bytes_max().min(BATCH_BYTES_MAX);
-        // In a stamped batch, a refused record would leave a gap in the numbers of the later ones.
-        let singly = self.shared.enlisted.is_some();
-        #[cfg(feature = "record")]
-        let singly = singly || self.shared.observing.get().is_some();
-        while let Some(record) = records.next() {
-            if singly || self.is_refused(&record) {
-                self.append_batch(&mut batch, Caller::Async, &mut sending);
-                sending.push_one(self.send(record));
-                continue;
-            }
-            let (record, tracking) = self.track(record);
-            let bytes = bytes_in_flight(&record);
-            if batch.bytes + bytes > bytes_max || batch.records.len() == BATCH_RECORDS_MAX {
-                self.append_batch(&mut batch, Caller::Async, &mut sending);
-            }
-            if batch.records.is_empty() {
-                let expected = (records.size_hint().0 as u64).min(bytes_max / bytes) as usize;
-                batch.records.reserve(expected.min(BATCH_RECORDS_MAX) + 1);
-            }
-            let now = || *batch.time.get_or_insert_with(|| SystemTime::now().into());
-            let record = or_timestamp(record, now);
-            batch.records.push((Partition::new(0), record));
-            batch.tracking.push(tracking);
-            batch.bytes += bytes;
-        }
-        self.append_batch(&mut batch, last, &mut sending);
-        sending
-    }
-
-    fn append_batch(&self, batch: &mut OpenBatch, caller: Caller, sending: &mut SendingMany) {
-        let OpenBatch { mut records, tracking, bytes, .. } = std::mem::take(batch);
-        if records.is_empty() {
-            return;
-        }
-        // Routed only now, because the log may be resized while a slow iterator runs.
-        let info = self.shared.log.info();
-        for (partition, record) in &mut records {
-            *partition = self.route(&info, record);
-        }
-        let (records, durability) = (OneOrMany::Many(records), self.shared.durability);
-        let batch = Batch { records, durability, stamp: None, permit: None };
-        sending.push_batch(self.shared.queue.submit(batch, bytes, caller), tracking);
-    }
-
     /// Sends the record with the number that the observer assigns, and reports its outcome.
     #[cfg(feature = "record")]
     fn send_observed(
@@ -476,16 +424,6 @@ impl Producer {
             (None, AbsentKey::Serial | AbsentKey::Reject) => info.router.route(b"", count),
         })
     }
-}
-
-/// The records of `send_many` that are not routed and appended yet.
-#[derive(Default)]
-struct OpenBatch {
-    records: Vec<(Partition, Record)>,
-    tracking: Vec<Tracking>,
-    bytes: u64,
-    /// The timestamp of those that had none.
-    time: Option<Timestamp>,
 }
 
 fn or_timestamp(record: Record, now: impl FnOnce() -> Timestamp) -> Record {

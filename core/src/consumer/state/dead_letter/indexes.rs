@@ -1,8 +1,8 @@
 //! Keeps the indexes of owned partitions in step with their claims and with the dead-letter logs.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use super::id_map::IdMap;
 use super::{DeadLetterState, OwnedIndex, index_id, log_of, scopes};
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
@@ -43,7 +43,7 @@ impl DeadLetterState {
                 followed: false,
                 superseded: None,
                 scanning: false,
-                redriving: IdMap::default(),
+                redriving: HashMap::new(),
                 next_number: Offset::ZERO,
                 unwritten: Vec::new(),
                 flushing: false,

@@ -9,7 +9,6 @@
 //! `regrouped.rs` extends redrives to records whose ordering key has changed.
 
 mod divert;
-mod id_map;
 mod indexes;
 mod queries;
 mod redrive;
@@ -23,7 +22,6 @@ pub(crate) use redrive::{ControlWrite, RedriveJob};
 use std::collections::{HashMap, HashSet};
 use std::time::Instant;
 
-use self::id_map::IdMap;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
 use crate::types::{
@@ -39,7 +37,7 @@ pub(crate) struct DeadLetterState {
     /// The dead-letter logs. A `log: usize` in this module is an index into this list.
     logs: Vec<LogName>,
     /// By [`index_id`].
-    indexes: IdMap<PartitionId, OwnedIndex>,
+    indexes: HashMap<PartitionId, OwnedIndex>,
     /// The indexes of claims that have not completed, one for each log.
     loaded: HashMap<Claim, Vec<LoadedIndex>>,
     /// How far each partition of each dead-letter log has been read.
@@ -61,7 +59,7 @@ pub(crate) struct DeadLetterState {
 
     /// Schedules redriven records. Its partitions are index ids, and its offsets are redrive numbers.
     redrive: Chains,
-    redrive_turns: IdMap<TurnId, RedriveTurn>,
+    redrive_turns: HashMap<TurnId, RedriveTurn>,
     /// The new groups that redriven records have reserved, by index id and redrive number.
     regrouped: HashMap<(PartitionId, Offset), Scope>,
     /// A redrive job waits for turns to end.
@@ -86,7 +84,7 @@ struct OwnedIndex {
     superseded: Option<Offset>,
     scanning: bool,
     /// The dead letters in the redrive executor, by redrive number.
-    redriving: IdMap<Offset, Origin>,
+    redriving: HashMap<Offset, Origin>,
     next_number: Offset,
     /// Control records to write.
     unwritten: Vec<ControlRecord>,
@@ -148,7 +146,7 @@ impl DeadLetterState {
         }
         Self {
             logs,
-            indexes: IdMap::default(),
+            indexes: HashMap::new(),
             loaded: HashMap::new(),
             read_to: HashMap::new(),
             failed: HashMap::new(),
@@ -159,7 +157,7 @@ impl DeadLetterState {
             failing: HashSet::new(),
             retry_logged: HashMap::new(),
             redrive: Chains::new(options),
-            redrive_turns: IdMap::default(),
+            redrive_turns: HashMap::new(),
             regrouped: HashMap::new(),
             awaits_turns: false,
             turns_ended: false,
@@ -216,7 +214,7 @@ impl DeadLetterState {
 
 /// The index of this claim in a log, unless the claim has ended.
 fn index_mut(
-    indexes: &mut IdMap<PartitionId, OwnedIndex>,
+    indexes: &mut HashMap<PartitionId, OwnedIndex>,
     log: usize,
     claim: Claim,
 ) -> Option<&mut OwnedIndex> {
