@@ -13,7 +13,7 @@ BENCHMARKS = "procession-benches"
 BASELINE_BENCHMARKS = f"{BENCHMARKS}-{BASELINE}"
 BASELINE_SOURCE = TARGET / BASELINE
 
-# The workspace and the package of each program. Two of them share one build of librdkafka.
+# The workspace and the binary of each program. Two of them share one build of librdkafka.
 PROGRAMS = {
     BENCHMARKS: (BENCHES, BENCHMARKS),
     BASELINE_BENCHMARKS: (BASELINE_SOURCE / "benches", BENCHMARKS),
@@ -50,13 +50,15 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
 
 
 def build(name: str, folder: Path) -> None:
-    package, binary = PROGRAMS[name]
+    workspace, binary = PROGRAMS[name]
     if name == BASELINE_BENCHMARKS:
         unpack_baseline()
-    cargo = ["cargo", "build", "--release", "--bin", binary, "--target-dir", "target"]
-    subprocess.run(cargo, cwd=package, check=True)
+    # Selecting both packages gives their dependencies the same features.
+    packages = ["-p", "kafka-arm", "-p", "pcbench"] if workspace == KAFKA / "procession" else []
+    cargo = ["cargo", "build", "--release", *packages, "--bin", binary, "--target-dir", "target"]
+    subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)
-    shutil.copy(package / "target" / "release" / binary, folder / name)
+    shutil.copy(workspace / "target" / "release" / binary, folder / name)
 
 
 def unpack_baseline() -> None:
