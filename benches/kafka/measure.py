@@ -117,10 +117,10 @@ TICK = os.sysconf("SC_CLK_TCK")
 
 
 def system_cpu():
-    """CPU seconds of everything on the machine: user, nice, system."""
+    """CPU seconds of everything on the machine: user, nice, system, and what the host of a virtual machine withholds."""
     with open("/proc/stat") as f:
         v = f.readline().split()
-    return (int(v[1]) + int(v[2]) + int(v[3])) / TICK
+    return (int(v[1]) + int(v[2]) + int(v[3]) + int(v[8])) / TICK
 
 
 def process_cpu(pid):

@@ -12,9 +12,13 @@ from pathlib import Path
 from typing import Self
 
 from .build import BASELINE_BENCHMARKS, BENCHMARKS
-from .cases import Case, KafkaCase, LocalCase
+from .cases import Case, KafkaCase, LocalCase, Variant
+from .machine import Watch
 from .paths import KAFKA, ROOT, TARGET
 from .results import BenchmarkError, Origin, Sample
+
+# How often a disturbed run is tried.
+ATTEMPTS = 2
 
 
 @dataclass(frozen=True)
@@ -77,17 +81,29 @@ def measure_locally(case: LocalCase, settings: Settings, origin: Origin) -> list
     arguments += [] if arguments[0] == "executor" else ["--dir", str(TARGET / "bench-data")]
     samples = []
     for run in range(1, settings.runs + 1):
-        for variant in case.variants:
-            program = settings.programs / (BASELINE_BENCHMARKS if variant.baseline else BENCHMARKS)
-            output = subprocess.check_output([str(program), *arguments, *variant.arguments.split()], text=True)
-            lines = [line for line in map(fields, output.splitlines()) if figures(case, line)]
-            if not lines:
-                raise BenchmarkError(f"{program} printed none of {', '.join(case.keys)}:\n{output}")
-            for line in lines:
-                # The lines of `open` name a log instead of a contender.
-                name = line.get("contender") or "{size_gb} GB, {end}, {cache}".format(**line)
-                samples.append(Sample(case.name, name + variant.suffix, run, origin, figures(case, line)))
+        # The whole run is repeated, because ratios are taken between its variants.
+        for _ in range(1 if settings.smoke else ATTEMPTS):
+            watch = Watch()
+            found = [pair for variant in case.variants for pair in call(case, variant, settings, arguments)]
+            if not (is_disturbed := watch.is_disturbed()):
+                break
+        label = "disturbed" if is_disturbed else ""
+        samples += [Sample(case.name, name, run, origin, values, label) for name, values in found]
     return samples
+
+
+def call(
+    case: LocalCase, variant: Variant, settings: Settings, arguments: list[str]
+) -> list[tuple[str, dict[str, float]]]:
+    """The name and the figures of each contender."""
+    program = settings.programs / (BASELINE_BENCHMARKS if variant.baseline else BENCHMARKS)
+    output = subprocess.check_output([str(program), *arguments, *variant.arguments.split()], text=True)
+    lines = [line for line in map(fields, output.splitlines()) if figures(case, line)]
+    if not lines:
+        raise BenchmarkError(f"{program} printed none of {', '.join(case.keys)}:\n{output}")
+    # The lines of `open` name a log instead of a contender.
+    names = (line.get("contender") or "{size_gb} GB, {end}, {cache}".format(**line) for line in lines)
+    return [(name + variant.suffix, figures(case, line)) for name, line in zip(names, lines, strict=True)]
 
 
 def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin: Origin) -> list[Sample]:
@@ -98,7 +114,7 @@ def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin
     if settings.smoke:
         command += ["--records-max", "2000", "--wait-s", "-1", "--attempts", "1"]
     else:
-        command += ["--wait-s", "60", "--attempts", "2"]
+        command += ["--wait-s", "60", "--attempts", str(ATTEMPTS)]
     out.mkdir(parents=True, exist_ok=True)
     with (out / "output.txt").open("w") as output:
         environment = {**os.environ, "PCBENCH_BIN": str(settings.programs)}
