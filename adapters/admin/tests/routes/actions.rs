@@ -112,9 +112,12 @@ fn a_redrive_runs_the_parked_records_in_order() {
     );
     app.wait_for_handled(&["bad", "2"]);
     app.wait_for_dead_letters(1);
+    // Requests read the park log, which records a result after the consumer's status shows it.
+    wait_until(|| client.get("/api/dead-letters").ok()["total"] == 1);
     assert_eq!(client.post("/api/redrive?all=true").ok(), json!({"groups": 1, "dead_letters": 1}));
     app.wait_for_handled(&["bad", "2", "bad too"]);
     app.wait_for_dead_letters(0);
+    wait_until(|| client.get("/api/dead-letters").ok()["total"] == 0);
     assert_eq!(client.post("/api/redrive?all=true").ok()["groups"], 0);
 }
 
