@@ -59,7 +59,10 @@ pub(crate) fn verify(
         verifier.check_index(id);
     }
     if verifier.findings.routing() > verifier.meta.epoch().get() {
-        let cause = "the metadata is older than the log's last resize";
+        // The files were checked against the wrong partition count, so intact records appear damaged.
+        let report = verifier.findings.report();
+        (report.damage, report.damage_omitted) = (Vec::new(), 0);
+        let cause = "the metadata is older than the log's last resize; restore it and verify again";
         verifier.findings.damage(Damage::new(folder.at(META), None, cause));
     }
     // A log that has never had a segment has no progress files yet.

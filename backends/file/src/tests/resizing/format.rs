@@ -76,10 +76,8 @@ fn metadata_from_before_a_resize_is_reported_and_no_record_is_cut_off() {
             assert!(error.to_string().contains("older than the log's last resize"), "{error}");
         }
         let report = options().read_only().verify_blocking(|_, _| {}).unwrap();
-        assert!(
-            report.damage.iter().any(|damage| damage.to_string().contains("last resize")),
-            "{report:?}"
-        );
+        let [damage] = &report.damage[..] else { panic!("{report:?}") };
+        assert!(damage.to_string().contains("last resize"), "{report:?}");
         disk.put(Path::new(META), &new);
         assert!(total(&check(&routed(&disk).open_blocking().unwrap())) >= 20);
     }
