@@ -63,7 +63,7 @@ fn a_running_consumer_gets_sent_records_and_acts_on_a_redrive() {
     assert!(folder.run("status log --subscription s").ok().contains(&member));
     assert!(folder.run("explain log a --subscription s").ok().contains(&member));
     folder.run("seek log --subscription s --to earliest --execute").fails(&["active members"]);
-    folder.pipe("k\na\n", "send log --key k --partitions 4").fails(&["1 partitions, but 4"]);
+    folder.pipe("k\na\n", "send log --key k --partitions 4").fails(&["1 partition, not 4"]);
     consumer.signal(Signal::INT);
     consumer.wait().ok();
 }

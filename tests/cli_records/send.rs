@@ -16,7 +16,9 @@ fn send_creates_a_log_and_appends_csv_and_json_lines() {
     assert_eq!(folder.pipe("{\"id\": 7}", "send log --key id --json").ok(), "{\"sent\":1}\n");
     let payloads = folder.run("cat log --key 7 --json").column("payload");
     assert_eq!(payloads, [r#"{"id":"7","item":"Käse"}"#, r#"{"id": 7}"#]);
-    folder.pipe("id\n7\n", "send log --key id --partitions 4").fails(&["3", "4", "partitions"]);
+    folder
+        .pipe("id\n7\n", "send log --key id --partitions 4")
+        .fails(&["3 partitions, not 4; omit --partitions"]);
 }
 
 #[test]

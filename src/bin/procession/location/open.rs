@@ -138,8 +138,11 @@ async fn file_options(path: &Path, missing: IfMissing) -> Result<OpenOptions, Er
     match missing {
         // Opening for writing would create a missing log.
         IfMissing::Fail => options.clone().read_only().await.map(|_| options),
-        IfMissing::Create(Some(count)) => Ok(options.partitions(count.get())),
-        IfMissing::Create(None) => Ok(options),
+        // For an existing log the command checks the count, so that the error names its flag.
+        IfMissing::Create(Some(count)) if options.clone().read_only().await.is_err() => {
+            Ok(options.partitions(count.get()))
+        }
+        IfMissing::Create(_) => Ok(options),
     }
 }
 
