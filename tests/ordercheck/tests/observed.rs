@@ -10,11 +10,11 @@ use std::sync::Mutex;
 use futures::executor::block_on;
 use futures::future::join_all;
 use procession_core::{
-    AbsentKey, Consumer, ConsumerBuilder, Error, Handle, Headers, LocalMembership, Observed,
-    Observer, Producer, Record, Retry, SendEnd, Turn,
+    AbsentKey, Consumer, ConsumerBuilder, Error, Failure, Handle, Headers, Letters,
+    LocalMembership, Observed, Observer, Policy, Producer, Record, Retry, SendEnd, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
-use procession_ordercheck::{Checker, Event, Options, Recorder, Report, parse};
+use procession_ordercheck::{Checker, Event, Options, Place, Recorder, Report, parse};
 
 const GROUPS: usize = 7;
 const RECORDS: usize = 600;
@@ -193,4 +193,37 @@ fn a_send_is_written_with_the_end_it_had() {
         assert!(line.contains(&format!("\"res\":\"{result}\"")), "{line}");
     }
     assert_eq!(lines.len(), 3);
+}
+
+#[test]
+fn a_record_that_fails_again_ends_the_interrupted_redrive_of_its_successor() {
+    let recorder = Recorder::in_memory();
+    let (log, dead, store) = (MemoryLog::new(1), MemoryLog::new(1), MemoryStore::new());
+    let producer = Producer::builder(log.clone()).observer(recorder.clone()).build();
+    let send = |payload: &'static str| block_on(producer.send(Record::new("a", payload))).unwrap();
+    let consume = || {
+        let consumer = ConsumerBuilder::new("main", log.clone(), store.clone())
+            .on_exhausted(Policy::dead_letter(dead.clone()))
+            .observer(recorder.member("m1"))
+            .until_end();
+        block_on(consumer.run(|turn: Turn| async move {
+            if turn.offset().get() < 2 { Err(Failure::permanent("bad")) } else { Ok(()) }
+        }))
+        .unwrap();
+    };
+    send("bad");
+    send("bad");
+    consume();
+
+    // A member begins to redrive the second record, and crashes before any result is durable.
+    block_on(Letters::new(dead.clone()).redrive("a")).unwrap();
+    let place = Place { sub: "main".into(), partition: 0, offset: 1, group: b"a".to_vec() };
+    recorder.write(&Event::Redrive { place });
+    send("good");
+    consume();
+
+    let history = recorder.lines();
+    assert_eq!(history.matches("an earlier record failed again").count(), 1, "{history}");
+    assert!(history.contains(r#""e":"begin","p":0,"o":2"#), "{history}");
+    assert!(judge(&history, Options::default()).is_sound(), "{history}");
 }

@@ -1,9 +1,9 @@
 //! What a recorder must know of what it has written, so that an event told twice, or told late, is
 //! written once and at its place.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use crate::event::{Event, Owner};
+use crate::event::{Event, Owner, Place, Verdict};
 use crate::ranges::Ranges;
 
 /// How far apart the numbers of a process and its successor are.
@@ -17,6 +17,8 @@ pub(super) struct Known {
     owned: HashMap<String, HashMap<i64, Vec<(i64, i64)>>>,
     /// The highest number of a record.
     seq: Option<i64>,
+    /// Records that were redriven and are not terminal again.
+    redriven: HashSet<Place>,
 }
 
 impl Known {
@@ -28,8 +30,24 @@ impl Known {
                 self.stored.entry(*partition).or_default().insert(*offset);
             }
             Event::Own { sub, partition, owner } => self.own(ticket, sub, *partition, owner),
+            Event::Redrive { place } => drop(self.redriven.insert(place.clone())),
+            Event::End { place, verdict: Verdict::Ok, .. } | Event::Part { place, .. } => {
+                self.redriven.remove(place);
+            }
             _ => {}
         }
+    }
+
+    /// The later records of the same group whose redrive has begun and not ended, in order.
+    #[cfg(feature = "observer")]
+    pub(super) fn redriven_after(&self, place: &Place) -> Vec<Place> {
+        let is_later = |it: &&Place| {
+            (&it.sub, it.partition, &it.group) == (&place.sub, place.partition, &place.group)
+                && it.offset > place.offset
+        };
+        let mut later: Vec<_> = self.redriven.iter().filter(is_later).cloned().collect();
+        later.sort_unstable_by_key(|it| it.offset);
+        later
     }
 
     pub(super) fn is_stored(&self, partition: i64, offset: i64) -> bool {

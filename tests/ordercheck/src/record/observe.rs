@@ -40,7 +40,9 @@ impl Observer for Member {
             }
             _ => drop(self.alive(|state| {
                 let event = self.turn(state, event)?;
-                Some(state.write(&event))
+                let ticket = state.write(&event);
+                state.end_later_redrives(&event);
+                Some(ticket)
             })),
         }
     }
@@ -134,6 +136,19 @@ impl State {
                 self.stored(partition, offset, group, number.map(int));
             }
             _ => {}
+        }
+    }
+
+    /// A record that fails again stays in its log with its successors. The consumer reports only that record: it
+    /// cannot know that a member began to redrive a successor before it crashed.
+    fn end_later_redrives(&mut self, event: &Event) {
+        if let Event::Part { place, parting, why } = event
+            && why == "again"
+        {
+            for place in self.known.redriven_after(place) {
+                let why = "an earlier record failed again".to_owned();
+                self.write(&Event::Part { place, parting: *parting, why });
+            }
         }
     }
 
