@@ -14,6 +14,9 @@ pub(crate) struct Ground {
     ballast: Option<File>,
 }
 
+/// The file that fills the disk. It is beside the log.
+pub(crate) const BALLAST: &str = "ballast";
+
 /// What it will be: ext4 in a file where that can be had, else one in memory.
 const KINDS: [&str; 2] = ["ext4", "tmpfs"];
 
@@ -54,7 +57,7 @@ impl Ground {
     /// Takes all the room there is, also what was freed since the last call.
     pub(crate) fn fill(&mut self) -> io::Result<()> {
         if self.ballast.is_none() {
-            self.ballast = Some(File::create(self.disk().join("ballast"))?);
+            self.ballast = Some(File::create(self.disk().join(BALLAST))?);
         }
         let Some(ballast) = &self.ballast else { return Ok(()) };
         let (mut length, mut step) = (ballast.metadata()?.len(), 64 << 20);
@@ -71,7 +74,7 @@ impl Ground {
     /// Gives the room back.
     pub(crate) fn make_room(&mut self) -> io::Result<()> {
         match self.ballast.take() {
-            Some(_) => fs::remove_file(self.disk().join("ballast")),
+            Some(_) => fs::remove_file(self.disk().join(BALLAST)),
             None => Ok(()),
         }
     }

@@ -8,6 +8,7 @@ use procession_core::{ErrorKind, Producer, Record};
 
 use super::handle::LAGGING;
 use super::{World, fail, lag};
+use crate::ground::BALLAST;
 
 /// How many there are. No two send to the same group.
 pub(crate) const PRODUCERS: u64 = 2;
@@ -32,12 +33,17 @@ pub(crate) fn produce(world: &World, index: u64) {
         let records = random.u64(1..=24);
         burst(world, &producer, index, records, &mut random);
         bursts += 1;
-        while bursts.is_multiple_of(16) && lag(world) > LAG_MAX && !world.wait(AGAIN) {}
+        while bursts.is_multiple_of(16) && must_wait(world) && !world.wait(AGAIN) {}
         let share = Duration::from_secs_f64(records as f64 / RATE);
         if world.wait(share.saturating_sub(began.elapsed())) {
             return;
         }
     }
+}
+
+/// On a full disk the lag cannot shrink, and the driver waits for a refused send, so sending continues.
+fn must_wait(world: &World) -> bool {
+    lag(world) > LAG_MAX && !world.life.log.with_file_name(BALLAST).exists()
 }
 
 /// Many in flight at once; what was refused is sent again before the next burst.
