@@ -35,7 +35,8 @@ fn every_promise_holds_under_every_fault_for_many_seeds() {
 
 #[test]
 fn one_seed_is_one_run_to_the_byte() {
-    for seed in 0..12 {
+    // The larger seeds resume or release many groups at once, which must not follow the order of a hash map.
+    for seed in (0..12).chain([95, 121, 176, 1436, 1473]) {
         let (first, second) = (run(&Plan::of(seed)), run(&Plan::of(seed)));
         assert!(first.history == second.history, "seed {seed}: two histories");
         assert_eq!(first.coverage, second.coverage, "seed {seed}");

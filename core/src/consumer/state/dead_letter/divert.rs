@@ -167,7 +167,10 @@ impl DeadLetterState {
     /// anyway, the next owner finds it, or finds it void.
     pub(crate) fn cancel_writes(&mut self, of: impl Fn(PartitionId) -> bool) -> Vec<TurnId> {
         self.queued.retain(|write| !of(write.turn.partition()));
-        self.writing.extract_if(|_, partition| of(*partition)).map(|(id, _)| id).collect()
+        let cancelled = self.writing.extract_if(|_, partition| of(*partition));
+        let mut turns: Vec<_> = cancelled.map(|(id, _)| id).collect();
+        turns.sort_unstable();
+        turns
     }
 
     /// A lower bound for the offsets that this write will get.

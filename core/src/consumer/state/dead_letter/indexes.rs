@@ -64,7 +64,9 @@ impl DeadLetterState {
         groups.extend(self.release_regrouped(partition).into_iter().map(|scope| scope.key));
         for id in (0..self.logs.len()).map(|log| index_id(log, partition)) {
             let Some(owned) = self.indexes.remove(&id) else { continue };
-            for (group, _) in owned.index.groups() {
+            let mut indexed: Vec<_> = owned.index.groups().map(|(group, _)| group).collect();
+            indexed.sort_unstable();
+            for group in indexed {
                 self.redrive.hold(&Scope { partition: id, key: group.clone() }, None);
                 groups.push(group.clone());
             }

@@ -19,7 +19,7 @@ mod tests;
 pub(crate) use divert::{DivertWrite, WriteEnd, WriteResult, Written};
 pub(crate) use redrive::{ControlWrite, RedriveJob};
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Instant;
 
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
@@ -37,7 +37,7 @@ pub(crate) struct DeadLetterState {
     /// The dead-letter logs. A `log: usize` in this module is an index into this list.
     logs: Vec<LogName>,
     /// By [`index_id`].
-    indexes: HashMap<PartitionId, OwnedIndex>,
+    indexes: BTreeMap<PartitionId, OwnedIndex>,
     /// The indexes of claims that have not completed, one for each log.
     loaded: HashMap<Claim, Vec<LoadedIndex>>,
     /// How far each partition of each dead-letter log has been read.
@@ -146,7 +146,7 @@ impl DeadLetterState {
         }
         Self {
             logs,
-            indexes: HashMap::new(),
+            indexes: BTreeMap::new(),
             loaded: HashMap::new(),
             read_to: HashMap::new(),
             failed: HashMap::new(),
@@ -214,7 +214,7 @@ impl DeadLetterState {
 
 /// The index of this claim in a log, unless the claim has ended.
 fn index_mut(
-    indexes: &mut HashMap<PartitionId, OwnedIndex>,
+    indexes: &mut BTreeMap<PartitionId, OwnedIndex>,
     log: usize,
     claim: Claim,
 ) -> Option<&mut OwnedIndex> {

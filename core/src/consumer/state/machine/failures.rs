@@ -102,6 +102,9 @@ impl State {
 
     /// Sets the executor's hold on each group from what the components know about it.
     pub(super) fn update_holds(&mut self, scopes: &[Scope]) {
+        // Callers collect groups from hash maps. A simulation replays only if they resume in a fixed order.
+        let mut scopes: Vec<_> = scopes.iter().collect();
+        scopes.sort_unstable();
         for scope in scopes {
             if self.holds.clear_oversized(scope) {
                 self.count_blocked();

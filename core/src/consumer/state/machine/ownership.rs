@@ -209,8 +209,12 @@ impl State {
         let open = self.revoke(claim, Revoke::Fence);
         let held =
             self.holds.release(partition).into_iter().chain(self.dead_letters.release(partition));
-        held.chain(self.barriers.release(partition))
-            .for_each(|scope| self.executor.hold(&scope, None));
+        let mut held: Vec<_> = held.chain(self.barriers.release(partition)).collect();
+        // The order decides which group slots are reused first, so a simulation needs it fixed.
+        held.sort_unstable();
+        for scope in &held {
+            self.executor.hold(scope, None);
+        }
         self.retries.release(claim);
         self.admission.release(claim);
         self.commits.release(claim);
