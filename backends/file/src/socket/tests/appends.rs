@@ -172,7 +172,10 @@ fn a_deleted_log_is_not_created_again_by_a_takeover() {
     let (_parent, log) = open();
     let (path, client) = (log.path().to_owned(), connect(log.path()).unwrap());
     block_on(log.trim()).unwrap();
-    std::fs::remove_dir_all(&path).unwrap();
+    // The running log can create a file while the folder is being emptied.
+    while let Err(error) = std::fs::remove_dir_all(&path) {
+        assert_eq!(error.kind(), std::io::ErrorKind::DirectoryNotEmpty, "{error}");
+    }
     drop(log);
     assert_error(
         &outcome(append(&client, 0)).unwrap_err().1,
