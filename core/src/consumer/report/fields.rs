@@ -57,6 +57,7 @@ impl<'a> WarningFields<'a> {
                 of_record("barrier_waits", group, offset)
             }
             Warning::BarrierUnavailable { .. } => plain("barrier_unavailable"),
+            Warning::PartitionsUnread { .. } => plain("partitions_unread"),
             Warning::NothingAssigned => plain("nothing_assigned"),
             Warning::CommitFailed { .. } => plain("commit_failed"),
             Warning::ProgressFull { .. } => plain("progress_full"),

@@ -182,6 +182,15 @@ pub enum Warning {
         /// The error.
         error: String,
     },
+    /// Partitions of the subscription are not being read, although this member works: no member owns them, or
+    /// their broker returns no records. Reported once per occurrence.
+    #[non_exhaustive]
+    PartitionsUnread {
+        /// The partitions.
+        partitions: Vec<PartitionId>,
+        /// The likely cause, and what to do.
+        why: String,
+    },
     /// This member has no partitions, because there are more members than partitions.
     NothingAssigned,
     /// A partition had no committed offset, and [`Start`](crate::Start) put its position past existing
@@ -399,6 +408,7 @@ impl Warning {
             | Self::MemberWaits { .. }
             | Self::NoWorkers
             | Self::NothingAssigned
+            | Self::PartitionsUnread { .. }
             | Self::PartitionsChanged { .. }
             | Self::CircuitOpened { .. }
             | Self::CatchUpWaits { .. }
@@ -460,6 +470,9 @@ impl fmt::Display for Warning {
                 "partition {partition}: worker {worker} lost its lease on offset {offset}, which counts as an \
                  attempt: {cause}"
             ),
+            Self::PartitionsUnread { partitions, why } => {
+                write!(f, "{} partitions are not being read: {why}", partitions.len())
+            }
             Self::NothingAssigned => f.write_str(
                 "this member has no partitions: there are more members than partitions; it \
                  stays on standby",
