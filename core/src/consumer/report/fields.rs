@@ -27,8 +27,11 @@ impl<'a> WarningFields<'a> {
                 Self { attempts: Some(*attempts), ..of_record("keeps_failing", group, offset) }
             }
             Warning::Failed { group, offset, .. } => of_record("failed", group, offset),
+            Warning::TurnSlow { group, offset, .. } => of_record("turn_slow", group, offset),
             Warning::TurnStuck { group, offset, .. } => of_record("turn_stuck", group, offset),
             Warning::LeaseLost { group, offset, .. } => of_record("lease_lost", group, offset),
+            Warning::ReplaySkipped { offset, .. } => at("replay_skipped", offset),
+            Warning::EventIdReused { offset, .. } => at("event_id_reused", offset),
             Warning::NoWorkers => plain("no_workers"),
             Warning::GroupParked { group, offset, .. } => of_record("group_parked", group, offset),
             Warning::GroupIsolated { group, offset, .. } => {

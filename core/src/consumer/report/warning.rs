@@ -306,6 +306,19 @@ pub enum Warning {
         /// The error.
         error: String,
     },
+    /// A turn has run for 30 s, and its group waits. Reported once per turn, unless the
+    /// [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) is shorter.
+    #[non_exhaustive]
+    TurnSlow {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset of the turn's first record.
+        offset: Offset,
+        /// The group, if the record has a key.
+        group: Option<GroupKey>,
+        /// How long it has run.
+        for_how_long: Duration,
+    },
     /// A turn exceeded the [`turn_timeout`](crate::ConsumerBuilder::turn_timeout) but cannot be
     /// cancelled, because its handler blocks the thread or the application holds its delivery. Its
     /// group waits, and its eventual result counts. Reported once per turn.
@@ -354,10 +367,29 @@ pub enum Warning {
         /// The number of retired dead letters.
         records: u64,
     },
+    /// The SQL inbox skips records that it has applied before. That is expected for a few records after a crash.
+    /// After a seek it means that the replay has no effect. Reported once per claim.
+    #[non_exhaustive]
+    ReplaySkipped {
+        /// The partition.
+        partition: PartitionId,
+        /// The first skipped record.
+        offset: Offset,
+    },
+    /// The SQL inbox skipped a record because it has applied an event with the same id and another key. Reported once
+    /// per claim.
+    #[non_exhaustive]
+    EventIdReused {
+        /// The partition.
+        partition: PartitionId,
+        /// The skipped record.
+        offset: Offset,
+    },
     /// The consumer leases its turns, and has had no worker process for the duration of a lease. Reported again only
     /// after a worker has connected.
     NoWorkers,
-    /// A worker process disconnected or stopped renewing its leases while it held this turn. It counts as an attempt.
+    /// A worker process disconnected or stopped renewing its leases while it held this turn. It counts as an attempt,
+    /// unless the worker held other leases too.
     #[non_exhaustive]
     LeaseLost {
         /// The partition.
@@ -397,8 +429,11 @@ impl Warning {
             | Self::ProgressGrows { partition, .. }
             | Self::HeldBack { partition, .. }
             | Self::LeaseLost { partition, .. }
+            | Self::ReplaySkipped { partition, .. }
+            | Self::EventIdReused { partition, .. }
             | Self::KeepsFailing { partition, .. }
             | Self::Failed { partition, .. }
+            | Self::TurnSlow { partition, .. }
             | Self::TurnStuck { partition, .. } => Some(*partition),
             Self::KeysNearlyUnique { .. }
             | Self::DeadLetterRetention { .. }
@@ -462,13 +497,22 @@ impl fmt::Display for Warning {
                     "partition {partition}: cannot check the barriers of a resize, retrying: {error}"
                 )
             }
+            Self::ReplaySkipped { partition, offset } => write!(
+                f,
+                "partition {partition}: the inbox skips records that it has already applied, such as offset {offset}; \
+                 that is expected after a crash; to apply records again, seek with `Inbox::seek` or call `Inbox::forget`"
+            ),
+            Self::EventIdReused { partition, offset } => write!(
+                f,
+                "partition {partition}: the inbox skipped offset {offset}, because it has applied an event with the same \
+                 id and another key; give each event its own id, and do not copy the event id header to derived records"
+            ),
             Self::NoWorkers => f.write_str(
                 "no worker is connected, so no turn runs; start a worker with the lease server's folder",
             ),
             Self::LeaseLost { partition, offset, worker, cause, .. } => write!(
                 f,
-                "partition {partition}: worker {worker} lost its lease on offset {offset}, which counts as an \
-                 attempt: {cause}"
+                "partition {partition}: worker {worker} lost its lease on offset {offset}: {cause}"
             ),
             Self::PartitionsUnread { partitions, why } => {
                 write!(f, "{} partitions are not being read: {why}", partitions.len())
@@ -616,6 +660,12 @@ impl fmt::Display for Warning {
                 f,
                 "circuit breaker opened: only probes run, and failures spend no attempts, until turns \
                  succeed again; last error: {error}"
+            ),
+            Self::TurnSlow { partition, offset, group, for_how_long } => write!(
+                f,
+                "partition {partition}: the turn of {} at offset {offset} has run for {for_how_long:.0?}, and the \
+                 group's later records wait for it; if the handler hangs, set a timeout",
+                GroupName(group)
             ),
             Self::TurnStuck { partition, offset, group, for_how_long } => {
                 write!(f, "partition {partition}: the turn at offset {offset}")?;
