@@ -483,6 +483,22 @@ fn a_changed_extractor_discards_the_cursors_and_loses_nothing() {
 }
 
 #[test]
+fn an_extractor_that_changes_any_one_key_under_its_name_loses_nothing() {
+    for payload in ["a:777", "a:1999"] {
+        let it = isolated();
+        // A claim in between must carry the check along.
+        it.during(it.builder().budget(SMALL), async |_| it.world.sleep(ms(1000)).await);
+        let finer = move |record: &Record| match record.payload()? == payload {
+            true => Some("finer".into()),
+            false => prefix(record),
+        };
+        let (reasons, _) = finish(&it, it.plain().ordering_key("prefix", finer));
+        assert_eq!(it.done("a").split(' ').count(), 2000);
+        assert!(reasons.len() == 1 && reasons[0].contains("kept its name"), "{reasons:?}");
+    }
+}
+
+#[test]
 fn a_dead_letter_of_an_earlier_extractor_is_not_compared_with_a_cursor_of_the_same_key() {
     let payloads: String = (0..2000).map(|n| format!("a:{n} ")).collect();
     let it = Fixture::new(&format!("a:first z:1 {payloads}"));

@@ -1,12 +1,15 @@
 //! Seeking a subscription and skipping a record.
 
+mod several_logs;
+
 use std::sync::Mutex;
 
 use bytes::Bytes;
 use futures::executor::block_on;
 use procession::{
-    Budget, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Handle, Key, Log, Offset,
-    OffsetStore, Partition, Progress, Record, SeekTo, SkippedRecord, Timestamp, Turn,
+    AbsentKey, Budget, Commit, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Handle, Key,
+    Letters, Log, Offset, OffsetStore, Partition, Policy, Producer, Progress, Record, SeekTo,
+    SkippedRecord, Timestamp, Turn,
 };
 use procession_memory::MemoryLog;
 
@@ -178,9 +181,19 @@ fn a_skip_clears_the_crash_count_of_its_record_and_a_seek_all_of_them() {
 
 /// Group `g0` has the even offsets below 2,000, is finished below 10 and is isolated. The odd ones are finished.
 fn isolated(setup: fn(ConsumerBuilder) -> ConsumerBuilder) -> MemoryLog {
-    let record = |n| (format!("g{}", n % 2 * n), String::new());
-    let (world, log) = (Virtual::new(), log_of(1, (0..2_000).map(record)));
-    let builder = setup(builder(&world, &log)).budget(Budget::new(100, 1 << 20));
+    let log = half_hot();
+    isolate(&log, setup);
+    log
+}
+
+fn half_hot() -> MemoryLog {
+    log_of(1, (0..2_000).map(|n| (format!("g{}", n % 2 * n), String::new())))
+}
+
+/// Runs until the group of offset 10 is isolated.
+fn isolate(log: &MemoryLog, setup: fn(ConsumerBuilder) -> ConsumerBuilder) {
+    let world = Virtual::new();
+    let builder = setup(builder(&world, log)).budget(Budget::new(100, 1 << 20));
     let handler = async |turn: Turn| {
         let is_stuck = turn.record().offset.get() == 10;
         world.sleep(ms(if is_stuck { 1_000_000 } else { 0 })).await;
@@ -188,8 +201,7 @@ fn isolated(setup: fn(ConsumerBuilder) -> ConsumerBuilder) -> MemoryLog {
     };
     let script = async |_: &Handle| world.sleep(ms(5_000)).await;
     run_during(&world, builder.drain_within(ms(10)), handler, script);
-    assert_eq!(progress(&log).unwrap().isolated().unwrap().cursors.len(), 1);
-    log
+    assert_eq!(progress(log).unwrap().isolated().unwrap().cursors.len(), 1);
 }
 
 #[test]
@@ -216,4 +228,78 @@ fn a_seek_discards_the_cursors_of_isolated_groups() {
     let next = progress(&log).unwrap().next;
     block_on(log.offsets("test").seek(SeekTo::Offset(next)).execute()).unwrap();
     assert_eq!(finish(&log), (next.get()..2_000).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_skipped_record_stays_skipped_when_its_group_is_isolated_before_or_afterwards() {
+    let setups: [fn(ConsumerBuilder) -> ConsumerBuilder; 4] = [
+        |it| it.ordering_key("same", |record: &Record| record.key().cloned()),
+        |it| it.ordering_key("same", |it: &Record| it.key().cloned()).progress_bytes_max(3_000),
+        |it| it.progress_bytes_max(3_000),
+        |it| it.progress_bytes_max(3_000).on_exhausted(Policy::Block),
+    ];
+    for (number, setup) in setups.into_iter().enumerate() {
+        let has_extractor = number < 2;
+        let log = if has_extractor { isolated(setup) } else { half_hot() };
+        block_on(fill(log.clone(), round_robin(1, 3)));
+        if !has_extractor {
+            block_on(log.offsets("test").seek(SeekTo::Earliest).execute()).unwrap();
+        }
+        assert!(!skip(&log, 2_001).unwrap().was_finished);
+        isolate(&log, setup);
+        let expected: Vec<_> = (10..=2_002).step_by(2).collect();
+        assert!(finish_with(&log, setup) == expected, "setup {number}");
+    }
+}
+
+#[test]
+fn a_record_without_a_key_stops_the_consumer_only_until_it_is_skipped() {
+    let log = log_of(1, round_robin(3, 10));
+    let producer = Producer::builder(log.clone()).absent_key(AbsentKey::Serial).build();
+    for _ in 0..2 {
+        block_on(producer.send(Record::from_parts(None, None, <_>::default(), None))).unwrap();
+        block_on(fill(log.clone(), round_robin(3, 5)));
+    }
+    for offset in [10, 16] {
+        let world = Virtual::new();
+        let run = builder(&world, &log).until_end().run_local(async |_| Ok::<_, Failure>(()));
+        assert_eq!(world.block_on(run).unwrap_err().offset(), Some(Offset::new(offset)));
+        assert!(!skip(&log, offset).unwrap().was_finished);
+    }
+    assert_eq!(finish(&log), (0..22).filter(|at| ![10, 16].contains(at)).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_skipped_record_is_not_redriven_from_a_letter_that_a_seek_or_a_crash_left() {
+    let policies = [Policy::park as fn(MemoryLog) -> Policy, Policy::cascade, Policy::dead_letter];
+    for (policy, crashes) in policies.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        for skipped in 0..3 {
+            let (log, letters) = (log_of(1, round_robin(1, 3)), MemoryLog::new(1));
+            let member =
+                |world: &Virtual| builder(world, &log).on_exhausted(policy(letters.clone()));
+            let (world, fail) = (Virtual::new(), async |_| Err(Failure::permanent("broken")));
+            if crashes {
+                let run = member(&world).commit_every(ms(1_000_000)).run_local(fail);
+                let crash = world.sleep(ms(1_000));
+                drop(world.block_on(futures::future::select(Box::pin(run), Box::pin(crash))));
+            } else {
+                world.block_on(member(&world).until_end().run_local(fail)).unwrap();
+                block_on(log.offsets("test").seek(SeekTo::Earliest).execute()).unwrap();
+            }
+            assert!(!skip(&log, skipped).unwrap().was_finished);
+            let done = Mutex::new(Vec::new());
+            for _ in 0..2 {
+                let world = Virtual::new();
+                let run = member(&world).until_end().run_local(async |turn: Turn| {
+                    done.lock().unwrap().push(turn.offset().get());
+                    Ok::<_, Failure>(())
+                });
+                world.block_on(run).unwrap();
+                block_on(Letters::new(letters.clone()).redrive_all()).unwrap();
+            }
+            let others: Vec<_> = (0..3).filter(|offset| *offset != skipped).collect();
+            assert_eq!(*done.lock().unwrap(), others, "crash: {crashes}");
+            assert_eq!(block_on(Letters::new(letters).list()).unwrap().len(), 0);
+        }
+    }
 }

@@ -127,7 +127,12 @@ impl MemoryLog {
     /// Progress is kept in this log's [`store`](Self::store), so a later run resumes from the last
     /// commit. Consumers of one subscription that run at the same time share the partitions.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        ConsumerBuilder::new(name, self.clone(), self.store()).membership(self.membership())
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store());
+        builder.membership(self.membership()).own_stores(|log| {
+            let log: &Self =
+                log.downcast_ref().or_else(|| log.downcast_ref::<Arc<Self>>().map(|it| &**it))?;
+            Some((Arc::new(log.store()), Some(log.membership())))
+        })
     }
 
     /// Reads and changes the progress of the subscription `name` in this log's [`store`](Self::store): seek or

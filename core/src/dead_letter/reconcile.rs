@@ -6,9 +6,11 @@
 //!   it into the progress.
 //! - The progress was reset. The record is delivered again, so the dead letter is *retired*.
 //!
-//! Both require that the source log has not reused the offset for another record.
+//! A dead letter is also retired if an operator has skipped its source record while that was not covered.
+//!
+//! All require that the source log has not reused the offset for another record.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::letter::Letter;
@@ -33,6 +35,8 @@ pub(crate) struct Uncovered {
     fingerprint: u64,
     /// A crash left it uncovered, not a reset.
     from_crash: bool,
+    /// An operator has skipped its source record, so it must not be redriven.
+    pub(crate) is_skipped: bool,
 }
 
 /// Distinguishes records that have had the same offset. Never stored.
@@ -64,6 +68,8 @@ impl Resolution {
             let record = source.get(&offset);
             if offset >= end || record.is_some_and(|record| *record != letter.fingerprint) {
                 resolution.displaced.extend(letter.waits.then_some(letter));
+            } else if letter.is_skipped {
+                resolution.retired.extend(letter.waits.then_some(letter));
             } else if letter.from_crash {
                 resolution.absorbed.push(letter);
             } else if letter.waits && record.is_none() {
@@ -101,6 +107,7 @@ impl Loss {
 pub(crate) struct Reconciler {
     progress: Progress,
     isolated: Option<IsolatedProgress>,
+    skipped: BTreeSet<Offset>,
     checkpoint: Option<Checkpoint>,
     closed_cleanly: bool,
     /// The progress says that groups are held in this log, and no dead letter has been seen.
@@ -131,6 +138,7 @@ impl Reconciler {
         Ok(Self {
             progress: progress.clone(),
             isolated: progress.isolated(),
+            skipped: progress.skipped(),
             checkpoint,
             closed_cleanly: !marks.open,
             expects_held,
@@ -160,7 +168,8 @@ impl Reconciler {
         is_foreign: impl Fn(&Letter) -> bool,
     ) {
         self.expects_held = false;
-        if self.progress.covers(letter.stored.offset) {
+        let is_skipped = self.skipped.contains(&letter.stored.offset);
+        if !is_skipped && self.progress.covers(letter.stored.offset) {
             return;
         }
         let is_foreign = is_foreign(&letter);
@@ -169,7 +178,7 @@ impl Reconciler {
         let is_covered = |it: &IsolatedProgress| {
             it.covers(stored.offset, stored.key()) || is_foreign && it.others.covers(stored.offset)
         };
-        if self.isolated.as_ref().is_some_and(is_covered) {
+        if !is_skipped && self.isolated.as_ref().is_some_and(is_covered) {
             return;
         }
         // A claim commits the `open` mark before its first turn. If a later claim ran a turn and the mark is
@@ -197,6 +206,7 @@ impl Reconciler {
                 is_foreign,
                 fingerprint,
                 from_crash,
+                is_skipped,
             });
         }
     }

@@ -1,9 +1,11 @@
 //! The operator API for committed progress: reads it, seeks, and skips records.
 //!
 //! - `access`: the log and store of one subscription.
+//! - `barriers`: keeps a change from reordering a group that a resize has moved.
 //! - `seek`, `skip`: one request each, with its change to the progress as a pure function.
 
 mod access;
+mod barriers;
 mod seek;
 mod skip;
 

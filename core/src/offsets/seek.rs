@@ -3,8 +3,9 @@
 use futures::future::try_join_all;
 
 use super::access::{Access, Change};
+use super::barriers::Planned;
 use crate::log::Position;
-use crate::types::{Epoch, Marks, Offset, Partition, Progress, Timestamp};
+use crate::types::{Epoch, LogUuid, Marks, Offset, Partition, Progress, Timestamp};
 use crate::{Error, ErrorKind};
 
 const ACTION: &str = "seek";
@@ -67,6 +68,12 @@ impl SeekRequest {
         self
     }
 
+    /// The subscription that it moves, and the log's id.
+    #[must_use]
+    pub fn target(&self) -> (&str, LogUuid) {
+        (&self.access.subscription, self.access.log.info().uuid)
+    }
+
     /// Returns what [`execute`](Self::execute) would do now, and changes nothing. Works while members run.
     ///
     /// # Cancel safety
@@ -95,6 +102,8 @@ impl SeekRequest {
     /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten): the offset is outside one of
     ///   the partitions; none has moved
     /// - [`NotFound`](ErrorKind::NotFound): the partition does not exist
+    /// - [`Unsupported`](ErrorKind::Unsupported): the new positions could reorder a group that a resize has moved;
+    ///   none has moved
     /// - The errors of the log and the store
     pub async fn execute(&self) -> Result<Vec<PartitionSeek>, Error> {
         let (mut seeks, mut changes) = (self.resolve().await?, Vec::new());
@@ -133,7 +142,29 @@ impl SeekRequest {
             };
             Ok(PartitionSeek { partition, from: None, to, end })
         };
-        starts.into_iter().zip(ends).enumerate().map(seek).collect()
+        let seeks = starts.into_iter().zip(ends).enumerate().map(seek);
+        let seeks = seeks.collect::<Result<Vec<_>, Error>>()?;
+        self.check_barriers(&seeks).await?;
+        Ok(seeks)
+    }
+
+    async fn check_barriers(&self, seeks: &[PartitionSeek]) -> Result<(), Error> {
+        let resizes = self.access.log.resizes().await?;
+        if resizes.is_empty() {
+            return Ok(());
+        }
+        let ends: Vec<_> = resizes.into_iter().map(|resize| resize.ends).collect();
+        let moved = seeks.iter().map(|seek| (seek.partition, seek.to)).collect();
+        let mut planned = Planned::new(&self.access, moved);
+        for &PartitionSeek { partition, to, .. } in seeks {
+            if let Some(cause) = planned.seek_conflict(partition, to, &ends).await? {
+                let error = self.access.error_in(ErrorKind::Unsupported, ACTION, partition);
+                return Err(error.with_hint(format!(
+                    "it could reorder groups that a resize has moved: {cause}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// The offset of `position` in each selected partition.

@@ -1,10 +1,11 @@
 //! Marks one record as finished.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::access::Access;
+use super::barriers::Planned;
 use crate::log::{Chunk, Position, Want};
-use crate::resize::{Barrier, Predecessor};
 use crate::types::{
     Budget, GroupCursor, GroupKey, IsolatedProgress, Marks, Offset, Partition, Progress, Stored,
 };
@@ -17,10 +18,7 @@ const READ_MAX: Budget = Budget::new(4096, 2 << 20);
 ///
 /// Use it for a record that stops the consumer or crashes its process. The record is never delivered, and
 /// its group continues after it. No other record is skipped or repeated. The record stays in the log, and
-/// gets no dead letter.
-///
-/// This holds for the first unfinished record of a group. A later one may still be delivered if its group is
-/// [isolated](crate::ConsumerBuilder::isolated_groups_max).
+/// gets no dead letter. If a crash or a seek has left it one, the next run retires that.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until `dry_run` or `execute` is awaited"]
 pub struct SkipRequest {
@@ -147,8 +145,13 @@ impl SkipRequest {
         if !was_finished {
             self.check_barriers(&stored).await?;
         }
-        let new = if was_finished { old.clone() } else { finished(old, offset, key)? };
-        let (bytes, bytes_max) = (new.to_bytes().len(), self.access.progress_bytes_max);
+        let mut new = if was_finished { old.clone() } else { finished(old, offset, key)? };
+        let bytes_max = self.access.progress_bytes_max;
+        if bytes_max < Progress::bytes_max(0, 0) {
+            // No consumer runs under such a limit, so nothing would read the mark.
+            new = new.with_skipped(&BTreeSet::new());
+        }
+        let bytes = new.to_bytes().len();
         if bytes > bytes_max.max(old.to_bytes().len()) {
             return Err(self.error(ErrorKind::TooLarge).with_hint(format!(
                 "the progress would take {bytes} bytes, but the store allows {bytes_max}; first finish or skip the \
@@ -159,43 +162,14 @@ impl SkipRequest {
         Ok((SkippedRecord { stored, was_finished, next: new.next }, new))
     }
 
-    /// Only the first record of a moved group names its predecessor, so without it the next ones would not wait.
     async fn check_barriers(&self, stored: &Stored) -> Result<(), Error> {
-        let (log, next) = (&self.access.log, self.offset.after());
-        let chunk = Chunk { partition: self.partition, records: vec![stored.clone()], next };
-        if !log.has_barriers(&chunk) {
-            return Ok(());
-        }
-        for Barrier { partition, until, .. } in log.barriers(&chunk).await? {
-            let previous = match until {
-                Predecessor::Record(offset) => Some(offset),
-                Predecessor::Removed { .. } => None,
-                // The next records have this barrier too.
-                Predecessor::Below(_) => continue,
-            };
-            let progress = self.access.read(partition).await?.unwrap_or_default();
-            let start = log.end(partition, Position::Earliest).await?.unwrap_or_default();
-            let isolated = progress.isolated().filter(IsolatedProgress::uses_record_keys);
-            let is_finished = |offset: Offset| {
-                offset < start
-                    || progress.covers(offset)
-                    || isolated.as_ref().is_some_and(|it| it.covers(offset, stored.key()))
-            };
-            let cause = match previous.filter(|offset| !is_finished(*offset)) {
-                Some(offset) => format!(
-                    "waits for offset {offset} of partition {partition}; finish or skip that record first"
-                ),
-                None if progress.has_parked_groups() => format!(
-                    "may wait for parked records in partition {partition}; first redrive or discard the groups that \
-                     are parked there"
-                ),
-                None => continue,
-            };
-            return Err(self.error(ErrorKind::Unsupported).with_hint(format!(
-                "skipping it could reorder its group: the log was resized, and the record {cause}"
-            )));
-        }
-        Ok(())
+        let (records, next) = (vec![stored.clone()], self.offset.after());
+        let chunk = Chunk { partition: self.partition, records, next };
+        let waiting = Planned::new(&self.access, BTreeMap::new()).waiting(&chunk).await?;
+        let Some((_, cause)) = waiting else { return Ok(()) };
+        Err(self.error(ErrorKind::Unsupported).with_hint(format!(
+            "skipping it could reorder its group: the log was resized, and the record {cause}"
+        )))
     }
 
     /// A cursor cannot pass a record without finishing the earlier ones of its group.
@@ -245,23 +219,27 @@ impl SkipRequest {
     }
 }
 
-/// The progress in which this record is finished too. In an isolated group, it must be the first unfinished one.
+/// The progress in which this record is finished too, and is marked as skipped.
 fn finished(old: &Progress, offset: Offset, key: Option<&GroupKey>) -> Result<Progress, Error> {
     // The other marks stay: the next claim needs them to tell a crash from a reset.
     let mut marks = Marks::from_bytes(&old.other_marks())?;
     marks.suspects.remove(&offset);
     let marks = marks.to_bytes();
-    Ok(match old.isolated() {
+    let new = match old.isolated() {
         None => Progress { marks, ..old.and([offset]) },
-        Some(isolated) if isolated.uses_record_keys() => {
-            old.and_records([(offset, key)]).with_other_marks(&marks)
-        }
         Some(mut isolated) => {
+            if isolated.uses_record_keys() {
+                isolated = old.and_records([(offset, key)]).isolated().unwrap_or(isolated);
+            }
             // Each step covers only this offset, so it is harmless for the groups that do not have the record.
             let at_record = isolated.cursors.iter_mut().filter(|cursor| cursor.next == offset);
             at_record.for_each(|cursor| cursor.next = offset.after());
             isolated.others = isolated.others.and([offset]);
-            isolated.into_progress(&old.done, &marks)
+            // The enclosing ranges apply to every group, whether or not it has a cursor.
+            isolated.into_progress(&old.done.with([offset]), &marks)
         }
-    })
+    };
+    let mut skipped = old.skipped();
+    skipped.insert(offset);
+    Ok(new.with_skipped(&skipped).with_copied(false))
 }

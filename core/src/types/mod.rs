@@ -2,6 +2,7 @@
 
 mod budget;
 mod checkpoint;
+mod extra_marks;
 mod extractor;
 #[cfg(test)]
 mod fuzz;
@@ -15,6 +16,7 @@ mod record;
 
 pub use budget::{Budget, Credit, Permit};
 pub(crate) use checkpoint::{Checkpoint, LogName, Oldest};
+pub(crate) use extra_marks::KeyDigest;
 pub(crate) use extractor::KeyExtractor;
 pub use extractor::UNKEYED_GROUP;
 pub use isolated::{GroupCursor, IsolatedProgress};

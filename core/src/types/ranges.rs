@@ -34,6 +34,16 @@ impl Ranges {
         }
     }
 
+    /// A copy that has these offsets too.
+    pub(crate) fn with(&self, offsets: impl IntoIterator<Item = Offset>) -> Self {
+        let mut all: Vec<_> =
+            offsets.into_iter().map(|it| (it, it.after())).chain(self.iter()).collect();
+        all.sort_unstable();
+        let mut ranges = Self::default();
+        all.into_iter().for_each(|(from, to)| ranges.push(from, to));
+        ranges
+    }
+
     /// Whether `offset` is in one of the ranges.
     #[must_use]
     pub fn contains(&self, offset: Offset) -> bool {

@@ -1,7 +1,9 @@
 //! Order per group across changes of the partition count.
 
+mod operators;
 mod parking;
 mod random;
+mod split_groups;
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

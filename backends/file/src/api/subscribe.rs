@@ -1,9 +1,12 @@
 //! Methods of `FileLog` for producers, subscriptions and retention.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use futures::channel::oneshot;
-use procession_core::{ConsumerBuilder, Error, ErrorKind, Producer, SubscriptionOffsets};
+use procession_core::{
+    ConsumerBuilder, Error, ErrorKind, LocalMembership, OffsetStore, Producer, SubscriptionOffsets,
+};
 
 use super::log::{Backend, FileLog};
 use crate::append::enlist;
@@ -97,7 +100,7 @@ impl FileLog {
     /// [`LocalMembership`](procession_core::LocalMembership). That includes the consumers of other processes that
     /// [share](crate::OpenOptions::shared) the log.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        let builder = ConsumerBuilder::new(name, self.clone(), self.store());
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store()).own_stores(own_store);
         match self.backend() {
             Backend::Local(log) => builder.membership(log.handles.membership.clone()),
             Backend::Shared(log) => builder.membership(log.membership()),
@@ -219,4 +222,15 @@ impl FileLog {
     async fn remove(&self, name: Arc<str>, force: bool) -> Result<(), Error> {
         self.store().request(|reply| ProgressRequest::Remove { name, force, reply }).await
     }
+}
+
+/// The store of a file log that was added to a subscription. A shared handle has no membership in this process.
+fn own_store(log: &dyn Any) -> Option<(Arc<dyn OffsetStore>, Option<LocalMembership>)> {
+    let log: &FileLog =
+        log.downcast_ref().or_else(|| log.downcast_ref::<Arc<FileLog>>().map(|it| &**it))?;
+    let membership = match log.backend() {
+        Backend::Local(log) => Some(log.handles.membership.clone()),
+        Backend::Shared(_) => None,
+    };
+    Some((Arc::new(log.store()), membership))
 }

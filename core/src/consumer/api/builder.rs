@@ -1,11 +1,15 @@
 //! Building a consumer.
 
+mod copies;
+
+use std::any::Any;
 use std::error::Error as StdError;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::copies::CopyingStore;
 use super::consumer::Consumer;
 use super::stream::Deliveries;
 use crate::consumer::config::limit_records;
@@ -19,8 +23,11 @@ use crate::log::Log;
 use crate::membership::{LocalMembership, Membership, OutOfRange, Subscription};
 use crate::runtime::{Bare, Runtime};
 use crate::store::{Fence, OffsetStore};
-use crate::types::{Budget, Claim, GroupKey, KeyExtractor, Record};
+use crate::types::{Budget, Claim, GroupKey, KeyExtractor, LogUuid, Record};
 use crate::{AbsentKey, Error};
+
+/// A log's own store, and the membership that tells its operators whether a subscription runs.
+type OwnStore = (Arc<dyn OffsetStore>, Option<LocalMembership>);
 
 /// Configures and runs a [`Consumer`]. Every setting has a default:
 ///
@@ -50,6 +57,11 @@ use crate::{AbsentKey, Error};
 pub struct ConsumerBuilder {
     subscription: Subscription,
     store: Arc<dyn OffsetStore>,
+    /// Whether `store` is the first log's own.
+    has_own_store: bool,
+    find_own: Option<fn(&dyn Any) -> Option<OwnStore>>,
+    /// Those of the further logs.
+    own_stores: Vec<(LogUuid, OwnStore)>,
     membership: Arc<dyn Membership>,
     executor: Option<Box<dyn GroupExecutor>>,
     options: Options,
@@ -69,6 +81,9 @@ impl ConsumerBuilder {
         Self {
             subscription: Subscription::new(name, vec![Arc::new(log)]),
             store: Arc::new(store),
+            has_own_store: false,
+            find_own: None,
+            own_stores: Vec::new(),
             membership: Arc::new(LocalMembership::new()),
             executor: None,
             options: Options::default(),
@@ -78,8 +93,20 @@ impl ConsumerBuilder {
     /// Adds another log to the subscription. May be called repeatedly. Each log has its own
     /// partitions, progress and share of the budget, and none waits for another. Equal keys in
     /// different logs are different groups.
+    ///
+    /// Progress is kept in the first log's store. If both are file logs or memory logs, the added log's own store has
+    /// a copy, so its retention, status, seeks and skips work as for a subscription of its own.
     pub fn log(mut self, log: impl Log + 'static) -> Self {
+        let own = self.find_own.and_then(|find| find(&log));
+        self.own_stores.extend(own.map(|own| (log.info().uuid, own)));
         self.subscription.logs.push(Arc::new(log));
+        self
+    }
+
+    /// Declares that the builder has the first log's own store, and how to find that of another log. For backends.
+    #[doc(hidden)]
+    pub const fn own_stores(mut self, find: fn(&dyn Any) -> Option<OwnStore>) -> Self {
+        (self.has_own_store, self.find_own) = (true, Some(find));
         self
     }
 
@@ -87,7 +114,7 @@ impl ConsumerBuilder {
     /// the handler writes to. The log's lag reports and retention then do not see this
     /// subscription.
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
-        self.store = Arc::new(store);
+        (self.store, self.has_own_store) = (Arc::new(store), false);
         self
     }
 
@@ -316,7 +343,8 @@ impl ConsumerBuilder {
     /// By default they are ordered by their record keys.
     ///
     /// **Order holds within a partition.** Records with one ordering key in two partitions are two groups, so
-    /// producers must send an entity's records to one partition.
+    /// producers must send an entity's records to one partition. If a resize spreads them over several, the consumer
+    /// stops with [`Config`](crate::ErrorKind::Config); see [`allow_split_groups`](Self::allow_split_groups).
     ///
     /// [`Turn::group`], [`Handle`](crate::Handle), [`Letters`](crate::Letters), warnings and observers all use
     /// the ordering key. [`Stored::original`](crate::Stored::original) returns the record with its own key.
@@ -365,6 +393,17 @@ impl ConsumerBuilder {
             let headers = record.headers();
             Some(headers.encoded().slice_ref(headers.get(&header)?).into())
         })
+    }
+
+    /// Keeps running if the records of an [`ordering_key`](Self::ordering_key) are in several partitions after a
+    /// resize. They are then several groups, which run at the same time and have no order among each other. Records
+    /// from before the resize still run first.
+    ///
+    /// By default the consumer stops with [`Config`](crate::ErrorKind::Config). To find such a key before it runs, each
+    /// member also reads about 65,000 records of all partitions after its start and after each resize.
+    pub const fn allow_split_groups(mut self) -> Self {
+        self.options.allows_split_groups = true;
+        self
     }
 
     /// Runs turns on worker tasks of this runtime, and uses its clock and timers. By default the
@@ -628,6 +667,12 @@ impl ConsumerBuilder {
                 "`Cascade`, `Park` and `park_when_full` would lose records with an unordered \
                  executor; use `Order::PerGroup` or `Policy::DeadLetter`",
             ));
+        }
+        if self.has_own_store && !self.own_stores.is_empty() {
+            let own = std::mem::take(&mut self.own_stores);
+            self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
+            let copies = own.into_iter().map(|(log, (store, _))| (log, store)).collect();
+            self.store = Arc::new(CopyingStore::new(self.store, copies));
         }
         let Self { mut subscription, store, membership, options, .. } = self;
         subscription.out_of_range = options.out_of_range;

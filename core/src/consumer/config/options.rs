@@ -11,7 +11,7 @@ use super::policy::{Policies, Policy};
 use super::retry::Retry;
 use crate::executor::Order;
 use crate::failure::Classify;
-use crate::membership::{OutOfRange, Subscription};
+use crate::membership::{LocalMembership, OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::runtime::Runtime;
 use crate::store::Fence;
@@ -64,6 +64,9 @@ pub(crate) struct Options {
     pub(crate) classify: Option<Arc<Classify>>,
     pub(crate) absent_key: AbsentKey,
     pub(crate) extractor: Option<KeyExtractor>,
+    pub(crate) allows_split_groups: bool,
+    /// The memberships of the further logs whose stores have a copy of the progress.
+    pub(crate) guest_of: Vec<LocalMembership>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
     pub(crate) hooks: Hooks,
     pub(crate) observing: Observing,
@@ -101,6 +104,8 @@ impl Default for Options {
             classify: None,
             absent_key: AbsentKey::Reject,
             extractor: None,
+            allows_split_groups: false,
+            guest_of: Vec::new(),
             fences: Vec::new(),
             hooks: Hooks::default(),
             observing: Observing::default(),
@@ -135,6 +140,11 @@ impl Options {
         let Some(extractor) = &self.extractor else { return spread };
         // With an extractor, `Reject` and `Serial` put a record without a key into different groups.
         extractor.id() << 2 | u32::from(self.absent_key == AbsentKey::Serial) << 1 | spread
+    }
+
+    /// Whether the consumer stops if a resize spreads an extracted key over several partitions.
+    pub(crate) const fn checks_splits(&self) -> bool {
+        self.extractor.is_some() && !self.allows_split_groups
     }
 
     /// Whether any option is set that only the default executor supports.

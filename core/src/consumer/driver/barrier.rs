@@ -1,10 +1,14 @@
 //! Asks the logs for the barriers of new records, and watches the partitions that groups wait for.
 
+mod splits;
+
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
+use futures::lock::Mutex;
 use futures::{FutureExt, TryFutureExt};
 
+use self::splits::SplitCheck;
 use super::dead_letter::{read_earlier, read_view};
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::engine::Engine;
@@ -12,7 +16,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::{Applies, View};
 use crate::executor::Order;
 use crate::log::Chunk;
-use crate::resize::{Barrier, Predecessor, Resize};
+use crate::resize::{Barrier, Growth, Predecessor, Resize};
 use crate::types::{AbsentKey, Claim, LogId, Offset, Partition, PartitionId};
 use crate::{Error, ErrorKind};
 
@@ -30,6 +34,8 @@ enum Job {
 
 pub(super) async fn run(engine: &Engine) {
     let mut busy = HashSet::new();
+    let logs = (0..).map(LogId::new).zip(&engine.logs);
+    let checks: Vec<_> = logs.map(|(id, log)| Mutex::new(SplitCheck::new(id, &**log))).collect();
     run_jobs(engine, |jobs, finished: Option<Job>| {
         if let Some(job) = finished {
             busy.remove(&job);
@@ -42,7 +48,8 @@ pub(super) async fn run(engine: &Engine) {
         });
         for (claim, chunk) in queued {
             busy.insert(Job::Admit(claim));
-            jobs.push(admit(engine, claim, chunk).map(move |()| Job::Admit(claim)).boxed());
+            let splits = &checks[claim.partition.log.get() as usize];
+            jobs.push(admit(engine, claim, chunk, splits).map(move |()| Job::Admit(claim)).boxed());
         }
         for source in awaited {
             busy.insert(Job::Watch(source));
@@ -57,13 +64,21 @@ pub(super) async fn run(engine: &Engine) {
     .await;
 }
 
-async fn admit(engine: &Engine, claim: Claim, chunk: Chunk) {
+async fn admit(engine: &Engine, claim: Claim, chunk: Chunk, splits: &Mutex<SplitCheck>) {
     let wanted = || !engine.is_cancelled(claim);
     let warning = |error| Warning::BarrierUnavailable { partition: claim.partition, error };
-    match retry(engine, wanted, warning, || look_up(engine, claim, &chunk).boxed()).await {
+    let check = || async {
+        look_up(engine, claim, &chunk).await?;
+        if engine.options().checks_splits() {
+            splits.lock().await.check(engine, &chunk).await?;
+        }
+        Ok(())
+    };
+    match retry(engine, wanted, warning, || check().boxed()).await {
         Ok(()) => engine.admit_now(claim, chunk),
         Err(error) if wanted() => {
-            engine.fail(engine.config.in_partition(error, claim.partition));
+            let partition = error.partition().unwrap_or(claim.partition);
+            engine.fail(engine.config.in_partition(error, partition));
             // Admitting the next chunk would move the progress past this one.
             std::future::pending::<()>().await;
         }
@@ -74,14 +89,16 @@ async fn admit(engine: &Engine, claim: Claim, chunk: Chunk) {
 /// Adds the barriers of records that are about to be admitted. They must have their own keys.
 pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Result<(), Error> {
     let (log, options) = (engine.log(claim.partition), engine.options());
-    if !log.has_barriers(chunk) {
-        return Ok(());
-    }
-    if options.global_order && log.readable_partitions().get() > 1 {
+    let has_barriers = log.has_barriers(chunk);
+    let is_resized = has_barriers || log.growth() != Growth::Coordinated;
+    if options.global_order && is_resized && log.readable_partitions().get() > 1 {
         return Err(engine.config.error(ErrorKind::Config).with_hint(
             "the log was resized, and `global_order` requires exactly one partition; use \
              `Order::PerGroup` or `Order::PerPartition`",
         ));
+    }
+    if !has_barriers {
+        return Ok(());
     }
     let by_record_key =
         options.extractor.is_none() && engine.locked(|state| state.ordering()) == Order::PerGroup;

@@ -1,5 +1,7 @@
 //! Claims assigned partitions: raises the epoch in the store, the fences and the dead-letter logs.
 
+mod cursors;
+
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,15 +14,13 @@ use futures::{FutureExt, StreamExt};
 use super::dead_letter::{Indexes, check_held_logs, load_indexes};
 use super::growth::KnownPartitions;
 use super::wait::{retry, run_jobs, sleep};
-use crate::consumer::config::ISOLATED_GROUPS_MAX;
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
 use crate::consumer::report::Warning;
 use crate::consumer::state::{Accepted, ClaimFuture};
-use crate::dead_letter::read_offsets;
 use crate::log::Position;
 use crate::store::Key;
-use crate::types::{Claim, Epoch, GroupCursor, Marks, Offset, PartitionId, Progress, Stored};
+use crate::types::{Claim, Epoch, Marks, Offset, PartitionId};
 use crate::{Error, ErrorKind};
 
 /// Claims that complete within this time of the first start together, and share the budget from the
@@ -28,6 +28,8 @@ use crate::{Error, ErrorKind};
 const BATCH_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions>) {
+    let (name, memberships) = (&engine.config.subscription, &engine.options().guest_of);
+    let _guests: Vec<_> = memberships.iter().map(|it| it.guest(name)).collect();
     run_jobs(engine, |jobs, _| {
         let start =
             |partition| claim(Arc::clone(engine), Arc::clone(known), partition).boxed().shared();
@@ -99,16 +101,8 @@ async fn claim(
                  subscription with `OffsetStore::forget`"
             )));
         }
-        progress = check_cursors(&engine, partition, &progress);
-        if config.options.extractor.is_some()
-            && let Some(isolated) = progress.isolated()
-        {
-            let check = || witnesses_match(&engine, partition, &isolated.cursors).boxed();
-            if !retry(&engine, wanted, waits, check).await? {
-                let why = "the `ordering_key` function has changed but kept its name";
-                progress = discard_cursors(&engine, partition, &progress, why);
-            }
-        }
+        let keys;
+        (progress, keys) = cursors::check(&engine, partition, &progress, wanted).await?;
         let mut highest = epoch;
         for fence in &config.options.fences {
             highest =
@@ -122,7 +116,7 @@ async fn claim(
                     // Such a letter does not imply that the earlier records of a present group are finished.
                     if diverted.clone().any(|it| it.is_foreign) && progress.isolated().is_some() {
                         let why = "a consumer with another `ordering_key` has run since";
-                        progress = discard_cursors(&engine, partition, &progress, why);
+                        progress = cursors::discard(&engine, partition, &progress, why);
                     }
                     progress = progress
                         .and_records(diverted.map(|it| (it.stored.offset, it.stored.key())));
@@ -135,59 +129,14 @@ async fn claim(
             let crashed = config.options.guards()
                 && Marks::from_bytes(&progress.marks).is_ok_and(|marks| marks.open);
             let end = if crashed { offset_at(Position::End).await? } else { None };
-            return Ok(Accepted { claim, key, progress, end, asked });
+            // Their dead letters are retired, and nothing before them is unfinished.
+            let skipped = progress.skipped().split_off(&progress.next);
+            let progress = progress.with_skipped(&skipped).with_copied(false);
+            return Ok(Accepted { claim, key, progress, end, keys, asked });
         };
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";
         floor = used.next().ok_or_else(|| config.error(ErrorKind::Exhausted).with_hint(hint))?;
     }
-}
-
-/// Removes the cursors of isolated groups from the progress if this consumer cannot use them.
-fn check_cursors(engine: &Engine, partition: PartitionId, progress: &Progress) -> Progress {
-    // A writer that does not know the cursors has made them void, and has repeated the records.
-    let Some(isolated) = progress.isolated() else { return progress.without_cursors() };
-    let options = engine.options();
-    let why = if options.isolated_groups_max == 0 {
-        "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
-    } else if isolated.ordering != options.ordering_id() {
-        "they were written under another rule for assigning records to groups"
-    } else if isolated.cursors.len() > ISOLATED_GROUPS_MAX {
-        "there are too many"
-    } else if options
-        .progress_bytes_max
-        .is_some_and(|max| isolated.bytes_max() > max / 2 || !progress.done.is_empty())
-    {
-        "they were written under a higher size limit of the progress"
-    } else {
-        return progress.clone();
-    };
-    discard_cursors(engine, partition, progress, why)
-}
-
-fn discard_cursors(
-    engine: &Engine,
-    partition: PartitionId,
-    progress: &Progress,
-    why: &'static str,
-) -> Progress {
-    engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
-    progress.without_cursors()
-}
-
-/// Whether the key extractor still assigns each cursor's witness to the cursor's group. Deleted records match.
-async fn witnesses_match(
-    engine: &Engine,
-    partition: PartitionId,
-    cursors: &[GroupCursor],
-) -> Result<bool, Error> {
-    let witnesses = cursors.iter().filter_map(|cursor| cursor.witness).collect();
-    let hash = |stored: &Stored| {
-        GroupCursor::hash(engine.config.rekeyed(&stored.record).key().map(AsRef::as_ref))
-    };
-    let (hashes, _) =
-        read_offsets(engine.log(partition), partition.partition, &witnesses, hash).await?;
-    let found = |cursor: &GroupCursor| hashes.get(&cursor.witness?);
-    Ok(cursors.iter().all(|cursor| found(cursor).is_none_or(|hash| *hash == cursor.group)))
 }
 
 /// A partition without a committed offset starts at `start`.

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use super::Engine;
 use crate::ErrorKind;
-use crate::log::Chunk;
+use crate::consumer::config::Options;
+use crate::log::{Chunk, Log};
 use crate::membership::{Drain, DrainSource, Drained};
+use crate::resize::Growth;
 use crate::runtime::later;
 use crate::sync::lock;
-use crate::types::{AbsentKey, Claim, PartitionId};
+use crate::types::{AbsentKey, Claim, PartitionId, Stored};
 
 impl Engine {
     /// Takes over those of these partitions whose claim has completed.
@@ -27,7 +29,9 @@ impl Engine {
     }
 
     pub(crate) fn admit(&self, claim: Claim, chunk: Chunk) {
-        let has_barriers = self.log(claim.partition).has_barriers(&chunk);
+        let (log, options) = (self.log(claim.partition), self.options());
+        let has_barriers = log.has_barriers(&chunk)
+            || (options.global_order || options.checks_splits()) && has_grown(log, options);
         match self.locked(|state| state.queue_for_barriers(claim, chunk, has_barriers)) {
             Some(chunk) => self.admit_now(claim, chunk),
             None => self.changed.notify(),
@@ -54,15 +58,20 @@ impl Engine {
         self.locked(|state| state.poll_room())
     }
 
-    /// Under [`AbsentKey::Reject`], stops at the first record without a key and drops the rest of the chunk.
+    /// Under [`AbsentKey::Reject`], stops at the first unfinished record without a key and drops the rest of the chunk.
     fn reject_absent_key(&self, claim: Claim, chunk: &mut Chunk) {
+        let is_rejected = |stored: &Stored| {
+            stored.key().is_none()
+                && self.locked(|state| state.is_keyless_unfinished(claim, stored.offset))
+        };
         if self.options().absent_key == AbsentKey::Reject
-            && let Some(index) = chunk.records.iter().position(|stored| stored.key().is_none())
+            && let Some(index) = chunk.records.iter().position(is_rejected)
         {
             chunk.next = chunk.records[index].offset;
             chunk.records.truncate(index);
             let error = self.config.error(ErrorKind::Unsupported).in_partition(claim.partition);
-            let hint = "the record has no key; set `absent_key` to accept such records";
+            let hint =
+                "the record has no key; set `absent_key` to accept such records, or skip this one";
             self.fail(error.at_offset(chunk.next).with_hint(hint));
         }
     }
@@ -111,6 +120,16 @@ impl Engine {
         self.cancellations.fetch_add(1, Ordering::SeqCst);
         self.wake_all_workers();
     }
+}
+
+/// Whether a log without routing epochs has more partitions than the order relies on. All its chunks are then checked.
+fn has_grown(log: &dyn Log, options: &Options) -> bool {
+    let original = match log.growth() {
+        Growth::Unordered | Growth::Multiples { .. } if options.global_order => 1,
+        Growth::Multiples { original } => original,
+        Growth::Coordinated | Growth::Unordered => return false,
+    };
+    log.readable_partitions().get() > original
 }
 
 impl DrainSource for Engine {

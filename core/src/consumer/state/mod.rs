@@ -6,6 +6,7 @@
 mod admission;
 mod assignment;
 mod barriers;
+mod claimed;
 mod commit;
 mod crash_guard;
 mod dead_letter;
@@ -14,6 +15,7 @@ mod executor;
 #[cfg(test)]
 pub(super) mod fixtures;
 mod holds;
+mod key_history;
 mod key_sampler;
 mod leases;
 mod lifecycle;
@@ -26,11 +28,12 @@ mod suspect_lease;
 mod timings;
 
 pub(crate) use admission::{Blame, PauseTarget};
-pub(crate) use barriers::{Applies, EarlierLetters, View};
+pub(crate) use barriers::{Applies, EarlierLetters, Splits, View};
 pub(crate) use commit::CommitDue;
 pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, WriteResult};
 pub(crate) use effects::{Effects, HookCall};
 pub(crate) use executor::Executor;
+pub(crate) use key_history::KeyHistory;
 pub(crate) use key_sampler::KeySampler;
 pub(crate) use lifecycle::StopReason;
 pub(crate) use machine::{Accepted, ClaimFuture, Now, Snapshot, State, TOP_GROUPS};

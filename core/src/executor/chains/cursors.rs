@@ -12,7 +12,7 @@
 //! Groups that run at different speeds drift apart, and each would read the whole backlog. So if there are many, a
 //! group does not leave behind one that is nearly as fast: it waits until that one has room for the next pass.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::entries::NIL;
 use super::pace::Pace;
@@ -50,8 +50,10 @@ pub(super) struct Cursors {
     unresolved: usize,
     /// Finished before the claim, in groups that were not isolated then.
     finished_before: Ranges,
-    /// Finished in any group, before the first was isolated.
+    /// Finished in any group: before the first was isolated, or by a skip.
     kept: Ranges,
+    /// Skipped by an operator. A cursor cannot express that, so they are always kept.
+    skipped: BTreeSet<Offset>,
     passes: u64,
     version: u64,
 }
@@ -125,6 +127,15 @@ impl Cursors {
 
     pub(super) fn keep(&mut self, ranges: Ranges) {
         self.kept = ranges;
+    }
+
+    pub(super) fn set_skipped(&mut self, skipped: BTreeSet<Offset>) {
+        self.skipped = skipped;
+    }
+
+    /// Call this before groups are isolated.
+    pub(super) fn keep_skipped(&mut self) {
+        self.kept = self.kept.with(self.skipped.iter().copied());
     }
 
     pub(super) fn chain(&self, index: u8) -> Option<u32> {

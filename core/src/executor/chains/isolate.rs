@@ -3,6 +3,7 @@
 //! To the window, the records of an isolated group are offsets that do not exist. Its cursor alone says which of
 //! them are finished.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Chains;
@@ -10,13 +11,20 @@ use super::chain::State;
 use super::cursors::NOT_ISOLATED;
 use super::timers::Nanos;
 use crate::executor::LagEvent;
-use crate::types::{Budget, GroupCursor};
+use crate::types::{Budget, Claim, GroupCursor, Offset};
 
 impl Chains {
     /// What happened since the last call.
     #[inline]
     pub(crate) fn take_lag_events(&mut self) -> Option<Vec<LagEvent>> {
         (!self.lag_events.is_empty()).then(|| std::mem::take(&mut self.lag_events))
+    }
+
+    /// These records of a new claim must not run even if their groups are isolated later.
+    pub(crate) fn keep_skipped(&mut self, claim: Claim, skipped: BTreeSet<Offset>) {
+        if let Some(live) = self.claims.find_live(claim).and_then(|it| self.claims.live_mut(it)) {
+            live.cursors.set_skipped(skipped);
+        }
     }
 
     /// How many more groups of the claim can be isolated.
@@ -53,6 +61,7 @@ impl Chains {
         }
         if let Some(live) = self.claims.live_mut(slot) {
             live.keep_ranges();
+            live.cursors.keep_skipped();
         }
         for &(chain, service_time) in &chains {
             self.detach(slot, chain, service_time, now);

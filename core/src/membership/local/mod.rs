@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use self::registry::Registry;
+use self::registry::{Guest, Registry};
 use self::seat::LocalSeat;
 use super::{Inlet, Membership, Seat, Subscription};
 use crate::{Error, PartitionId};
@@ -67,6 +67,11 @@ impl LocalMembership {
         let seat = LocalSeat::new(Arc::clone(&self.registry), subscription.clone(), inlet);
         seat.adopt(owned);
         Box::new(seat)
+    }
+
+    /// Makes a consumer count as a member here, although another membership assigns its partitions.
+    pub(crate) fn guest(&self, subscription: &Arc<str>) -> Guest {
+        Guest::new(Arc::clone(&self.registry), Arc::clone(subscription))
     }
 
     /// The number of members of a subscription, including stopped ones that still have a running

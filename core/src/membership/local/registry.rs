@@ -15,12 +15,15 @@ pub(super) type Table = AssignmentTable<Weak<MemberHandle>>;
 #[derive(Default)]
 pub(super) struct Registry {
     tables: Mutex<HashMap<Arc<str>, Table>>,
+    /// The subscription of each [`Guest`].
+    guests: Mutex<Vec<Arc<str>>>,
     changed: Signal,
 }
 
 impl Registry {
     pub(super) fn members(&self, subscription: &str) -> usize {
-        lock(&self.tables).get(subscription).map_or(0, Table::members)
+        let guests = lock(&self.guests).iter().filter(|name| ***name == *subscription).count();
+        guests + lock(&self.tables).get(subscription).map_or(0, Table::members)
     }
 
     /// Locks a subscription's table. Call [`notify`](Self::notify) after a change that affects
@@ -42,6 +45,25 @@ impl Registry {
 
     pub(super) async fn changed(&self, seen: &mut Seen) {
         self.changed.changed(seen).await;
+    }
+}
+
+/// Counts as a member until it is dropped, and gets no partitions.
+pub(crate) struct Guest(Arc<Registry>, Arc<str>);
+
+impl Guest {
+    pub(super) fn new(registry: Arc<Registry>, subscription: Arc<str>) -> Self {
+        lock(&registry.guests).push(Arc::clone(&subscription));
+        Self(registry, subscription)
+    }
+}
+
+impl Drop for Guest {
+    fn drop(&mut self) {
+        let mut guests = lock(&self.0.guests);
+        if let Some(index) = guests.iter().position(|name| *name == self.1) {
+            guests.swap_remove(index);
+        }
     }
 }
 

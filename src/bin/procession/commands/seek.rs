@@ -7,7 +7,7 @@ use super::subscriptions::{Subscriptions, change};
 use crate::error::CliError;
 use crate::location::LogArgs;
 use crate::output::table::{Side, Table};
-use crate::output::{Output, json};
+use crate::output::{Output, json, note};
 
 /// Move a subscription to the earliest or latest record, an offset or a time
 ///
@@ -66,6 +66,12 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         executed: *execute,
     };
     let rows: Vec<_> = seeks.iter().map(row).collect();
+    if seeks.iter().any(|seek| seek.from.is_some_and(|from| seek.to < from)) {
+        note(
+            &"a SQL inbox skips the records that it has already applied; to apply them again, seek with \
+             `Inbox::seek` or call `Inbox::forget`",
+        );
+    }
     out.print(&if out.is_json() {
         rows.iter().map(json::line).collect()
     } else {

@@ -6,10 +6,12 @@
 //! ```
 
 mod earlier;
+mod splits;
 mod table;
 mod view;
 
 pub(crate) use earlier::EarlierLetters;
+pub(crate) use splits::Splits;
 pub(crate) use table::{Applies, Wait};
 pub(crate) use view::{Obstacle, View};
 

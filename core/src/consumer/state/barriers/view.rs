@@ -1,11 +1,11 @@
 //! What is durably finished in a partition that barriers refer to.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::dead_letter::{Group, HeldGroup};
 use crate::resize::Predecessor;
-use crate::types::{IsolatedProgress, LetterKind, Progress};
+use crate::types::{IsolatedProgress, LetterKind, Offset, Progress};
 
 /// The committed progress of a partition, and the groups that were held in it afterwards. A barrier that a view
 /// has let pass stays passed, so an old view causes only waits.
@@ -13,6 +13,7 @@ use crate::types::{IsolatedProgress, LetterKind, Progress};
 pub(crate) struct View {
     progress: Progress,
     isolated: Option<IsolatedProgress>,
+    skipped: BTreeSet<Offset>,
     /// By dead-letter log.
     held: Vec<Arc<HashMap<Group, HeldGroup>>>,
     /// It was read after the log had reported this many [removals](Predecessor::Removed).
@@ -39,6 +40,7 @@ impl View {
         Self {
             progress: Progress::with_done(progress.next, progress.done.clone()),
             isolated,
+            skipped: progress.skipped(),
             held,
             removals: None,
         }
@@ -75,6 +77,10 @@ impl View {
     pub(super) fn is_committed(&self, until: Predecessor, group: &Group) -> bool {
         let (isolated, key) = (self.isolated.as_ref(), group.as_ref());
         match until {
+            // A skip says nothing about the earlier records of its group.
+            Predecessor::Record(offset) if self.skipped.contains(&offset) => {
+                self.is_committed(Predecessor::Below(offset), group)
+            }
             Predecessor::Record(offset) => {
                 self.progress.covers(offset) || isolated.is_some_and(|it| it.covers(offset, key))
             }

@@ -82,6 +82,7 @@ impl State {
                 guard.snapshot(claim, new, drained, fits)?
             }
         };
+        let progress = self.claimed.with_digest(partition, progress, fits);
         Some(Snapshot { claim, key: Arc::clone(self.assignment.key(partition)?), progress })
     }
 
@@ -94,6 +95,8 @@ impl State {
         effects: &mut Effects,
     ) {
         let Snapshot { claim, progress, .. } = snapshot;
+        let plain = self.claimed.committed(claim.partition, progress);
+        let progress = plain.as_ref().unwrap_or(progress);
         let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
         self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));
         self.barriers.committed(*claim, progress.next);

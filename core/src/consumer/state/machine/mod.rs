@@ -28,6 +28,7 @@ use self::commits::CommitFuture;
 use super::admission::Admission;
 use super::assignment::Assignment;
 use super::barriers::Barriers;
+use super::claimed::ClaimedProgress;
 use super::commit::CommitSchedule;
 use super::crash_guard::CrashGuard;
 use super::dead_letter::DeadLetterState;
@@ -57,6 +58,7 @@ pub(crate) struct State {
     assignment: Assignment<ClaimFuture>,
     admission: Admission,
     commits: CommitSchedule,
+    claimed: ClaimedProgress,
     holds: Holds,
     barriers: Barriers,
     retries: Retries,
@@ -96,6 +98,7 @@ impl State {
             assignment: Assignment::new(),
             admission: Admission::new(options),
             commits: CommitSchedule::default(),
+            claimed: ClaimedProgress::default(),
             holds: Holds::default(),
             barriers: Barriers::default(),
             retries: Retries::default(),

@@ -10,6 +10,7 @@ use crate::Error;
 use crate::consumer::observe::observe;
 use crate::consumer::state::assignment::Intent;
 use crate::consumer::state::effects::{Effects, HookCall};
+use crate::consumer::state::key_history::KeyHistory;
 use crate::executor::Revoke;
 use crate::log::Chunk;
 use crate::membership::{DrainState, Drained, Seat};
@@ -29,6 +30,8 @@ pub(crate) struct Accepted {
     pub(crate) progress: Progress,
     /// The end of the log, if the last owner crashed.
     pub(crate) end: Option<Offset>,
+    /// The ordering keys from `progress.next` on, if groups are isolated under a key extractor.
+    pub(crate) keys: Option<KeyHistory>,
     /// When the request to the store began.
     pub(crate) asked: Asked,
 }
@@ -80,13 +83,21 @@ impl State {
 
     fn own(
         &mut self,
-        Accepted { claim, key, progress, end, asked }: Accepted,
+        Accepted { claim, key, progress, end, keys, asked }: Accepted,
         now: Instant,
         effects: &mut Effects,
     ) -> Result<Claim, Error> {
+        let skipped = progress.skipped();
         let progress = self.guard_claim(claim, progress, end, effects)?;
         observe(&self.config, claim, |events| events.owned(asked));
         self.executor.assign(claim, &progress, now);
+        if let Some(chains) = self.executor.chains_mut() {
+            chains.keep_skipped(claim, skipped);
+        }
+        let options = &self.config.options;
+        let needs_keys = options.extractor.is_some() && options.isolated_groups_max > 0;
+        let keys = keys.or_else(|| needs_keys.then(|| KeyHistory::new(progress.next)));
+        self.claimed.own(claim.partition, &progress, keys);
         self.lifecycle.set_at_end(false);
         let held = self.dead_letters.own(claim, now, |letter| {
             observe(&self.config, claim, |events| events.absorbed(&letter.stored, letter.kind));
@@ -102,6 +113,11 @@ impl State {
         Ok(claim)
     }
 
+    /// Whether a record without a key would run. It does not if it was skipped, or has run under another `absent_key`.
+    pub(crate) fn is_keyless_unfinished(&self, claim: Claim, offset: Offset) -> bool {
+        self.assignment.owns(claim) && !self.claimed.was_keyless_finished(claim.partition, offset)
+    }
+
     pub(crate) fn admit(
         &mut self,
         claim: Claim,
@@ -114,6 +130,7 @@ impl State {
         }
         observe(&self.config, claim, |events| events.admitted(&chunk));
         self.holds.admitted(claim.partition, &chunk);
+        self.claimed.admitted(claim.partition, &chunk);
         self.executor.admit(claim, chunk, now);
         // A chunk without records still moves the position.
         effects.wake_driver |= self.commits.mark_dirty();
@@ -215,6 +232,7 @@ impl State {
         for scope in &held {
             self.executor.hold(scope, None);
         }
+        self.claimed.release(partition);
         self.retries.release(claim);
         self.admission.release(claim);
         self.commits.release(claim);

@@ -21,7 +21,7 @@ fn state(policy: Policy, now: Instant) -> State {
     state.joined(Arc::new(LiveSeat), effects);
     state.assign(&[PARTITION], effects);
     let (progress, asked) = (Progress::default(), Asked::default());
-    let accepted = Accepted { claim: CLAIM, key: key(), progress, end: None, asked };
+    let accepted = Accepted { claim: CLAIM, key: key(), progress, end: None, keys: None, asked };
     let claim = std::future::ready(Ok(accepted)).boxed().shared();
     state.assignment().start_claims(|_| claim.clone());
     assert!(claim.now_or_never().is_some());

@@ -1,0 +1,153 @@
+//! Stops the consumer before it runs a group of a key extractor that a resize has split.
+//!
+//! The other partitions may belong to other members, so this member reads them itself. That ends after a fixed amount
+//! in each routing epoch: how producers choose their keys shows early. Afterwards it compares only its own records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::consumer::engine::Engine;
+use crate::consumer::state::Splits;
+use crate::dead_letter::{Spans, read_next};
+use crate::log::{Chunk, Log, Position};
+use crate::resize::Growth;
+use crate::store::Key;
+use crate::types::{
+    Budget, LogId, Offset, Partition, PartitionId, RoutingEpoch, Stored, UNKEYED_GROUP,
+};
+use crate::{Error, ErrorKind};
+
+/// What a member reads for one routing epoch, in equal parts for the partitions.
+const SURVEY_MAX: Budget = Budget::new(1 << 16, 256 << 20);
+
+/// The check of one log.
+pub(super) struct SplitCheck {
+    id: LogId,
+    splits: Splits,
+    /// Where each partition is read next, and how much is left to read in it.
+    surveys: BTreeMap<RoutingEpoch, BTreeMap<Partition, (Offset, Budget)>>,
+    /// It is kept, because the survey does not read the record again.
+    failure: Option<Error>,
+}
+
+impl SplitCheck {
+    pub(super) fn new(id: LogId, log: &dyn Log) -> Self {
+        let original = match log.growth() {
+            Growth::Multiples { original } => Some(original),
+            Growth::Coordinated | Growth::Unordered => None,
+        };
+        Self { id, splits: Splits::new(original), surveys: BTreeMap::new(), failure: None }
+    }
+
+    /// Fails if a group is in two partitions. The chunk's records must have their own keys.
+    pub(super) async fn check(&mut self, engine: &Engine, chunk: &Chunk) -> Result<(), Error> {
+        let log = engine.log(PartitionId::new(self.id, chunk.partition));
+        let has_epochs = log.growth() == Growth::Coordinated;
+        for run in chunk.records.chunk_by(|a, b| a.routing == b.routing) {
+            if !has_epochs || run[0].routing > RoutingEpoch::FIRST {
+                self.see(engine, chunk.partition, run);
+                self.survey(engine, log, run[0].routing).await.map_err(retry_if_trimmed)?;
+            }
+        }
+        self.failure.clone().map_or(Ok(()), Err)
+    }
+
+    /// Reads the epoch's new records in all partitions.
+    async fn survey(
+        &mut self,
+        engine: &Engine,
+        log: &dyn Log,
+        routing: RoutingEpoch,
+    ) -> Result<(), Error> {
+        let is_done = |it: &BTreeMap<_, (_, Budget)>| {
+            // Retired and idle partitions never use their parts.
+            it.values().filter(|(_, left)| left.is_spent()).count()
+                > log.info().partitions.get() as usize / 2
+        };
+        if self.surveys.get(&routing).is_some_and(is_done) {
+            return Ok(());
+        }
+        let mut spans = self.unread(engine, log, routing).await?;
+        while self.failure.is_none()
+            && let Some(chunks) = read_next(log, &mut spans).await?
+        {
+            for Chunk { partition, records, next } in chunks {
+                self.see(engine, partition, &records);
+                let survey = self.surveys.entry(routing).or_default();
+                let Some((from, left)) = survey.get_mut(&partition) else { continue };
+                let bytes = records.iter().map(|it| it.record.size_bytes() as u64).sum();
+                (*from, *left) = (next, left.minus(Budget::new(records.len() as u64, bytes)));
+                if left.is_spent() {
+                    spans.remove(&partition);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn unread(
+        &mut self,
+        engine: &Engine,
+        log: &dyn Log,
+        routing: RoutingEpoch,
+    ) -> Result<Spans, Error> {
+        let (earliest, ends) =
+            (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
+        // After the ends, so that it has every epoch that begins below them.
+        let resizes = log.resizes().await?;
+        let (first, following) = (
+            resizes.iter().rfind(|it| it.routing <= routing),
+            resizes.iter().find(|it| it.routing > routing),
+        );
+        let count = ends.len().max(1) as u64;
+        let share = Budget::new(SURVEY_MAX.records / count, SURVEY_MAX.bytes / count);
+        let (survey, mut spans) = (self.surveys.entry(routing).or_default(), Spans::new());
+        for (number, (earliest, end)) in earliest.into_iter().zip(ends).enumerate() {
+            let partition = Partition::new(number as u32);
+            let at = |ends: &[Offset]| ends.get(number).copied().unwrap_or_default();
+            let (from, left) = if let Some(known) = survey.get(&partition) {
+                *known
+            } else {
+                let committed = committed(engine, PartitionId::new(self.id, partition)).await?;
+                (first.map_or(committed, |it| at(&it.ends).max(committed)), share)
+            };
+            survey.insert(partition, (from, left));
+            let end = following.map_or(end, |it| at(&it.ends).min(end));
+            spans.extend((!left.is_spent()).then(|| (partition, from.max(earliest)..end)));
+        }
+        Ok(spans)
+    }
+
+    fn see(&mut self, engine: &Engine, partition: Partition, records: &[Stored]) {
+        for stored in records {
+            let rekeyed = engine.config.rekeyed(&stored.record);
+            if let Some(group) = rekeyed.key().filter(|key| **key != UNKEYED_GROUP)
+                && let Some(other) = self.splits.see(partition, stored, group)
+            {
+                let error = engine.config.error(ErrorKind::Config).at_offset(stored.offset);
+                self.failure.get_or_insert_with(|| error.with_hint(format!(
+                    "the log was resized, and the ordering key \"{group}\" now has records in partitions {other} and \
+                     {partition}, which have no order; make the producers use one record key for each ordering key, \
+                     and set `allow_split_groups` to run the records that are already split"
+                )).in_partition(PartitionId::new(self.id, partition)));
+                return;
+            }
+        }
+    }
+}
+
+/// Records below this offset are finished, so they cannot be overtaken.
+async fn committed(engine: &Engine, id: PartitionId) -> Result<Offset, Error> {
+    let (subscription, log) = (Arc::clone(&engine.config.subscription), engine.config.log_uuid(id));
+    match engine.store.read(&Key { subscription, log, partition: id.partition }).await {
+        Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Offset::ZERO),
+        read => Ok(read?.unwrap_or_default().next),
+    }
+}
+
+fn retry_if_trimmed(error: Error) -> Error {
+    if error.kind() != ErrorKind::Trimmed {
+        return error;
+    }
+    Error::new(ErrorKind::Unavailable, "look for split groups").caused_by(error)
+}

@@ -1,0 +1,161 @@
+//! Decides whether a new owner can use the cursors of isolated groups. If not, their records repeat.
+
+use std::ops::Range;
+
+use futures::FutureExt;
+
+use crate::consumer::config::ISOLATED_GROUPS_MAX;
+use crate::consumer::driver::wait::retry;
+use crate::consumer::engine::Engine;
+use crate::consumer::report::Warning;
+use crate::consumer::state::KeyHistory;
+use crate::dead_letter::{read_next, read_offsets};
+use crate::log::Position;
+use crate::runtime::yield_now;
+use crate::types::{
+    GroupCursor, IsolatedProgress, KeyDigest, Offset, PartitionId, Progress, Stored,
+};
+use crate::{Error, ErrorKind};
+
+const CHANGED: &str =
+    "the `ordering_key` function has changed but kept its name, or compaction has removed records";
+const UNVERIFIED: &str = "they lack a checksum of the ordering keys that covers their records";
+
+/// Returns the progress with which the claim continues, and the history of its keys if they were verified.
+pub(super) async fn check(
+    engine: &Engine,
+    partition: PartitionId,
+    progress: &Progress,
+    wanted: impl Fn() -> bool + Sync,
+) -> Result<(Progress, Option<KeyHistory>), Error> {
+    let (options, digest) = (engine.options(), progress.key_digest());
+    let mut progress = check_settings(engine, partition, &progress.with_key_digest(None));
+    if let Some(isolated) = progress.isolated().filter(|_| options.extractor.is_some()) {
+        let digest = digest.filter(|digest| reaches_end(digest, &progress, &isolated));
+        let waits = |error| Warning::ClaimWaits { partition, error };
+        let verify = || verify(engine, partition, (&progress, &isolated), digest, &wanted).boxed();
+        match retry(engine, &wanted, waits, verify).await? {
+            Ok(keys) => return Ok((progress, Some(keys))),
+            Err(why) => progress = discard(engine, partition, &progress, why),
+        }
+    }
+    Ok((progress, None))
+}
+
+pub(super) fn discard(
+    engine: &Engine,
+    partition: PartitionId,
+    progress: &Progress,
+    why: &'static str,
+) -> Progress {
+    engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
+    progress.without_cursors()
+}
+
+fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) -> Progress {
+    // A writer that does not know the cursors has made them void, and has repeated the records.
+    let Some(isolated) = progress.isolated() else { return progress.without_cursors() };
+    let options = engine.options();
+    let why = if options.isolated_groups_max == 0 {
+        "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
+    } else if isolated.ordering != options.ordering_id() {
+        "they were written under another rule for assigning records to groups"
+    } else if isolated.cursors.len() > ISOLATED_GROUPS_MAX {
+        "there are too many"
+    } else if options.progress_bytes_max.is_some_and(|max| {
+        isolated.bytes_max() > max / 2 || progress.done.covered() > progress.skipped().len() as u64
+    }) {
+        "they were written under a higher size limit of the progress"
+    } else {
+        return progress.clone();
+    };
+    discard(engine, partition, progress, why)
+}
+
+/// Whether only skipped records count as finished beyond the digest. An earlier version does not update it.
+fn reaches_end(digest: &KeyDigest, progress: &Progress, isolated: &IsolatedProgress) -> bool {
+    let skipped = progress.skipped().range(digest.to..).count() as u64;
+    let end = isolated.others.end().max(digest.to);
+    let finished = end.get() - digest.to.get() - isolated.others.lag(digest.to, end);
+    finished <= skipped
+        && isolated
+            .cursors
+            .iter()
+            .all(|it| it.next.get().saturating_sub(digest.to.get()) <= skipped)
+}
+
+/// Extracts the keys of the digest's records again. The inner error says why the cursors cannot be trusted.
+async fn verify(
+    engine: &Engine,
+    partition: PartitionId,
+    (progress, isolated): (&Progress, &IsolatedProgress),
+    digest: Option<KeyDigest>,
+    wanted: &(impl Fn() -> bool + Sync),
+) -> Result<Result<KeyHistory, &'static str>, Error> {
+    if !witnesses_match(engine, partition, &isolated.cursors).await? {
+        return Ok(Err(CHANGED));
+    }
+    let (log, number) = (engine.log(partition), partition.partition);
+    let earliest = log.end(number, Position::Earliest).await?.unwrap_or_default();
+    let end = log.end(number, Position::End).await?.unwrap_or_default();
+    // `out_of_range` decides about a backlog that retention has cut. Discarding the cursors would not bring it back.
+    let is_cut = progress.next < earliest;
+    let is_readable =
+        |it: &KeyDigest| it.to <= end && (is_cut || (earliest..=progress.next).contains(&it.from));
+    let Some(digest) = digest.filter(is_readable) else { return Ok(Err(UNVERIFIED)) };
+    let from = digest.from.max(earliest);
+    let mut keys = KeyHistory::new(from);
+    read_keys(engine, partition, from..digest.to, &mut keys, wanted).await?;
+    if from == digest.from && keys.digest(from) != digest {
+        return Ok(Err(CHANGED));
+    }
+    // A skip may have moved the start of the claim's reader.
+    let rest = digest.to.max(from)..isolated.others.next.min(end);
+    read_keys(engine, partition, rest, &mut keys, wanted).await?;
+    Ok(Ok(keys))
+}
+
+async fn read_keys(
+    engine: &Engine,
+    partition: PartitionId,
+    offsets: Range<Offset>,
+    keys: &mut KeyHistory,
+    wanted: &(impl Fn() -> bool + Sync),
+) -> Result<(), Error> {
+    let (log, mut spans) = (engine.log(partition), [(partition.partition, offsets)].into());
+    while let Some(chunks) = read_next(log, &mut spans).await.map_err(retry_if_trimmed)? {
+        for mut chunk in chunks {
+            engine.config.rekey(&mut chunk.records);
+            keys.add(&chunk.records, chunk.next);
+        }
+        if !wanted() {
+            return Err(engine.config.error(ErrorKind::Fenced).in_partition(partition));
+        }
+        // A log that answers at once must not keep the other partitions from running.
+        yield_now().await;
+    }
+    Ok(())
+}
+
+fn retry_if_trimmed(error: Error) -> Error {
+    if error.kind() != ErrorKind::Trimmed {
+        return error;
+    }
+    Error::new(ErrorKind::Unavailable, "check the keys of isolated groups").caused_by(error)
+}
+
+/// Whether the key extractor still assigns each cursor's witness to the cursor's group. Deleted records match.
+async fn witnesses_match(
+    engine: &Engine,
+    partition: PartitionId,
+    cursors: &[GroupCursor],
+) -> Result<bool, Error> {
+    let witnesses = cursors.iter().filter_map(|cursor| cursor.witness).collect();
+    let hash = |stored: &Stored| {
+        GroupCursor::hash(engine.config.rekeyed(&stored.record).key().map(AsRef::as_ref))
+    };
+    let (hashes, _) =
+        read_offsets(engine.log(partition), partition.partition, &witnesses, hash).await?;
+    let found = |cursor: &GroupCursor| hashes.get(&cursor.witness?);
+    Ok(cursors.iter().all(|cursor| found(cursor).is_none_or(|hash| *hash == cursor.group)))
+}

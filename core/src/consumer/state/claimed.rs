@@ -1,0 +1,56 @@
+//! Keeps what the executor does not know about the progress of each claim.
+
+use std::collections::BTreeMap;
+
+use super::key_history::KeyHistory;
+use crate::log::Chunk;
+use crate::types::{Offset, PartitionId, Progress};
+
+#[derive(Default)]
+pub(super) struct ClaimedProgress {
+    /// What was finished at the claim, for records without a key.
+    keyless: BTreeMap<PartitionId, Progress>,
+    /// Empty unless groups can be isolated under a key extractor.
+    keys: BTreeMap<PartitionId, KeyHistory>,
+}
+
+impl ClaimedProgress {
+    pub(super) fn own(&mut self, id: PartitionId, progress: &Progress, keys: Option<KeyHistory>) {
+        self.keyless.insert(id, progress.of_group(None));
+        self.keys.extend(keys.map(|keys| (id, keys)));
+    }
+
+    pub(super) fn release(&mut self, id: PartitionId) {
+        self.keyless.remove(&id);
+        self.keys.remove(&id);
+    }
+
+    /// Whether the record at `offset`, which has no key, was finished before the claim.
+    pub(super) fn was_keyless_finished(&self, id: PartitionId, offset: Offset) -> bool {
+        self.keyless.get(&id).is_some_and(|progress| progress.covers(offset))
+    }
+
+    pub(super) fn admitted(&mut self, id: PartitionId, chunk: &Chunk) {
+        if let Some(keys) = self.keys.get_mut(&id) {
+            keys.add(&chunk.records, chunk.next);
+        }
+    }
+
+    /// Adds the digest of the ordering keys to progress that has cursors, if it `fits`.
+    pub(super) fn with_digest(
+        &self,
+        id: PartitionId,
+        progress: Progress,
+        fits: impl Fn(&Progress) -> bool,
+    ) -> Progress {
+        let keys = self.keys.get(&id).filter(|_| progress.isolated().is_some());
+        let with = keys.map(|keys| progress.with_key_digest(Some(keys.digest(progress.next))));
+        with.filter(fits).unwrap_or(progress)
+    }
+
+    /// The progress is durable. Returns it without its digest, if it may have one.
+    pub(super) fn committed(&mut self, id: PartitionId, progress: &Progress) -> Option<Progress> {
+        self.keys.get_mut(&id)?.forget_below(progress.next);
+        Some(progress.with_key_digest(None))
+    }
+}

@@ -1,0 +1,100 @@
+//! Sums the ordering keys of a partition's records, so that the next owner can tell whether its extractor agrees.
+//!
+//! A cursor stands for "the records with this key". Under an extractor that returns another key for one of them, that
+//! record would count as finished.
+
+use std::collections::VecDeque;
+
+use siphasher::sip::SipHasher13;
+
+use crate::types::{KeyDigest, Offset, Stored};
+
+/// Beyond this many points, every second one is dropped.
+const POINTS_MAX: usize = 1024;
+
+/// Running sums over consecutive records.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyHistory {
+    /// Offsets at which a digest can start, ascending, each with the sum of the records below it.
+    points: VecDeque<(Offset, u32)>,
+    end: Offset,
+    sum: u32,
+    /// The minimum distance between points.
+    spacing: u64,
+}
+
+impl KeyHistory {
+    pub(crate) fn new(from: Offset) -> Self {
+        Self { points: [(from, 0)].into(), end: from, sum: 0, spacing: 1 }
+    }
+
+    /// Adds the records that it does not have yet. They have their ordering keys, and no other is below `next`.
+    pub(crate) fn add(&mut self, records: &[Stored], next: Offset) {
+        for stored in records.iter().filter(|it| self.end <= it.offset) {
+            let key = stored.key();
+            let hasher = SipHasher13::new_with_keys(stored.offset.get(), key.is_none().into());
+            self.sum = self.sum.wrapping_add(hasher.hash(key.map_or(&[], AsRef::as_ref)) as u32);
+        }
+        self.end = self.end.max(next);
+        if self.points.back().is_none_or(|(at, _)| self.end.get() - at.get() >= self.spacing) {
+            self.points.push_back((self.end, self.sum));
+        }
+        if self.points.len() > POINTS_MAX {
+            self.points = self.points.iter().copied().step_by(2).collect();
+            self.spacing = (self.end.get() - self.points[0].0.get()) / POINTS_MAX as u64;
+        }
+    }
+
+    /// The digest of all records from `next` on, and of a few before.
+    pub(crate) fn digest(&self, next: Offset) -> KeyDigest {
+        let (from, below) = self.points[self.point_at(next)];
+        KeyDigest { from, to: self.end, sum: self.sum.wrapping_sub(below) }
+    }
+
+    /// No later digest starts below `next`.
+    pub(super) fn forget_below(&mut self, next: Offset) {
+        self.points.drain(..self.point_at(next));
+        if self.points.len() == 1 {
+            self.spacing = 1;
+        }
+    }
+
+    fn point_at(&self, offset: Offset) -> usize {
+        self.points.partition_point(|(at, _)| *at <= offset).saturating_sub(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+    use crate::types::{Record, RoutingEpoch, Timestamp};
+
+    fn history(offsets: Range<u64>, chunk: usize, key: fn(u64) -> &'static str) -> KeyHistory {
+        let (log_time, routing) = (Timestamp::default(), RoutingEpoch::FIRST);
+        let mut history = KeyHistory::new(Offset::new(offsets.start));
+        let record = |at| {
+            let record = Record::new(key(at), "");
+            Stored { offset: Offset::new(at), sequence: None, log_time, routing, record }
+        };
+        for records in offsets.map(record).collect::<Vec<_>>().chunks(chunk) {
+            let next = records[records.len() - 1].offset.after();
+            // A new owner reads some records twice.
+            (0..2).for_each(|_| history.add(records, next));
+        }
+        history
+    }
+
+    #[test]
+    fn a_digest_depends_on_each_key_in_its_range_and_on_nothing_else() {
+        let mut long = history(0..5_000, 1, |_| "a");
+        assert!(long.points.len() <= POINTS_MAX);
+        long.forget_below(Offset::new(3_001));
+        let digest = long.digest(Offset::new(3_001));
+        assert!((2_980..=3_001).contains(&digest.from.get()), "{digest:?}");
+        let again = |key| history(digest.from.get()..5_000, 77, key).digest(digest.from);
+        assert_eq!(again(|_| "a"), digest);
+        assert_ne!(again(|at| if at == 4_999 { "b" } else { "a" }), digest);
+    }
+}

@@ -1,0 +1,133 @@
+//! Refuses changes that would reorder a group that a resize has moved.
+//!
+//! Only the first record of such a group names its predecessor. If that record is passed, the next ones do not wait.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use super::access::Access;
+use crate::Error;
+use crate::dead_letter::read_next;
+use crate::log::{Chunk, Position};
+use crate::resize::{Barrier, Predecessor};
+use crate::types::{IsolatedProgress, Offset, Partition, Progress};
+
+/// The progress of a subscription as it will be after a change.
+pub(super) struct Planned<'a> {
+    access: &'a Access,
+    /// The new positions of a seek.
+    moved: BTreeMap<Partition, Offset>,
+    /// The stored progress of each partition, and its earliest offset.
+    stored: BTreeMap<Partition, (Progress, Offset)>,
+}
+
+impl<'a> Planned<'a> {
+    pub(super) const fn new(access: &'a Access, moved: BTreeMap<Partition, Offset>) -> Self {
+        Self { access, moved, stored: BTreeMap::new() }
+    }
+
+    /// A record of the chunk whose barrier may still be closed, and what to do about it.
+    pub(super) async fn waiting(
+        &mut self,
+        chunk: &Chunk,
+    ) -> Result<Option<(Offset, String)>, Error> {
+        let log = &self.access.log;
+        let barriers =
+            if log.has_barriers(chunk) { log.barriers(chunk).await? } else { Vec::new() };
+        for Barrier { records, partition, until } in barriers {
+            let previous = match until {
+                Predecessor::Record(offset) => Some(offset),
+                Predecessor::Removed { .. } => None,
+                // The next records have this barrier too.
+                Predecessor::Below(_) => continue,
+            };
+            let index = chunk.records.binary_search_by_key(&records.start, |it| it.offset);
+            let Ok(index) = index else { continue };
+            let moved = self.moved.get(&partition).copied();
+            let (progress, start) = self.stored(partition).await?;
+            let is_finished = |offset: Offset| {
+                let isolated = || progress.isolated().filter(IsolatedProgress::uses_record_keys);
+                let is_covered = || {
+                    progress.covers(offset)
+                        || isolated()
+                            .is_some_and(|it| it.covers(offset, chunk.records[index].key()))
+                };
+                match moved {
+                    _ if offset < *start => true,
+                    Some(to) => offset < to,
+                    // A skip says nothing about the earlier records of its group.
+                    None => {
+                        offset < progress.next
+                            || is_covered() && !progress.skipped().contains(&offset)
+                    }
+                }
+            };
+            let cause = match previous.filter(|offset| !is_finished(*offset)) {
+                Some(offset) => format!(
+                    "waits for offset {offset} of partition {partition}; finish or skip that record first"
+                ),
+                None if progress.has_parked_groups() => format!(
+                    "may wait for parked records in partition {partition}; first redrive or discard the groups that \
+                     are parked there"
+                ),
+                None => continue,
+            };
+            return Ok(Some((records.start, cause)));
+        }
+        Ok(None)
+    }
+
+    /// Why the seek of `partition` to `to` could reorder a group, if it could.
+    pub(super) async fn seek_conflict(
+        &mut self,
+        partition: Partition,
+        to: Offset,
+        resizes: &[Vec<Offset>],
+    ) -> Result<Option<String>, Error> {
+        let end = |ends: &[Offset], of: Partition| {
+            ends.get(of.get() as usize).copied().unwrap_or_default()
+        };
+        let (progress, start) = self.stored(partition).await?;
+        let (from, finished_below) = (progress.next.max(*start), progress.end().max(*start));
+        let count = self.access.log.readable_partitions().get();
+        let mut passed = to;
+        for other in (0..count).map(Partition::new).filter(|it| *it != partition) {
+            let moved = self.moved.get(&other).copied();
+            let (progress, start) = self.stored(other).await?;
+            for ends in resizes {
+                let (own_end, other_end) = (end(ends, partition), end(ends, other));
+                let is_replayed = to < own_end.min(finished_below);
+                if is_replayed && moved.is_none() && progress.end() > other_end.max(*start) {
+                    return Ok(Some(format!(
+                        "records from before it would run after their successors in partition {other}; seek all \
+                         partitions, to the earliest offset or to a time"
+                    )));
+                }
+                let is_behind = moved.unwrap_or(progress.next).max(*start) < other_end;
+                if is_behind || progress.has_parked_groups() {
+                    passed = passed.min(own_end.max(from));
+                }
+            }
+        }
+        let mut spans = [(partition, passed..to)].into();
+        while let Some(chunks) = read_next(&*self.access.log, &mut spans).await? {
+            for chunk in chunks {
+                if let Some((offset, cause)) = self.waiting(&chunk).await? {
+                    return Ok(Some(format!("the seek passes offset {offset}, which {cause}")));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn stored(&mut self, partition: Partition) -> Result<&(Progress, Offset), Error> {
+        Ok(match self.stored.entry(partition) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => {
+                let progress = self.access.read(partition).await?.unwrap_or_default();
+                let start = self.access.log.end(partition, Position::Earliest).await?;
+                unknown.insert((progress, start.unwrap_or_default()))
+            }
+        })
+    }
+}

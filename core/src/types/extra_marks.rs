@@ -1,0 +1,117 @@
+//! The [marks](super::Marks) that a claim removes or checks before the executor gets the progress.
+//!
+//! ```text
+//!   6 skipped   n x (gap: varint)                            records that an operator skipped, ascending
+//!   7 keys      from: varint | length: varint | sum: u32     see `KeyDigest`; only beside cursors
+//! 100 copied    (empty)                                      two stores have this progress
+//! ```
+//!
+//! Earlier versions preserve them like any unknown tag, and a seek removes them.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::progress::{put_varint, take_varint};
+use super::{Marks, Offset, Progress};
+
+const SKIPPED: u8 = 6;
+const KEYS: u8 = 7;
+const COPIED: u8 = 100;
+
+/// A checksum of the ordering keys that a key extractor gave to the records at `from..to`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeyDigest {
+    pub(crate) from: Offset,
+    pub(crate) to: Offset,
+    pub(crate) sum: u32,
+}
+
+impl Progress {
+    /// Finished records that never ran, because an operator skipped them. Unlike other finished records, they may
+    /// still have a dead letter, and earlier records of their groups may be unfinished.
+    pub(crate) fn skipped(&self) -> BTreeSet<Offset> {
+        let value = self.mark(SKIPPED).unwrap_or_default();
+        let (mut rest, mut offset) = (&value[..], 0_u64);
+        std::iter::from_fn(|| {
+            offset = offset.checked_add(take_varint(&mut rest)?)?;
+            Some(Offset::new(offset))
+        })
+        .collect()
+    }
+
+    pub(crate) fn with_skipped(&self, skipped: &BTreeSet<Offset>) -> Self {
+        let (mut value, mut last) = (Vec::new(), 0);
+        for offset in skipped {
+            put_varint(&mut value, offset.get() - last);
+            last = offset.get();
+        }
+        self.with_mark(SKIPPED, (!value.is_empty()).then(|| value.into()))
+    }
+
+    pub(crate) fn key_digest(&self) -> Option<KeyDigest> {
+        let value = self.mark(KEYS)?;
+        let mut rest = &value[..];
+        let from = take_varint(&mut rest)?;
+        let to = from.checked_add(take_varint(&mut rest)?)?;
+        let sum = u32::from_be_bytes(*rest.first_chunk()?);
+        Some(KeyDigest { from: Offset::new(from), to: Offset::new(to), sum })
+    }
+
+    pub(crate) fn with_key_digest(&self, digest: Option<KeyDigest>) -> Self {
+        let encode = |KeyDigest { from, to, sum }| {
+            let mut value = Vec::new();
+            put_varint(&mut value, from.get());
+            put_varint(&mut value, to.get() - from.get());
+            value.extend(sum.to_be_bytes());
+            value.into()
+        };
+        self.with_mark(KEYS, digest.map(encode))
+    }
+
+    /// Whether a subscription over several logs wrote it to two stores, and nothing else has changed it since.
+    pub(crate) fn is_copied(&self) -> bool {
+        self.mark(COPIED).is_some()
+    }
+
+    pub(crate) fn with_copied(&self, is_copied: bool) -> Self {
+        self.with_mark(COPIED, is_copied.then(Bytes::new))
+    }
+
+    fn mark(&self, tag: u8) -> Option<Bytes> {
+        Marks::from_bytes(&self.other_marks()).ok()?.others.remove(&tag)
+    }
+
+    /// Malformed marks stay as they are, so that the claim reports them.
+    fn with_mark(&self, tag: u8, value: Option<Bytes>) -> Self {
+        let marks = Marks::from_bytes(&self.other_marks()).ok();
+        let Some(mut marks) = marks.filter(|it| it.others.get(&tag) != value.as_ref()) else {
+            return self.clone();
+        };
+        marks.others.remove(&tag);
+        marks.others.extend(value.map(|value| (tag, value)));
+        self.with_other_marks(&marks.to_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_stable_and_each_mark_can_be_removed() {
+        let open = Progress { marks: Bytes::from_static(&[1, 0]), ..Progress::default() };
+        let skipped = [0, 300].map(Offset::new).into();
+        let digest = KeyDigest { from: Offset::new(5), to: Offset::new(9), sum: 0x0102_0304 };
+        let all = open.with_copied(true).with_key_digest(Some(digest)).with_skipped(&skipped);
+        assert_eq!(all.marks[..], [1, 0, 6, 3, 0, 0xac, 2, 7, 6, 5, 4, 1, 2, 3, 4, 100, 0]);
+        assert_eq!(
+            (all.skipped(), all.key_digest(), all.is_copied()),
+            (skipped, Some(digest), true)
+        );
+        assert_eq!(
+            all.with_copied(false).with_key_digest(None).with_skipped(&BTreeSet::new()),
+            open
+        );
+    }
+}

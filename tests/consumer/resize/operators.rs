@@ -1,0 +1,50 @@
+//! Seeks and skips that would let a record pass a barrier.
+
+use futures::executor::block_on;
+
+use super::*;
+
+#[test]
+fn a_skipped_predecessor_does_not_let_a_record_overtake_earlier_ones() {
+    let site = Site::new(1);
+    block_on(site.send(1..2, 0..30));
+    let offsets = site.log.offsets("test");
+    block_on(offsets.seek(SeekTo::Earliest).execute()).unwrap();
+    block_on(offsets.skip(Partition::new(0), Offset::new(29)).execute()).unwrap();
+    block_on(site.log.resize(2)).unwrap();
+    block_on(site.send(1..2, 29..32));
+    site.run_to_end(site.member(), false);
+    assert_eq!(site.effects.assert_ordered_and_complete(32), 0);
+}
+
+#[test]
+fn a_seek_that_would_reorder_a_moved_group_is_refused() {
+    let site = Site::new(1);
+    let records = site.backlog(2, 3, &[2]);
+    let seek = |to, partition| {
+        block_on(site.log.offsets("test").seek(to).partition(Partition::new(partition)).execute())
+    };
+    // Only the first record of `g1` in partition 1 waits for partition 0.
+    let error = seek(SeekTo::Offset(Offset::new(1)), 1).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    site.run_to_end(site.member(), false);
+    site.effects.assert_ordered_and_complete(records);
+    // The first half of `g1` would run after its second half.
+    assert_eq!(seek(SeekTo::Earliest, 0).unwrap_err().kind(), ErrorKind::Unsupported);
+    seek(SeekTo::Offset(Offset::new(1)), 1).unwrap();
+    seek(SeekTo::Offset(Offset::new(6)), 0).unwrap();
+    assert_eq!(site.run_to_end(site.member(), false).records_done, 5);
+}
+
+#[test]
+fn a_seek_does_not_pass_the_barrier_of_a_parked_group() {
+    let (site, parked) = (Site::new(1), MemoryLog::new(1));
+    site.backlog(2, 3, &[2]);
+    let member = || site.member().on_exhausted(Policy::park(parked.clone()));
+    site.run_to_end(member(), true);
+    let seek = site.log.offsets("test").seek(SeekTo::Latest);
+    assert_eq!(block_on(seek.execute()).unwrap_err().kind(), ErrorKind::Unsupported);
+    block_on(Letters::new(parked.clone()).discard("g1")).unwrap();
+    site.run_to_end(member(), false);
+    block_on(seek.execute()).unwrap();
+}

@@ -1,0 +1,174 @@
+//! A resize that spreads the records of one extracted key over several partitions.
+
+use std::cell::RefCell;
+use std::ops::Range;
+
+use procession::backend::Growth;
+
+use super::*;
+
+/// Sends events of one account. Event `n` has the record key `g` followed by `key(n)`.
+async fn send(log: &MemoryLog, numbers: Range<u32>, key: fn(u32) -> u32) {
+    let producer = Producer::new(log.clone());
+    for number in numbers {
+        producer.send(event(number, key(number))).await.unwrap();
+    }
+}
+
+fn event(number: u32, key: u32) -> Record {
+    Record::new(format!("g{key}"), number.to_string()).with_header("account", "a")
+}
+
+fn by_account(site: &Site) -> ConsumerBuilder {
+    site.member().ordering_header("account")
+}
+
+#[track_caller]
+fn assert_stopped_in_order(site: &Site, result: Result<Summary, Error>) {
+    let error = result.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert!(error.to_string().contains("allow_split_groups"), "{error}");
+    site.effects.assert_ordered_and_complete(site.effects.len());
+}
+
+#[test]
+fn a_split_group_stops_the_consumer_before_its_order_is_broken() {
+    // The last case has one record in each partition, and none before the resize.
+    for (before, after) in [(5, 40), (1, 40), (0, 4)] {
+        for order in [Order::PerGroup, Order::PerPartition] {
+            let site = Site::new(1);
+            site.world.block_on(async {
+                send(&site.log, 0..before, |n| 99 - n).await;
+                site.log.resize(4).await.unwrap();
+                send(&site.log, before..before + after, |n| 99 - n).await;
+            });
+            for _restart in 0..2 {
+                let run = by_account(&site).order(order).until_end();
+                let result = site.world.block_on(run.run_local(|turn| site.slowly(turn)));
+                assert_stopped_in_order(&site, result);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_split_group_is_noticed_by_members_that_own_one_partition_each() {
+    let site = Site::new(1);
+    let member = || async {
+        let run = by_account(&site).run_local(|turn| site.slowly(turn));
+        let limit = site.world.sleep(ms(60_000));
+        match futures::future::select(Box::pin(run), Box::pin(limit)).await {
+            futures::future::Either::Left((result, _)) => result,
+            futures::future::Either::Right(_) => Ok(Summary::default()),
+        }
+    };
+    let script = async {
+        site.log.resize(4).await.unwrap();
+        site.world.sleep(ms(1_000)).await;
+        send(&site.log, 0..4, |n| 3 - n).await;
+    };
+    let (results, ()) = site.world.block_on(join(join_all([(); 4].map(|()| member())), script));
+    results.into_iter().for_each(|result| assert_stopped_in_order(&site, result));
+}
+
+#[test]
+fn groups_that_move_as_a_whole_keep_running_in_order() {
+    let site = Site::new(1);
+    site.world.block_on(async {
+        for (epoch, count) in (0..).zip([1, 4, 3, 8]) {
+            site.log.resize(count).await.unwrap();
+            send(&site.log, 10 * epoch..10 * epoch + 10, |_| 7).await;
+        }
+    });
+    site.run_to_end(by_account(&site), false);
+    assert_eq!(site.effects.assert_ordered_and_complete(40), 0);
+}
+
+#[test]
+fn split_groups_run_after_the_earlier_records_if_they_are_allowed() {
+    let site = Site::new(1);
+    site.world.block_on(async {
+        send(&site.log, 0..5, |n| n).await;
+        site.log.resize(4).await.unwrap();
+        send(&site.log, 5..20, |n| n).await;
+    });
+    assert_eq!(site.run_to_end(by_account(&site).allow_split_groups(), false).records_done, 20);
+    assert_eq!(site.done("a")[..5], [0, 1, 2, 3, 4]);
+}
+
+/// Grows like a topic: it has no routing epochs, and partition 1 was added to partition 0.
+struct Grown(MemoryLog, Growth);
+
+#[async_trait]
+impl Log for Grown {
+    fn info(&self) -> Arc<LogInfo> {
+        self.0.info()
+    }
+    fn append(&self, batch: Batch) -> Appending {
+        self.0.append(batch)
+    }
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        let mut chunks = self.0.read(wants, max).await?;
+        for stored in chunks.iter_mut().flat_map(|chunk| &mut chunk.records) {
+            let number = std::str::from_utf8(stored.payload()).unwrap().parse().unwrap();
+            stored.log_time = procession::Timestamp::from_millis(number);
+            stored.routing = procession::backend::RoutingEpoch::FIRST;
+        }
+        Ok(chunks)
+    }
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        self.0.ends(at).await
+    }
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        self.0.changed(seen).await
+    }
+    fn growth(&self) -> Growth {
+        self.1
+    }
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        self.1 != Growth::Unordered && chunk.partition.get() == 1 && !chunk.records.is_empty()
+    }
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        let end = self.0.ends(Position::End).await?[0];
+        Ok(vec![Barrier::after_all(chunk.records[0].offset..chunk.next, Partition::new(0), end)])
+    }
+}
+
+fn grown(site: &Site, growth: Growth) -> ConsumerBuilder {
+    site.configure(ConsumerBuilder::new("test", Grown(site.log.clone(), growth), site.log.store()))
+}
+
+#[test]
+fn a_growth_barrier_follows_a_group_that_moves_and_stops_at_one_that_is_split() {
+    for is_split in [false, true] {
+        let site = Site::new(2);
+        for number in 0..20 {
+            let partition = if is_split { number % 2 } else { number / 10 };
+            let batch = Batch::one(Partition::new(partition), event(number, number));
+            site.world.block_on(site.log.append(batch));
+        }
+        let builder = grown(&site, Growth::Multiples { original: 1 }).ordering_header("account");
+        let result = site.world.block_on(builder.until_end().run_local(|it| site.slowly(it)));
+        if is_split {
+            assert_stopped_in_order(&site, result);
+        } else {
+            result.unwrap();
+            site.effects.assert_ordered_and_complete(20);
+        }
+    }
+}
+
+#[test]
+fn global_order_stops_when_a_log_without_barriers_grows() {
+    let site = Site::new(1);
+    let ran = RefCell::new(0);
+    let run = grown(&site, Growth::Unordered).global_order().run_local(async |_| {
+        *ran.borrow_mut() += 1;
+        Err(Failure::permanent("it ran"))
+    });
+    let (result, ()) = site.world.block_on(join(run, async {
+        site.log.resize(2).await.unwrap();
+        site.send(0..2, 0..1).await;
+    }));
+    assert_eq!((result.unwrap_err().kind(), ran.take()), (ErrorKind::Config, 0));
+}
