@@ -239,3 +239,41 @@ macro_rules! on {
 
 on!(memory);
 on!(file);
+
+#[test]
+fn a_record_sent_right_after_a_discard_or_release_runs() {
+    for storage in [Storage::memory(), Storage::file()] {
+        storage.open(async |log, parked, builder| {
+            let consumer = builder.on_exhausted(Policy::Park(Arc::clone(&parked))).build().unwrap();
+            let (handle, letters) = (consumer.handle(), Letters::new(Arc::clone(&parked)));
+            let (ran, mut runs) = mpsc::unbounded();
+            let run = consumer.run_local(async |turn: Turn| {
+                match turn.payload() {
+                    b"bad" => return Err(Failure::permanent("no such case")),
+                    b"good" => ran.unbounded_send(turn.group().unwrap().to_string()).unwrap(),
+                    _ => {}
+                }
+                Ok(())
+            });
+            let operator = async {
+                let mut seen = procession::Version::NEVER;
+                for number in 0..20 {
+                    let key = format!("key-{number}");
+                    fill(Arc::clone(&log), [(key.clone(), "bad".to_owned())]).await;
+                    while letters.show(key.clone()).await.unwrap().is_empty() {
+                        seen = parked.changed(seen).await.unwrap();
+                    }
+                    let count = match number % 2 {
+                        0 => letters.discard(key.clone()).await,
+                        _ => letters.release(key.clone()).await,
+                    };
+                    assert_eq!(count.unwrap(), 1);
+                    fill(Arc::clone(&log), [(key.clone(), "good".to_owned())]).await;
+                    assert_eq!(runs.next().await, Some(key));
+                }
+                handle.shutdown().await;
+            };
+            futures::join!(run, operator).0.unwrap();
+        });
+    }
+}

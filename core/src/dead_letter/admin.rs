@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::control::{ControlRecord, Target};
-use super::index::{PartitionIndex, Phase};
+use super::index::PartitionIndex;
 use super::letter::Letter;
-use super::scan::{append_one, end_of, for_each};
-use super::selector::Whose;
+use super::scan::{append_one, end_of, for_each, offsets_of};
+use super::selector::{Listed, Whose};
 use crate::log::{Log, Position};
 use crate::store::Key;
 use crate::types::{GroupKey, LetterKind, Offset, Partition};
@@ -24,7 +25,11 @@ use crate::{Error, ErrorKind};
 /// out: immediately if it is running, otherwise when it next starts. The call does not wait for
 /// that.
 ///
-/// Reading takes up to three passes over the log. Clones share the log handle.
+/// A command covers the letters that are in the log when it is called. Records that are parked behind
+/// them before the consumer reads the command are never dropped: they run, in order. During a redrive,
+/// a command applies to every attempt that starts after the consumer has read it.
+///
+/// Reading takes up to four passes over the log. Clones share the log handle.
 ///
 /// # Cancel safety
 /// Every command is safe to repeat. If its future is dropped or it fails, it may have been written
@@ -66,6 +71,8 @@ pub struct GroupLetters {
     pub head: Letter,
     /// Whether a redrive was requested and has not completed yet.
     pub ordered: bool,
+    /// The offset of its last letter in the dead-letter log.
+    last: Offset,
 }
 
 /// Formats one line, such as `"case-7": 3 parked, from offset 18 of partition 0: no such case`.
@@ -90,7 +97,8 @@ impl fmt::Display for GroupLetters {
 
 impl From<&GroupLetters> for Whose {
     fn from(waiting: &GroupLetters) -> Self {
-        let entry = Some((Arc::clone(&waiting.origin), waiting.first.0, waiting.letters));
+        let (origin, last) = (Arc::clone(&waiting.origin), (waiting.first.0, waiting.last));
+        let entry = Some(Listed { origin, last, letters: waiting.letters });
         Self { group: waiting.group.clone(), entry }
     }
 }
@@ -113,25 +121,27 @@ impl Letters {
     /// Fails if the log cannot be read.
     pub async fn list(&self) -> Result<Vec<GroupLetters>, Error> {
         let mut waiting = Vec::new();
-        for number in 0..self.log.readable_partitions().get() {
-            let partition = Partition::new(number);
-            let indexes = self.indexes(partition).await?;
+        for (partition, end) in self.ends().await? {
+            let (indexes, span) = self.indexes(partition, end).await?;
             let mut heads = BTreeMap::new();
-            self.letters(partition, &indexes, |at, letter| {
+            self.letters(partition, span, &indexes, |at, letter| {
                 let Some(index) = indexes.get(&letter.origin) else { return };
                 let group = letter.stored.key().cloned();
                 let Some(state) = index.group(&group) else { return };
                 let head = heads.entry((Arc::clone(&letter.origin), group));
-                head.or_insert_with(|| (at, *state, with_updates(index, at, letter)));
+                head.or_insert_with(|| {
+                    (at, *state, index.is_requested(at, &letter), with_updates(index, at, letter))
+                });
             })
             .await?;
-            waiting.extend(heads.into_values().map(|(at, state, head)| GroupLetters {
+            waiting.extend(heads.into_values().map(|(at, state, ordered, head)| GroupLetters {
                 origin: Arc::clone(&head.origin),
                 group: head.stored.key().cloned(),
-                kind: state.kind,
+                kind: state.kind(),
                 letters: state.letters,
                 first: (partition, at),
-                ordered: state.phase != Phase::Idle,
+                ordered,
+                last: state.last,
                 head,
             }));
         }
@@ -164,10 +174,9 @@ impl Letters {
             })
         };
         let mut found = Vec::new();
-        for number in 0..self.log.readable_partitions().get() {
-            let partition = Partition::new(number);
-            let indexes = self.indexes(partition).await?;
-            self.letters(partition, &indexes, |at, letter| {
+        for (partition, end) in self.ends().await? {
+            let (indexes, span) = self.indexes(partition, end).await?;
+            self.letters(partition, span, &indexes, |at, letter| {
                 if !is_selected(&letter) {
                     return;
                 }
@@ -201,16 +210,20 @@ impl Letters {
     /// # Errors
     /// Fails if the log cannot be read or written.
     pub async fn redrive_all(&self) -> Result<u64, Error> {
-        self.command_all(&ControlRecord::Redrive(Target::All)).await
+        self.command_all(ControlRecord::Redrive).await
     }
 
     /// Discards a group's letters without running them, and returns their number. Its newer records
     /// run again.
     ///
+    /// Given an entry of [`list`](Self::list), this discards only the letters that were listed.
+    ///
     /// # Errors
     /// See [`redrive`](Self::redrive).
     pub async fn discard(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
-        self.command(whose.into(), ControlRecord::Discard).await
+        let whose = whose.into();
+        let listed = whose.entry.as_ref().map(|entry| entry.last.1.after());
+        self.command(whose, |target, below| ControlRecord::Discard(target, below.or(listed))).await
     }
 
     /// [Discards](Self::discard) the letters of every group, and returns their number, which may be
@@ -219,7 +232,7 @@ impl Letters {
     /// # Errors
     /// Fails if the log cannot be read or written.
     pub async fn discard_all(&self) -> Result<u64, Error> {
-        self.command_all(&ControlRecord::Discard(Target::All)).await
+        self.command_all(ControlRecord::Discard).await
     }
 
     /// Lets a group's newer records run while its letters stay in the log, and returns the number
@@ -257,22 +270,19 @@ impl Letters {
     async fn command(
         &self,
         whose: Whose,
-        control: fn(Target) -> ControlRecord,
+        control: impl Fn(Target, Option<Offset>) -> ControlRecord,
     ) -> Result<u64, Error> {
         let Whose { group, entry } = whose;
-        if let Some((key, partition, letters)) = entry {
-            let control = control(Target::Group(group)).write(&key);
+        if let Some(Listed { origin, last: (partition, _), letters }) = entry {
+            let control = control(Target::Group(group), None).write(&origin);
             return append_one(&*self.log, partition, control).await.map(|_| letters);
         }
         let mut letters = 0;
-        for number in 0..self.log.readable_partitions().get() {
-            let partition = Partition::new(number);
-            for (key, index) in self.indexes(partition).await? {
-                let Some((_, state)) = index.groups().find(|(of, _)| **of == group) else {
-                    continue;
-                };
+        for (partition, end) in self.ends().await? {
+            for (key, index) in self.indexes(partition, end).await?.0 {
+                let Some(state) = index.group(&group) else { continue };
                 letters += state.letters;
-                let control = control(Target::Group(group.clone()));
+                let control = control(Target::Group(group.clone()), Some(end));
                 append_one(&*self.log, partition, control.write(&key)).await?;
             }
         }
@@ -288,11 +298,14 @@ impl Letters {
         Ok(letters)
     }
 
-    async fn command_all(&self, control: &ControlRecord) -> Result<u64, Error> {
+    async fn command_all(
+        &self,
+        control: fn(Target, Option<Offset>) -> ControlRecord,
+    ) -> Result<u64, Error> {
         let mut letters = 0;
-        for number in 0..self.log.readable_partitions().get() {
-            let partition = Partition::new(number);
-            for (key, index) in self.indexes(partition).await? {
+        for (partition, end) in self.ends().await? {
+            let control = control(Target::All, Some(end));
+            for (key, index) in self.indexes(partition, end).await?.0 {
                 let here: u64 = index.groups().map(|(_, state)| state.letters).sum();
                 if here > 0 {
                     append_one(&*self.log, partition, control.write(&key)).await?;
@@ -309,9 +322,10 @@ impl Letters {
         control: ControlRecord,
     ) -> Result<(), Error> {
         let (partition, at) = place;
-        let indexes = self.indexes(partition).await?;
+        let end = end_of(&*self.log, partition, Position::End).await?;
+        let (indexes, span) = self.indexes(partition, end).await?;
         let mut origin = None;
-        self.letters(partition, &indexes, |found, letter| {
+        self.letters(partition, span, &indexes, |found, letter| {
             if found == at {
                 origin = Some(letter.origin);
             }
@@ -327,10 +341,21 @@ impl Letters {
         append_one(&*self.log, partition, control.write(&origin)).await.map(drop)
     }
 
-    /// Builds the index of every source partition that is stored in `partition`.
-    async fn indexes(&self, partition: Partition) -> Result<BTreeMap<Key, PartitionIndex>, Error> {
+    /// The end of each partition. A call sees and affects nothing beyond them.
+    async fn ends(&self) -> Result<BTreeMap<Partition, Offset>, Error> {
+        let partitions = (0..self.log.readable_partitions().get()).map(Partition::new);
+        offsets_of(&*self.log, partitions.collect(), Position::End).await
+    }
+
+    /// Builds the index of every source partition that is stored in `partition`, below `to`. Also
+    /// returns the offsets that it has read.
+    async fn indexes(
+        &self,
+        partition: Partition,
+        to: Offset,
+    ) -> Result<(BTreeMap<Key, PartitionIndex>, Range<Offset>), Error> {
         let mut indexes: BTreeMap<Key, PartitionIndex> = BTreeMap::new();
-        let (from, to) = self.bounds(partition).await?;
+        let from = end_of(&*self.log, partition, Position::Earliest).await?;
         let new = |key: &Key| PartitionIndex::new(Arc::new(key.clone()));
         for_each(&*self.log, partition, from, to, |stored| {
             if let Some((key, control)) = ControlRecord::read(&stored) {
@@ -347,19 +372,28 @@ impl Letters {
         .await?;
         for index in indexes.values_mut() {
             index.settle();
-            index.drop_discarded();
         }
-        Ok(indexes)
+        if indexes.values().any(PartitionIndex::has_discards) {
+            for_each(&*self.log, partition, from, to, |stored| {
+                if let Some(letter) = Letter::read(&stored)
+                    && let Some(index) = indexes.get_mut(&letter.origin)
+                {
+                    index.drop_if_discarded(stored.offset, &letter);
+                }
+            })
+            .await?;
+        }
+        Ok((indexes, from..to))
     }
 
     /// Visits the unfinished letters in `partition`.
     async fn letters(
         &self,
         partition: Partition,
+        Range { start: from, end: to }: Range<Offset>,
         indexes: &BTreeMap<Key, PartitionIndex>,
         mut seen: impl FnMut(Offset, Letter),
     ) -> Result<(), Error> {
-        let (from, to) = self.bounds(partition).await?;
         for_each(&*self.log, partition, from, to, |stored| {
             let Some(letter) = Letter::read(&stored) else { return };
             let waits = |index: &PartitionIndex| index.waits(stored.offset, &letter);
@@ -368,11 +402,6 @@ impl Letters {
             }
         })
         .await
-    }
-
-    async fn bounds(&self, partition: Partition) -> Result<(Offset, Offset), Error> {
-        let from = end_of(&*self.log, partition, Position::Earliest).await?;
-        Ok((from, end_of(&*self.log, partition, Position::End).await?))
     }
 
     fn error(&self, kind: ErrorKind) -> Error {

@@ -23,12 +23,15 @@ pub(crate) enum ControlRecord {
     Failed { letter: Offset, group: Option<GroupKey>, attempts: u32, heard: Offset, epoch: Epoch },
     /// The group's redrive extends to this dead letter, which was written after the operator's request.
     Extended { letter: Offset, group: Option<GroupKey>, epoch: Epoch },
-    /// Command: run the letters again, in order.
-    Redrive(Target),
+    /// A new owner continues a redrive. Many in a row reveal a letter that crashes the process.
+    Resumed,
+    /// Command: run the letters again, in order. Like the next two, it covers the letters below the given offset,
+    /// or else below its own.
+    Redrive(Target, Option<Offset>),
     /// Command: drop the letters.
-    Discard(Target),
+    Discard(Target, Option<Offset>),
     /// Command: let newer records run, and keep the letters.
-    Release(Target),
+    Release(Target, Option<Offset>),
     /// Command: leave this letter out of redrives.
     Skip { letter: Offset },
     /// Command: redrive this letter with another payload.
@@ -38,7 +41,7 @@ pub(crate) enum ControlRecord {
 /// The groups that a command applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Target {
-    /// Every group of the source partition that has a letter below the command.
+    /// Every group of the source partition that has a letter that the command covers.
     All,
     /// One group; `None` for records without a key.
     Group(Option<GroupKey>),
@@ -65,13 +68,16 @@ impl ControlRecord {
                 key.clone_from(group);
                 write!(text, " letter={letter} epoch={epoch}")
             }
-            Self::Redrive(target) | Self::Discard(target) | Self::Release(target) => match target {
-                Target::All => write!(text, " all=yes"),
-                Target::Group(group) => {
-                    key.clone_from(group);
-                    Ok(())
+            Self::Resumed => Ok(()),
+            Self::Redrive(target, below)
+            | Self::Discard(target, below)
+            | Self::Release(target, below) => {
+                match target {
+                    Target::All => text.push_str(" all=yes"),
+                    Target::Group(group) => key.clone_from(group),
                 }
-            },
+                below.map_or(Ok(()), |below| write!(text, " below={below}"))
+            }
             Self::Skip { letter } => write!(text, " letter={letter}"),
             Self::Supersede { letter, payload: new } => {
                 payload.clone_from(new);
@@ -98,6 +104,10 @@ impl ControlRecord {
             Some(_) => Target::All,
             None => Target::Group(group()),
         };
+        let below = || match fields.get("below") {
+            Some(below) => offset_of(below).map(Some),
+            None => Some(None),
+        };
         let control = match fields.kind() {
             "claimed" => Self::Claimed { epoch: epoch()? },
             "stands" => {
@@ -113,9 +123,10 @@ impl ControlRecord {
                 epoch: epoch()?,
             },
             "extended" => Self::Extended { letter: letter()?, group: group(), epoch: epoch()? },
-            "redrive" => Self::Redrive(target()),
-            "discard" => Self::Discard(target()),
-            "release" => Self::Release(target()),
+            "resumed" => Self::Resumed,
+            "redrive" => Self::Redrive(target(), below()?),
+            "discard" => Self::Discard(target(), below()?),
+            "release" => Self::Release(target(), below()?),
             "skip" => Self::Skip { letter: letter()? },
             "supersede" => {
                 let payload = stored.record.payload().cloned();
@@ -134,10 +145,11 @@ impl ControlRecord {
             | Self::Finished { .. }
             | Self::Repeats { .. }
             | Self::Extended { .. }
+            | Self::Resumed
             | Self::Failed { .. } => false,
-            Self::Redrive(_)
-            | Self::Discard(_)
-            | Self::Release(_)
+            Self::Redrive(..)
+            | Self::Discard(..)
+            | Self::Release(..)
             | Self::Skip { .. }
             | Self::Supersede { .. } => true,
         }
@@ -151,9 +163,10 @@ impl ControlRecord {
             Self::Repeats { .. } => "repeats",
             Self::Failed { .. } => "failed",
             Self::Extended { .. } => "extended",
-            Self::Redrive(_) => "redrive",
-            Self::Discard(_) => "discard",
-            Self::Release(_) => "release",
+            Self::Resumed => "resumed",
+            Self::Redrive(..) => "redrive",
+            Self::Discard(..) => "discard",
+            Self::Release(..) => "release",
             Self::Skip { .. } => "skip",
             Self::Supersede { .. } => "supersede",
         }
@@ -201,10 +214,11 @@ mod tests {
                 epoch,
             },
             ControlRecord::Extended { letter, group: group.clone(), epoch },
-            ControlRecord::Redrive(Target::All),
-            ControlRecord::Redrive(Target::Group(None)),
-            ControlRecord::Discard(Target::Group(group.clone())),
-            ControlRecord::Release(Target::Group(group)),
+            ControlRecord::Resumed,
+            ControlRecord::Redrive(Target::All, Some(from)),
+            ControlRecord::Redrive(Target::Group(None), None),
+            ControlRecord::Discard(Target::Group(group.clone()), Some(from)),
+            ControlRecord::Release(Target::Group(group), None),
             ControlRecord::Skip { letter },
             ControlRecord::Supersede { letter, payload: None },
             ControlRecord::Supersede { letter, payload: Some("better".into()) },
@@ -212,6 +226,21 @@ mod tests {
         for control in records {
             let read = ControlRecord::read(&stored(30, control.write(&origin())));
             assert_eq!(read, Some((origin(), control)));
+        }
+    }
+
+    /// Older versions ignore fields and kinds that they do not know.
+    #[test]
+    fn the_bound_of_a_command_and_a_resumed_redrive_have_a_stable_encoding() {
+        let discard = ControlRecord::Discard(Target::All, Some(Offset::new(17)));
+        for (control, kind, fields) in
+            [(discard, "discard", " all=yes below=17"), (ControlRecord::Resumed, "resumed", "")]
+        {
+            let text = format!("{kind} log={:032x} partition=3{fields}", 0x1f);
+            assert_eq!(
+                control.write(&origin()).headers().get(LETTER_HEADER),
+                Some(text.as_bytes())
+            );
         }
     }
 

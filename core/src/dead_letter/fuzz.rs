@@ -61,7 +61,7 @@ fn fuzz_dead_letters() {
     ];
     Fuzzer::new(valid.iter().map(flatten)).run(|input| {
         let Some(mut letter) = Letter::read(&unflatten(input)) else { return false };
-        load(&letter, ControlRecord::Redrive(Target::All));
+        load(&letter, ControlRecord::Redrive(Target::All, None));
         let _ = letter.original();
         // Attempts and an error are written only with a class.
         let error = letter.error.take().unwrap_or_default();
@@ -92,9 +92,9 @@ fn fuzz_control_records() {
         ControlRecord::Repeats { letters, epoch },
         ControlRecord::Failed { letter, group: group.clone(), attempts: 9, heard: letter, epoch },
         ControlRecord::Extended { letter, group: group.clone(), epoch },
-        ControlRecord::Redrive(Target::All),
-        ControlRecord::Discard(Target::Group(group)),
-        ControlRecord::Release(Target::All),
+        ControlRecord::Redrive(Target::All, None),
+        ControlRecord::Discard(Target::Group(group), Some(Offset::new(18))),
+        ControlRecord::Release(Target::All, None),
         ControlRecord::Skip { letter },
         ControlRecord::Supersede { letter, payload: Some("better".into()) },
     ];

@@ -5,7 +5,7 @@ mod group;
 mod offset_set;
 mod postponed;
 
-pub(super) use group::Phase;
+pub(crate) use postponed::Earlier;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,9 +14,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::claims::ClaimHistory;
-use self::group::{Command, GroupEntry};
+use self::group::{Command, Fate, GroupEntry, Phase, Request};
 use self::offset_set::OffsetSet;
-use self::postponed::Postponed;
+use self::postponed::{Following, Postponed};
 use super::control::{ControlRecord, Target};
 use super::letter::Letter;
 use crate::store::Key;
@@ -46,11 +46,13 @@ pub(crate) struct PartitionIndex {
     /// For each group whose redrive failed, the last offset whose commands had been applied by
     /// then.
     failed: HashMap<Group, Offset>,
-    /// Redrives of earlier owners that extend to this dead letter and have not failed since.
-    extended: HashMap<Group, Offset>,
-    commands: Vec<(Offset, Target, Command)>,
-    /// The last command for each target that was read while writes were in flight.
-    deferred: HashMap<Target, (Offset, Command)>,
+    /// Redrives of earlier owners that extend beyond their command and have not failed since.
+    extended: HashMap<Group, Request>,
+    commands: Vec<(Target, Request)>,
+    /// The last command of each kind and target that was read while writes were in flight.
+    deferred: HashMap<(Target, Command), Request>,
+    /// How many owners in a row have resumed a redrive and ended without a result or a clean stop.
+    crashes: u32,
     groups: HashMap<Group, GroupEntry>,
     /// Caches [`Self::bounds`]; `None` after a group was removed or changed.
     bounds: Option<Bounds>,
@@ -63,10 +65,17 @@ pub(crate) struct PartitionIndex {
     /// Redriven groups whose letters are all finished, but not yet durably.
     completed: Vec<Group>,
     postponed: HashMap<Group, Postponed>,
-    /// The number of groups in [`Phase::Requested`] and in [`Phase::Redriving`].
+    following: HashMap<Group, Following>,
+    /// The groups whose hold must be recomputed.
+    changed: Vec<Group>,
+    counts: Counts,
+}
+
+/// The number of groups in [`Phase::Requested`], in [`Phase::Redriving`], and parked or cascading.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
     requested: usize,
     redriving: usize,
-    /// The number of groups that are parked or cascading.
     held: usize,
 }
 
@@ -103,6 +112,7 @@ impl PartitionIndex {
             extended: HashMap::new(),
             commands: Vec::new(),
             deferred: HashMap::new(),
+            crashes: 0,
             groups: HashMap::new(),
             bounds: None,
             by_source: BTreeMap::new(),
@@ -110,9 +120,9 @@ impl PartitionIndex {
             unwritten_repeats: OffsetSet::default(),
             completed: Vec::new(),
             postponed: HashMap::new(),
-            requested: 0,
-            redriving: 0,
-            held: 0,
+            following: HashMap::new(),
+            changed: Vec::new(),
+            counts: Counts::default(),
         }
     }
 
@@ -120,7 +130,13 @@ impl PartitionIndex {
 
     /// Applies the control record at offset `at`. Commands take effect in [`settle`](Self::settle).
     pub(crate) fn apply(&mut self, at: Offset, control: ControlRecord) {
+        if control.is_command()
+            || matches!(control, ControlRecord::Finished { .. } | ControlRecord::Failed { .. })
+        {
+            self.crashes = 0;
+        }
         match control {
+            ControlRecord::Resumed => self.crashes = self.crashes.saturating_add(1),
             ControlRecord::Claimed { epoch } => self.claimed(at, epoch),
             ControlRecord::Snapshot { from, epoch } => {
                 if self.claims.last().is_none() {
@@ -146,11 +162,14 @@ impl PartitionIndex {
                 self.failed.insert(group, heard);
             }
             ControlRecord::Extended { letter, group, .. } => {
-                self.extended.insert(group, letter);
+                let request = Request { command: Command::Redrive, at, below: letter.after() };
+                self.extended.insert(group, request);
             }
-            ControlRecord::Redrive(target) => self.commands.push((at, target, Command::Redrive)),
-            ControlRecord::Discard(target) => self.commands.push((at, target, Command::Discard)),
-            ControlRecord::Release(target) => self.commands.push((at, target, Command::Release)),
+            ControlRecord::Redrive(..)
+            | ControlRecord::Discard(..)
+            | ControlRecord::Release(..) => {
+                self.commands.extend(request_of(at, &control));
+            }
             ControlRecord::Skip { letter } => drop(self.skips.insert(letter)),
             ControlRecord::Supersede { letter, payload } => {
                 self.payloads.insert(letter, payload);
@@ -194,6 +213,9 @@ impl PartitionIndex {
         } else if !self.groups.is_empty() && !self.repeats.contains(at) {
             self.finish_copy(&group.cloned(), origin);
         }
+        if letter.follows && !self.finished.contains(at) && !self.attempts.contains_key(&at) {
+            self.follow(at, group, letter.stored.routing);
+        }
         true
     }
 
@@ -218,66 +240,44 @@ impl PartitionIndex {
         origin: Offset,
         failed: bool,
     ) {
-        if !self.deferred.is_empty() {
-            // A deferred command has already been applied to groups that had letters then. A
-            // release is applied again, because it concerns the letter that holds the group.
-            let is_new = self.groups.get(&group).is_none_or(|entry| match entry.phase {
-                Phase::Redriving { upto, .. } => upto < at,
-                Phase::Idle | Phase::Requested(_) => false,
-            });
-            let own = Target::Group(group.clone());
-            let deferred =
-                [&Target::All, &own].into_iter().filter_map(|target| self.deferred.get(target));
-            let applicable = deferred.filter(|(behind, command)| {
-                *behind > at && (is_new || *command == Command::Release)
-            });
-            if let Some((behind, command)) = applicable.max_by_key(|(behind, _)| *behind).copied() {
-                self.commands.push((behind, own, command));
-            }
-        }
-        let entry = match self.groups.get_mut(&group) {
-            Some(entry) => entry,
-            None => {
-                // Copy the key: it shares a buffer with many letters, and a group may wait for
-                // weeks.
-                let own = group.map(|key| GroupKey::from(key.as_ref()));
-                self.groups.entry(own).or_insert_with(|| {
-                    self.held += usize::from(kind.holds());
-                    GroupEntry::new(kind, at, origin)
-                })
-            }
-        };
+        let handled_below = self.groups.get(&group).map_or(Offset::ZERO, |it| it.handled_below);
         match self.by_source.entry(origin) {
-            Entry::Vacant(source) if origin >= entry.handled_below => source.insert(at),
+            Entry::Vacant(source) if origin >= handled_below => source.insert(at),
             // Written twice, because the outcome of the first write was unknown.
             _ => return self.repeat(at),
         };
-        if kind.holds() {
-            entry.handled_below = origin.after();
+        if !self.groups.contains_key(&group) {
+            // Copy the key: it shares a buffer with many letters, and a group may wait for weeks.
+            let own = group.as_ref().map(GroupKey::detached);
+            self.groups.insert(own, GroupEntry::new(at, origin));
         }
-        entry.last = at;
-        entry.letters += 1;
-        entry.source = entry.source.min(origin);
-        if failed && kind.holds() {
-            self.held += usize::from(!entry.kind.holds());
-            (entry.kind, entry.last_failure) = (entry.kind.max(kind), at);
-        }
+        let failed = failed || self.attempts.contains_key(&at);
+        let Some(entry) = self.groups.get_mut(&group) else { return };
+        let (may_start, was_idle) =
+            (!self.postponed.contains_key(&group), entry.phase == Phase::Idle);
+        self.counts.update(entry, may_start, |entry| entry.add(at, kind, origin, failed));
         self.bounds = self.bounds.map(|bounds| bounds.with(entry));
+        if was_idle && entry.phase != Phase::Idle {
+            self.changed.push(group.clone());
+        }
+        if !self.deferred.is_empty() {
+            let own = Target::Group(group);
+            let keys = [Command::Discard, Command::Release, Command::Redrive]
+                .into_iter()
+                .flat_map(|command| [(Target::All, command), (own.clone(), command)]);
+            let requests = keys.filter_map(|key| self.deferred.get(&key));
+            let requests = requests.filter(|request| at < request.below);
+            self.commands.extend(requests.map(|request| (own.clone(), *request)));
+            self.commands.sort_by_key(|(_, request)| request.at);
+        }
     }
 
     /// Keeps a command that was read while writes were in flight: a letter below it may be
     /// [added](Self::add) later. Call [`settle`](Self::settle) after adding it.
     pub(crate) fn defer(&mut self, at: Offset, command: &ControlRecord) {
-        let (target, command) = match command {
-            ControlRecord::Redrive(target) => (target, Command::Redrive),
-            ControlRecord::Discard(target) => (target, Command::Discard),
-            ControlRecord::Release(target) => (target, Command::Release),
-            _ => return,
-        };
-        if *target == Target::All {
-            self.deferred.clear();
-        }
-        self.deferred.insert(target.clone(), (at, command));
+        let Some((target, request)) = request_of(at, command) else { return };
+        let known = self.deferred.entry((target, request.command)).or_insert(request);
+        *known = Request { below: known.below.max(request.below), ..request };
     }
 
     /// Drops the deferred commands once no write is in flight.
@@ -287,53 +287,39 @@ impl PartitionIndex {
 
     /// Applies the pending commands. Returns the groups whose hold must be recomputed.
     pub(crate) fn settle(&mut self) -> Vec<Group> {
-        let mut changed = Vec::new();
         let extended = std::mem::take(&mut self.extended).into_iter();
-        let resumed =
-            extended.map(|(group, last)| (last.after(), Target::Group(group), Command::Redrive));
-        for (at, target, command) in resumed.chain(std::mem::take(&mut self.commands)) {
-            self.bounds.take_if(|_| command == Command::Release);
-            let Self { groups, failed, requested, held, .. } = self;
-            let mut execute = |group: &Group, entry: &mut GroupEntry| {
-                if command == Command::Release {
-                    // A failure after the release keeps the group held.
-                    if entry.last_failure < at {
-                        *held -= usize::from(entry.kind.holds());
-                        entry.kind = LetterKind::Dead;
-                        changed.push(group.clone());
-                    }
-                    return;
-                }
-                let again = failed.get(group).is_none_or(|failed| *failed < at);
-                match &mut entry.phase {
-                    Phase::Redriving { upto, next, .. } => {
-                        if entry.last > *upto {
-                            *next = Some(command);
-                        }
-                    }
-                    _ if entry.first >= at || !again => {}
-                    _ => {
-                        *requested += usize::from(entry.phase == Phase::Idle);
-                        if !entry.kind.holds() {
-                            // The group continued past its dead letters. Hold it now: other groups
-                            // may be redriven first, and none of its newer records may run
-                            // meanwhile.
-                            changed.push(group.clone());
-                        }
-                        (entry.phase, entry.requested_at) = (Phase::Requested(command), at);
-                    }
-                }
+        let resumed = extended.map(|(group, request)| (Target::Group(group), request));
+        for (target, request) in resumed.chain(std::mem::take(&mut self.commands)) {
+            let groups = match target {
+                Target::All => self.groups.keys().cloned().collect(),
+                Target::Group(group) => vec![group],
             };
-            match target {
-                Target::All => groups.iter_mut().for_each(|(group, entry)| execute(group, entry)),
-                Target::Group(group) => {
-                    if let Some(entry) = groups.get_mut(&group) {
-                        execute(&group, entry);
-                    }
+            for group in groups {
+                let has_failed = self.failed.get(&group).is_some_and(|heard| request.at <= *heard);
+                if self.groups.get(&group).is_some_and(|entry| entry.phase == Phase::Idle) {
+                    // The command may cover letters in front of the one that waits.
+                    self.postponed.remove(&group);
+                }
+                // A group that continued past its dead letters is held from now on: other groups may be
+                // redriven first, and none of its newer records may run meanwhile.
+                if !(has_failed && request.command == Command::Redrive)
+                    && self.update(&group, |entry| entry.request(request))
+                {
+                    self.changed.push(group);
                 }
             }
         }
-        changed
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Changes a group, and requests a scan if one is due. Returns whether its hold may have changed.
+    fn update(&mut self, group: &Group, change: impl FnOnce(&mut GroupEntry)) -> bool {
+        let Some(entry) = self.groups.get_mut(group) else { return false };
+        let before = *entry;
+        self.counts.update(entry, !self.postponed.contains_key(group), change);
+        let is_other_kind = before.kind() != entry.kind();
+        self.bounds.take_if(|_| is_other_kind || before.first != entry.first);
+        is_other_kind || (before.phase == Phase::Idle) != (entry.phase == Phase::Idle)
     }
 
     // ---- Queries ----
@@ -344,13 +330,14 @@ impl PartitionIndex {
 
     /// The number of unfinished letters, and of groups that are parked or cascading.
     pub(crate) fn counts(&self) -> (u64, usize) {
-        debug_assert_eq!(self.held, self.groups.values().filter(|it| it.kind.holds()).count());
-        (self.by_source.len() as u64, self.held)
+        let held = self.counts.held;
+        debug_assert_eq!(held, self.groups.values().filter(|it| it.kind().holds()).count());
+        (self.by_source.len() as u64, held)
     }
 
     /// How the group's newer records are diverted; `None` if they run normally.
     pub(crate) fn holds(&self, group: &Group) -> Option<LetterKind> {
-        self.groups.get(group).map(|entry| entry.kind).filter(|kind| kind.holds())
+        self.groups.get(group).map(GroupEntry::kind).filter(|kind| kind.holds())
     }
 
     /// Where the unfinished letters start, and the [newest](crate::types::Checkpoint::newest) one.
@@ -370,19 +357,21 @@ impl PartitionIndex {
     fn remove(&mut self, group: &Group) {
         self.bounds = None;
         self.postponed.remove(group);
-        self.held -= usize::from(self.groups.remove(group).is_some_and(|entry| entry.kind.holds()));
+        self.following.remove(group);
+        if let Some(entry) = self.groups.remove(group) {
+            self.counts.subtract(&entry);
+        }
     }
 
     /// For a held group, the source offset below which every record has a letter or was finished
     /// before the first failure.
     pub(crate) fn handled_below(&self, group: &Group) -> Option<Offset> {
-        self.groups.get(group).filter(|entry| entry.kind.holds()).map(|entry| entry.handled_below)
+        self.groups.get(group).filter(|entry| entry.kind().holds()).map(|entry| entry.handled_below)
     }
 
     /// Whether a redrive or discard of the group is requested or running.
     pub(crate) fn is_redriving(&self, group: &Group) -> bool {
         self.groups.get(group).is_some_and(|entry| entry.phase != Phase::Idle)
-            || self.awaits_discard(group)
     }
 
     pub(crate) fn group(&self, group: &Group) -> Option<&GroupEntry> {
@@ -396,10 +385,33 @@ impl PartitionIndex {
             && self.groups.contains_key(&letter.stored.key().cloned())
     }
 
-    /// Removes the groups with a pending discard, for read-only views.
-    pub(crate) fn drop_discarded(&mut self) {
-        self.groups.retain(|_, entry| entry.phase != Phase::Requested(Command::Discard));
-        self.held = self.groups.values().filter(|entry| entry.kind.holds()).count();
+    /// Whether a discard covers unfinished letters.
+    pub(crate) fn has_discards(&self) -> bool {
+        self.groups.values().any(|entry| entry.is_discarded(entry.first))
+    }
+
+    /// Finishes the letter if a discard covers it, for read-only views.
+    pub(crate) fn drop_if_discarded(&mut self, at: Offset, letter: &Letter) {
+        let (group, origin) = (letter.stored.key().cloned(), letter.stored.offset);
+        let Some(entry) = self.groups.get(&group).filter(|it| it.is_discarded(at)) else { return };
+        if self.by_source.get(&origin) == Some(&at) {
+            let is_last = entry.letters == 1;
+            self.done(at, &group, origin);
+            if is_last {
+                self.remove(&group);
+            }
+        }
+    }
+
+    /// Whether a command has requested that this unfinished letter runs.
+    pub(crate) fn is_requested(&self, at: Offset, letter: &Letter) -> bool {
+        let entry = self.groups.get(&letter.stored.key().cloned());
+        entry.is_some_and(|entry| entry.fate(at, letter.kind) == Fate::Run)
+    }
+
+    /// Whether a redrive must finish this letter without running it.
+    pub(crate) fn is_dropped(&self, at: Offset, group: &Group) -> bool {
+        self.skips(at) || self.groups.get(group).is_some_and(|entry| entry.is_discarded(at))
     }
 
     pub(crate) fn is_finished(&self, at: Offset) -> bool {
@@ -431,38 +443,37 @@ impl PartitionIndex {
 
     /// Whether any redrive or discard is requested or running.
     pub(crate) fn is_busy(&self) -> bool {
-        self.requested + self.redriving > 0
+        self.counts.requested + self.counts.redriving > 0
     }
 
     /// Starts the requested redrives. Returns the offsets to read, and the groups whose source
     /// records must wait from now on. Only one scan may run at a time.
     pub(crate) fn begin_scan(&mut self) -> Option<(RedriveScan, Vec<Group>)> {
-        if std::mem::take(&mut self.requested) == 0 {
+        if self.counts.requested == 0 {
             return None;
         }
         let mut scan: Option<RedriveScan> = None;
         let mut groups = Vec::new();
         for (group, entry) in &mut self.groups {
-            let Phase::Requested(command) = entry.phase else { continue };
-            let upto = entry.last;
-            entry.phase = Phase::Redriving { command, upto, open: 0, read: false, next: None };
-            self.postponed.remove(group);
+            if entry.phase != Phase::Requested {
+                continue;
+            }
+            let phase = Phase::Redriving { upto: entry.last, open: 0, read: false, kept: None };
+            self.counts.update(entry, false, |entry| entry.phase = phase);
             groups.push(group.clone());
             let (from, to) = (entry.first, entry.last.after());
             let scan = scan.get_or_insert(RedriveScan { from, to });
             (scan.from, scan.to) = (scan.from.min(from), scan.to.max(to));
         }
-        self.redriving += groups.len();
         scan.map(|scan| (scan, groups))
     }
 
     /// Fixes the end of the scan and returns it. Turns that were open at
-    /// [`begin_scan`](Self::begin_scan) may have added letters since. Later letters need another
-    /// command: records that are scopes of their own can keep failing during the redrive.
+    /// [`begin_scan`](Self::begin_scan) may have added letters since.
     pub(crate) fn scan_end(&mut self) -> Offset {
         let scanning = self.groups.values_mut().filter_map(|entry| match &mut entry.phase {
-            Phase::Redriving { upto, read: false, next, .. } => {
-                (*upto, *next) = (entry.last, None);
+            Phase::Redriving { upto, read: false, .. } => {
+                *upto = entry.last;
                 Some(entry.last.after())
             }
             _ => None,
@@ -474,16 +485,35 @@ impl PartitionIndex {
     /// the next owner would consider such a redrive complete once the older dead letters are
     /// finished.
     pub(crate) fn extensions(&self, epoch: Epoch) -> Vec<ControlRecord> {
-        let extended = self
-            .groups
-            .iter()
-            .filter(|(_, entry)| entry.is_redrive_unread() && entry.last >= entry.requested_at);
+        let is_unread = |it: &GroupEntry| matches!(it.phase, Phase::Redriving { read: false, .. });
+        let unread = self.groups.iter().filter(|(_, entry)| is_unread(entry));
         let by_offset: BTreeMap<_, _> =
-            extended.map(|(group, entry)| (entry.last, group.clone())).collect();
+            unread.filter_map(|(group, entry)| Some((entry.extension()?, group.clone()))).collect();
         by_offset
             .into_iter()
             .map(|(letter, group)| ControlRecord::Extended { letter, group, epoch })
             .collect()
+    }
+
+    /// The number of owners in a row that ended uncleanly while they made no progress with their redrives.
+    pub(crate) const fn crashes(&self) -> u32 {
+        self.crashes
+    }
+
+    /// Records that end the requested redrives after these [`crashes`](Self::crashes), each with its group and the
+    /// source offset at which it waits.
+    pub(crate) fn give_up(&self, epoch: Epoch) -> Vec<(Offset, Group, ControlRecord)> {
+        let heard = self.claimed_at();
+        let running = self.groups.iter().filter_map(|(group, entry)| {
+            let (letter, group) = (entry.running_letter()?, group.clone());
+            let attempts = self.attempts(letter).unwrap_or(0).saturating_add(self.crashes);
+            let failed =
+                ControlRecord::Failed { letter, group: group.clone(), attempts, heard, epoch };
+            Some((entry.source, group, failed))
+        });
+        let mut records: Vec<_> = running.collect();
+        records.sort_unstable_by_key(|(source, ..)| *source);
+        records
     }
 
     /// Decides what to do with a letter that the scan has read.
@@ -493,16 +523,20 @@ impl PartitionIndex {
         }
         let (group, origin) = (letter.stored.key().cloned(), letter.stored.offset);
         let Some(entry) = self.groups.get_mut(&group) else { return Offer::Pass };
+        let fate = entry.fate(at, letter.kind);
         // Scans for other groups read this letter again.
-        let Phase::Redriving { command, upto, open, read: read @ false, .. } = &mut entry.phase
-        else {
+        let Phase::Redriving { upto, open, read: read @ false, .. } = &mut entry.phase else {
             return Offer::Pass;
         };
         *read = at >= *upto;
         let valid = self.by_source.get(&origin).copied();
-        if at > *upto || valid != Some(at) {
+        let is_scanned = at <= *upto && valid == Some(at);
+        if !is_scanned || fate == Fate::Keep {
             if *read && *open == 0 {
                 self.completed.push(group);
+            }
+            if is_scanned {
+                entry.keep(at, letter.kind);
             }
             // An unknown letter is left alone: its writer adds it when the write completes.
             if valid.is_some_and(|valid| valid != at) {
@@ -511,7 +545,7 @@ impl PartitionIndex {
             return Offer::Pass;
         }
         *open += 1;
-        if *command == Command::Discard || self.skips.contains(&at) {
+        if fate == Fate::Drop || self.skips.contains(&at) {
             self.done(at, &group, origin);
             return Offer::Dropped;
         }
@@ -541,8 +575,10 @@ impl PartitionIndex {
         self.by_source.remove(&origin);
         let Some(entry) = self.groups.get_mut(group) else { return };
         entry.letters = entry.letters.saturating_sub(1);
-        entry.source = entry.source.max(origin.after());
-        if let Phase::Redriving { open, read, .. } = &mut entry.phase {
+        if let Phase::Redriving { open, read, kept, .. } = &mut entry.phase {
+            if kept.is_none() {
+                entry.source = entry.source.max(origin.after());
+            }
             *open = open.saturating_sub(1);
             if *open == 0 && *read {
                 self.completed.push(group.clone());
@@ -568,8 +604,8 @@ impl PartitionIndex {
         self.attempts.remove(&at);
     }
 
-    /// An offered letter failed permanently, so its group waits again from this letter on. Commands
-    /// have been applied up to offset `heard`. Returns how the group's newer records are treated,
+    /// An offered letter failed permanently, so its group waits again from this letter on. Its last
+    /// attempt began after the commands up to offset `heard`. Returns how the group's newer records are treated,
     /// and the record to write.
     pub(crate) fn fail(
         &mut self,
@@ -580,20 +616,18 @@ impl PartitionIndex {
     ) -> (LetterKind, ControlRecord) {
         let attempts = self.attempts.get(&at).copied().unwrap_or(0).saturating_add(attempts);
         self.attempts.insert(at, attempts);
-        let entry = self.groups.get_mut(group);
-        let kind = entry.map_or(LetterKind::Dead, |entry| {
-            if let Phase::Redriving { .. } = entry.phase {
-                self.redriving -= 1;
-            }
-            entry.phase = Phase::Idle;
-            // Its earlier letters are finished.
-            entry.first = at;
-            entry.kind
-        });
-        self.bounds = None;
         self.postponed.remove(group);
+        self.following.remove(group);
+        self.update(group, |entry| entry.fail(at, heard));
+        let kind = self.groups.get(group).map_or(LetterKind::Dead, GroupEntry::kind);
         let (group, epoch) = (group.clone(), self.epoch().unwrap_or(Epoch::FIRST));
         (kind, ControlRecord::Failed { letter: at, group, attempts, heard, epoch })
+    }
+
+    /// Reads the group's letters again, from this offered one on.
+    pub(crate) fn restart(&mut self, at: Offset, group: &Group) {
+        self.postponed.remove(group);
+        self.update(group, |entry| entry.interrupt(at));
     }
 
     /// Takes the control records to write, and the groups that may continue once those are durable.
@@ -633,21 +667,50 @@ impl PartitionIndex {
 
     /// Completes the redrives of these groups, whose letters are now durably finished.
     pub(crate) fn finish_redrive(&mut self, groups: &[Group]) {
-        self.redriving -= groups.len();
         for group in groups {
-            let Some(entry) = self.groups.get_mut(group) else { continue };
-            match entry.phase {
-                // Letters were added during the redrive.
-                Phase::Redriving { upto, next, .. } if entry.last > upto => {
-                    (entry.first, entry.phase) =
-                        (upto.after(), next.map_or(Phase::Idle, Phase::Requested));
-                    self.requested += usize::from(next.is_some());
-                    self.bounds = None;
-                }
-                _ => self.remove(group),
+            let mut remains = true;
+            self.update(group, |entry| remains = entry.complete());
+            if !remains {
+                self.remove(group);
             }
         }
     }
+}
+
+impl Counts {
+    /// Changes a group. If it `may_start`, requests a scan that is due.
+    fn update(
+        &mut self,
+        entry: &mut GroupEntry,
+        may_start: bool,
+        change: impl FnOnce(&mut GroupEntry),
+    ) {
+        self.subtract(entry);
+        change(entry);
+        if may_start && entry.phase == Phase::Idle && entry.is_due() {
+            entry.phase = Phase::Requested;
+        }
+        self.requested += usize::from(entry.phase == Phase::Requested);
+        self.redriving += usize::from(matches!(entry.phase, Phase::Redriving { .. }));
+        self.held += usize::from(entry.kind().holds());
+    }
+
+    fn subtract(&mut self, entry: &GroupEntry) {
+        self.requested -= usize::from(entry.phase == Phase::Requested);
+        self.redriving -= usize::from(matches!(entry.phase, Phase::Redriving { .. }));
+        self.held -= usize::from(entry.kind().holds());
+    }
+}
+
+/// The command in the control record at `at`, if it targets whole groups.
+fn request_of(at: Offset, control: &ControlRecord) -> Option<(Target, Request)> {
+    let (command, target, below) = match control {
+        ControlRecord::Redrive(target, below) => (Command::Redrive, target, below),
+        ControlRecord::Discard(target, below) => (Command::Discard, target, below),
+        ControlRecord::Release(target, below) => (Command::Release, target, below),
+        _ => return None,
+    };
+    Some((target.clone(), Request { command, at, below: below.map_or(at, |below| below.min(at)) }))
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -659,7 +722,7 @@ struct Bounds {
 
 impl Bounds {
     fn with(self, group: &GroupEntry) -> Self {
-        let is_held = group.kind.holds();
+        let is_held = group.kind().holds();
         let newest = self.newest.max(Some((is_held, group.last)));
         Self { oldest: self.oldest.with(group.first, is_held), newest }
     }

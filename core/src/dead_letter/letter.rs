@@ -20,12 +20,26 @@ const EXTRACTOR_HEADER: &str = "procession-ordering-key";
 /// Longer error chains are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
 
+/// Starts the error of a letter that [follows](Letter::follows) its group. It is stored, so it must not change.
+const FOLLOWS: &str = "it follows records of its group in partition ";
+
 /// Why a record was diverted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cause {
     pub(crate) class: Class,
     pub(crate) attempts: u32,
     pub(crate) error: String,
+}
+
+impl Cause {
+    /// The record has not failed, but its group is held in partition `earlier`.
+    pub(crate) fn following(earlier: Partition) -> Self {
+        Self { class: Class::Transient, attempts: 0, error: format!("{FOLLOWS}{earlier}") }
+    }
+
+    pub(crate) fn is_following(&self) -> bool {
+        self.attempts == 0 && self.error.starts_with(FOLLOWS)
+    }
 }
 
 /// A record in a dead-letter or park log, with its origin and the reason it is there.
@@ -55,6 +69,8 @@ pub struct Letter {
     /// The source offset of its predecessor in the same batch. If the log stored this letter but
     /// not the predecessor, this letter is ignored.
     pub(crate) behind: Option<Offset>,
+    /// It was written only because its group is held in another partition, from before a resize.
+    pub(crate) follows: bool,
     /// The original record, with its offset in the source log.
     pub stored: Stored,
 }
@@ -146,6 +162,9 @@ impl Letter {
             skipped: false,
             ordering_key: extractor.map(str::to_owned),
             behind,
+            follows: class.is_some()
+                && attempts == 0
+                && text(error).is_some_and(|it| it.starts_with(FOLLOWS)),
             stored: Stored {
                 offset: offset?,
                 sequence: sequence.map(Sequence::new),

@@ -95,10 +95,13 @@ impl Loader {
                     "parked or cascaded records are missing; check the log's retention",
                 ));
             }
-            let held = loaded.index.groups().filter(|(_, entry)| entry.kind.holds());
+            let held = loaded.index.groups().filter(|(_, entry)| entry.kind().holds());
             groups.extend(held.map(|(group, entry)| {
                 let is_redriving = loaded.index.is_redriving(group);
-                (group.clone(), HeldGroup { source: entry.source, kind: entry.kind, is_redriving })
+                (
+                    group.clone(),
+                    HeldGroup { source: entry.source, kind: entry.kind(), is_redriving },
+                )
             }));
         }
         Ok(Some(HeldGroups { groups: Arc::new(groups), read_to }))

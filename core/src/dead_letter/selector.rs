@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::index::Group;
 use crate::store::Key;
-use crate::types::{GroupKey, Partition};
+use crate::types::{GroupKey, Offset, Partition};
 
 /// Selects a group's letters for the methods of [`Letters`](super::Letters).
 ///
@@ -26,14 +26,22 @@ use crate::types::{GroupKey, Partition};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Whose {
     pub(super) group: Group,
-    /// The source partition, the partition that stores its letters, and their count. `None` selects
-    /// all source partitions.
-    pub(super) entry: Option<(Arc<Key>, Partition, u64)>,
+    /// `None` selects all source partitions.
+    pub(super) entry: Option<Listed>,
+}
+
+/// The letters of a group in one source partition, when they were listed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Listed {
+    pub(super) origin: Arc<Key>,
+    /// The position of the last one in the dead-letter log.
+    pub(super) last: (Partition, Offset),
+    pub(super) letters: u64,
 }
 
 impl Whose {
     pub(super) fn is_of(&self, origin: &Key) -> bool {
-        self.entry.as_ref().is_none_or(|(key, ..)| **key == *origin)
+        self.entry.as_ref().is_none_or(|entry| *entry.origin == *origin)
     }
 }
 

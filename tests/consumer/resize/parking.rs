@@ -252,3 +252,56 @@ fn a_discard_covers_all_partitions_of_a_key() {
     outage.run();
     assert_eq!((site.done("g1"), site.effects.len()), (vec![61], 1));
 }
+
+#[test]
+fn successors_that_are_parked_just_after_a_command_run() {
+    for command in ["redrive", "discard", "release"] {
+        let outage = Outage::new(&[]);
+        let (site, letters) = (&outage.site, outage.letters());
+        site.world.block_on(site.log.resize(2)).unwrap();
+        run_during(
+            &site.world,
+            outage.member(),
+            |it| outage.handle(it),
+            async |_| {
+                // The operator's view of the park log is from before the successors were parked.
+                let stale = letters.list().await.unwrap();
+                site.send((1..80).step_by(2), 1..3).await;
+                while letters.list().await.unwrap().len() == stale.len() {
+                    site.world.sleep(ms(1)).await;
+                }
+                for entry in &stale {
+                    let result = match command {
+                        "redrive" => letters.redrive(entry).await,
+                        "discard" => letters.discard(entry).await,
+                        _ => letters.release(entry).await,
+                    };
+                    result.unwrap();
+                }
+                site.world.sleep(ms(20_000)).await;
+            },
+        );
+        for group in (1..80).step_by(2) {
+            let first = if command == "redrive" { 0 } else { 1 };
+            assert_eq!(
+                site.done(&format!("g{group}")),
+                (first..3).collect::<Vec<_>>(),
+                "{command}"
+            );
+        }
+    }
+}
+
+#[test]
+fn new_records_are_parked_while_a_discard_waits_and_run_after_it() {
+    let outage = Outage::new(&[2]);
+    let (site, letters) = (&outage.site, outage.letters());
+    let mut parts = site.world.block_on(letters.list()).unwrap();
+    parts.retain(|it| it.group == Some("g1".into()));
+    site.world.block_on(letters.discard(&parts[1])).unwrap();
+    site.world.block_on(site.send(1..2, 31..34));
+    assert_eq!(outage.run().records_parked, 3);
+    site.world.block_on(letters.discard(&parts[0])).unwrap();
+    outage.run();
+    assert_eq!(site.done("g1"), [31, 32, 33]);
+}

@@ -14,5 +14,5 @@ pub use options::Start;
 pub(super) use options::{ISOLATED_GROUPS_MAX, Options};
 pub(super) use policy::Action;
 pub use policy::Policy;
-pub(super) use resolved::Config;
+pub(super) use resolved::{Config, Rekeyed};
 pub use retry::Retry;

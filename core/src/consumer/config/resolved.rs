@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use super::options::Options;
 use super::policy::Action;
+use crate::dead_letter::ControlRecord;
 use crate::failure::Class;
 use crate::log::Log;
-use crate::types::{AbsentKey, KeyExtractor, LogUuid, PartitionId, Record, Stored};
+use crate::types::{
+    AbsentKey, Budget, KeyExtractor, LETTER_HEADER, LogUuid, PartitionId, Record, Stored,
+};
 use crate::{Error, ErrorKind};
 
 /// The options of a consumer, with the identities of its logs.
@@ -17,6 +20,13 @@ pub(crate) struct Config {
     pub(crate) dead_letter_logs: Vec<Arc<dyn Log>>,
     log_names: Arc<[String]>,
     log_uuids: Vec<LogUuid>,
+}
+
+/// How [`Config::rekey`] has changed the size of a chunk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rekeyed {
+    pub(crate) added_bytes: u64,
+    pub(crate) removed: Budget,
 }
 
 impl Config {
@@ -44,19 +54,26 @@ impl Config {
         }
     }
 
-    /// Gives records from a source log their ordering keys, and returns the bytes that this adds. It calls the
-    /// key extractor, so the engine must not be locked.
-    pub(crate) fn rekey(&self, records: &mut [Stored]) -> u64 {
-        if self.options.extractor.is_none() {
-            return 0;
+    /// Gives records from a source log their ordering keys, and removes the control records of a dead-letter log. It
+    /// calls the key extractor, so the engine must not be locked.
+    pub(crate) fn rekey(&self, records: &mut Vec<Stored>) -> Rekeyed {
+        let mut rekeyed = Rekeyed::default();
+        // Every record of a dead-letter log has the header, so other logs pay for one record of a chunk.
+        if records.first().is_some_and(|first| first.headers().get(LETTER_HEADER).is_some()) {
+            for Stored { record, .. } in
+                records.extract_if(.., |it| ControlRecord::read(it).is_some())
+            {
+                rekeyed.removed = rekeyed.removed.plus(Budget::new(1, record.size_bytes() as u64));
+            }
         }
-        let mut added = 0;
-        for Stored { record, .. } in records {
-            let size = record.size_bytes();
-            *record = self.rekeyed(record);
-            added += record.size_bytes() - size;
+        if self.options.extractor.is_some() {
+            for Stored { record, .. } in records {
+                let size = record.size_bytes();
+                *record = self.rekeyed(record);
+                rekeyed.added_bytes += (record.size_bytes() - size) as u64;
+            }
         }
-        added as u64
+        rekeyed
     }
 
     /// Like [`rekey`](Self::rekey), for one record.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::consumer::config::Rekeyed;
 use crate::store::Key;
 use crate::types::{Budget, Claim, LogId, Offset, Partition, PartitionId};
 
@@ -37,8 +38,10 @@ struct Owned {
     admitted: Offset,
     /// The committed offset, and the time of that commit or of the claim.
     committed: (Offset, Instant),
-    /// By how much the key extractor has enlarged the records that the membership delivered.
-    rekeyed_bytes: u64,
+    /// How the records that the executor got differ from those that the membership delivered.
+    rekeyed: Rekeyed,
+    /// The executor's last read window.
+    window: Budget,
     end: Option<Offset>,
     /// Every record below `end` is terminal or blocked.
     end_reached: bool,
@@ -160,7 +163,8 @@ impl<F: Clone> Assignment<F> {
             cancelled,
             admitted: next,
             committed: (next, now),
-            rekeyed_bytes: 0,
+            rekeyed: Rekeyed::default(),
+            window: Budget::default(),
             end,
             end_reached,
         };
@@ -202,18 +206,27 @@ impl<F: Clone> Assignment<F> {
         true
     }
 
-    pub(crate) fn add_rekeyed_bytes(&mut self, claim: Claim, bytes: u64) {
-        if bytes > 0
-            && let Some(owned) = self.get_mut(claim)
-        {
-            owned.rekeyed_bytes += bytes;
+    /// Returns a new window for the membership if records were removed, since the executor grants none for them.
+    pub(crate) fn add_rekeyed_bytes(
+        &mut self,
+        claim: Claim,
+        change: Rekeyed,
+    ) -> Option<(Claim, Budget)> {
+        if change == Rekeyed::default() {
+            return None;
         }
+        let Owned { rekeyed, window, .. } = self.get_mut(claim)?;
+        rekeyed.added_bytes += change.added_bytes;
+        rekeyed.removed = rekeyed.removed.plus(change.removed);
+        let window = *window;
+        (change.removed.records > 0).then(|| (claim, self.original_window(claim, window)))
     }
 
-    /// Converts the executor's read window for the membership, which counts records at their original size.
-    pub(super) fn original_window(&self, claim: Claim, window: Budget) -> Budget {
-        let owned = self.owned.get(&claim.partition).filter(|owned| owned.claim == claim);
-        window.minus(Budget::new(0, owned.map_or(0, |owned| owned.rekeyed_bytes)))
+    /// Converts the executor's read window for the membership, which counts records as they are in the log.
+    pub(super) fn original_window(&mut self, claim: Claim, window: Budget) -> Budget {
+        let Some(owned) = self.get_mut(claim) else { return window };
+        owned.window = window;
+        window.plus(owned.rekeyed.removed).minus(Budget::new(0, owned.rekeyed.added_bytes))
     }
 
     pub(crate) fn admitted(&self, partition: PartitionId) -> Option<Offset> {

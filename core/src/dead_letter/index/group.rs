@@ -1,19 +1,38 @@
-//! The dead-letter state of one group.
+//! The dead-letter state of one group, and what operator commands do to it.
+//!
+//! A command covers the letters below an offset: those that the operator could have seen. The owner may park more
+//! records before it reads the command. They wait only because of the covered letters, so they run.
 
 use crate::types::{LetterKind, Offset};
 
 /// An operator command that targets whole groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Command {
     Redrive,
     Discard,
     Release,
 }
 
+/// A command in the log. Applying it twice changes nothing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Request {
+    pub(super) command: Command,
+    pub(super) at: Offset,
+    /// It covers the letters below this offset.
+    pub(super) below: Offset,
+}
+
+/// What the commands so far mean for a letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Keep,
+    Run,
+    Drop,
+}
+
 /// The unfinished letters of one group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupEntry {
-    pub(crate) kind: LetterKind,
     /// A lower bound for the offset of its first unfinished letter.
     pub(crate) first: Offset,
     pub(crate) last: Offset,
@@ -23,53 +42,221 @@ pub(crate) struct GroupEntry {
     /// All of its source records below this offset are handled. Only letters that hold the group
     /// raise it: they are written in source order, so a lower one is a duplicate.
     pub(super) handled_below: Offset,
-    /// The last letter that holds the group because its own record failed.
-    pub(super) last_failure: Offset,
-    /// The offset of the command that last set the phase to `Requested`.
-    pub(super) requested_at: Offset,
     pub(crate) phase: Phase,
+    /// The kind of its parked or cascaded letters, and the offset after the last of them.
+    held_as: LetterKind,
+    held_below: Offset,
+    /// The last of those whose own record failed.
+    last_failure: Offset,
+    /// Those from this offset on run, because a command has ended their reason to wait.
+    runs_from: Option<Offset>,
+    /// What the commands in effect cover; zero if there is none.
+    discarded_below: Offset,
+    released_below: Offset,
+    redriven_below: Offset,
+    /// The offset of the last redrive command.
+    redriven_at: Offset,
 }
 
 /// The redrive state of a group.
 ///
 /// ```text
 ///  Idle ──command──> Requested ──scan──> Redriving ──all letters durably finished──> removed
-///   ^                                        │ fails permanently
+///   ^                                        │ fails permanently, or letters remain
 ///   └────────────────────────────────────────┘
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Idle,
-    Requested(Command),
-    /// The letters up to and including `upto` are being redriven or discarded. `open` of them are
-    /// with the executor, and `read` is set once the scan has read them all. `next` is the command
-    /// for letters added since.
+    Requested,
+    /// The letters up to and including `upto` are being redriven, discarded or `kept`. `open` of
+    /// them are with the executor, and `read` is set once the scan has read them all.
     Redriving {
-        command: Command,
         upto: Offset,
         open: u32,
         read: bool,
-        next: Option<Command>,
+        kept: Option<Kept>,
     },
+}
+
+/// The letters that a scan has left in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Kept {
+    first: Offset,
+    /// The offset after the last parked or cascaded one.
+    held_below: Offset,
+    /// A later command may cover them, so no other letter may overtake them in this scan.
+    is_outdated: bool,
 }
 
 impl GroupEntry {
     /// An entry without letters, for a group whose first letter is at `at`.
-    pub(super) const fn new(kind: LetterKind, at: Offset, source: Offset) -> Self {
+    pub(super) const fn new(at: Offset, source: Offset) -> Self {
         Self {
-            kind,
             first: at,
             last: at,
             source,
             letters: 0,
             handled_below: Offset::ZERO,
-            last_failure: at,
-            requested_at: Offset::ZERO,
             phase: Phase::Idle,
+            held_as: LetterKind::Dead,
+            held_below: Offset::ZERO,
+            last_failure: at,
+            runs_from: None,
+            discarded_below: Offset::ZERO,
+            released_below: Offset::ZERO,
+            redriven_below: Offset::ZERO,
+            redriven_at: Offset::ZERO,
         }
     }
 
-    pub(super) const fn is_redrive_unread(&self) -> bool {
-        matches!(self.phase, Phase::Redriving { command: Command::Redrive, read: false, .. })
+    /// How its newer records are treated. A released group stays held until the records that were
+    /// parked after the release have run.
+    pub(crate) fn kind(&self) -> LetterKind {
+        let is_free = self.released_below > Offset::ZERO && !self.has_successors();
+        if is_free { LetterKind::Dead } else { self.held_as }
+    }
+
+    /// `failed` is set if the letter's own record failed, and not just a predecessor.
+    pub(super) fn add(&mut self, at: Offset, kind: LetterKind, source: Offset, failed: bool) {
+        (self.last, self.source) = (at, self.source.min(source));
+        self.letters += 1;
+        if kind.holds() {
+            (self.held_as, self.held_below) = (self.held_as.max(kind), at.after());
+            self.handled_below = source.after();
+            if failed {
+                (self.last_failure, self.runs_from, self.released_below) = (at, None, Offset::ZERO);
+            }
+        }
+    }
+
+    pub(super) fn request(&mut self, Request { command, at, below }: Request) {
+        if below <= self.first {
+            return;
+        }
+        // A failure after the command keeps the group held.
+        if self.last_failure < below {
+            self.runs_from.get_or_insert(below);
+            if command == Command::Release && self.released_below == Offset::ZERO {
+                self.released_below = below;
+            }
+        }
+        match command {
+            Command::Redrive => {
+                self.redriven_below = self.redriven_below.max(below);
+                self.redriven_at = self.redriven_at.max(at);
+            }
+            Command::Discard => self.discarded_below = self.discarded_below.max(below),
+            Command::Release => {}
+        }
+        if let Phase::Redriving { kept: Some(kept), .. } = &mut self.phase {
+            kept.is_outdated = true;
+        }
+    }
+
+    /// The records that the letter at `at` waited for in another partition are finished.
+    pub(super) fn stop_following(&mut self, at: Offset) {
+        if self.last_failure == at {
+            self.runs_from = Some(at);
+        }
+    }
+
+    /// Whether a scan may find a letter to run or to drop.
+    pub(super) fn is_due(&self) -> bool {
+        self.first < self.covered_below() || self.has_successors()
+    }
+
+    pub(super) fn is_discarded(&self, at: Offset) -> bool {
+        at < self.discarded_below
+    }
+
+    pub(super) fn fate(&self, at: Offset, kind: LetterKind) -> Fate {
+        let is_successor = kind.holds() && self.runs_from.is_some_and(|from| from <= at);
+        match self.phase {
+            Phase::Redriving { kept: Some(Kept { is_outdated: true, .. }), .. } => Fate::Keep,
+            _ if self.is_discarded(at) => Fate::Drop,
+            _ if at < self.redriven_below || is_successor => Fate::Run,
+            _ => Fate::Keep,
+        }
+    }
+
+    /// A letter at which a failure would end the requested redrive, if there is one.
+    pub(super) fn running_letter(&self) -> Option<Offset> {
+        if self.is_discarded(self.first) {
+            return None;
+        }
+        let is_redriven = self.first < self.redriven_below;
+        is_redriven.then_some(self.first).or_else(|| self.last_successor())
+    }
+
+    /// The last letter to run, if the commands no longer cover it once the letters before it are finished.
+    pub(super) fn extension(&self) -> Option<Offset> {
+        let keeps_none = self.runs_from? <= self.covered_below().max(self.first);
+        self.last_successor().filter(|last| keeps_none && self.covered_below() <= *last)
+    }
+
+    /// Whether a scan has yet to read letters that must not be missing.
+    pub(super) fn is_redrive_unread(&self) -> bool {
+        matches!(self.phase, Phase::Redriving { read: false, .. }) && !self.is_discarded(self.first)
+    }
+
+    /// The scan leaves this letter in the log.
+    pub(super) fn keep(&mut self, at: Offset, kind: LetterKind) {
+        if let Phase::Redriving { kept, .. } = &mut self.phase {
+            let new = Kept { first: at, held_below: Offset::ZERO, is_outdated: false };
+            let kept = kept.get_or_insert(new);
+            if kind.holds() {
+                kept.held_below = at.after();
+            }
+        }
+    }
+
+    /// Ends the scan in front of the letter at `at`. Those that it ran before are finished.
+    pub(super) fn interrupt(&mut self, at: Offset) {
+        self.first = match std::mem::replace(&mut self.phase, Phase::Idle) {
+            Phase::Redriving { kept: Some(kept), .. } => kept.first.min(at),
+            _ => at,
+        };
+    }
+
+    /// The letter at `at` has failed in an attempt that began after the commands up to `heard`.
+    pub(super) fn fail(&mut self, at: Offset, heard: Offset) {
+        self.interrupt(at);
+        if at < self.held_below {
+            self.last_failure = self.last_failure.max(at);
+            if self.released_below <= at {
+                self.released_below = Offset::ZERO;
+            }
+        }
+        self.runs_from = Some(self.released_below).filter(|below| *below > Offset::ZERO);
+        let below = std::mem::take(&mut self.redriven_below);
+        if heard < self.redriven_at {
+            self.request(Request { command: Command::Redrive, at: self.redriven_at, below });
+        }
+    }
+
+    /// Ends a scan whose letters are finished or kept. Returns whether any letter remains.
+    pub(super) fn complete(&mut self) -> bool {
+        let Phase::Redriving { upto, kept, .. } = self.phase else { return true };
+        self.interrupt(upto.after());
+        if self.held_below <= upto.after() {
+            self.held_below = kept.map_or(Offset::ZERO, |kept| kept.held_below);
+        }
+        if self.held_below == Offset::ZERO {
+            self.held_as = LetterKind::Dead;
+        }
+        kept.is_some() || upto < self.last
+    }
+
+    fn covered_below(&self) -> Offset {
+        self.discarded_below.max(self.redriven_below)
+    }
+
+    fn has_successors(&self) -> bool {
+        self.runs_from.is_some_and(|from| from < self.held_below)
+    }
+
+    fn last_successor(&self) -> Option<Offset> {
+        self.has_successors().then(|| Offset::new(self.held_below.get() - 1))
     }
 }

@@ -1,16 +1,15 @@
-//! Redrives and discards that wait until their group's earlier letters in other source partitions are finished.
+//! Letters that wait until their group's earlier letters in other source partitions are finished.
 //!
 //! Nothing is stored for them: the command stays in effect, so a new owner postpones it again.
 
 use std::time::Instant;
 
-use super::{Command, Group, Letter, PartitionIndex, Phase};
+use super::{Fate, Group, Letter, PartitionIndex, Phase};
 use crate::types::{GroupKey, Offset, RoutingEpoch};
 
 /// A command that has stopped in front of a letter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Postponed {
-    command: Command,
     /// The routing epoch and the source offset of that letter.
     pub(crate) routing: RoutingEpoch,
     pub(crate) source: Offset,
@@ -19,14 +18,32 @@ pub(crate) struct Postponed {
     pub(crate) is_stuck: bool,
 }
 
+/// A letter that was written only because its group is held in an earlier partition. A command for the group may have
+/// missed it, so it is watched until that partition is seen to wait for an operator, who will then see it too.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Following {
+    at: Offset,
+    routing: RoutingEpoch,
+    /// The next view of the earlier partitions may be older than the letter.
+    is_new: bool,
+}
+
+/// The state of a group in the partitions before a routing epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Earlier {
+    Free,
+    Redriving,
+    Held,
+}
+
 impl PartitionIndex {
     /// Ends the group's redrive in front of this letter, if [`offer`](Self::offer) would take it.
     pub(crate) fn postpone(&mut self, at: Offset, letter: &Letter, now: Instant) {
         let (routing, source) = (letter.stored.routing, letter.stored.offset);
-        // The key shares a buffer with many letters.
-        let group = letter.stored.key().map(|key| GroupKey::from(key.as_ref()));
+        let group = letter.stored.key().map(GroupKey::detached);
         let Some(entry) = self.groups.get_mut(&group) else { return };
-        if let Phase::Redriving { command, upto, open, read: read @ false, .. } = &mut entry.phase
+        if entry.fate(at, letter.kind) != Fate::Keep
+            && let Phase::Redriving { upto, open, read: read @ false, .. } = &mut entry.phase
             && at <= *upto
             && self.by_source.get(&source) == Some(&at)
         {
@@ -35,9 +52,8 @@ impl PartitionIndex {
             if *open == 0 {
                 self.completed.push(group.clone());
             }
-            let command = *command;
             self.postponed
-                .insert(group, Postponed { command, routing, source, since: now, is_stuck: false });
+                .insert(group, Postponed { routing, source, since: now, is_stuck: false });
         }
     }
 
@@ -46,38 +62,48 @@ impl PartitionIndex {
         &mut self,
         mut wait: impl FnMut(&Group, &mut Postponed) -> bool,
     ) -> Vec<Group> {
-        let mut resumed = Vec::new();
-        for (group, postponed) in &mut self.postponed {
-            if let Some(entry) = self.groups.get_mut(group).filter(|it| it.phase == Phase::Idle)
-                && !wait(group, postponed)
-            {
-                entry.phase = Phase::Requested(postponed.command);
-                postponed.is_stuck = false;
-                self.requested += 1;
-                resumed.push(group.clone());
-            }
+        let is_idle =
+            |group: &Group| self.groups.get(group).is_some_and(|it| it.phase == Phase::Idle);
+        let resumed = self.postponed.extract_if(|group, it| is_idle(group) && !wait(group, it));
+        let resumed: Vec<_> = resumed.map(|(group, _)| group).collect();
+        for group in &resumed {
+            self.update(group, |_| {});
         }
         resumed
     }
 
+    /// The letter at `at` [follows](Letter::follows) its group from another partition.
+    pub(crate) fn follow(&mut self, at: Offset, key: Option<&GroupKey>, routing: RoutingEpoch) {
+        self.following.insert(key.map(GroupKey::detached), Following { at, routing, is_new: true });
+    }
+
+    /// Requests a redrive of the letters that follow nothing any more. Returns their groups.
+    pub(crate) fn resume_following(
+        &mut self,
+        earlier: impl Fn(&Group, RoutingEpoch) -> Earlier,
+    ) -> Vec<Group> {
+        let mut free = Vec::new();
+        self.following.retain(|group, following| {
+            if std::mem::take(&mut following.is_new) {
+                return true;
+            }
+            let earlier = earlier(group, following.routing);
+            if earlier == Earlier::Free {
+                free.push((group.clone(), following.at));
+            }
+            earlier == Earlier::Redriving
+        });
+        free.retain(|(group, at)| self.update(group, |entry| entry.stop_following(*at)));
+        free.into_iter().map(|(group, _)| group).collect()
+    }
+
+    /// Whether the earlier partitions must be watched.
     pub(crate) fn has_postponed(&self) -> bool {
-        !self.postponed.is_empty()
+        !self.postponed.is_empty() || !self.following.is_empty()
     }
 
-    /// Whether a postponed command will continue without a further one.
+    /// Whether letters may run without a further command.
     pub(crate) fn expects_resume(&self) -> bool {
-        self.postponed.values().any(|it| !it.is_stuck)
-    }
-
-    /// The groups whose new records wait for a discard that is stuck.
-    pub(crate) fn awaiting_discard(&self) -> impl Iterator<Item = &Group> {
-        let stuck =
-            self.postponed.iter().filter(|(_, it)| it.is_stuck && it.command == Command::Discard);
-        stuck.map(|(group, _)| group)
-    }
-
-    /// The group must get no new letters meanwhile, because they would be discarded too.
-    pub(super) fn awaits_discard(&self, group: &Group) -> bool {
-        self.postponed.get(group).is_some_and(|it| it.command == Command::Discard)
+        !self.following.is_empty() || self.postponed.values().any(|it| !it.is_stuck)
     }
 }

@@ -125,6 +125,7 @@ impl Fixture {
             error: None,
             skipped: false,
             behind: None,
+            follows: false,
             stored: stored(source_offset(name, record).get(), Record::new(name, "")),
         };
         self.write(Written::Letter(letter))
@@ -203,7 +204,7 @@ impl Fixture {
         };
         let known = |group: &Group, entry: &GroupEntry| {
             let waits = entry.phase == Phase::Idle;
-            (entry.kind, entry.letters, waits.then(|| first(group, entry)).flatten())
+            (entry.kind(), entry.letters, waits.then(|| first(group, entry)).flatten())
         };
         self.index.groups().map(|(group, entry)| (group.clone(), known(group, entry))).collect()
     }
@@ -240,7 +241,7 @@ fn what_an_owner_writes_behind_the_claim_of_the_next_one_is_void() {
         !fixture.index.waits(late, fixture.letter(late))
             && !fixture.index.waits(alone, fixture.letter(alone))
     );
-    fixture.command(ControlRecord::Redrive(Target::All));
+    fixture.command(ControlRecord::Redrive(Target::All, None));
     assert_eq!(fixture.scan().len(), 3);
 }
 
@@ -255,7 +256,7 @@ fn a_record_that_was_written_twice_counts_once() {
         fixture.settle();
         fixture.next_owner();
     }
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     assert_eq!(fixture.scan(), first);
 }
 
@@ -268,7 +269,7 @@ fn dead_letters_count_in_whatever_order_their_records_failed() {
         assert_eq!(fixture.known()[&group("a")], (LetterKind::Dead, 3, Some(5)));
         fixture.next_owner();
     }
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     assert_eq!(fixture.scan(), letters);
     fixture.done(&letters);
     assert_eq!(fixture.settle(), [group("a")]);
@@ -281,7 +282,7 @@ fn dead_letters_added_during_a_redrive_need_another_command() {
     let mut fixture = Fixture::new();
     let old = [0, 1].map(|record| fixture.moved("a", record, LetterKind::Dead, 1));
     fixture.moved("b", 2, LetterKind::Dead, 1);
-    fixture.command(ControlRecord::Redrive(Target::All));
+    fixture.command(ControlRecord::Redrive(Target::All, None));
     let (scan, _) = fixture.index.begin_scan().unwrap();
     let scan = RedriveScan { to: fixture.index.scan_end(), ..scan };
     let new = fixture.moved("a", 5, LetterKind::Dead, 1);
@@ -295,7 +296,7 @@ fn dead_letters_added_during_a_redrive_need_another_command() {
     fixture.done(&run);
     assert_eq!(fixture.settle().len(), 2);
     assert_eq!(fixture.known().len(), 1);
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     assert_eq!(fixture.scan(), [new]);
 }
 
@@ -305,7 +306,7 @@ fn a_command_for_letters_added_during_a_redrive_runs_after_it() {
     for heard_before in [false, true] {
         let mut fixture = Fixture::new();
         let old = fixture.moved("a", 0, LetterKind::Dead, 1);
-        fixture.command(ControlRecord::Redrive(of("a")));
+        fixture.command(ControlRecord::Redrive(of("a"), None));
         assert_eq!(fixture.scan(), [old]);
         let new = fixture.moved_in_doubt("a", 1, LetterKind::Dead, 1);
         let know = |index: &mut PartitionIndex| {
@@ -313,13 +314,13 @@ fn a_command_for_letters_added_during_a_redrive_runs_after_it() {
             index.settle();
         };
         if heard_before {
-            fixture.command(ControlRecord::Redrive(Target::All));
+            fixture.command(ControlRecord::Redrive(Target::All, None));
             let at = Offset::new(fixture.written.len() as u64 - 1);
-            fixture.index.defer(at, &ControlRecord::Redrive(Target::All));
+            fixture.index.defer(at, &ControlRecord::Redrive(Target::All, None));
             know(&mut fixture.index);
         } else {
             know(&mut fixture.index);
-            fixture.command(ControlRecord::Redrive(Target::All));
+            fixture.command(ControlRecord::Redrive(Target::All, None));
         }
         fixture.done(&[old]);
         assert_eq!(fixture.settle(), [group("a")]);
@@ -337,7 +338,7 @@ fn a_copy_that_its_writer_knew_nothing_of_does_not_come_back_behind_newer_record
         for record in 0..letters {
             fixture.moved("a", record, LetterKind::Parked, 1);
         }
-        fixture.command(ControlRecord::Redrive(of("a")));
+        fixture.command(ControlRecord::Redrive(of("a"), None));
         let run = fixture.scan();
         fixture.done(&run);
         assert_eq!(fixture.settle(), [group("a")]);
@@ -355,7 +356,7 @@ fn a_copy_that_its_writer_knew_nothing_of_does_not_come_back_behind_newer_record
 fn a_redrive_completes_when_its_last_letter_is_durably_finished() {
     let mut fixture = Fixture::new();
     let [first, second, third] = fixture.parked("a");
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     assert_eq!(fixture.scan(), [first, second, third]);
     fixture.done(&[first, second]);
     assert_eq!(fixture.settle(), []);
@@ -374,7 +375,7 @@ fn a_redrive_completes_when_its_last_letter_is_durably_finished() {
 fn what_was_done_and_not_written_comes_back_under_the_next_owner() {
     let mut fixture = Fixture::new();
     let [first, second, third] = fixture.parked("a");
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     fixture.scan();
     fixture.done(&[first]);
     fixture.settle();
@@ -387,7 +388,7 @@ fn what_was_done_and_not_written_comes_back_under_the_next_owner() {
 fn a_letter_that_is_written_while_its_group_begins_to_come_back_comes_with_it() {
     let mut fixture = Fixture::new();
     let letters = fixture.parked("a");
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     let (scan, groups) = fixture.index.begin_scan().unwrap();
     assert_eq!(groups, [group("a")]);
     // Its turn was open.
@@ -401,9 +402,9 @@ fn a_scan_skips_letters_that_another_scan_has_read() {
     let a = fixture.moved("a", 0, LetterKind::Parked, 1);
     let b = fixture.parked("b");
     let a = [a, fixture.moved("a", 1, LetterKind::Parked, 0)];
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     assert_eq!(fixture.scan(), a);
-    fixture.command(ControlRecord::Redrive(of("b")));
+    fixture.command(ControlRecord::Redrive(of("b"), None));
     assert_eq!(fixture.scan(), b);
     fixture.done(&a);
     assert_eq!(fixture.settle(), [group("a")]);
@@ -417,12 +418,12 @@ fn a_scan_skips_a_duplicate_of_a_letter_redriven_earlier() {
     let before = fixture.parked("b");
     fixture.moved_in_doubt("a", 0, LetterKind::Parked, 1);
     let first = fixture.moved("a", 0, LetterKind::Parked, 1);
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     assert_eq!(fixture.scan(), [first]);
     fixture.done(&[first]);
     fixture.settle();
     let later = fixture.moved("a", 5, LetterKind::Parked, 1);
-    fixture.command(ControlRecord::Redrive(Target::All));
+    fixture.command(ControlRecord::Redrive(Target::All, None));
     assert_eq!(fixture.scan(), [&before[..], &[later]].concat());
 }
 
@@ -430,11 +431,11 @@ fn a_scan_skips_a_duplicate_of_a_letter_redriven_earlier() {
 fn a_command_between_a_failure_and_its_record_survives_a_handoff() {
     let mut fixture = Fixture::new();
     let [first, ..] = fixture.parked("a");
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     fixture.scan();
     let heard = Offset::new(fixture.written.len() as u64 - 1);
     let (_, failed) = fixture.index.fail(first, &group("a"), 1, heard);
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     fixture.control(failed);
     fixture.next_owner();
     assert_eq!(fixture.scan().len(), 3);
@@ -444,7 +445,7 @@ fn a_command_between_a_failure_and_its_record_survives_a_handoff() {
 fn a_redrive_does_not_wait_for_deleted_letters() {
     let mut fixture = Fixture::new();
     let [_, _, third] = fixture.parked("a");
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     let (scan, _) = fixture.index.begin_scan().unwrap();
     // Retention has deleted the letters.
     assert!(fixture.read(RedriveScan { from: third.after(), ..scan }).is_empty());
@@ -458,7 +459,7 @@ fn a_group_that_fails_again_waits_on_from_there_and_attempts_add_up() {
     let second = fixture.moved("a", 1, LetterKind::Cascaded, 0);
     let third = fixture.moved("a", 2, LetterKind::Cascaded, 0);
     let redrive = |fixture: &mut Fixture| {
-        fixture.command(ControlRecord::Redrive(of("a")));
+        fixture.command(ControlRecord::Redrive(of("a"), None));
         fixture.scan()
     };
     assert_eq!(redrive(&mut fixture), [first, second, third]);
@@ -484,10 +485,10 @@ fn a_group_that_fails_again_waits_on_from_there_and_attempts_add_up() {
 fn a_repeated_command_redrives_a_group_once() {
     let mut fixture = Fixture::new();
     let letters = fixture.parked("a");
-    fixture.command(ControlRecord::Redrive(of("a")));
-    fixture.command(ControlRecord::Redrive(Target::All));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
+    fixture.command(ControlRecord::Redrive(Target::All, None));
     assert_eq!(fixture.scan(), letters);
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     assert_eq!(fixture.scan(), []);
     fixture.done(&letters);
     assert_eq!(fixture.settle(), [group("a")]);
@@ -504,9 +505,9 @@ fn a_repeated_command_redrives_a_group_once() {
 fn a_discarded_group_runs_nothing_and_of_another_one_a_skipped_letter_alone_is_left_out() {
     let mut fixture = Fixture::new();
     let (a, b) = (fixture.parked("a"), fixture.parked("b"));
-    fixture.command(ControlRecord::Discard(of("a")));
+    fixture.command(ControlRecord::Discard(of("a"), None));
     fixture.command(ControlRecord::Skip { letter: b[1] });
-    fixture.command(ControlRecord::Redrive(of("b")));
+    fixture.command(ControlRecord::Redrive(of("b"), None));
     assert_eq!(fixture.scan(), [b[0], b[2]]);
     assert_eq!(fixture.dropped, [&a[..], &[b[1]]].concat());
     assert_eq!(fixture.settle(), [group("a")]);
@@ -522,7 +523,7 @@ fn a_letter_runs_with_the_payload_that_it_was_given_last() {
         fixture.command(ControlRecord::Supersede { letter, payload });
     }
     fixture.next_owner();
-    fixture.command(ControlRecord::Redrive(of("a")));
+    fixture.command(ControlRecord::Redrive(of("a"), None));
     fixture.index.begin_scan().unwrap();
     let offered = fixture.index.offer(letter, &fixture.letter(letter).clone());
     assert_eq!(offered, Offer::Run { payload: Some(None) });
@@ -532,18 +533,37 @@ fn a_letter_runs_with_the_payload_that_it_was_given_last() {
 fn a_released_group_is_free_until_it_fails_once_more() {
     let mut fixture = Fixture::new();
     fixture.moved("a", 0, LetterKind::Cascaded, 1);
-    assert_eq!(fixture.command(ControlRecord::Release(of("a"))), [group("a")]);
-    // This write was in flight during the release, so it does not hold the group.
-    fixture.moved("a", 1, LetterKind::Cascaded, 0);
+    assert_eq!(fixture.command(ControlRecord::Release(of("a"), None)), [group("a")]);
+    // This was written before the release was read, so it runs and does not hold the group.
+    let late = fixture.moved("a", 1, LetterKind::Cascaded, 0);
+    assert_eq!(fixture.scan(), [late]);
+    fixture.done(&[late]);
+    fixture.settle();
     for _ in 0..2 {
-        assert_eq!(fixture.known()[&group("a")], (LetterKind::Dead, 2, Some(0)));
+        assert_eq!(fixture.known()[&group("a")], (LetterKind::Dead, 1, Some(0)));
         fixture.next_owner();
     }
     fixture.moved("a", 4, LetterKind::Cascaded, 1);
     for _ in 0..2 {
-        assert_eq!(fixture.known()[&group("a")], (LetterKind::Cascaded, 3, Some(0)));
+        assert_eq!(fixture.known()[&group("a")], (LetterKind::Cascaded, 2, Some(0)));
         fixture.next_owner();
     }
+}
+
+#[test]
+fn a_redrive_during_a_scan_does_not_overtake_the_letters_that_the_scan_has_kept() {
+    let mut fixture = Fixture::new();
+    let dead = fixture.moved("a", 0, LetterKind::Dead, 1);
+    let parked = [1, 2].map(|n| fixture.moved("a", n, LetterKind::Parked, u32::from(n == 1)));
+    fixture.command(ControlRecord::Discard(of("a"), Some(dead.after())));
+    let (scan, _) = fixture.index.begin_scan().unwrap();
+    for (at, offer) in [(dead, Offer::Dropped), (parked[0], Offer::Pass)] {
+        assert_eq!(fixture.index.offer(at, &fixture.letter(at).clone()), offer);
+    }
+    fixture.command(ControlRecord::Redrive(of("a"), None));
+    assert_eq!(fixture.read(RedriveScan { from: parked[1], ..scan }), []);
+    fixture.settle();
+    assert_eq!(fixture.scan(), parked);
 }
 
 // ---- Random walks ----
@@ -604,11 +624,11 @@ impl Walk {
         let waits = |entry: &GroupEntry| entry.phase == Phase::Idle;
         let waits = self.fixture.index.group(&group(NAMES[of])).is_some_and(waits);
         self.fixture.command(match self.random.u8(..4) {
-            0 => ControlRecord::Release(self::of(NAMES[of])),
+            0 => ControlRecord::Release(self::of(NAMES[of]), None),
             // A running redrive is not requested again.
             _ if !waits => return,
-            1 => ControlRecord::Discard(self::of(NAMES[of])),
-            _ => ControlRecord::Redrive(self::of(NAMES[of])),
+            1 => ControlRecord::Discard(self::of(NAMES[of]), None),
+            _ => ControlRecord::Redrive(self::of(NAMES[of]), None),
         });
     }
 
@@ -680,7 +700,7 @@ fn no_letter_is_forgotten_or_overtaken_however_often_the_owner_changes() {
                 _ => walk.next_owner(),
             }
         }
-        walk.fixture.command(ControlRecord::Redrive(Target::All));
+        walk.fixture.command(ControlRecord::Redrive(Target::All, None));
         while walk.fixture.index.is_busy() {
             walk.scan();
             (0..3).for_each(|of| walk.turn(of, false));
@@ -695,12 +715,12 @@ fn no_letter_is_forgotten_or_overtaken_however_often_the_owner_changes() {
 fn the_next_owner_resumes_a_redrive_that_extends_beyond_its_request() {
     let (at, epoch) = (Offset::new, Epoch::FIRST);
     let mut first = PartitionIndex::new(Arc::new(origin()));
-    first.add(at(1), LetterKind::Dead, group("a"), at(10), true);
-    first.apply(at(2), ControlRecord::Redrive(of("a")));
+    first.add(at(1), LetterKind::Parked, group("a"), at(10), true);
+    first.apply(at(2), ControlRecord::Redrive(of("a"), None));
     first.settle();
     first.begin_scan().unwrap();
     assert_eq!(first.extensions(epoch), []);
-    first.add(at(3), LetterKind::Dead, group("a"), at(11), true);
+    first.add(at(3), LetterKind::Parked, group("a"), at(11), false);
     first.scan_end();
     let extended = first.extensions(epoch).remove(0);
     let (_, failed) = first.fail(at(3), &group("a"), 1, at(2));
@@ -709,9 +729,9 @@ fn the_next_owner_resumes_a_redrive_that_extends_beyond_its_request() {
     {
         // Only the later dead letter is left.
         let mut next = PartitionIndex::new(Arc::new(origin()));
-        next.apply(at(2), ControlRecord::Redrive(of("a")));
+        next.apply(at(2), ControlRecord::Redrive(of("a"), None));
         (4..).zip(controls).for_each(|(offset, control)| next.apply(at(offset), control.clone()));
-        next.add(at(3), LetterKind::Dead, group("a"), at(11), true);
+        next.add(at(3), LetterKind::Parked, group("a"), at(11), false);
         next.settle();
         assert_eq!(next.is_redriving(&group("a")), resumes);
     }

@@ -10,12 +10,12 @@ use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
-    ControlRecord, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution, append_one,
-    finished_records, resolve,
+    ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution,
+    append_one, finished_records, resolve,
 };
 use crate::log::{Batch, CleanupPolicy};
 use crate::store::Key;
-use crate::types::{Claim, Epoch, LogName, Marks, Progress};
+use crate::types::{Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress};
 use crate::{Error, ErrorKind};
 
 /// What a claim found in the dead-letter logs.
@@ -132,6 +132,20 @@ async fn load_index(
         }
         if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, loaded.loss)?;
+            if loaded.index.is_busy() {
+                let crashes = loaded.index.crashes();
+                let is_crash_loop = crashes >= engine.options().retry.crashes_max().max(2);
+                let failed = if is_crash_loop { loaded.index.give_up(epoch) } else { Vec::new() };
+                if !failed.is_empty() {
+                    for (offset, group, control) in failed {
+                        write(&control).await?;
+                        request.control_records.push(control);
+                        engine.warn(&crash_loop(partition, offset, group, crashes));
+                    }
+                    continue;
+                }
+                write(&ControlRecord::Resumed).await?;
+            }
             if loaded.long_scan {
                 // Only shortens the next claim's scan, so its outcome does not matter.
                 drop(log.append(Batch::one(target, loaded.index.snapshot(claimed).write(key))));
@@ -149,6 +163,14 @@ async fn load_index(
             engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
         }
     }
+}
+
+fn crash_loop(partition: PartitionId, offset: Offset, group: Group, crashes: u32) -> Warning {
+    let error = format!(
+        "the process ended {crashes} times while the redrives of this partition made no progress; redrive one \
+         group at a time to find the record, then skip or supersede it"
+    );
+    Warning::Failed { partition, offset, group, becomes: "waits on in its log", error }
 }
 
 /// Whether a dead letter was written under another key extractor. The key reveals one that kept its name.

@@ -86,13 +86,7 @@ impl DeadLetterState {
         earlier: Partition,
     ) {
         if self.holding_log(scope).is_none() {
-            let error = format!("it follows records of its group in partition {earlier}");
-            self.record_failed(
-                scope,
-                offset,
-                holder,
-                Cause { class: Class::Transient, attempts: 0, error },
-            );
+            self.record_failed(scope, offset, holder, Cause::following(earlier));
         }
     }
 
@@ -217,12 +211,15 @@ impl DeadLetterState {
                 stored.offset,
                 cause.is_some() && terminal == 0,
             );
+            if terminal == 0 && cause.as_ref().is_some_and(Cause::is_following) {
+                owned.index.follow(at, stored.key(), stored.routing);
+            }
             self.failed.remove(&(partition, stored.offset));
             self.parking.remove(&Scope { partition, key });
             terminal += 1;
         }
         let mut changed: Vec<_> = scopes(partition, owned.index.settle()).collect();
-        let redrive_due = owned.index.is_busy();
+        let redrive_due = owned.index.is_busy() || owned.index.has_postponed();
 
         let retry = Rest::Again { at: later(now, RETRY_AFTER), counted: false };
         let rest = match &error {

@@ -1,9 +1,9 @@
 //! Keeps the indexes of owned partitions in step with their claims and with the dead-letter logs.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-use super::{DeadLetterState, OwnedIndex, index_id, log_of, scopes};
+use super::{DeadLetterState, Origin, OwnedIndex, index_id, log_of, scopes};
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
@@ -39,6 +39,7 @@ impl DeadLetterState {
                 claim,
                 partition,
                 applied: index.claimed_at(),
+                resumed: index.is_busy(),
                 index,
                 followed: false,
                 superseded: None,
@@ -103,7 +104,7 @@ impl DeadLetterState {
     /// Applies the commands and newer claims in a chunk of a dead-letter log. `sources` is the number of
     /// source logs. Returns the groups whose hold may have changed.
     pub(crate) fn apply(&mut self, log: usize, chunk: &Chunk, sources: usize) -> Vec<Scope> {
-        let mut changed = Vec::new();
+        let (mut changed, mut commanded) = (Vec::new(), BTreeSet::new());
         for stored in &chunk.records {
             let Some((key, record)) = ControlRecord::read(stored) else { continue };
             let at = stored.offset;
@@ -120,6 +121,7 @@ impl DeadLetterState {
                     }
                     command if command.is_command() => {
                         owned.index.apply(at, command.clone());
+                        commanded.insert(index_id(log, source));
                         // An unfinished write may be stored before the command, which then covers it.
                         if self.writing.is_empty()
                             && self.in_doubt.is_empty()
@@ -135,8 +137,20 @@ impl DeadLetterState {
                 changed.extend(scopes(source, owned.index.settle()));
             }
         }
+        commanded.into_iter().for_each(|id| self.cancel_back_offs(id));
         self.read_to.insert((log, chunk.partition), chunk.next);
         changed
+    }
+
+    /// A redriven record that was dropped or replaced must not wait for its next attempt.
+    fn cancel_back_offs(&mut self, id: PartitionId) {
+        let Some(OwnedIndex { index, redriving, .. }) = self.indexes.get(&id) else { return };
+        let changed = redriving.values().filter(|Origin { letter, group, .. }| {
+            index.is_dropped(*letter, group) || index.payload(*letter).is_some()
+        });
+        for key in changed.map(|origin| origin.group.clone()).collect::<BTreeSet<_>>() {
+            self.redrive.cancel_back_off(&Scope { partition: id, key });
+        }
     }
 
     /// Whether a retry on this log should be logged now.

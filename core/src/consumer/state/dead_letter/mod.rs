@@ -90,6 +90,8 @@ struct OwnedIndex {
     unwritten: Vec<ControlRecord>,
     /// Earlier control records are being written, and must be stored first.
     flushing: bool,
+    /// The claim has resumed a redrive, and must record a clean stop.
+    resumed: bool,
 }
 
 /// Where a redriven record was in its source log, and where its dead letter is.
@@ -98,6 +100,7 @@ struct Origin {
     offset: Offset,
     sequence: Option<Sequence>,
     letter: Offset,
+    group: Group,
     /// Its ordering key, if that is no longer the key of its dead letter.
     new_group: Option<Group>,
 }
@@ -108,6 +111,10 @@ struct RedriveTurn {
     group: Group,
     letter: Offset,
     number: Offset,
+    /// The last control record that was applied when it began.
+    heard: Offset,
+    /// It does not start, because its payload was superseded after it was scheduled.
+    is_replaced: bool,
 }
 
 struct FailedRecord {

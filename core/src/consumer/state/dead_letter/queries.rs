@@ -34,12 +34,12 @@ impl DeadLetterState {
             self.indexes_of(scope.partition)
                 .filter_map(|(log, owned)| Some((log, owned, owned.index.group(&scope.key)?)))
         };
-        let (log, owned, entry) = entries().max_by_key(|(.., entry)| entry.kind)?;
+        let (log, owned, entry) = entries().max_by_key(|(.., entry)| entry.kind())?;
         Some(GroupLetterInfo {
             claim: owned.claim,
             letters: entries().map(|(.., entry)| entry.letters).sum(),
             is_redriving: self.is_redriving(scope),
-            kind: entry.kind,
+            kind: entry.kind(),
             log,
             partition: owned.partition,
             span: entry.first..=entry.last,

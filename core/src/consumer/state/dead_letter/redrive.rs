@@ -5,10 +5,13 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::{DeadLetterState, Origin, RedriveTurn, index_id, index_mut, log_of, scopes, source_of};
+use super::{
+    DeadLetterState, Origin, OwnedIndex, RedriveTurn, index_id, index_mut, log_of, scopes,
+    source_of,
+};
 use crate::consumer::attempt::Ended;
 use crate::consumer::state::barriers::{EarlierLetters, Obstacle, Waiter};
-use crate::dead_letter::{ControlRecord, Group, Letter, Loss, Offer, RedriveScan};
+use crate::dead_letter::{ControlRecord, Earlier, Group, Letter, Loss, Offer, RedriveScan};
 use crate::executor::{
     GroupExecutor, GroupState, Hold, Next, Revoke, Scope, Turn, TurnId, Verdict,
 };
@@ -16,7 +19,8 @@ use crate::log::Chunk;
 use crate::observe::TurnEnd;
 use crate::store::Key;
 use crate::types::{
-    Budget, Claim, LetterKind, LogId, Offset, OneOrMany, Partition, PartitionId, Record, Stored,
+    Budget, Claim, LetterKind, LogId, Offset, OneOrMany, Partition, PartitionId, Ranges, Record,
+    Stored,
 };
 
 /// The read-ahead for redrives, outside the consumer's budget. Each job may exceed it by one read.
@@ -55,6 +59,8 @@ pub(crate) struct ControlWrite {
 #[derive(Default)]
 pub(crate) struct RedriveEnd {
     pub(crate) done: bool,
+    /// The record at this source offset was discarded or skipped.
+    pub(crate) dropped: Option<(Claim, Offset, Group)>,
     /// The record failed again, and stays in its log as this kind.
     pub(crate) stays: Option<LetterKind>,
     /// The old and the new group of a record whose ordering key has changed.
@@ -179,6 +185,7 @@ impl DeadLetterState {
                         offset: *offset,
                         sequence: *sequence,
                         letter: at,
+                        group: letter.stored.key().cloned(),
                         new_group: None,
                     };
                     let mut stored = Stored { offset: number, ..letter.stored };
@@ -209,12 +216,9 @@ impl DeadLetterState {
         postponing.map(|owned| owned.claim.partition.log).collect()
     }
 
-    /// The groups whose new records wait for a discard that is stuck.
+    /// The groups whose new records wait for a discard. There are none: such records are parked.
     pub(crate) fn awaiting_discard(&self) -> impl Iterator<Item = Scope> {
-        self.indexes.values().flat_map(|owned| {
-            let partition = owned.claim.partition;
-            owned.index.awaiting_discard().map(move |key| Scope { partition, key: key.clone() })
-        })
+        self.regrouped.values().take(0).cloned()
     }
 
     /// Requests the postponed redrives of a source log that need not wait any more. Returns their groups, and the
@@ -237,6 +241,14 @@ impl DeadLetterState {
                     stuck.push((Scope { partition, key: group.clone() }, waiter));
                 }
                 true
+            });
+            resumed.extend(scopes(partition, groups));
+            let groups = owned.index.resume_following(|group, routing| {
+                match earlier.wait(partition.partition, routing, group).map(|it| it.obstacle) {
+                    None if earlier.knows(routing) => Earlier::Free,
+                    Some(Obstacle::Redriving) => Earlier::Redriving,
+                    _ => Earlier::Held,
+                }
             });
             resumed.extend(scopes(partition, groups));
         }
@@ -277,8 +289,11 @@ impl DeadLetterState {
                 Next::Load { .. } | Next::Commit(_) => return Next::Idle { until: None },
             };
             let (index_id, number, epoch) = (turn.partition(), turn.offset(), turn.epoch());
-            let origin = self.indexes.get(&index_id).and_then(|it| it.redriving.get(&number));
-            let Some(Origin { offset, sequence, letter, new_group }) = origin.cloned() else {
+            let owned = self.indexes.get(&index_id);
+            let origin =
+                owned.and_then(|it| Some((it.redriving.get(&number)?.clone(), it.applied)));
+            let Some((Origin { offset, sequence, letter, group, new_group }, heard)) = origin
+            else {
                 // The partition was released.
                 self.redrive.complete(turn.id(), Verdict::done(1), now);
                 self.note_turn_ended();
@@ -291,17 +306,28 @@ impl DeadLetterState {
                     .insert((index_id, number), Scope { partition: source_of(index_id), key });
             }
             let id = TurnId { index: turn.id().index | Turn::REDRIVEN, ..turn.id() };
-            let group = turn.group().cloned();
-            self.redrive_turns.insert(id, RedriveTurn { index_id, epoch, group, letter, number });
+            self.redrive_turns.insert(
+                id,
+                RedriveTurn { index_id, epoch, group, letter, number, heard, is_replaced: false },
+            );
             let claim = Claim { partition: source_of(index_id), epoch };
             let attempt = turn.attempt().try_into().unwrap_or(NonZeroU32::MIN);
             return Next::Run(Turn::new(id, claim, attempt, OneOrMany::One(stored)));
         }
     }
 
+    /// Whether a command has dropped or replaced the record since it was scheduled. If so, cancel the turn.
+    pub(crate) fn withdraw(&mut self, turn: &Turn) -> bool {
+        let Some(open) = self.redrive_turns.get_mut(&turn.id()) else { return false };
+        let Some(OwnedIndex { index, .. }) = self.indexes.get(&open.index_id) else { return false };
+        let scheduled = turn.record().record.payload();
+        open.is_replaced = index.payload(open.letter).is_some_and(|new| new.as_ref() != scheduled);
+        open.is_replaced || index.is_dropped(open.letter, &open.group)
+    }
+
     /// Ends a redrive turn. `None` if the turn is unknown.
     pub(crate) fn end_turn(&mut self, ended: &Ended, now: Instant) -> Option<RedriveEnd> {
-        let RedriveTurn { index_id, epoch, group, letter, number } =
+        let RedriveTurn { index_id, epoch, group, letter, number, heard, is_replaced } =
             self.redrive_turns.remove(&ended.id)?;
         let id = TurnId { index: ended.id.index & !Turn::REDRIVEN, ..ended.id };
         let (mut end, mut verdict) = (RedriveEnd::default(), ended.verdict);
@@ -316,24 +342,35 @@ impl DeadLetterState {
         {
             end.regrouped = vec![Scope { partition: new.partition, key: group.clone() }, new];
         }
-        if let Some(exhausted) = &ended.exhausted {
-            owned.redriving.remove(&number);
-            let attempts = exhausted.cause.attempts;
-            let (kind, record) = owned.index.fail(letter, &group, attempts, owned.applied);
-            owned.unwritten.push(record);
+        let is_done = ended.end == TurnEnd::Done;
+        let is_finished = is_done || owned.index.is_dropped(letter, &group);
+        let is_interrupted = !is_finished && (is_replaced || ended.exhausted.is_some());
+        if (is_finished || is_interrupted)
+            && let Some(origin) = owned.redriving.remove(&number)
+        {
+            verdict = Verdict::done(1);
+            if is_finished {
+                owned.index.done(letter, &group, origin.offset);
+                end.done = is_done;
+                end.dropped = (!is_done).then_some((owned.claim, origin.offset, origin.group));
+            } else if let Some(exhausted) = &ended.exhausted {
+                let (kind, record) =
+                    owned.index.fail(letter, &group, exhausted.cause.attempts, heard);
+                owned.unwritten.push(record);
+                end.stays = Some(kind);
+            } else {
+                // The new payload may have another ordering key, which a scan finds outside the lock.
+                owned.index.restart(letter, &group);
+            }
+        }
+        if is_interrupted {
             // Makes `next` drop the group's other scheduled records.
             let scope = Scope { partition: index_id, key: group.clone() };
             self.redrive.hold(&scope, Some(Hold::Parked));
-            (end.stays, verdict) = (Some(kind), Verdict::done(1));
-        } else if ended.end == TurnEnd::Done
-            && let Some(origin) = owned.redriving.remove(&number)
-        {
-            owned.index.done(letter, &group, origin.offset);
-            end.done = true;
         }
         let drained = self.redrive.complete(id, verdict, now).drained;
         end.drained = drained.map(|it| Claim { partition: source_of(it.partition), ..it });
-        if end.stays.is_some() {
+        if is_interrupted {
             self.clear_hold_if_empty(index_id, group);
         }
         Some(end)
@@ -363,6 +400,11 @@ impl DeadLetterState {
         let indexes = self.indexes.iter_mut().filter(|(_, owned)| last || !owned.flushing);
         let writes = indexes.filter_map(|(id, owned)| {
             let mut records = std::mem::take(&mut owned.unwritten);
+            if last && owned.resumed && (owned.index.is_busy() || owned.index.has_postponed()) {
+                // Tells the next owner that the redrive has not crashed this one.
+                let (letters, epoch) = (Ranges::default(), owned.claim.epoch);
+                records.push(ControlRecord::Finished { letters, epoch });
+            }
             let unwritten = owned.index.take_unwritten();
             if records.is_empty() && unwritten.is_none() {
                 return None;

@@ -77,7 +77,7 @@ fn a_redriven_group_resumes_only_when_its_result_is_durable() {
     let now = Instant::now();
     let (mut state, write) = parking(now);
     assert_eq!(finish(&mut state, &write, stored_at(1)).verdict, Verdict::done(1));
-    state.apply(0, &chunk_at(2, ControlRecord::Redrive(CommandTarget::All).write(&key())), 1);
+    state.apply(0, &chunk_at(2, ControlRecord::Redrive(CommandTarget::All, None).write(&key())), 1);
     let (mut job, groups) = state.begin_redrive().unwrap();
     assert_eq!(groups, [scope("a")]);
     assert_eq!(state.is_ready(&mut job, &Chains::new(ChainsOptions::new())), Some(true));

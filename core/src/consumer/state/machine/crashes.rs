@@ -46,7 +46,7 @@ impl State {
         step
     }
 
-    /// Returns the turn if it may start now. A redriven record has completed an attempt before.
+    /// Returns the turn if it may start now. The dead-letter log counts the crashes of a redrive.
     #[inline]
     pub(super) fn guard_turn(
         &mut self,
@@ -54,7 +54,10 @@ impl State {
         now: Instant,
         effects: &mut Effects,
     ) -> Option<Turn> {
-        if self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle()) || turn.is_redriven() {
+        if turn.is_redriven() {
+            return self.confirm_redrive_turn(turn, now, effects);
+        }
+        if self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle()) {
             return Some(turn);
         }
         self.offer(turn, now, effects)

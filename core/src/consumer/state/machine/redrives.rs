@@ -10,7 +10,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::dead_letter::{ControlWrite, RedriveJob};
 use crate::consumer::state::effects::Effects;
 use crate::dead_letter::Letter;
-use crate::executor::Scope;
+use crate::executor::{Scope, Turn};
 use crate::log::Chunk;
 use crate::types::{Offset, Record};
 
@@ -60,10 +60,28 @@ impl State {
         })
     }
 
+    /// Returns the redrive turn, unless a command has dropped or replaced its record.
+    pub(super) fn confirm_redrive_turn(
+        &mut self,
+        turn: Turn,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> Option<Turn> {
+        if !self.dead_letters.withdraw(&turn) {
+            return Some(turn);
+        }
+        self.end_turn(Ended::cancelled(turn.id(), now), now, effects);
+        None
+    }
+
     pub(super) fn end_redrive_turn(&mut self, ended: Ended, now: Instant, effects: &mut Effects) {
         let Some(end) = self.dead_letters.end_turn(&ended, now) else { return };
         self.summary.records_redriven += u64::from(end.done);
         self.update_holds(&end.regrouped);
+        if let Some((claim, offset, group)) = end.dropped {
+            self.retries.forget((claim, offset));
+            observe(&self.config, claim, |it| it.skipped(offset, group.as_ref(), "discarded"));
+        }
         if let Some((kind, exhausted)) = end.stays.zip(ended.exhausted) {
             let Exhausted { claim, offset, group, cause, .. } = *exhausted;
             observe(&self.config, claim, |it| it.removed(offset, group.as_ref(), kind, "again"));
