@@ -3,6 +3,8 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+#[path = "cli_operations/combined.rs"]
+mod combined;
 #[path = "cli_records/support.rs"]
 mod support;
 
