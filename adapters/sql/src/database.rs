@@ -1,5 +1,8 @@
 //! The operations that this crate needs from a database, so that the rest is written once.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
 use futures::future::BoxFuture;
 use sqlx::{Pool, Transaction};
 
@@ -54,6 +57,15 @@ pub trait Driver: sqlx::Database {
         sql: &'static str,
     ) -> BoxFuture<'a, sqlx::Result<()>>;
 
+    /// On SQLite, makes the connection's statements fail while `flag` exists and is set.
+    #[doc(hidden)]
+    fn interrupt_on<'a>(
+        _connection: &'a mut Self::Connection,
+        _flag: &Arc<AtomicBool>,
+    ) -> Option<BoxFuture<'a, sqlx::Result<()>>> {
+        None
+    }
+
     /// Reads a `BIGINT` column.
     #[doc(hidden)]
     fn int(row: &Self::Row, column: usize) -> sqlx::Result<Option<i64>>;
@@ -85,7 +97,7 @@ pub(crate) async fn begin_write<DB: Database>(
 }
 
 macro_rules! driver {
-    ($database:ty, $dialect:expr, $ints:expr, $byte_strings:expr) => {
+    ($database:ty, $dialect:expr, $ints:expr, $byte_strings:expr $(, $method:item)?) => {
         impl Database for $database {}
 
         const _: () = {
@@ -105,6 +117,8 @@ macro_rules! driver {
 
             impl Driver for $database {
                 const DIALECT: Dialect = $dialect;
+
+                $($method)?
 
                 fn fetch<'a>(
                     connection: &'a mut Self::Connection,
@@ -153,7 +167,26 @@ macro_rules! driver {
 driver!(sqlx::Postgres, Dialect::Postgres, std::convert::identity, std::convert::identity);
 
 #[cfg(feature = "sqlite")]
-driver!(sqlx::Sqlite, Dialect::Sqlite, |values| format!("{values:?}"), hex_array);
+driver!(
+    sqlx::Sqlite,
+    Dialect::Sqlite,
+    |values| format!("{values:?}"),
+    hex_array,
+    fn interrupt_on<'a>(
+        connection: &'a mut Self::Connection,
+        flag: &Arc<AtomicBool>,
+    ) -> Option<BoxFuture<'a, sqlx::Result<()>>> {
+        /// Virtual machine instructions between two checks: far more than a ROLLBACK has, and under a millisecond.
+        const CHECK_EVERY: i32 = 10_000;
+        let flag = Arc::downgrade(flag);
+        let continues =
+            move || flag.upgrade().is_none_or(|it| !it.load(std::sync::atomic::Ordering::Relaxed));
+        Some(Box::pin(async move {
+            connection.lock_handle().await?.set_progress_handler(CHECK_EVERY, continues);
+            Ok(())
+        }))
+    }
+);
 
 #[cfg(feature = "sqlite")]
 fn hex_array(values: &[Option<&[u8]>]) -> String {

@@ -16,6 +16,7 @@ mod inbox;
 mod outbox;
 mod reconcile;
 mod schema;
+mod session;
 mod versions;
 
 pub use database::Database;

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use procession_core::{
     BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Failure, Key, Log, LogUuid, Offset,
-    OffsetStore, Partition, Record, Stored, Summary, Turn,
+    OffsetStore, Partition, PartitionSeek, Record, SeekRequest, Stored, Summary, Turn,
 };
 use sqlx::Pool;
 
 use super::apply::{Applier, InboxHandler};
 use super::consumer::InboxConsumer;
 use super::identity::Identity;
-use super::prune;
 use super::shared::Shared;
+use super::{prune, shares};
 use crate::database::Database;
 use crate::schema;
 
@@ -50,8 +50,8 @@ use crate::schema;
 /// | The header [`EVENT_ID_HEADER`](procession_core::EVENT_ID_HEADER) | The same |
 /// | The [`RecordId`](procession_core::RecordId) | A redelivery and a redrive. The records of a recreated log are new |
 ///
-/// A record that failed has no mark, so a redrive applies it. After a seek, applied records are skipped unless you
-/// [`forget`](Self::forget) them. Marks stay until you [`prune`](Self::prune) them.
+/// A record that failed has no mark, so a redrive applies it. After a seek, applied records are skipped, with a warning,
+/// unless you [`seek`](Self::seek) through the inbox or [`forget`](Self::forget) them. Marks stay until you [`prune`](Self::prune) them.
 ///
 /// # Batches
 /// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`].
@@ -77,9 +77,18 @@ use crate::schema;
 /// a process that is stopped inside a transaction blocks every writer until it resumes or exits.
 ///
 /// # Concurrency
-/// The consumer's [concurrency](ConsumerBuilder::concurrency) is capped at the pool's size minus one on PostgreSQL, and
-/// at 1 on SQLite. Turns therefore wait before they start, which spends neither attempts nor the turn timeout.
-/// [`Handle::set_concurrency`](procession_core::Handle::set_concurrency) overrides the cap.
+/// The inbox consumers of one pool together run at most the pool's size minus one turns on PostgreSQL, and one on
+/// SQLite. The [concurrency](ConsumerBuilder::concurrency) of each is capped at an equal share; an idle consumer keeps
+/// one connection and lends the rest. Turns therefore wait before they start, which spends neither attempts nor the
+/// turn timeout. Only with more consumers than that can a turn wait after its start.
+/// [`Handle::set_concurrency`](procession_core::Handle::set_concurrency) above the total exempts a consumer.
+///
+/// # Timeouts and cancellation
+/// On PostgreSQL, the inbox's own statements time out after 15 s, and the handler's by
+/// [`idle_timeout`](Self::idle_timeout). A connection that was silent, lost or read-only is closed.
+///
+/// A cancelled turn's statement is stopped. On PostgreSQL the inbox opens a connection outside the pool, and terminates
+/// the session. On SQLite it sets the connection's progress handler, which replaces yours.
 ///
 /// # Durability
 /// Progress is committed after the transaction. If the database loses a committed transaction, as it can with
@@ -88,6 +97,7 @@ pub struct Inbox<DB: Database> {
     shared: Arc<Shared<DB>>,
     identity: Identity,
     breaker: Option<CircuitBreaker>,
+    idle_timeout: Duration,
 }
 
 impl<DB: Database> Inbox<DB> {
@@ -96,7 +106,8 @@ impl<DB: Database> Inbox<DB> {
     #[must_use]
     pub fn new(pool: Pool<DB>) -> Self {
         let (shared, identity) = (Arc::new(Shared::new(pool)), Identity::default());
-        Self { shared, identity, breaker: Some(CircuitBreaker::default()) }
+        let breaker = Some(CircuitBreaker::default());
+        Self { shared, identity, breaker, idle_timeout: Duration::from_secs(30) }
     }
 
     /// Deduplicates by the id that `extract` returns, which may have any length and any bytes.
@@ -125,6 +136,19 @@ impl<DB: Database> Inbox<DB> {
     #[must_use]
     pub fn circuit_breaker(mut self, breaker: impl Into<Option<CircuitBreaker>>) -> Self {
         self.breaker = breaker.into();
+        self
+    }
+
+    /// Sets how long a handler may leave its PostgreSQL transaction idle before the inbox tests the connection. The
+    /// default is 30 s, and the minimum 100 ms. The time of a running query does not count.
+    ///
+    /// A handler that waits for an answer on a silent connection looks like one that waits for something else, so the
+    /// test cancels it. If the connection does not answer, that is an outage. If it does, the inbox logs a warning,
+    /// repeats the transaction without spending an attempt, and allows four times as long. Set this above the slowest
+    /// external call in the handler to avoid that repeat.
+    #[must_use]
+    pub fn idle_timeout(mut self, limit: Duration) -> Self {
+        self.idle_timeout = limit.max(Duration::from_millis(100));
         self
     }
 
@@ -157,10 +181,8 @@ impl<DB: Database> Inbox<DB> {
         schema::check(self.pool()).await?;
         let consumer = self.for_workers(builder).build()?;
         let handle = consumer.handle();
-        handle
-            .set_concurrency(handle.status().await.usage.turns_max.min(self.shared.turns_max()))?;
-        let (shared, identity) = (Arc::clone(&self.shared), self.identity.clone());
-        Ok(InboxConsumer::new(consumer, Applier::new(shared, identity, handle.subscription())))
+        handle.set_concurrency(handle.uncapped_concurrency().min(shares::capacity(self.pool())))?;
+        Ok(InboxConsumer::new(consumer, self.applier(handle.subscription()).of_consumer(handle)))
     }
 
     /// Adds this inbox's fence and circuit breaker to a consumer that leases its turns to worker processes. The
@@ -188,8 +210,7 @@ impl<DB: Database> Inbox<DB> {
         handler: H,
     ) -> Result<impl Fn(Turn) -> BoxFuture<'static, Result<(), Failure>> + use<DB, H>, Error> {
         schema::check(self.pool()).await?;
-        let applier = Applier::new(Arc::clone(&self.shared), self.identity.clone(), subscription);
-        let both = Arc::new((applier, handler));
+        let both = Arc::new((self.applier(subscription), handler));
         Ok(move |turn| -> BoxFuture<'static, _> {
             let both = Arc::clone(&both);
             Box::pin(async move { both.0.apply(&turn, &both.1).await })
@@ -236,6 +257,28 @@ impl<DB: Database> Inbox<DB> {
         prune::prune(&self.shared, subscription, log, store, keep).await
     }
 
+    /// Executes a seek, and [forgets](Self::forget) the records from the new positions on, so that **they are applied
+    /// again**. Stop the subscription's consumers first.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # async fn f(inbox: procession_sql::Inbox<sqlx::Postgres>, log: procession_memory::MemoryLog) -> Result<(), Error> {
+    /// inbox.seek(&log.offsets("billing").seek(SeekTo::Earliest)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Cancel safety
+    /// If it fails or is dropped, the positions may have moved while marks remain. Repeat it before a consumer starts.
+    ///
+    /// # Errors
+    /// - Those of [`SeekRequest::execute`], after which no mark is deleted
+    /// - [`Locked`](procession_core::ErrorKind::Locked) also if a consumer started before all marks were deleted
+    /// - Any error of the database
+    pub async fn seek(&self, request: &SeekRequest) -> Result<Vec<PartitionSeek>, Error> {
+        schema::check(self.pool()).await?;
+        prune::seek(&self.shared, request).await
+    }
+
     /// Deletes the marks of the records at or above an offset in each given partition, so that **they are applied
     /// again** when they are next delivered. Returns their number. Stop the subscription's consumers first.
     ///
@@ -266,6 +309,11 @@ impl<DB: Database> Inbox<DB> {
         prune::forget(&self.shared, subscription, log, from).await
     }
 
+    fn applier(&self, subscription: &str) -> Applier<DB> {
+        let (shared, identity) = (Arc::clone(&self.shared), self.identity.clone());
+        Applier::new(shared, identity, subscription, self.idle_timeout)
+    }
+
     pub(crate) fn pool(&self) -> &Pool<DB> {
         &self.shared.pool
     }
@@ -279,7 +327,7 @@ impl<DB: Database> Inbox<DB> {
 impl<DB: Database> Clone for Inbox<DB> {
     fn clone(&self) -> Self {
         let (shared, identity) = (Arc::clone(&self.shared), self.identity.clone());
-        Self { shared, identity, breaker: self.breaker }
+        Self { shared, identity, breaker: self.breaker, idle_timeout: self.idle_timeout }
     }
 }
 

@@ -1,27 +1,35 @@
 //! Runs a turn in a transaction, and decides which record a failure belongs to.
 
-use std::collections::HashMap;
-use std::error::Error as StdError;
 use std::num::NonZeroU32;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::slice;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use futures::FutureExt;
-use procession_core::{BoxError, BoxFuture, Error, ErrorKind, Failure, Key, Offset, Stored, Turn};
+use futures::future::OptionFuture;
+use procession_core::{BoxError, BoxFuture, ErrorKind, Failure, Handle, Key, Offset, Stored, Turn};
 use sqlx::Transaction;
 
-use super::identity::{Identity, is_event};
+use super::identity::Identity;
 use super::lease;
+use super::mark::{MARK, mark, outage};
 use super::shared::Shared;
-use super::tables;
-use crate::database::{Database, Dialect, begin_write};
-use crate::errors::{classify, failed};
+use super::shares::Share;
+use super::skips::Skips;
+use super::transaction::TurnTransaction;
+use crate::database::{Database, Dialect, by_dialect};
+use crate::errors::{Damage, among_sources, classify, damage, failed, is_outage, is_timeout};
+use crate::session::{STATEMENT_TIMEOUT, timed_out, within};
 
 /// How often a transaction is repeated at once after a deadlock or a serialization failure, before that counts
 /// as an attempt.
 const CONFLICT_RETRIES: u32 = 4;
+/// How long a failed turn waits for its `ROLLBACK`, which follows any statement that the handler has abandoned.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+
+const COMMIT: &str = "commit the inbox's transaction";
 
 /// The function that an [`Inbox`](crate::Inbox) calls: `|tx, turn| Box::pin(async move { … })`.
 pub trait InboxHandler<DB: Database>:
@@ -40,30 +48,80 @@ impl<DB: Database, H> InboxHandler<DB> for H where
 
 /// Applies the turns of one subscription.
 pub(super) struct Applier<DB: Database> {
+    /// `None` in a worker process. Before `shared`, which holds the pool.
+    share: Option<Share>,
     shared: Arc<Shared<DB>>,
     identity: Identity,
     subscription: Arc<str>,
+    skips: Skips,
+    idle_timeout: Duration,
+    /// The greatest multiple of `idle_timeout` that a successful handler has needed.
+    idle_factor: AtomicU32,
+}
+
+/// Why a transaction did not commit.
+enum Stop {
+    Failed(Failure),
+    /// The handler left it idle for too long, and was cancelled.
+    Idle,
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
 }
 
 impl<DB: Database> Applier<DB> {
-    pub(super) fn new(shared: Arc<Shared<DB>>, identity: Identity, subscription: &str) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared<DB>>,
+        identity: Identity,
+        subscription: &str,
+        idle_timeout: Duration,
+    ) -> Self {
         #[cfg(feature = "metrics")]
         metrics::describe_counter!(
             DUPLICATES,
             metrics::Unit::Count,
             "Records that the inbox skipped because their event was already applied."
         );
-        let applier = Self { shared, identity, subscription: subscription.into() };
+        let (subscription, idle_factor) = (subscription.into(), AtomicU32::new(1));
+        let applier = Self {
+            share: None,
+            skips: Skips::default(),
+            shared,
+            identity,
+            subscription,
+            idle_timeout,
+            idle_factor,
+        };
         applier.count_duplicates(0);
         applier
     }
 
-    /// The done count of a failure includes only records that are committed or are duplicates.
-    pub(super) async fn apply(
+    /// For a consumer in this process.
+    pub(super) fn of_consumer(mut self, handle: Handle) -> Self {
+        self.skips = Skips::of_consumer(handle.clone());
+        self.share = Some(Share::new(&self.shared.pool, handle));
+        self
+    }
+
+    /// The done count of a failure includes only records that are committed or are duplicates. Boxed, because the
+    /// compiler cannot otherwise prove that an application's future around it is `Send`.
+    pub(super) fn apply<'a>(
+        &'a self,
+        turn: &'a Turn,
+        handler: &'a dyn InboxHandler<DB>,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(self.apply_records(turn, handler))
+    }
+
+    async fn apply_records(
         &self,
         turn: &Turn,
         handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
+        let _running = OptionFuture::from(self.share.as_ref().map(Share::start)).await;
         lease::raise(&self.shared, &self.subscription, turn).await?;
         let records = turn.records();
         if records.len() > 1 {
@@ -100,11 +158,29 @@ impl<DB: Database> Applier<DB> {
         let ids: Vec<_> = records.iter().map(|stored| self.identity.of(&key, stored)).collect();
         let marks: Vec<_> = ids.iter().zip(records).map(|(id, it)| (&id[..], it.offset)).collect();
         let _access = self.shared.write_access().await;
-        let mut retries = 0..CONFLICT_RETRIES;
+        let (mut retries, mut factor) =
+            (0..CONFLICT_RETRIES, self.idle_factor.load(Ordering::Relaxed));
         loop {
-            match self.attempt(turn, &key, &marks, handler).await {
-                Err(failure) if is_conflict(&failure) && retries.next().is_some() => {}
-                result => return result,
+            let idle_timeout = self.idle_timeout.saturating_mul(factor);
+            match self.attempt(turn, &key, &marks, handler, idle_timeout).await {
+                Ok(()) => {
+                    self.idle_factor.fetch_max(factor, Ordering::Relaxed);
+                    return Ok(());
+                }
+                Err(Stop::Failed(failure)) if is_conflict(&failure) && retries.next().is_some() => {
+                }
+                Err(Stop::Failed(failure)) => return Err(failure),
+                Err(Stop::Idle) => {
+                    factor = factor.saturating_mul(4);
+                    tracing::warn!(
+                        target: "procession::sql",
+                        subscription = &*self.subscription,
+                        "partition {}: repeating the transaction of offset {}, which the handler left idle for \
+                         {idle_timeout:?} on a working connection; if that is normal, raise `Inbox::idle_timeout`",
+                        turn.partition(),
+                        records[0].offset,
+                    );
+                }
             }
         }
     }
@@ -115,25 +191,32 @@ impl<DB: Database> Applier<DB> {
         key: &Key,
         marks: &[(&[u8], Offset)],
         handler: &dyn InboxHandler<DB>,
-    ) -> Result<(), Failure> {
-        let begun = begin_write(&self.shared.pool).await;
-        let mut tx = begun.map_err(|error| outage("begin the inbox's transaction", error))?;
+        idle_timeout: Duration,
+    ) -> Result<(), Stop> {
+        let begun = TurnTransaction::begin(&self.shared.pool).await;
+        let mut open = begun.map_err(|error| outage("begin the inbox's transaction", error))?;
+        let (tx, backend) = open.parts();
         let work = async {
-            lease::hold::<DB>(&mut tx, &self.subscription, turn).await?;
-            let new = mark::<DB>(&mut tx, turn, key, marks).await?;
+            let hold_and_mark = async {
+                lease::hold::<DB>(tx, &self.subscription, turn).await?;
+                mark::<DB>(tx, turn, key, backend.tag, marks, &self.skips).await
+            };
+            let new = within::<DB, _>(STATEMENT_TIMEOUT, hold_and_mark.map(Ok)).await;
+            let new = new.map_err(|error| outage(MARK, error))??;
             if !new.is_empty() {
-                handler(&mut tx, with_only(turn, &new)).await.map_err(classify)?;
+                let handled = backend.unless_idle(idle_timeout, handler(tx, with_only(turn, &new)));
+                handled.await.ok_or(Stop::Idle)?.map_err(classify)?;
             }
-            Ok((marks.len() - new.len()) as u64)
+            // Deferred triggers and a synchronous standby can take any time.
+            let committed = backend.unless_idle(STATEMENT_TIMEOUT, commit(tx)).await;
+            committed.ok_or_else(|| outage(COMMIT, timed_out(STATEMENT_TIMEOUT)))??;
+            Ok::<_, Stop>((marks.len() - new.len()) as u64)
         };
         let duplicates = match work.await {
             Ok(duplicates) => duplicates,
-            Err(failure) => {
-                roll_back(tx).await;
-                return Err(failure);
-            }
+            Err(stop) => return Err(roll_back(open, stop, idle_timeout).await),
         };
-        commit(tx).await?;
+        open.release(Damage::None);
         if duplicates > 0 {
             self.count_duplicates(duplicates);
         }
@@ -151,37 +234,6 @@ impl<DB: Database> Applier<DB> {
 #[cfg(feature = "metrics")]
 const DUPLICATES: &str = "procession.inbox.duplicates";
 
-/// Returns the offsets of the records that are new, ascending.
-async fn mark<DB: Database>(
-    connection: &mut DB::Connection,
-    turn: &Turn,
-    key: &Key,
-    marks: &[(&[u8], Offset)],
-) -> Result<Vec<Offset>, Failure> {
-    const OPERATION: &str = "mark a turn in the inbox";
-    let outage = |error| outage(OPERATION, error);
-    let new = tables::mark::<DB>(connection, key, turn.epoch(), marks).await.map_err(outage)?;
-    if new.len() == marks.len() {
-        return Ok(new);
-    }
-    let newest = tables::epoch::<DB>(connection, key).await.map_err(outage)?;
-    if let Some(newest) = newest.filter(|newest| *newest > turn.epoch()) {
-        let hint = format!(
-            "another member claimed the partition with epoch {newest}, and this turn has epoch {}",
-            turn.epoch()
-        );
-        // The record is not at fault, so the failure policy must not apply to it.
-        let error = Error::new(ErrorKind::Fenced, OPERATION).in_partition(turn.partition());
-        return Err(Failure::unavailable(error.with_hint(hint)));
-    }
-    let skipped = marks.iter().filter(|(id, at)| is_event(id) && new.binary_search(at).is_err());
-    let skipped: HashMap<_, _> = skipped.copied().collect();
-    if !skipped.is_empty() {
-        tables::extend_marks::<DB>(connection, key, &skipped).await.map_err(outage)?;
-    }
-    Ok(new)
-}
-
 /// The turn with only the records at `offsets`, which are ascending and not empty.
 fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
     let records = turn.records().iter().filter(|it| offsets.binary_search(&it.offset).is_ok());
@@ -195,31 +247,37 @@ fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
 }
 
 /// Commits, and fails if the transaction was aborted.
-async fn commit<DB: Database>(mut tx: Transaction<'static, DB>) -> Result<(), Failure> {
-    if DB::DIALECT == Dialect::Postgres {
-        // In an aborted transaction COMMIT reports success, but any other statement fails; this one needs no plan. The
-        // chained transaction is empty. It is there for the ROLLBACK that sqlx adds to its next message when `tx` is dropped.
-        let sql = "SET CONSTRAINTS ALL IMMEDIATE; COMMIT AND CHAIN";
-        return DB::script(&mut tx, sql).await.map_err(commit_failure::<DB>);
-    }
-    if reopen::<DB>(&mut tx).await {
+async fn commit<DB: Database>(tx: &mut Transaction<'static, DB>) -> Result<(), Failure> {
+    // BEGIN succeeds only if SQLite has rolled back the transaction, as it does on a full disk.
+    if DB::DIALECT == Dialect::Sqlite && DB::execute(tx, "BEGIN", &[]).await.is_ok() {
         return Err(aborted());
     }
-    tx.commit().await.map_err(commit_failure::<DB>)
+    // In an aborted transaction PostgreSQL's COMMIT reports success, but any other statement fails; this one needs no
+    // plan. The chained transaction is empty. It is there for the ROLLBACK that sqlx queues when `tx` is dropped.
+    let sql = by_dialect::<DB>("SET CONSTRAINTS ALL IMMEDIATE; COMMIT AND CHAIN", "COMMIT");
+    DB::script(tx, sql).await.map_err(commit_failure::<DB>)
 }
 
-async fn roll_back<DB: Database>(mut tx: Transaction<'static, DB>) {
-    if DB::DIALECT == Dialect::Sqlite {
-        reopen::<DB>(&mut tx).await;
-    }
-    // If this fails the connection is broken, and the pool closes it.
-    let _ = tx.rollback().await;
-}
-
-/// Begins a transaction if SQLite has rolled back the open one, as it does on a full disk, and returns whether it
-/// has. Otherwise sqlx's ROLLBACK would fail, and the connection would refuse every later transaction.
-async fn reopen<DB: Database>(connection: &mut DB::Connection) -> bool {
-    DB::execute(connection, "BEGIN", &[]).await.is_ok()
+/// Rolls back, which also shows whether the connection is to blame.
+async fn roll_back<DB: Database>(
+    open: TurnTransaction<DB>,
+    stop: Stop,
+    idle_timeout: Duration,
+) -> Stop {
+    let Stop::Failed(failure) = stop else {
+        let Err(error) = open.roll_back(ROLLBACK_TIMEOUT, Damage::None).await else { return stop };
+        let operation =
+            format!("reach the inbox's transaction, which was idle for {idle_timeout:?}");
+        return classify(failed(operation, error)).into();
+    };
+    let cause = among_sources(&failure).map(damage);
+    let result = open.roll_back(ROLLBACK_TIMEOUT, cause.unwrap_or(Damage::None)).await;
+    // The handler may have reduced the error to text. A timeout proves nothing, because its query may still run.
+    let is_lost = result.is_err_and(|error| is_outage(&error) && !is_timeout(&error));
+    // The server also ends a session whose handler is too slow, and says so.
+    let was_slow =
+        |error: &dyn std::error::Error| error.to_string().contains("transaction timeout");
+    Failure::unavailable_if(failure, |error| is_lost && cause.is_none() && !was_slow(error)).into()
 }
 
 fn commit_failure<DB: Database>(error: sqlx::Error) -> Failure {
@@ -227,7 +285,7 @@ fn commit_failure<DB: Database>(error: sqlx::Error) -> Failure {
     if matches!(code.as_deref(), Some("25P01" | "25P02")) {
         return aborted();
     }
-    let error = failed("commit the inbox's transaction", error);
+    let error = failed(COMMIT, error);
     match (DB::DIALECT, error.kind()) {
         // Without WAL, a reader on another connection blocks the commit of every record.
         (Dialect::Sqlite, ErrorKind::Timeout) => Failure::unavailable(error),
@@ -243,15 +301,8 @@ fn aborted() -> Failure {
     )
 }
 
-/// The inbox's own statements do not depend on a record's contents, so no record is to blame for their errors.
-fn outage(operation: &'static str, error: sqlx::Error) -> Failure {
-    Failure::unavailable(failed(operation, error))
-}
-
 /// Whether PostgreSQL rolled the transaction back in favour of another.
 fn is_conflict(failure: &Failure) -> bool {
-    let sources = std::iter::successors(failure.source(), |error| (*error).source());
-    let mut errors = sources.filter_map(|error| error.downcast_ref::<sqlx::Error>());
-    let code = errors.next().and_then(|error| error.as_database_error()?.code());
+    let code = among_sources(failure).and_then(|error| error.as_database_error()?.code());
     matches!(code.as_deref(), Some("40001" | "40P01"))
 }

@@ -12,14 +12,14 @@ use crate::errors::failed;
 impl<DB: Database> Fence for Shared<DB> {
     async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
         let operation = format!("raise the inbox's epoch for {key}");
-        let _access = self.write_access().await;
         let raise = async {
-            let mut connection = self.pool.acquire().await?;
+            let (_access, mut session) = self.writer().await?;
             // One statement outside a transaction, so that a process that is stopped here holds no lock.
-            if tables::raise::<DB>(&mut connection, key, epoch).await? {
+            if session.run(|it| tables::raise::<DB>(it, key, epoch)).await? {
                 return Ok(Some(epoch));
             }
-            let stored = tables::epoch::<DB>(&mut connection, key).await?.filter(|it| *it >= epoch);
+            let stored = session.run(|it| tables::epoch::<DB>(it, key)).await?;
+            let stored = stored.filter(|it| *it >= epoch);
             // An equal epoch may be another member's, if the offset store was lost or restored. Reporting a
             // higher one makes the consumer claim again, which is harmless after a repeated call.
             Ok(stored.map(|stored| stored.max(epoch.next().unwrap_or(epoch))))

@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 use super::shared::Shared;
 use crate::database::{Database, Param, by_dialect};
 use crate::errors::failed;
+use crate::session::STATEMENT_TIMEOUT;
 
 const OPERATION: &str = "check a lease in the inbox";
 /// A token is kept at least this long, whatever the `keep` of a prune.
@@ -30,9 +31,8 @@ pub(super) async fn raise<DB: Database>(
     );
     let group = group_id(turn);
     let params = [&params(subscription, &group, token)[..], &[Param::Int(Some(now_ms()))]].concat();
-    let _access = shared.write_access().await;
-    let mut connection = shared.pool.acquire().await.map_err(outage)?;
-    DB::execute(&mut connection, sql, &params).await.map(drop).map_err(outage)
+    let (_access, mut session) = shared.writer().await.map_err(outage)?;
+    session.run(|it| DB::execute(it, sql, &params)).await.map(drop).map_err(outage)
 }
 
 /// Fails unless the turn's lease is the newest of its group. No newer one is stored until the transaction ends.
@@ -74,8 +74,9 @@ pub(super) async fn prune<DB: Database>(
     let params =
         [Param::Text(Some(subscription)), Param::Int(Some(now_ms().saturating_sub(keep_ms)))];
     let step = || async {
-        let _access = shared.write_access().await;
-        DB::execute(&mut *shared.pool.acquire().await?, sql, &params).await
+        let (_access, mut session) = shared.writer().await?;
+        // It scans the subscription's leases.
+        session.run_within(STATEMENT_TIMEOUT * 8, |it| DB::execute(it, sql, &params)).await
     };
     while step().await.map_err(|error| failed("prune the inbox's leases", error))? > 0 {}
     Ok(())

@@ -2,13 +2,19 @@
 
 mod api;
 mod apply;
+mod backend;
 mod consumer;
 mod fence;
 mod identity;
 mod lease;
+mod lent;
+mod mark;
 mod prune;
 mod shared;
+mod shares;
+mod skips;
 mod tables;
+mod transaction;
 
 pub use api::Inbox;
 pub use apply::InboxHandler;

@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use procession_core::{
-    Budget, Error, Key, Log, LogUuid, Offset, OffsetStore, Partition, Position, RoutingEpoch,
-    Timestamp, Want,
+    Budget, Error, ErrorKind, Key, Log, LogUuid, Offset, OffsetStore, Partition, PartitionSeek,
+    Position, RoutingEpoch, SeekRequest, Timestamp, Want,
 };
 
 use super::shared::Shared;
 use super::tables::{self, Mark};
 use crate::database::Database;
 use crate::errors::failed;
+use crate::session::Session;
 
 /// The marks of one partition that are to be deleted.
 #[derive(Clone, Copy)]
@@ -78,14 +79,39 @@ pub(super) async fn prune<DB: Database>(
         if info.routing > RoutingEpoch::FIRST {
             reached = oldest;
             let end = log.end(key.partition, Position::Time(before(oldest))).await?;
-            let _access = shared.write_access().await;
-            let mut connection = shared.pool.acquire().await.map_err(failed)?;
+            let (_access, mut session) = shared.writer().await.map_err(failed)?;
             let end = end.unwrap_or(Offset::ZERO).min(committed);
-            tables::raise_pruned_below::<DB>(&mut connection, &key, end).await.map_err(failed)?;
+            session
+                .run(|it| tables::raise_pruned_below::<DB>(it, &key, end))
+                .await
+                .map_err(failed)?;
         }
         selections.insert(key.partition, Selection::Expired { committed, before: before(reached) });
     }
     delete(shared, subscription.into(), info.uuid, &selections).await.map_err(failed)
+}
+
+pub(super) async fn seek<DB: Database>(
+    shared: &Shared<DB>,
+    request: &SeekRequest,
+) -> Result<Vec<PartitionSeek>, Error> {
+    let (subscription, log) = request.target();
+    let operation = || format!("seek the inbox of {subscription:?}");
+    let claims = || async {
+        let mut session = Session::acquire(&shared.pool).await?;
+        session.run(|it| tables::epoch_sum::<DB>(it, subscription, log)).await
+    };
+    let before = claims().await.map_err(|error| failed(operation(), error))?;
+    // First, because it is refused while consumers run, and they need their marks.
+    let moved = request.execute().await?;
+    let from = moved.iter().map(|it| (it.partition, it.to)).collect();
+    forget(shared, subscription, log, from).await?;
+    if claims().await.map_err(|error| failed(operation(), error))? != before {
+        return Err(Error::new(ErrorKind::Locked, operation()).with_hint(
+            "a consumer started during the seek, and may have skipped records; stop it and repeat the seek",
+        ));
+    }
+    Ok(moved)
 }
 
 pub(super) async fn forget<DB: Database>(
@@ -97,11 +123,10 @@ pub(super) async fn forget<DB: Database>(
     let forget = async {
         let selections = from.iter().map(|(it, offset)| (*it, Selection::From(*offset))).collect();
         let deleted = delete(shared, subscription.into(), log, &selections).await?;
-        let _access = shared.write_access().await;
-        let mut connection = shared.pool.acquire().await?;
+        let (_access, mut session) = shared.writer().await?;
         for (&partition, &offset) in &from {
             let key = Key { subscription: subscription.into(), log, partition };
-            tables::lower_pruned_below::<DB>(&mut connection, &key, offset).await?;
+            session.run(|it| tables::lower_pruned_below::<DB>(it, &key, offset)).await?;
         }
         Ok(deleted)
     };
@@ -117,9 +142,8 @@ async fn delete<DB: Database>(
 ) -> sqlx::Result<u64> {
     let (mut deleted, mut after) = (0, Vec::new());
     loop {
-        let _access = shared.write_access().await;
-        let mut connection = shared.pool.acquire().await?;
-        let page = tables::marks_after::<DB>(&mut connection, &subscription, &after).await?;
+        let (_access, mut session) = shared.writer().await?;
+        let page = session.run(|it| tables::marks_after::<DB>(it, &subscription, &after)).await?;
         let Some(last) = page.last() else { return Ok(deleted) };
         after.clone_from(&last.id);
         let mut selected = BTreeMap::<_, Vec<_>>::new();
@@ -135,13 +159,13 @@ async fn delete<DB: Database>(
                 let key = Key { subscription: Arc::clone(&subscription), log, partition };
                 let end =
                     marks.iter().fold(Offset::ZERO, |end, it| end.max(it.last_offset.after()));
-                tables::raise_pruned_below::<DB>(&mut connection, &key, end).await?;
+                session.run(|it| tables::raise_pruned_below::<DB>(it, &key, end)).await?;
                 seen_before = before;
             }
             let ids: Vec<_> = marks.iter().map(|mark| Some(&mark.id[..])).collect();
-            deleted +=
-                tables::delete_marks::<DB>(&mut connection, &subscription, &ids, seen_before)
-                    .await?;
+            deleted += session
+                .run(|it| tables::delete_marks::<DB>(it, &subscription, &ids, seen_before))
+                .await?;
         }
     }
 }

@@ -6,6 +6,7 @@ use futures::lock::{Mutex, MutexGuard};
 use sqlx::Pool;
 
 use crate::database::{Database, Dialect};
+use crate::session::Session;
 
 pub(super) struct Shared<DB: Database> {
     pub(super) pool: Pool<DB>,
@@ -32,12 +33,9 @@ impl<DB: Database> Shared<DB> {
         Some(self.writer.lock().await)
     }
 
-    /// How many turns can run without waiting for each other's connections.
-    pub(super) fn turns_max(&self) -> usize {
-        match DB::DIALECT {
-            // One connection is left for claims and for the application.
-            Dialect::Postgres => self.pool.options().get_max_connections().max(2) as usize - 1,
-            Dialect::Sqlite => 1,
-        }
+    /// A connection for statements that write, and on SQLite the access to use it.
+    pub(super) async fn writer(&self) -> sqlx::Result<(Option<MutexGuard<'_, ()>>, Session<DB>)> {
+        let access = self.write_access().await;
+        Ok((access, Session::acquire(&self.pool).await?))
     }
 }

@@ -49,22 +49,38 @@ pub(super) async fn epoch<DB: Database>(
     Ok(numbers::<DB>(connection, sql, key, &[]).await?.first().copied().and_then(Epoch::new))
 }
 
+/// The sum of the epochs of a log's partitions, which grows with every claim.
+pub(super) async fn epoch_sum<DB: Database>(
+    connection: &mut DB::Connection,
+    subscription: &str,
+    log: LogUuid,
+) -> sqlx::Result<Option<i64>> {
+    let sql = "SELECT CAST(sum(epoch) AS BIGINT) FROM procession_inbox_partitions
+               WHERE subscription = $1 AND log_id = $2";
+    let log = log.as_u128().to_be_bytes();
+    let params = [Param::Text(Some(subscription)), Param::Bytes(Some(&log))];
+    let rows = DB::fetch(connection, sql, &params).await?;
+    rows.first().map_or(Ok(None), |row| DB::int(row, 0))
+}
+
 /// Marks records in order, and returns the offsets of the new ones, ascending. Marks nothing if `epoch` is
-/// not the newest.
+/// not the newest. On PostgreSQL it first takes the advisory lock `tag`.
 pub(super) async fn mark<DB: Database>(
     connection: &mut DB::Connection,
     key: &Key,
     epoch: Epoch,
+    tag: i64,
     records: &[(&[u8], Offset)],
 ) -> sqlx::Result<Vec<Offset>> {
+    let tag = Param::Int(Some(tag));
     if let (Dialect::Postgres, [(id, offset)]) = (DB::DIALECT, records) {
-        let sql = "SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7)";
-        let params = [int(epoch.get()), Param::Bytes(Some(id)), int(offset.get()), now()];
+        let sql = "SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7) FROM pg_advisory_xact_lock($8)";
+        let params = [int(epoch.get()), Param::Bytes(Some(id)), int(offset.get()), now(), tag];
         let new = numbers::<DB>(connection, sql, key, &params).await?;
         return Ok(new.into_iter().map(Offset::new).collect());
     }
     let sql = by_dialect::<DB>(
-        "SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7)",
+        "SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7) FROM pg_advisory_xact_lock($8)",
         "INSERT INTO procession_inbox
              (subscription, id, log_id, partition_id, applied_offset, last_offset, seen_at_ms)
          SELECT $1, unhex(value), $2, $3, $6 ->> key, $6 ->> key, $7 FROM json_each($5)
@@ -74,7 +90,7 @@ pub(super) async fn mark<DB: Database>(
     );
     let (ids, offsets): (Vec<_>, Vec<_>) =
         records.iter().map(|(id, offset)| (Some(*id), offset.get() as i64)).unzip();
-    let params = [int(epoch.get()), Param::ByteStrings(&ids), Param::Ints(&offsets), now()];
+    let params = [int(epoch.get()), Param::ByteStrings(&ids), Param::Ints(&offsets), now(), tag];
     let mut new = numbers::<DB>(connection, sql, key, &params).await?;
     new.sort_unstable();
     Ok(new.into_iter().map(Offset::new).collect())

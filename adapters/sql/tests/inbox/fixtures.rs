@@ -159,3 +159,8 @@ pub(crate) fn with_outages(
     });
     (builder, receiver)
 }
+
+/// Fails a test that would otherwise hang.
+pub(crate) async fn in_time<T>(future: impl Future<Output = T> + Send) -> T {
+    tokio::time::timeout(Duration::from_secs(60), future).await.expect("it has stalled")
+}

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 mod applying;
+mod classes;
+mod connections;
 mod faults;
 mod fencing;
 mod fixtures;
@@ -10,6 +12,7 @@ mod leases;
 mod maintenance;
 #[path = "../support/proxy.rs"]
 mod proxy;
+mod replays;
 mod resizing;
 #[path = "../support/mod.rs"]
 mod support;

@@ -33,6 +33,22 @@ pub async fn postgres() -> TestDb<Postgres> {
     TestDb { pool: Pool::connect(&url).await.unwrap(), url, dir: tempfile::tempdir().unwrap() }
 }
 
+/// Makes the database's new sessions read-only or writable. Open ones stay as they are, as after a failover.
+pub async fn set_read_only(db: &TestDb<Postgres>, read_only: bool) {
+    let server = std::env::var("PROCESSION_POSTGRES").unwrap();
+    let name = db.url.rsplit_once('/').unwrap().1;
+    let sql = format!("ALTER DATABASE {name} SET default_transaction_read_only = {read_only}");
+    let mut connection = PgConnection::connect(&server).await.unwrap();
+    sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut connection).await.unwrap();
+}
+
+/// The database's URL through PgBouncer.
+pub fn through_pgbouncer(db: &TestDb<Postgres>) -> String {
+    let bouncer = std::env::var("PROCESSION_PGBOUNCER")
+        .expect("run this under `scripts/postgres run --pgbouncer --`");
+    format!("{}/{}", bouncer.rsplit_once('/').unwrap().0, db.url.rsplit_once('/').unwrap().1)
+}
+
 /// Declares tests in the modules `sqlite` and `postgres`; the second are ignored by default. The items can use `Db`,
 /// the database's type, and `test_db().await`.
 ///

@@ -1,4 +1,6 @@
-//! A loopback proxy for PostgreSQL that counts round trips and breaks connections at `COMMIT`.
+//! A loopback proxy for PostgreSQL that counts round trips, breaks connections at `COMMIT` and silences them.
+
+#![allow(dead_code, reason = "each test file uses its own part")]
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -18,6 +20,17 @@ pub(crate) struct State {
     /// What happens to the next commits.
     pub(crate) commits: VecDeque<Lose>,
     pub(crate) round_trips: usize,
+    /// The next request with this text is the last that its connection forwards. It gets no response.
+    pub(crate) silence_after: Option<&'static str>,
+    /// Connections that were opened at a lower count are silent.
+    silences: usize,
+}
+
+impl State {
+    /// From now on the open connections forward nothing, not even their end. New ones work.
+    pub(crate) const fn silence(&mut self) {
+        self.silences += 1;
+    }
 }
 
 /// Returns the options for connecting through a new proxy.
@@ -45,9 +58,14 @@ async fn forward(
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (mut request, mut response, mut lose) = (vec![0; 1 << 16], vec![0; 1 << 16], None);
+    let silences = state.lock().unwrap().silences;
+    let is_silent = || state.lock().unwrap().silences > silences;
     loop {
         tokio::select! {
             read = client.read(&mut request) => {
+                if is_silent() {
+                    break;
+                }
                 let request = &request[..read?];
                 state.lock().unwrap().round_trips += 1;
                 if request.windows(6).any(|word| word == b"COMMIT") {
@@ -57,8 +75,15 @@ async fn forward(
                     return Ok(());
                 }
                 server.write_all(request).await?;
+                let text = String::from_utf8_lossy(request);
+                if state.lock().unwrap().silence_after.take_if(|it| text.contains(*it)).is_some() {
+                    break;
+                }
             }
             read = server.read(&mut response) => {
+                if is_silent() {
+                    break;
+                }
                 let response = &response[..read?];
                 if response.is_empty() || lose == Some(Lose::Response) {
                     return Ok(());
@@ -67,4 +92,5 @@ async fn forward(
             }
         }
     }
+    std::future::pending().await
 }

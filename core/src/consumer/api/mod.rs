@@ -5,6 +5,7 @@ mod consumer;
 mod control;
 mod delivery;
 mod handle;
+mod inbox;
 mod lease;
 #[cfg(feature = "tower")]
 mod service;

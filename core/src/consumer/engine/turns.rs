@@ -121,6 +121,11 @@ impl Engine {
         self.notify_cancelled();
     }
 
+    pub(crate) fn cap_concurrency(&self, turns: usize) {
+        self.locked(|state| state.admission().cap_concurrency(turns));
+        self.notify_cancelled();
+    }
+
     /// The part of the concurrency that a worker may use.
     pub(crate) fn share(&self, worker: usize) -> usize {
         let (turns, workers) =

@@ -27,6 +27,8 @@ const WRITES_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Admission {
     concurrency: usize,
+    /// A second limit, from a resource that other consumers share.
+    concurrency_cap: usize,
     rate: Option<RateLimiter>,
     pauses: Pauses,
     /// The deferred turns of paused partitions and groups.
@@ -43,6 +45,7 @@ impl Admission {
     pub(super) fn new(options: &Options) -> Self {
         Self {
             concurrency: options.concurrency,
+            concurrency_cap: usize::MAX,
             rate: options.turns_per_second.and_then(NonZeroU32::new).map(RateLimiter::new),
             pauses: Pauses::default(),
             paused_turns: Vec::new(),
@@ -53,8 +56,16 @@ impl Admission {
         }
     }
 
-    pub(crate) const fn concurrency(&self) -> usize {
+    pub(crate) fn concurrency(&self) -> usize {
+        self.concurrency.min(self.concurrency_cap)
+    }
+
+    pub(crate) const fn uncapped_concurrency(&self) -> usize {
         self.concurrency
+    }
+
+    pub(crate) const fn cap_concurrency(&mut self, turns: usize) {
+        self.concurrency_cap = turns;
     }
 
     pub(crate) const fn set_concurrency(&mut self, turns: usize) {

@@ -1,0 +1,129 @@
+//! Borrows a connection from the application's pool, bounds each wait on it, and returns it only if it still works.
+//!
+//! sqlx has no timeout for a statement or for the ping with which it takes a connection back, and it reuses any
+//! connection that answers that ping.
+
+use std::io;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+// The runtime on which the pool runs its own tasks and timers.
+pub(crate) use sqlx::__rt::{sleep, spawn, timeout};
+use sqlx::Pool;
+use sqlx::pool::PoolConnection;
+
+use crate::database::{Database, Dialect};
+use crate::errors::{Damage, damage};
+
+/// Above the 10 s for which this crate's statements wait for a lock, so that such a wait gets its own error.
+pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an idle connection may take to answer the pool's ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection for this crate's own statements.
+#[derive(Debug)]
+pub(crate) struct Session<DB: Database> {
+    pool: Pool<DB>,
+    /// `None` only while it is dropped.
+    connection: Option<PoolConnection<DB>>,
+    damage: Damage,
+}
+
+impl<DB: Database> Session<DB> {
+    pub(crate) async fn acquire(pool: &Pool<DB>) -> sqlx::Result<Self> {
+        let connection = Some(acquire(pool).await?);
+        Ok(Self { pool: pool.clone(), connection, damage: Damage::None })
+    }
+
+    /// Runs statements that together take at most [`STATEMENT_TIMEOUT`].
+    pub(crate) fn run<'a, T: 'a, F>(
+        &'a mut self,
+        statements: impl FnOnce(&'a mut DB::Connection) -> F,
+    ) -> BoxFuture<'a, sqlx::Result<T>>
+    where
+        F: Future<Output = sqlx::Result<T>> + Send + 'a,
+    {
+        self.run_within(STATEMENT_TIMEOUT, statements)
+    }
+
+    /// Runs statements that together take at most `limit`. Boxed, because the compiler cannot otherwise prove that
+    /// the futures of the callers are `Send`.
+    pub(crate) fn run_within<'a, T: 'a, F>(
+        &'a mut self,
+        limit: Duration,
+        statements: impl FnOnce(&'a mut DB::Connection) -> F,
+    ) -> BoxFuture<'a, sqlx::Result<T>>
+    where
+        F: Future<Output = sqlx::Result<T>> + Send + 'a,
+    {
+        let Self { connection, damage: worst, .. } = self;
+        let statements = statements(connection.as_deref_mut().expect("it is taken only on drop"));
+        Box::pin(async move {
+            let result = within::<DB, _>(limit, statements).await;
+            result.inspect_err(|error| *worst = damage(error).max(*worst))
+        })
+    }
+}
+
+impl<DB: Database> Drop for Session<DB> {
+    fn drop(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            release(&self.pool, connection, self.damage);
+        }
+    }
+}
+
+/// Takes a connection from the pool, without waiting for each idle one that has gone silent.
+pub(crate) async fn acquire<DB: Database>(pool: &Pool<DB>) -> sqlx::Result<PoolConnection<DB>> {
+    if DB::DIALECT == Dialect::Postgres && pool.num_idle() > 0 {
+        // Dropping the future closes the connection that it pings.
+        match timeout(PING_TIMEOUT, pool.acquire()).await {
+            Ok(result) => return result,
+            Err(_) => close_idle(pool),
+        }
+    }
+    pool.acquire().await
+}
+
+/// Returns a connection to the pool, or closes it.
+pub(crate) fn release<DB: Database>(
+    pool: &Pool<DB>,
+    mut connection: PoolConnection<DB>,
+    damage: Damage,
+) {
+    match (damage, DB::DIALECT) {
+        (Damage::None, Dialect::Sqlite) => drop(connection),
+        (Damage::None, Dialect::Postgres) => {
+            drop(spawn(timeout(STATEMENT_TIMEOUT, connection.return_to_pool())));
+        }
+        (Damage::Connection | Damage::Pool, _) => {
+            // First, so that a task that waits for this connection does not get an idle one.
+            if damage == Damage::Pool {
+                close_idle(pool);
+            }
+            drop(connection.detach());
+        }
+    }
+}
+
+/// Fails with an I/O error if PostgreSQL does not answer within `limit`. SQLite has no link that could go silent, and
+/// its `busy_timeout` bounds the wait for a lock.
+pub(crate) async fn within<DB: Database, T>(
+    limit: Duration,
+    statements: impl Future<Output = sqlx::Result<T>> + Send,
+) -> sqlx::Result<T> {
+    if DB::DIALECT == Dialect::Sqlite {
+        return statements.await;
+    }
+    timeout(limit, statements).await.unwrap_or_else(|_| Err(timed_out(limit)))
+}
+
+pub(crate) fn timed_out(limit: Duration) -> sqlx::Error {
+    let message = format!("the database did not answer within {limit:?}");
+    io::Error::new(io::ErrorKind::TimedOut, message).into()
+}
+
+fn close_idle<DB: Database>(pool: &Pool<DB>) {
+    let idle = std::iter::from_fn(|| pool.try_acquire()).take(pool.num_idle());
+    idle.for_each(|connection| drop(connection.detach()));
+}

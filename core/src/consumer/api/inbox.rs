@@ -1,0 +1,35 @@
+//! What the SQL inbox needs from its consumer. Hidden, because it is no use to an application.
+
+use super::handle::Handle;
+use crate::consumer::report::Warning;
+use crate::types::{Offset, PartitionId};
+
+#[doc(hidden)]
+impl Handle {
+    /// Runs at most `turns` turns, whatever the concurrency is set to.
+    pub fn cap_concurrency(&self, turns: usize) {
+        if let Some(engine) = self.engine() {
+            engine.cap_concurrency(turns.max(1));
+        }
+    }
+
+    /// The concurrency as it was set; 0 once the consumer has stopped.
+    #[must_use]
+    pub fn uncapped_concurrency(&self) -> usize {
+        self.engine().map_or(0, |it| it.locked(|state| state.admission().uncapped_concurrency()))
+    }
+
+    /// Reports [`Warning::ReplaySkipped`].
+    pub fn warn_replay_skipped(&self, partition: PartitionId, offset: Offset) {
+        if let Some(engine) = self.engine() {
+            engine.warn(&Warning::ReplaySkipped { partition, offset });
+        }
+    }
+
+    /// Reports [`Warning::EventIdReused`].
+    pub fn warn_event_id_reused(&self, partition: PartitionId, offset: Offset) {
+        if let Some(engine) = self.engine() {
+            engine.warn(&Warning::EventIdReused { partition, offset });
+        }
+    }
+}
