@@ -1,6 +1,7 @@
-//! Opens copies of the file logs that `generate/file_fixture.rs` wrote with version 0.1.0.
+//! Opens copies of the file logs that the programs in `generate/` wrote with each release.
 
 use std::fs;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::mpsc;
 
@@ -99,6 +100,39 @@ fn released_progress_still_requires_its_park_log() {
     assert!(error.to_string().contains(&park_log), "{error}");
 }
 
+#[test]
+fn a_released_resized_log_keeps_each_group_in_order() {
+    let fixture = Fixture::copy_of("6162ec9/resized");
+    assert_eq!(fixture.orders.info().partitions.get(), 4);
+    // The release has stored a discard of `dead0` and a redrive of `dead1`.
+    assert_eq!(fixture.run(), numbered("blocked", 0..4, 1..3) + " dead1-1");
+
+    let fixture = fixture.reopen();
+    assert_eq!(letters(&fixture.dead), "dead2-1 dead3-1");
+    fixture.redrive();
+    assert_eq!(fixture.run(), "dead2-1 dead3-1 ".to_owned() + &numbered("parked", 0..4, 1..4));
+    assert_eq!(fixture.run() + &letters(&fixture.parked) + &letters(&fixture.dead), "");
+}
+
+#[test]
+fn a_released_isolated_group_continues_at_its_cursor() {
+    let fixture = Fixture::copy_of("6162ec9/isolated");
+    let backlog = (1..120).map(|n| format!("blocked-{n}")).collect::<Vec<_>>().join(" ");
+    let progress = block_on(fixture.orders.store().read(&fixture.key(0))).unwrap().unwrap();
+    assert_eq!(progress.isolated().unwrap().cursors.len(), 1);
+    assert_eq!(fixture.run(), backlog);
+    fixture.redrive();
+    assert_eq!(fixture.run(), "dead-1 parked-1 parked-2");
+
+    let (sender, handled) = mpsc::channel();
+    let audit = fixture.orders.subscribe("audit").ordering_header("account").until_end();
+    let run = audit.run(move |turn: Turn| {
+        std::future::ready(sender.send(String::from_utf8(turn.payload().to_vec()).unwrap()))
+    });
+    block_on(run).unwrap();
+    assert_eq!(by_group(handled.try_iter().collect()), backlog);
+}
+
 struct Fixture {
     orders: FileLog,
     parked: FileLog,
@@ -110,7 +144,11 @@ impl Fixture {
     const LOGS: [&str; 3] = ["orders", "parked", "dead"];
 
     fn copy(name: &str) -> Self {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures/0.1.0");
+        Self::copy_of(&format!("0.1.0/{name}"))
+    }
+
+    fn copy_of(name: &str) -> Self {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat/fixtures");
         let folder = tempfile::tempdir().unwrap();
         for log in Self::LOGS {
             let target = folder.path().join(log);
@@ -200,4 +238,10 @@ fn by_group(mut payloads: Vec<String>) -> String {
 
 fn group(payload: &str) -> &str {
     payload.split_once('-').unwrap().0
+}
+
+/// The payloads of several keys of one kind, by key.
+fn numbered(kind: &str, keys: Range<u32>, numbers: Range<u32>) -> String {
+    let payloads = keys.flat_map(|key| numbers.clone().map(move |n| format!("{kind}{key}-{n}")));
+    payloads.collect::<Vec<_>>().join(" ")
 }

@@ -1,4 +1,4 @@
-//! Programs and data from version 0.1.0 keep working. See `README.md`.
+//! Programs and data from each release keep working. See `README.md`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 mod file_log;

@@ -1,4 +1,4 @@
-//! A consumer resumes from commits written by version 0.1.0. See `tests/compat/README.md` in the
+//! A consumer resumes from commits written by each release. See `tests/compat/README.md` in the
 //! repository root.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
@@ -11,7 +11,7 @@ use std::sync::mpsc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use futures::executor::block_on;
-use procession_core::{Policy, Record, Turn};
+use procession_core::{Log, Policy, Record, Turn};
 use procession_kafka::KafkaLog;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -20,6 +20,21 @@ use support::{Admin, Cluster, PATIENCE, topic_name};
 
 /// One commit per line: label, offset, metadata. The topic had ten records.
 const COMMITS: &str = include_str!("../fixtures/commits-0.1.0.txt");
+
+/// The topic had 120 records of the key "blocked", which failed at offset 2, and then ten of other keys.
+const ISOLATED: &str = include_str!("../fixtures/commits-6162ec9.txt");
+
+#[test]
+fn a_released_commit_with_an_isolated_group_resumes() {
+    let cluster = Cluster::new(1);
+    cluster.create("orders", 1);
+    let log = KafkaLog::connect(cluster.brokers(), "orders").connect_blocking().unwrap();
+    let key = |n: u32| if n < 120 { "blocked".to_owned() } else { n.to_string() };
+    let sent = log.producer().send_many_blocking((0..131).map(|n| Record::new(key(n), "payload")));
+    assert!(sent.iter().all(Result::is_ok));
+    let expected: Vec<_> = (2..120).chain([130]).collect();
+    assert_eq!(resume(&cluster.brokers(), &log, ISOLATED, "isolated"), expected);
+}
 
 #[test]
 fn released_commits_resume_on_the_mock_cluster() {
@@ -47,25 +62,30 @@ fn check_commits(brokers: &str, topic: &str) {
         ("finished", vec![10]),
         ("forgotten", (0..11).collect()),
     ] {
-        let line = COMMITS.lines().find_map(|line| line.strip_prefix(label)).unwrap();
-        let (offset, metadata) = line.trim().split_once(' ').unwrap();
-        let mut list = TopicPartitionList::new();
-        let mut commit = list.add_partition(topic, 0);
-        commit.set_offset(Offset::Offset(offset.parse().unwrap())).unwrap();
-        commit.set_metadata(with_topic_id(metadata, topic_id(brokers, topic)));
-        let group = topic_name(label);
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", brokers).set("group.id", &group);
-        config.create::<BaseConsumer>().unwrap().commit(&list, CommitMode::Sync).unwrap();
-
-        let (sender, handled) = mpsc::channel();
-        let handler = move |turn: Turn| std::future::ready(sender.send(turn.record().offset.get()));
-        block_on(log.subscribe(group).on_exhausted(Policy::Block).until_end().run(handler))
-            .unwrap();
-        let mut handled: Vec<_> = handled.try_iter().collect();
-        handled.sort_unstable();
-        assert_eq!(handled, expected, "{label}");
+        assert_eq!(resume(brokers, &log, COMMITS, label), expected, "{label}");
     }
+}
+
+/// Commits the line with this label for a new group, and returns the offsets that the group then handles.
+fn resume(brokers: &str, log: &KafkaLog, commits: &str, label: &str) -> Vec<u64> {
+    let topic = &log.info().name;
+    let line = commits.lines().find_map(|line| line.strip_prefix(label)).unwrap();
+    let (offset, metadata) = line.trim().split_once(' ').unwrap();
+    let mut list = TopicPartitionList::new();
+    let mut commit = list.add_partition(topic, 0);
+    commit.set_offset(Offset::Offset(offset.parse().unwrap())).unwrap();
+    commit.set_metadata(with_topic_id(metadata, topic_id(brokers, topic)));
+    let group = topic_name(label);
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", brokers).set("group.id", &group);
+    config.create::<BaseConsumer>().unwrap().commit(&list, CommitMode::Sync).unwrap();
+
+    let (sender, handled) = mpsc::channel();
+    let handler = move |turn: Turn| std::future::ready(sender.send(turn.record().offset.get()));
+    block_on(log.subscribe(group).on_exhausted(Policy::Block).until_end().run(handler)).unwrap();
+    let mut handled: Vec<_> = handled.try_iter().collect();
+    handled.sort_unstable();
+    handled
 }
 
 /// Replaces the topic id in `pr1` metadata, since a broker gives every new topic a random one.

@@ -10,7 +10,7 @@ use procession_spool::CheckBack;
 
 use crate::support::*;
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-1");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures");
 
 fn record(text: &'static str) -> Record {
     Record::new(&[0, 255], text)
@@ -20,9 +20,15 @@ fn record(text: &'static str) -> Record {
 
 #[test]
 fn a_spool_of_format_1_keeps_its_records_and_decisions() {
+    for name in ["format-1", "6162ec9"] {
+        check_fixture(&Path::new(FIXTURES).join(name));
+    }
+}
+
+fn check_fixture(fixture: &Path) {
     let (disk, target) = (MemoryDisk::new(), Target::new());
     for log in ["records", "parked", "half"] {
-        for file in fs::read_dir(Path::new(FIXTURE).join(log)).unwrap().map(Result::unwrap) {
+        for file in fs::read_dir(fixture.join(log)).unwrap().map(Result::unwrap) {
             let path = Path::new("/spool").join(log).join(file.file_name());
             disk.put(&path, &fs::read(file.path()).unwrap());
         }
@@ -34,7 +40,7 @@ fn a_spool_of_format_1_keeps_its_records_and_decisions() {
         (&undecided.token[..], undecided.checks, half.undecided().len()),
         (&b"token"[..], 2, 1)
     );
-    let ids = fs::read_to_string(Path::new(FIXTURE).join("ids.txt")).unwrap();
+    let ids = fs::read_to_string(fixture.join("ids.txt")).unwrap();
     let ids: Vec<_> = ids.lines().map(|id| id.parse().unwrap()).collect();
     assert_eq!(block_on(half.commit(ids[0])).unwrap_err().kind(), ErrorKind::Mismatch);
     assert_eq!(block_on(half.rollback(ids[1])).unwrap_err().kind(), ErrorKind::Mismatch);

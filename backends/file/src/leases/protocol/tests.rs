@@ -3,6 +3,7 @@
 use procession_core::{ErrorKind, Headers, LogId, Partition};
 
 use super::*;
+use crate::socket::protocol::tests::check_released;
 use crate::socket::protocol::{decode, encode};
 
 fn frame(message: &impl Field) -> Vec<u8> {
@@ -117,4 +118,14 @@ fn fuzz_lease_messages_from_a_worker() {
 #[test]
 fn fuzz_lease_messages_from_the_server() {
     fuzz::<FromServer>(from_server());
+}
+
+#[test]
+fn released_messages_keep_their_encoding() {
+    check_released::<FromWorker>(include_bytes!(
+        "../../../fixtures/messages-6162ec9/leases-from-worker.bin"
+    ));
+    check_released::<FromServer>(include_bytes!(
+        "../../../fixtures/messages-6162ec9/leases-from-server.bin"
+    ));
 }

@@ -17,7 +17,7 @@ mod frame;
 pub(crate) mod message;
 mod reports;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub(crate) use self::frame::{BadFrame, Frame, Message, decode, encode};
 pub(crate) use self::message::{

@@ -200,3 +200,22 @@ fn fuzz_socket_requests() {
 fn fuzz_socket_responses() {
     fuzz::<Response>(responses());
 }
+
+/// Asserts that each frame decodes, and encodes to the same bytes.
+pub(crate) fn check_released<M: Message>(mut frames: &[u8]) {
+    while !frames.is_empty() {
+        let decoded = decode::<M>(frames, BYTES_MAX).unwrap().unwrap();
+        let released = frames.split_off(..decoded.bytes).unwrap();
+        assert_eq!(frame(&decoded.message), released);
+    }
+}
+
+#[test]
+fn released_messages_keep_their_encoding() {
+    check_released::<Request>(include_bytes!(
+        "../../../fixtures/messages-6162ec9/socket-requests.bin"
+    ));
+    check_released::<Response>(include_bytes!(
+        "../../../fixtures/messages-6162ec9/socket-responses.bin"
+    ));
+}
