@@ -1,5 +1,6 @@
 //! No partition waits for another that is far behind.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -122,4 +123,52 @@ fn logs_with_backlogs_of_quick_turns_advance_together() {
 
 fn first_byte() -> impl Router {
     router("first byte", |group: &[u8], _| u32::from(group[0] - b'0'))
+}
+
+#[test]
+fn a_new_key_beside_busy_keys_waits_for_about_one_round() {
+    for (partitions, busy) in [(8, 200_usize), (1, 200), (8, 60), (3, 1_000)] {
+        let (world, log) = (Virtual::new(), MemoryLog::new(partitions));
+        world.block_on(support::fill(log.clone(), support::round_robin(busy, 60_000)));
+        let waits = RefCell::new(Vec::new());
+        let handler = async |turn: Turn| {
+            if turn.group().unwrap().as_ref().starts_with(b"new") {
+                let sent: u64 = str::from_utf8(turn.payload()).unwrap().parse().unwrap();
+                waits.borrow_mut().push(world.elapsed() - ms(sent));
+            }
+            world.sleep(ms(10)).await;
+            Ok(())
+        };
+        let builder = builder(&world, &log, &MemoryStore::new()).concurrency(32);
+        run_during(&world, builder, handler, async |_| {
+            for n in 0..300 {
+                world.sleep(ms(10)).await;
+                let now = world.elapsed().as_millis().to_string();
+                support::fill(log.clone(), [(format!("new{n}"), now)]).await;
+            }
+            world.sleep(ms(1_000)).await;
+        });
+        let (waits, round) = (waits.take(), ms(10 * busy.div_ceil(32) as u64));
+        assert_eq!(waits.len(), 300, "{partitions} partitions, {busy} busy keys");
+        let longest = waits.into_iter().max().unwrap();
+        assert!(
+            longest <= round + ms(10),
+            "{longest:?} with {partitions} partitions, {busy} busy keys"
+        );
+    }
+}
+
+#[test]
+fn a_long_group_among_many_short_ones_does_not_finish_alone() {
+    let (world, log) = (Virtual::new(), MemoryLog::new(1));
+    let long = (0..200).map(|n| ("long".to_owned(), n.to_string()));
+    world.block_on(support::fill(log.clone(), long.chain(support::round_robin(2_000, 6_200))));
+    let builder = builder(&world, &log, &MemoryStore::new()).concurrency(32).until_end();
+    let run = builder.run_local(async |_| {
+        world.sleep(ms(10)).await;
+        Ok::<_, Error>(())
+    });
+    world.block_on(run).unwrap();
+    // Both the long group and the whole work need 2 s. In strict rotation, it takes almost 4 s.
+    assert!(world.elapsed() <= ms(2_100), "{:?}", world.elapsed());
 }

@@ -38,7 +38,7 @@ pub(super) struct Chain {
     /// - running or shut: `link.0` is the turn's index;
     /// - free: `link.0` is the next free chain.
     pub(super) link: (u32, u32),
-    /// When ready, its sequence number for ageing. When timed, the id of its timer.
+    /// When ready, the index of its queue. When timed, the id of its timer.
     pub(super) stamp: u32,
     /// Records finished since the lag monitor sampled it.
     pub(super) finished: u16,

@@ -72,6 +72,9 @@ impl Chains {
             self.resume_aside(slot, now);
         }
         self.claims.check_credit(slot);
+        if self.claims.live(slot).is_some_and(|live| live.may_hold_more(self.claims.pool())) {
+            self.claims.force_credit(slot);
+        }
     }
 
     #[inline]
@@ -142,7 +145,8 @@ impl Chains {
         it.len += 1;
         live.held = live.held.plus(Budget::new(1, if keep { bytes } else { 0 }));
         if it.state == State::Ready {
-            self.ready.grown(&mut self.groups, chain);
+            let work = self.work();
+            self.ready.grown(&mut self.groups, chain, work);
         } else if it.state == State::Waiting && it.len == 1 {
             self.schedule_head(chain, 0, now);
         } else if it.is_timed() {

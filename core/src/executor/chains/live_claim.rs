@@ -160,12 +160,25 @@ impl LiveClaim {
     }
 
     /// Asks the pool what the claim may hold, and caps that by the current read-ahead.
+    fn allowed(&self, pool: &Pool) -> Budget {
+        let allowance = pool.allowance(self.charge, self.main_held(), self.ready == 0);
+        Budget::new(allowance.records.min(self.ahead), allowance.bytes)
+    }
+
     pub(super) fn update_allowance(&mut self, pool: &Pool) {
-        self.allowance = pool.allowance(self.charge, self.main_held(), self.ready == 0);
-        self.allowance.records = self.allowance.records.min(self.ahead);
+        self.allowance = self.allowed(pool);
         self.step =
             self.allowance.each(pool.share(), |allowed, share| allowed.min(share).div_ceil(8));
         self.update_threshold();
+    }
+
+    /// Whether its window is used up, and the pool would now allow a larger one. Waiting for turns to return credit
+    /// first would leave newer records unread although the budget has room.
+    pub(super) fn may_hold_more(&self, pool: &Pool) -> bool {
+        let room = self.announced.minus(self.delivered);
+        let more = self.allowed(pool).minus(self.allowance);
+        (room.records < self.step.records && more.records > 0)
+            || (room.bytes < self.step.bytes && more.bytes > 0)
     }
 
     /// The most that the pool would allow it to hold.

@@ -40,7 +40,7 @@ use self::live_claim::LiveClaim;
 use self::ordering_key::{OrderingKey, OrderingRule};
 use self::pool::Pool;
 use self::read_ahead::ReadAhead;
-use self::ready::Ready;
+use self::ready::{Ready, Work};
 use self::timers::{Nanos, Timeline, TimerHeap};
 use self::turns::Turns;
 use super::{
@@ -55,7 +55,7 @@ use crate::types::{Budget, Claim, Offset, Progress};
 /// ```text
 ///  scope ─hash─> chain ──> record ─> record ─> record
 ///                  │
-///                  ├── ready: queues by length, longest first, with ageing
+///                  ├── ready: in rotation, with a second queue for the longest
 ///                  ├── aside: chains that could exceed the size limit of progress
 ///                  ├── timers: back-offs, lingers and group intervals
 ///                  └── turns: open turns, by generational id
@@ -177,6 +177,12 @@ impl Chains {
         let slot = self.claims.find(scope.partition)?;
         let OrderingKey::Shared(name) = self.ordering.of(scope.key.as_ref()) else { return None };
         self.groups.find(self.groups.hash(scope.partition, name), slot, name)
+    }
+
+    #[inline]
+    fn work(&self) -> Work {
+        let Load { groups, open, held } = self.load();
+        Work { records: held.records, groups, turns: open }
     }
 
     fn scope_of(&self, chain: u32) -> Scope {

@@ -3,22 +3,31 @@
 use super::chain::ChainTable;
 use super::entries::NIL;
 
-/// Ready chains, the longest served first, with ageing.
+/// A chain is long if it has this fraction of the work of one worker. The margin lets it catch up in time.
+const LONG_PARTS: u64 = 4;
+
+/// Ready chains, in two FIFO queues that take turns.
 ///
-/// There is one FIFO queue per power of two of the chain length, and a bitmap of the non-empty
-/// queues. Serving long chains first shortens the tail of the work: on a real event log at
-/// concurrency 64, it reaches 0.99 of the ideal speed-up, against 0.91 for FIFO. Every eighth pick
-/// takes the oldest chain instead, so short chains do not starve.
+/// Most chains share one queue, so each waits for one round of the ready chains, whatever their backlogs. In strict
+/// rotation, though, the longest chains would be left to run alone at the end. Those have their own queue, which gets
+/// every second pick, and so at most doubles the wait of the others.
 #[derive(Debug)]
 pub(super) struct Ready {
-    queues: [Queue; 32],
-    filled: u32,
+    /// The ordinary chains and the long ones.
+    queues: [Queue; 2],
+    picked_long: bool,
     records: u64,
-    picks: u32,
     stamp: u32,
 }
 
-const AGEING: u32 = 8;
+/// What the executor holds, against which a chain is measured.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Work {
+    pub(super) records: u64,
+    pub(super) groups: usize,
+    /// The open turns. While chains wait, that is the concurrency.
+    pub(super) turns: usize,
+}
 
 /// An intrusive FIFO queue of chains.
 #[derive(Clone, Copy, Debug)]
@@ -59,11 +68,11 @@ impl Queue {
 
 impl Ready {
     pub(super) const fn new() -> Self {
-        Self { queues: [Queue::EMPTY; 32], filled: 0, records: 0, picks: 0, stamp: 0 }
+        Self { queues: [Queue::EMPTY; 2], picked_long: false, records: 0, stamp: 0 }
     }
 
     pub(super) const fn is_empty(&self) -> bool {
-        self.filled == 0
+        self.records == 0
     }
 
     /// A lower bound for the records in the queues. It counts few of a long chain, whose records run one by one.
@@ -71,89 +80,64 @@ impl Ready {
         self.records
     }
 
-    /// Puts a chain of at least one record at the end of the queue of its length.
+    /// Puts a chain of at least one record at the end of its queue.
     #[inline]
-    pub(super) fn push(&mut self, groups: &mut ChainTable, chain: u32) {
-        let stamp = self.stamp();
-        let queue = queue_of(groups.get(chain).len);
-        groups.get_mut(chain).stamp = stamp;
-        self.queues[queue].push(groups, chain);
-        self.filled |= 1 << queue;
-        self.records += records_counted(queue);
+    pub(super) fn push(&mut self, groups: &mut ChainTable, chain: u32, work: Work) {
+        let it = groups.get_mut(chain);
+        let is_long = work.is_long(it.len);
+        it.stamp = is_long.into();
+        self.records += records_counted(it.len);
+        self.queues[usize::from(is_long)].push(groups, chain);
     }
 
-    /// Removes a chain. `len` must select the queue that it is in.
+    /// Removes a chain. `len` is its length when it was pushed or last grew.
+    #[inline]
     pub(super) fn remove(&mut self, groups: &mut ChainTable, chain: u32, len: u32) {
-        let queue = queue_of(len);
-        self.queues[queue].remove(groups, chain);
-        self.records -= records_counted(queue);
-        if self.queues[queue].is_empty() {
-            self.filled &= !(1 << queue);
-        }
+        self.queues[groups.get(chain).stamp as usize].remove(groups, chain);
+        self.records -= records_counted(len);
     }
 
-    /// Call after adding a record to a queued chain.
-    pub(super) fn grown(&mut self, groups: &mut ChainTable, chain: u32) {
-        let len = groups.get(chain).len;
-        // A chain moves to the back of another queue once per doubling, so at most 31 times.
-        if len.is_power_of_two() {
-            self.remove(groups, chain, len - 1);
-            self.push(groups, chain);
+    /// Call after adding a record to a queued chain. It keeps its place, unless it has become long.
+    pub(super) fn grown(&mut self, groups: &mut ChainTable, chain: u32, work: Work) {
+        let it = groups.get(chain);
+        if it.stamp == 0 && work.is_long(it.len) {
+            self.remove(groups, chain, it.len - 1);
+            self.push(groups, chain, work);
+        } else {
+            self.records += records_counted(it.len) - records_counted(it.len - 1);
         }
     }
 
     /// Takes the next chain out.
     #[inline]
     pub(super) fn pop(&mut self, groups: &mut ChainTable) -> Option<u32> {
-        if self.filled == 0 {
-            return None;
-        }
-        self.picks = self.picks.wrapping_add(1);
-        let longest = 31 - self.filled.leading_zeros() as usize;
-        let queue = if self.picks.is_multiple_of(AGEING) { self.oldest(groups) } else { longest };
-        let chain = self.queues[queue].first;
-        let next = groups.get(chain).link.1;
-        self.queues[queue].first = next;
-        self.records -= records_counted(queue);
-        match next {
-            NIL => {
-                self.queues[queue].last = NIL;
-                self.filled &= !(1 << queue);
-            }
-            next => groups.get_mut(next).link.0 = NIL,
-        }
+        let [ordinary, long] = &self.queues;
+        self.picked_long = !long.is_empty() && (!self.picked_long || ordinary.is_empty());
+        let chain =
+            Some(self.queues[usize::from(self.picked_long)].first).filter(|it| *it != NIL)?;
+        self.remove(groups, chain, groups.get(chain).len);
         Some(chain)
     }
 
-    /// Returns a stamp that no chain currently has.
+    /// Returns a stamp that no timer currently has.
     pub(super) const fn stamp(&mut self) -> u32 {
         self.stamp = self.stamp.wrapping_add(1);
         self.stamp
     }
+}
 
-    /// The queue whose head has waited longest.
-    fn oldest(&self, groups: &ChainTable) -> usize {
-        let mut left = self.filled;
-        let mut oldest = (0, 0);
-        while left != 0 {
-            let queue = left.trailing_zeros() as usize;
-            left &= left - 1;
-            // Stamps wrap, but ages stay correct for two billion turns.
-            let age = self.stamp.wrapping_sub(groups.get(self.queues[queue].first).stamp);
-            if age >= oldest.0 {
-                oldest = (age, queue);
-            }
-        }
-        oldest.1
+impl Work {
+    /// Whether a chain of this length is longer than the average, and could be the last to finish.
+    #[inline]
+    const fn is_long(self, len: u32) -> bool {
+        let len = len as u64;
+        len > 1
+            && len * self.groups as u64 > self.records
+            && len * LONG_PARTS * (self.turns as u64 + 1) >= self.records
     }
 }
 
-/// The least length of a chain in this queue, up to 64.
-fn records_counted(queue: usize) -> u64 {
-    1 << queue.min(6)
-}
-
-/// The base-2 logarithm of a non-zero length, rounded down.
-const fn queue_of(len: u32) -> usize {
-    (31 - len.leading_zeros()) as usize
+/// The length of a chain, rounded down to a power of two up to 64.
+const fn records_counted(len: u32) -> u64 {
+    if len >= 64 { 64 } else { 1 << len.ilog2() }
 }

@@ -78,7 +78,8 @@ impl Chains {
         let it = self.groups.get_mut(chain);
         it.state = State::Ready;
         let slot = it.slot;
-        self.ready.push(&mut self.groups, chain);
+        let work = self.work();
+        self.ready.push(&mut self.groups, chain, work);
         if let Some(live) = self.claims.live_mut(slot) {
             live.ready += 1;
         }
