@@ -141,6 +141,9 @@ impl Failure {
 
     /// Retries after `delay` instead of the backoff. The failure still counts as an attempt. Has no
     /// effect on a permanent or corrupt failure.
+    ///
+    /// The [circuit breaker](crate::CircuitBreaker) does not take such a failure for an outage, unless it is
+    /// [`unavailable`](Self::unavailable).
     #[must_use]
     pub const fn retry_after(mut self, delay: Duration) -> Self {
         self.after = Some(delay);

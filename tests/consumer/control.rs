@@ -257,3 +257,29 @@ fn the_rate_limit_can_be_changed_and_removed() {
         assert_eq!(done.get(), 999);
     });
 }
+
+#[test]
+fn a_turn_that_a_worker_has_taken_does_not_start_after_a_pause() {
+    for set_paused in WAYS {
+        // Quick turns make the worker take many at once, so it already holds the turn of `g0`.
+        let (world, log) = (Virtual::new(), MemoryLog::new(1));
+        let others = (0..500).map(|n| (format!("other{n}"), "0".to_owned()));
+        world.block_on(fill(log.clone(), others.chain(round_robin(1, 1))));
+        let consumer = builder(&world, &log, &MemoryStore::new()).build().unwrap();
+        let (handle, last) = (consumer.handle(), Cell::new(0));
+        let run = consumer.run_local(async |turn: Turn| {
+            if last.replace(turn.offset().get()) == 497 {
+                assert!(set_paused(&handle, true));
+            }
+            Ok::<_, Failure>(())
+        });
+        let script = async {
+            world.sleep(ms(1_000)).await;
+            assert!(last.get() < 500);
+            set_paused(&handle, false);
+            world.sleep(ms(1_000)).await;
+            handle.request_shutdown();
+        };
+        assert_eq!(world.block_on(join(run, script)).0.unwrap().records_done, 501);
+    }
+}

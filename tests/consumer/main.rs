@@ -16,6 +16,7 @@ mod endings;
 mod failures;
 mod fairness;
 mod handling;
+mod hangs;
 mod isolation;
 mod large_records;
 mod observed;

@@ -208,3 +208,30 @@ fn impossible_breaker_settings_are_refused() {
         assert_eq!(error.kind(), ErrorKind::Config);
     }
 }
+
+#[test]
+fn requested_delays_do_not_open_the_breaker() {
+    let (world, log, builder) = setup(1, 0);
+    let handler = async |turn: Turn| match turn.attempt() {
+        1 => Err(Failure::transient("not due yet").retry_after(ms(30_000))),
+        _ => Ok(()),
+    };
+    let summary = run_during(&world, builder, handler, async |handle| {
+        for n in 0..500 {
+            log.producer().send(Record::new(format!("k{n}"), "0")).await.unwrap();
+            world.sleep(ms(20)).await;
+            assert!(handle.health().ready, "{:?}", handle.health());
+        }
+        world.sleep(ms(30_000)).await;
+    });
+    assert_eq!((summary.records_done, summary.turns_failed), (500, 500));
+}
+
+#[test]
+fn an_unavailable_dependency_opens_the_breaker_also_with_a_requested_delay() {
+    let (world, log, builder) = setup(1, 5);
+    let setup = (world, log, builder.retry(Retry::never()));
+    let failure = |why| Failure::unavailable(why).retry_after(ms(5_000));
+    let (summary, _) = run_through(setup, 5, |now| now < ms(60_000), failure);
+    assert_eq!(summary.turns_failed, 12);
+}

@@ -100,6 +100,7 @@ impl Handle {
         let changed =
             engine.update(|state, effects| state.set_paused(target, paused, now, effects));
         if changed {
+            engine.notify_cancelled();
             let (subscription, event) =
                 (&*engine.config.subscription, if paused { "paused" } else { "resumed" });
             match target {

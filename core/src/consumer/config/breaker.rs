@@ -13,7 +13,8 @@ use std::time::Duration;
 /// intervals and no longer. Only the first failure of a record can open the breaker. A few bad records
 /// therefore reach the [`Policy`](crate::Policy) as usual; many wait until other records succeed.
 /// Permanent failures and panics neither open the breaker nor are affected by it. Timeouts count as
-/// transient failures.
+/// transient failures. A failure with a [requested delay](crate::Failure::retry_after) opens it only if it is
+/// `unavailable`.
 ///
 /// The failures before the breaker opens are attempts. Allow at least two, or return
 /// `Failure::unavailable`. That is also needed if fewer than `min_groups` groups are active.

@@ -1,11 +1,12 @@
 //! Stores snapshots of progress: at an interval, on demand, and once more at the end.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::wait::{changed_before, sleep};
+use super::wait::{changed_before, report_if_slow, sleep};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
@@ -78,7 +79,12 @@ pub(crate) async fn commit(engine: &Arc<Engine>) -> Result<(), Error> {
 async fn run(engine: Arc<Engine>, snapshots: Vec<Snapshot>, urgent: bool) -> Result<(), Error> {
     let now = engine.runtime.now();
     engine.locked(|state| state.commits().note_request(now));
-    let result = store(&engine, &snapshots).await;
+    let report_slow = |error| {
+        if engine.locked(|state| state.commits().record_result(true)) {
+            engine.warn(&Warning::CommitFailed { error });
+        }
+    };
+    let result = report_if_slow(&engine, pin!(store(&engine, &snapshots)), report_slow).await;
     #[cfg(feature = "metrics")]
     {
         let (took, error) = (

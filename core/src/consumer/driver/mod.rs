@@ -24,7 +24,7 @@ pub(super) use inspect::{explain_group, status};
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::{select, try_join_all};
 
@@ -32,6 +32,7 @@ use self::growth::KnownPartitions;
 use self::wait::{changed_before, sleep_until, unless_stopping};
 use super::engine::Engine;
 use super::report::Summary;
+use super::state::SLOW_AFTER;
 use crate::Error;
 use crate::log::Position;
 use crate::membership::{Membership, Seat, Subscription};
@@ -79,6 +80,7 @@ impl Driver {
                     wake_up_loop(engine),
                     dead_letter::run(engine),
                     watchdog_loop(engine),
+                    slow_turns_loop(engine),
                     suspect_lease_loop(engine),
                     shutdown::stop_at_end(engine, &*seat),
                     async { engine.fail(seat.drive().await) },
@@ -137,12 +139,23 @@ async fn wake_up_loop(engine: &Engine) {
 
 /// Reports turns that exceed their timeout and cannot be cancelled.
 async fn watchdog_loop(engine: &Engine) {
-    if engine.options().turn_timeout.is_none() {
-        return;
+    if engine.options().turn_timeout.is_some() {
+        report_loop(engine, Engine::report_stuck_turns).await;
     }
+}
+
+/// Reports turns that run for long, unless the turn timeout ends or reports them first.
+async fn slow_turns_loop(engine: &Engine) {
+    if engine.options().turn_timeout.is_none_or(|limit| limit > SLOW_AFTER) {
+        report_loop(engine, Engine::report_slow_turns).await;
+    }
+}
+
+/// Calls `report` at the time that it returns, or else after the next change.
+async fn report_loop(engine: &Engine, report: fn(&Engine) -> Option<Instant>) {
     let (mut seen, mut timer) = (Seen::default(), engine.runtime.timer());
     loop {
-        match engine.report_stuck_turns() {
+        match report(engine) {
             Some(at) => sleep_until(&mut *timer, at).await,
             None => engine.changed.changed(&mut seen).await,
         }

@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use crate::Error;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
-use crate::consumer::state::StopReason;
+use crate::consumer::state::{SLOW_AFTER, StopReason};
 use crate::runtime::{BoxFuture, Timer, later};
 use crate::signal::Seen;
 
@@ -82,7 +82,22 @@ pub(super) async fn run_jobs<F: Future>(
     }
 }
 
-/// Repeats a request after transient errors, as long as it is `wanted`. The first error is reported.
+/// Waits for the request, and calls `report` with the cause if it takes long.
+pub(super) async fn report_if_slow<F: Future + Unpin>(
+    engine: &Engine,
+    request: F,
+    report: impl FnOnce(String),
+) -> F::Output {
+    match select(request, pin!(sleep(engine, SLOW_AFTER))).await {
+        Either::Left((output, _)) => output,
+        Either::Right(((), request)) => {
+            report(format!("no answer for {SLOW_AFTER:?}"));
+            request.await
+        }
+    }
+}
+
+/// Repeats a request after transient errors, as long as it is `wanted`. The first error or long wait is reported.
 pub(super) async fn retry<'a, T>(
     engine: &Engine,
     wanted: impl Fn() -> bool,
@@ -90,14 +105,17 @@ pub(super) async fn retry<'a, T>(
     request: impl Fn() -> BoxFuture<'a, Result<T, Error>>,
 ) -> Result<T, Error> {
     let mut warned = false;
+    let mut warn = |error| {
+        if !std::mem::replace(&mut warned, true) {
+            engine.warn(&warning(error));
+        }
+    };
     loop {
-        let error = match request().await {
+        let error = match report_if_slow(engine, request(), &mut warn).await {
             Err(error) if error.is_transient() && wanted() => error,
             result => return result,
         };
-        if !std::mem::replace(&mut warned, true) {
-            engine.warn(&warning(error.to_string()));
-        }
+        warn(error.to_string());
         sleep(engine, RETRY_AFTER).await;
         if !wanted() {
             // Claiming a partition that was revoked meanwhile would fence its new owner.

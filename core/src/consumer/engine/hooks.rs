@@ -36,6 +36,7 @@ impl Engine {
             Warning::GroupHot { .. } => admit(2),
             Warning::GroupIsolated { .. } => admit(3),
             Warning::IsolationFull { .. } => admit(4),
+            Warning::TurnSlow { .. } => admit(5),
             _ => Some(0),
         };
         let fields = WarningFields::of(warning);

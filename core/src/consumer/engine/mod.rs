@@ -58,7 +58,7 @@ pub(crate) struct Engine {
     cancellations: AtomicU64,
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
-    log_limiters: Mutex<[LogLimiter; 5]>,
+    log_limiters: Mutex<[LogLimiter; 6]>,
     key_sampler: Mutex<KeySampler>,
     rates: Mutex<Rates>,
     watchdog: Watchdog,

@@ -106,7 +106,7 @@ impl Engine {
         self.notify_cancelled();
     }
 
-    /// A counter that changes when turns have been cancelled.
+    /// A counter that changes when turns have been cancelled or paused.
     pub(crate) fn cancellations(&self) -> u64 {
         self.cancellations.load(Ordering::SeqCst)
     }
@@ -116,7 +116,7 @@ impl Engine {
         self.locked(|state| state.assignment().is_cancelled(claim)) || self.is_closed()
     }
 
-    pub(super) fn notify_cancelled(&self) {
+    pub(crate) fn notify_cancelled(&self) {
         self.cancellations.fetch_add(1, Ordering::SeqCst);
         self.wake_all_workers();
     }
@@ -137,11 +137,12 @@ impl DrainSource for Engine {
         let now = self.runtime.now();
         let drained = self.update(|state, effects| state.expire_drain(partition, now, effects));
         if let Drained { claim: Some(_), open: turns @ 1.., .. } = drained {
+            let running = self.locked(|state| state.running().describe(partition));
             tracing::warn!(
                 subscription = &*self.config.subscription,
                 log = self.config.log_name(partition),
                 "partition {partition}: cancelling {turns} turns that did not end in time; their records \
-                 will be redelivered; see `drain_within`"
+                 will be redelivered; see `drain_within`; still running: {running}"
             );
         }
         self.notify_cancelled();

@@ -102,7 +102,7 @@ impl Engine {
         }
         let offset = running.offset_of(running.records_done(failure));
         let blame = self.locked(|state| {
-            let blame = state.blame(running, offset, failure.is_unavailable(), now);
+            let blame = state.blame(running, offset, failure, now);
             if blame != Blame::Record {
                 state.admission().set_circuit_error(error);
             }
@@ -159,6 +159,14 @@ impl Engine {
 
     pub(crate) fn unwatch_delivery(&self, turn: TurnId, since: Instant) {
         self.watchdog.unwatch_delivery(turn, since);
+    }
+
+    /// Reports slow turns, and returns when to check again. After `None`, the next turn notifies the driver.
+    pub(crate) fn report_slow_turns(&self) -> Option<Instant> {
+        let now = self.runtime.now();
+        let (warnings, next) = self.locked(|state| state.running().check(now));
+        warnings.iter().for_each(|warning| self.warn(warning));
+        next
     }
 
     /// Reports stuck turns, and returns when to check again. After `None`, the next watched turn notifies

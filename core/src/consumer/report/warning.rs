@@ -11,8 +11,8 @@ use crate::types::{GroupKey, Offset, PartitionId};
 /// match on the variant. The event has the variant's name in snake case as its field `warning`, and `subscription`,
 /// `partition`, `offset`, `group` and `attempts` where they apply.
 ///
-/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `GroupIsolated` and `IsolationFull` are each logged at `WARN`
-/// at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its
+/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `GroupIsolated`, `IsolationFull` and `TurnSlow` are each logged at
+/// `WARN` at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its
 /// `suppressed` field. `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -204,7 +204,7 @@ pub enum Warning {
         /// The offset at which the subscription starts.
         to: Offset,
     },
-    /// A commit failed and is being retried. Until one succeeds, a crash repeats everything since the last
+    /// A commit failed and is being retried, or has had no answer for 30 s. Until one succeeds, a crash repeats everything since the last
     /// commit. Reported again only after a commit has succeeded.
     CommitFailed {
         /// The error, with its causes.

@@ -23,6 +23,7 @@ mod machine;
 mod rates;
 mod reloads;
 mod retries;
+mod running;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;
@@ -38,5 +39,6 @@ pub(crate) use key_sampler::KeySampler;
 pub(crate) use lifecycle::StopReason;
 pub(crate) use machine::{Accepted, ClaimFuture, Now, Snapshot, State, TOP_GROUPS};
 pub(crate) use rates::Rates;
+pub(crate) use running::SLOW_AFTER;
 #[cfg(feature = "metrics")]
 pub(crate) use timings::{Measured, Timings};

@@ -164,8 +164,7 @@ where
         let mut started = std::mem::take(&mut self.started);
         let count = started.len();
         for turn in started.drain(..) {
-            if self.engine.is_stopping() {
-                // The consumer began to stop after this turn was taken.
+            if !self.may_start(&turn) {
                 self.ended.push(Ended::cancelled(turn.id(), self.engine.runtime.now()));
                 continue;
             }
@@ -188,6 +187,14 @@ where
         // Kept for its allocation.
         self.started = started;
         count
+    }
+
+    /// False if the consumer began to stop, or the turn was paused or lost its claim, after it was taken.
+    #[inline]
+    fn may_start(&self, turn: &Turn) -> bool {
+        !self.engine.is_stopping()
+            && (self.engine.cancellations() == self.cancellations_seen
+                || self.engine.locked(|state| state.may_start(turn)))
     }
 
     fn judge(&mut self, running: &Running, output: Result<Result<(), E>, Panic>) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::consumer::attempt::Running;
 use crate::consumer::config::CircuitBreaker;
 use crate::executor::{Scope, Turn, TurnId};
-use crate::failure::truncate;
+use crate::failure::{Failure, truncate};
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, Offset};
 
@@ -94,13 +94,18 @@ impl Breaker {
         &mut self,
         running: &Running,
         offset: Offset,
-        unavailable: bool,
+        failure: &Failure,
         now: Instant,
     ) -> Blame {
         let record = (running.claim, offset);
         if self.is_open() {
             self.excused.insert(record);
             return Blame::Outage;
+        }
+        let unavailable = failure.is_unavailable();
+        if !unavailable && failure.delay().is_some() {
+            // The handler has said when this record can run, which tells nothing about the others.
+            return Blame::Record;
         }
         let has_failed = running.attempt > 1 || self.retrying.contains(&running.id);
         let is_first = !has_failed || offset != running.offset;
@@ -224,7 +229,12 @@ mod tests {
         CircuitBreaker { min_groups: 3, probe_every: Duration::from_secs(1) };
 
     fn fail(breaker: &mut Breaker, offset: u64, group: &str, now: Instant) -> Blame {
-        breaker.failed(&Running::of(&turn(offset, group)), Offset::new(offset), false, now)
+        breaker.failed(
+            &Running::of(&turn(offset, group)),
+            Offset::new(offset),
+            &Failure::transient("bad"),
+            now,
+        )
     }
 
     fn probe(breaker: &mut Breaker, now: Instant) -> Option<u64> {
@@ -242,7 +252,10 @@ mod tests {
         }
         breaker.succeeded(8, now);
         let retry = Running { attempt: 2, ..Running::of(&turn(4, "c")) };
-        assert_eq!(breaker.failed(&retry, retry.offset, false, now), Blame::Record);
+        assert_eq!(
+            breaker.failed(&retry, retry.offset, &Failure::transient("bad"), now),
+            Blame::Record
+        );
         assert_eq!(fail(&mut breaker, 5, "d", now), Blame::Record);
         assert_eq!(fail(&mut breaker, 6, "e", now), Blame::NewOutage);
         assert_eq!(fail(&mut breaker, 7, "f", now), Blame::Outage);
@@ -252,7 +265,10 @@ mod tests {
     fn probes_are_spaced_prefer_untried_turns_and_multiply_with_successes() {
         let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
         let first = Running::of(&turn(0, "bad"));
-        assert_eq!(breaker.failed(&first, first.offset, true, now), Blame::NewOutage);
+        assert_eq!(
+            breaker.failed(&first, first.offset, &Failure::unavailable("down"), now),
+            Blame::NewOutage
+        );
         (0..5).for_each(|offset| breaker.defer(turn(offset, "any")));
         let at = |seconds| now + Duration::from_secs(seconds);
         assert_eq!(

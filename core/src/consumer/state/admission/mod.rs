@@ -16,6 +16,7 @@ use self::rate::RateLimiter;
 use crate::consumer::attempt::Running;
 use crate::consumer::config::Options;
 use crate::executor::{Explain, GroupState, Scope, Turn, TurnId};
+use crate::failure::Failure;
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, Offset, PartitionId};
 
@@ -88,6 +89,10 @@ impl Admission {
 
     pub(crate) const fn is_paused(&self) -> bool {
         self.pauses.is_consumer_paused()
+    }
+
+    pub(super) fn is_turn_paused(&self, turn: &Turn) -> bool {
+        self.is_paused() || self.pauses.covers_turn(turn)
     }
 
     pub(super) fn is_scope_paused(&self, scope: &Scope) -> bool {
@@ -172,12 +177,10 @@ impl Admission {
         &mut self,
         running: &Running,
         offset: Offset,
-        unavailable: bool,
+        failure: &Failure,
         now: Instant,
     ) -> Blame {
-        self.breaker
-            .as_mut()
-            .map_or(Blame::Record, |it| it.failed(running, offset, unavailable, now))
+        self.breaker.as_mut().map_or(Blame::Record, |it| it.failed(running, offset, failure, now))
     }
 
     /// Returns true if the turn closed the circuit breaker. The caller must then take the deferred turns.

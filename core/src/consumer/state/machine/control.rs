@@ -10,6 +10,7 @@ use crate::consumer::attempt::{Ended, Running};
 use crate::consumer::state::admission::{Blame, PauseTarget};
 use crate::consumer::state::effects::Effects;
 use crate::executor::{Turn, Verdict};
+use crate::failure::Failure;
 use crate::observe::TurnEnd;
 use crate::types::Offset;
 
@@ -47,6 +48,11 @@ impl State {
         self.return_deferred(now, effects);
         effects.wake_workers = true;
         true
+    }
+
+    /// Whether a turn that a worker took earlier may still start.
+    pub(crate) fn may_start(&self, turn: &Turn) -> bool {
+        !self.admission.is_turn_paused(turn) && !self.assignment.is_cancelled(turn.claim())
     }
 
     /// Returns the turn unless it must be deferred.
@@ -88,13 +94,13 @@ impl State {
         &mut self,
         running: &Running,
         offset: Offset,
-        unavailable: bool,
+        failure: &Failure,
         now: Instant,
     ) -> Blame {
         if !self.assignment.owns(running.claim) {
             return Blame::Record;
         }
-        self.admission.turn_failed(running, offset, unavailable, now)
+        self.admission.turn_failed(running, offset, failure, now)
     }
 
     #[inline]

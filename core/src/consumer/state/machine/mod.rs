@@ -39,6 +39,7 @@ use super::leases::Leases;
 use super::lifecycle::Lifecycle;
 use super::reloads::Reloads;
 use super::retries::Retries;
+use super::running::RunningTurns;
 use super::suspect_lease::SuspectLease;
 #[cfg(feature = "metrics")]
 use super::timings::Timings;
@@ -62,6 +63,7 @@ pub(crate) struct State {
     holds: Holds,
     barriers: Barriers,
     retries: Retries,
+    running: RunningTurns,
     reloads: Reloads,
     dead_letters: DeadLetterState,
     /// `None` if every policy stops the consumer, as a crash does anyway.
@@ -102,6 +104,7 @@ impl State {
             holds: Holds::default(),
             barriers: Barriers::default(),
             retries: Retries::default(),
+            running: RunningTurns::default(),
             reloads: Reloads::default(),
             dead_letters: DeadLetterState::new(log_names, options.seed),
             crash_guard: options.guards().then(guard),
@@ -153,6 +156,10 @@ impl State {
 
     pub(crate) const fn commits(&mut self) -> &mut CommitSchedule {
         &mut self.commits
+    }
+
+    pub(crate) const fn running(&mut self) -> &mut RunningTurns {
+        &mut self.running
     }
 
     pub(crate) const fn reloads(&mut self) -> &mut Reloads {

@@ -40,6 +40,7 @@ impl State {
             idle = self.fill(room, now, started, effects);
             for turn in started {
                 turn.set_log(self.config.log_uuid(turn.partition()));
+                effects.wake_driver |= self.running.started(turn, now);
                 #[cfg(feature = "metrics")]
                 if let Some(timings) = self.timings() {
                     timings.turn_started(turn, now);
@@ -161,6 +162,7 @@ impl State {
     #[inline]
     pub(crate) fn end_turn(&mut self, mut ended: Ended, now: Instant, effects: &mut Effects) {
         let progressed = ended.verdict.terminal > 0;
+        self.running.ended(ended.id);
         self.retries.ended(ended.id, progressed || ended.exhausted.is_some());
         let summary = &mut self.summary;
         match ended.end {

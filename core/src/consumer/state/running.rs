@@ -1,0 +1,106 @@
+//! Tracks the turns that handlers have, so that one that hangs can be named.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::time::{Duration, Instant};
+
+use crate::consumer::report::Warning;
+use crate::executor::{Turn, TurnId};
+use crate::runtime::later;
+use crate::types::{GroupKey, Offset, PartitionId};
+
+/// A turn or a request that takes this long is reported.
+pub(crate) const SLOW_AFTER: Duration = Duration::from_secs(30);
+/// The most turns that one message names.
+const NAMED_MAX: usize = 5;
+
+#[derive(Default)]
+pub(crate) struct RunningTurns {
+    turns: HashMap<TurnId, Started, BuildHasherDefault<IdHasher>>,
+    /// The driver has a timer for the oldest turn that was not reported.
+    is_armed: bool,
+}
+
+struct Started {
+    since: Instant,
+    partition: PartitionId,
+    offset: Offset,
+    group: Option<GroupKey>,
+    is_reported: bool,
+}
+
+impl RunningTurns {
+    /// Returns true if the driver must set its timer.
+    #[inline]
+    pub(super) fn started(&mut self, turn: &Turn, since: Instant) -> bool {
+        let (partition, offset, group) = (turn.partition(), turn.offset(), turn.group().cloned());
+        self.turns
+            .insert(turn.id(), Started { since, partition, offset, group, is_reported: false });
+        !std::mem::replace(&mut self.is_armed, true)
+    }
+
+    #[inline]
+    pub(super) fn ended(&mut self, id: TurnId) {
+        self.turns.remove(&id);
+    }
+
+    /// Returns a warning for each turn that has become slow, oldest first, and when to check again. After `None`, the
+    /// next turn wakes the driver.
+    pub(crate) fn check(&mut self, now: Instant) -> (Vec<Warning>, Option<Instant>) {
+        let (mut slow, young): (Vec<_>, Vec<_>) = (self.turns.values_mut())
+            .filter(|turn| !turn.is_reported)
+            .partition(|turn| later(turn.since, SLOW_AFTER) <= now);
+        let next = young.iter().map(|turn| later(turn.since, SLOW_AFTER)).min();
+        self.is_armed = next.is_some();
+        slow.sort_unstable_by_key(|turn| turn.rank());
+        (slow.into_iter().map(|turn| turn.report(now)).collect(), next)
+    }
+
+    /// Names the oldest turns of a partition: `group "a" at offset 7, offset 9 and 2 more`.
+    pub(crate) fn describe(&self, partition: PartitionId) -> String {
+        let mut turns: Vec<_> =
+            self.turns.values().filter(|it| it.partition == partition).collect();
+        turns.sort_unstable_by_key(|turn| turn.rank());
+        let name = |Started { group, offset, .. }: &&Started| match group {
+            Some(group) => format!("group \"{group}\" at offset {offset}"),
+            None => format!("offset {offset}"),
+        };
+        let named = turns.iter().take(NAMED_MAX).map(name).collect::<Vec<_>>().join(", ");
+        match turns.len().saturating_sub(NAMED_MAX) {
+            0 => named,
+            more => format!("{named} and {more} more"),
+        }
+    }
+}
+
+impl Started {
+    const fn rank(&self) -> (Instant, PartitionId, Offset) {
+        (self.since, self.partition, self.offset)
+    }
+
+    fn report(&mut self, now: Instant) -> Warning {
+        self.is_reported = true;
+        let Self { partition, offset, since, .. } = *self;
+        let for_how_long = now.saturating_duration_since(since);
+        Warning::TurnSlow { partition, offset, group: self.group.clone(), for_how_long }
+    }
+}
+
+/// The executor chooses the ids, so they need no protection against collisions. SipHash would cost more than the rest
+/// of the table.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
+    }
+
+    fn write_u32(&mut self, number: u32) {
+        self.0 = (self.0 ^ u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+}

@@ -1,0 +1,150 @@
+//! A turn or a request that never ends is reported, without any setting.
+
+use std::future::pending;
+use std::sync::mpsc;
+
+use async_trait::async_trait;
+use futures::StreamExt;
+use procession::{
+    Commit, Committed, ConsumerBuilder, Epoch, Error, Failure, Key, Letters, Offset, OffsetStore,
+    Policy, Progress, Turn,
+};
+use procession_memory::{MemoryLog, MemoryStore};
+use procession_slots::{Slots, SlotsOptions};
+
+use crate::common::{builder, ms, run_during};
+use crate::logs::{assert_logged, capture};
+use crate::support::{Virtual, fill, round_robin};
+
+const SLOW: [&str; 3] = ["WARN", "turn_slow", "group \"g3\""];
+
+fn setup(groups: usize) -> (Virtual, MemoryLog) {
+    let (world, log) = (Virtual::new(), MemoryLog::new(1));
+    world.block_on(fill(log.clone(), round_robin(groups, groups)));
+    capture();
+    (world, log)
+}
+
+fn is_g3(turn: &Turn) -> bool {
+    turn.group().unwrap().as_ref() == b"g3"
+}
+
+async fn hang_in_g3(turn: Turn) -> Result<(), Failure> {
+    if is_g3(&turn) { pending().await } else { Ok(()) }
+}
+
+#[test]
+fn a_hung_turn_is_reported_once_with_its_key_and_again_at_the_drain() {
+    let settings: [fn(ConsumerBuilder) -> ConsumerBuilder; 3] = [
+        |it| it,
+        |it| it.turn_timeout(ms(7_200_000)),
+        |it| it.executor(Slots::new(SlotsOptions::new())),
+    ];
+    for configure in settings {
+        let (world, log) = setup(5);
+        let builder = configure(builder(&world, &log, &MemoryStore::new()));
+        run_during(&world, builder, hang_in_g3, async |_| {
+            world.sleep(ms(29_000)).await;
+            assert_logged(0, &["WARN"]);
+            world.sleep(ms(2_000)).await;
+            assert_logged(1, &SLOW);
+            world.sleep(ms(3_600_000)).await;
+        });
+        assert_logged(1, &["turn_slow"]);
+        assert_logged(1, &["WARN", "did not end in time", "\"g3\""]);
+    }
+}
+
+#[test]
+fn a_hung_redrive_is_reported() {
+    let ((world, log), parked, store) = (setup(5), MemoryLog::new(1), MemoryStore::new());
+    let builder = || builder(&world, &log, &store).on_exhausted(Policy::park(parked.clone()));
+    let fail = async |_| Err::<(), _>(Failure::permanent("closed"));
+    world.block_on(builder().until_end().run_local(fail)).unwrap();
+    world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
+    run_during(&world, builder(), hang_in_g3, async |_| world.sleep(ms(60_000)).await);
+    assert_logged(1, &SLOW);
+}
+
+#[test]
+fn a_delivery_that_is_never_finished_is_reported() {
+    let (world, log) = setup(5);
+    let (mut stream, mut kept) =
+        (builder(&world, &log, &MemoryStore::new()).stream().unwrap(), None);
+    let read = stream.by_ref().take_until(world.sleep(ms(60_000))).for_each(|delivery| {
+        match delivery.unwrap() {
+            delivery if is_g3(&delivery) => kept = Some(delivery),
+            delivery => delivery.ack().unwrap(),
+        }
+        async {}
+    });
+    world.block_on(read);
+    assert_logged(1, &["turn_slow"]);
+    assert_logged(1, &SLOW);
+}
+
+#[test]
+fn many_hung_turns_are_counted_in_the_log_and_all_reach_the_hook() {
+    let ((world, log), (sender, warnings)) = (setup(100), mpsc::channel());
+    let builder = builder(&world, &log, &MemoryStore::new());
+    let builder = builder.on_warning(move |it| sender.send(it.to_string()).unwrap());
+    run_during(&world, builder, |_| pending(), async |_| world.sleep(ms(60_000)).await);
+    assert_eq!(warnings.try_iter().filter(|it| it.contains("has run for 30s")).count(), 100);
+    assert_logged(5, &["turn_slow"]);
+    assert_logged(1, &["did not end in time", "and 95 more"]);
+}
+
+/// Answers claims or commits only after 100 s.
+struct SlowStore {
+    inner: MemoryStore,
+    world: Virtual,
+    delays_claims: bool,
+}
+
+#[async_trait]
+impl OffsetStore for SlowStore {
+    async fn claim(
+        &self,
+        key: &Key,
+        at_least: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        if self.delays_claims {
+            self.world.sleep(ms(100_000)).await;
+        }
+        self.inner.claim(key, at_least, start).await
+    }
+
+    async fn commit(&self, commits: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        if !self.delays_claims {
+            self.world.sleep(ms(100_000)).await;
+        }
+        self.inner.commit(commits).await
+    }
+
+    async fn list(&self) -> Result<Vec<Key>, Error> {
+        self.inner.list().await
+    }
+
+    async fn forget(&self, key: &Key) -> Result<(), Error> {
+        self.inner.forget(key).await
+    }
+}
+
+#[test]
+fn a_store_that_does_not_answer_is_reported() {
+    for (delays_claims, warning) in [(true, "cannot"), (false, "cannot commit")] {
+        let (world, log) = setup(5);
+        let store = SlowStore { inner: MemoryStore::new(), world: world.clone(), delays_claims };
+        let builder = ConsumerBuilder::new("test", log, store).runtime(world.clone());
+        run_during(
+            &world,
+            builder,
+            async |_| Ok(()),
+            async |_| {
+                world.sleep(ms(60_000)).await;
+                assert_logged(1, &["WARN", warning, "no answer for 30s"]);
+            },
+        );
+    }
+}
