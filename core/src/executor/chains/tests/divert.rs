@@ -82,6 +82,8 @@ fn a_returning_partition_runs_what_was_to_be_moved_when_its_interval_has_passed(
 fn a_held_group_is_moved_away_many_records_at_a_time() {
     let mut bench = Bench::assigned();
     bench.chains.hold(&scope(0, "a"), Some(Hold::Parked));
+    // It would get every second turn.
+    bench.chains.hold(&scope(0, "b"), Some(Hold::Blocked));
     let records: Vec<_> = (0..100).map(|n| (n, if n == 50 { "b" } else { "a" })).collect();
     bench.admit(claim(0, 1), &records);
     let turn = bench.divert();
@@ -95,6 +97,7 @@ fn a_held_group_is_moved_away_many_records_at_a_time() {
     assert_eq!((turn.offset().get(), turn.records().len()), (11, 64));
     bench.end(&turn, 60, Rest::Nothing);
     bench.chains.hold(&scope(0, "a"), None);
+    bench.chains.hold(&scope(0, "b"), None);
     let (offsets, _) = bench.run_all();
     assert_eq!(offsets, [50, 72], "one record a turn that runs");
 }
