@@ -5,6 +5,7 @@
 mod brokers;
 mod cluster;
 mod forgetful;
+mod proxy;
 mod site;
 
 use std::collections::hash_map::RandomState;
@@ -23,6 +24,7 @@ use rdkafka::{ClientConfig, TopicPartitionList};
 pub(crate) use brokers::Brokers;
 pub(crate) use cluster::Cluster;
 pub(crate) use forgetful::Forgetful;
+pub(crate) use proxy::proxy;
 pub(crate) use site::{Member, PATIENCE, Place, Site, Step, Story, progress_in, sleep};
 
 /// The address of the brokers that `scripts/kafka` started. Tests that call this are `#[ignore]`d.
