@@ -70,15 +70,7 @@ impl Limits {
     }
 
     /// Adapts `config` to records that [need compression](Self::needs_compression).
-    pub(super) fn compressing(self, config: &Config) -> Config {
-        let mut config = config.clone();
+    pub(super) fn allow_compressed(self, config: &mut Config) {
         config.set("message.max.bytes", self.client_bytes.max(UNCHECKED_BYTES_MAX).to_string());
-        // A high level, because the result should be no larger than what the source's producer achieved.
-        config.set("compression.codec", "zstd").set("compression.level", "9");
-        // A dynamically linked librdkafka may lack zstd.
-        if config.create_native_config().is_err() {
-            config.set("compression.codec", "gzip");
-        }
-        config
     }
 }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The producer thread creates the client for the first record, and replaces it after a fatal
-//! error, after failed authentication, and when a dead letter needs compression. To keep order, it
+//! error, after failed authentication, and when it needs another codec or smaller batches. To keep order, it
 //! first drains the old client's reports. The new client gets the unsent records, then the held
 //! ones.
 //!
@@ -17,6 +17,7 @@ mod limits;
 mod producer;
 mod record;
 mod routes;
+mod tuning;
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};

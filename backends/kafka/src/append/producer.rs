@@ -4,6 +4,7 @@
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind, Permit, Record};
@@ -12,13 +13,17 @@ use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 use super::limits::Limits;
 use super::record::{InFlightRecord, PermitShare};
 use super::routes::Routes;
+use super::tuning::{RefusedBatch, Tuning};
 use crate::config::Config;
 use crate::native::{DeliveryReport, Producer};
-use crate::support::errors::{error, kind_of};
+use crate::support::errors::{error, kind_of_refusal};
 use crate::support::lock;
 
 /// How long closing waits for in-flight records.
 const CLOSE_WITHIN: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 10_000 });
+
+/// The pause between clients whose login is refused. The log has connected, so the refusal may be transient.
+const LOGIN_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// The state shared by appending threads and the producer thread.
 pub(crate) struct SharedProducer {
@@ -31,8 +36,8 @@ pub(crate) struct SharedProducer {
     /// The deadline for in-flight records, set when the log is dropped.
     closing: OnceLock<Instant>,
     numbers: AtomicU64,
-    /// Set under the `state` lock by the first record that needs compression, and never cleared.
-    compress: AtomicBool,
+    /// What the next client uses. Changed under the `state` lock, and locked after it.
+    tuning: Mutex<Tuning>,
     /// Locked after `state`.
     routes: Mutex<Routes>,
     /// The held records go to the current client once it is idle. Set under the `state` lock.
@@ -62,7 +67,7 @@ impl SharedProducer {
         refresh_every: Duration,
         refresh: Refresh,
     ) -> Self {
-        let (state, closing, numbers, compress, held_until_idle) = Default::default();
+        let (state, closing, numbers, held_until_idle) = Default::default();
         let routes = Mutex::new(Routes::new(partitions));
         Self {
             config,
@@ -73,7 +78,7 @@ impl SharedProducer {
             state,
             closing,
             numbers,
-            compress,
+            tuning: Mutex::new(Tuning::NONE),
             routes,
             held_until_idle,
         }
@@ -110,18 +115,26 @@ impl SharedProducer {
     /// after it, are held until the current client has drained and a compressing one has replaced it.
     pub(super) fn compress_if_needed(&self, state: &mut State, record: &Record) -> bool {
         let needed = self.limits.needs_compression(record);
-        if needed
-            && !self.compress.swap(true, Ordering::SeqCst)
+        if needed {
+            self.tune(state, Tuning::COMPRESSING);
+        }
+        needed
+    }
+
+    /// Holds further records for a client that has `wanted`, unless the next client already has it.
+    fn tune(&self, state: &mut State, wanted: Tuning) {
+        let (old, new) = (self.tuning(), self.tuning().and(wanted));
+        *lock(&self.tuning) = new;
+        if new != old
             && let State::Open(producer) = state
         {
             producer.wake();
             *state = State::Held(Vec::new());
         }
-        needed
     }
 
-    fn compresses(&self) -> bool {
-        self.compress.load(Ordering::SeqCst)
+    fn tuning(&self) -> Tuning {
+        *lock(&self.tuning)
     }
 
     /// Starts the shutdown. No appends follow.
@@ -139,15 +152,12 @@ impl SharedProducer {
 
     /// The body of the producer thread.
     pub(super) fn run(&self) {
-        while let Some((producer, compresses)) = self.open() {
+        while let Some((producer, tuning)) = self.open() {
             let mut unsent = Vec::new();
             let mut refreshed = Instant::now();
-            while !self.is_closing()
-                && compresses == self.compresses()
-                && producer.fatal().is_none()
-            {
+            while !self.is_closing() && tuning == self.tuning() && producer.fatal().is_none() {
                 self.poll_reports(
-                    &producer,
+                    (&producer, tuning),
                     self.refresh_every.min(Duration::from_secs(1)),
                     &mut unsent,
                 );
@@ -155,7 +165,7 @@ impl SharedProducer {
                     && producer.is_idle()
                     && unsent.is_empty()
                 {
-                    self.resume(&producer, compresses);
+                    self.resume(&producer, tuning);
                 }
                 if refreshed.elapsed() >= self.refresh_every {
                     refreshed = Instant::now();
@@ -168,7 +178,10 @@ impl SharedProducer {
                 *state = State::Held(Vec::new());
             }
             drop(state);
-            self.drain(&producer, &mut unsent);
+            self.drain(&producer, tuning, &mut unsent);
+            if !unsent.is_empty() && producer.is_login_refused() && !self.is_closing() {
+                thread::sleep(LOGIN_AGAIN_AFTER);
+            }
             drop(producer);
             // Reports are ordered only within a partition.
             unsent.sort_by_key(|in_flight| in_flight.number());
@@ -188,14 +201,13 @@ impl SharedProducer {
         self.closing.get().is_some()
     }
 
-    /// Creates a client and sends the held records. Also returns whether it compresses dead
-    /// letters.
-    fn open(&self) -> Option<(Arc<Producer<InFlightRecord>>, bool)> {
-        let compresses = self.compresses();
-        let config = compresses.then(|| self.limits.compressing(&self.config));
-        let created = Producer::new(config.as_ref().unwrap_or(&self.config), &self.topic);
+    /// Creates a client and sends the held records. Also returns its tuning.
+    fn open(&self) -> Option<(Arc<Producer<InFlightRecord>>, Tuning)> {
+        let tuning = self.tuning();
+        let config = tuning.apply(&self.config, |config| self.limits.allow_compressed(config));
+        let created = Producer::new(&config, &self.topic);
         let mut state = self.lock();
-        if compresses != self.compresses() {
+        if tuning != self.tuning() {
             drop((state, created));
             return self.open();
         }
@@ -207,10 +219,13 @@ impl SharedProducer {
             Ok(producer) => {
                 let producer = Arc::new(producer);
                 *state = self.send_held(&producer, queued, &mut refused);
-                Some((producer, compresses))
+                Some((producer, tuning))
             }
             Err(cause) => {
-                let error = error(format!("append to log \"{}\"", self.topic), cause);
+                // The properties were valid when the log connected, so a file or a resource is missing now.
+                let operation = format!("append to log \"{}\"", self.topic);
+                let hint = error("cannot create a client", cause).to_string();
+                let error = Error::new(ErrorKind::Unavailable, operation).with_hint(hint);
                 refused.extend(queued.into_iter().map(|in_flight| (error.clone(), in_flight)));
                 None
             }
@@ -223,10 +238,10 @@ impl SharedProducer {
     }
 
     /// Sends the records that were held until this client was idle, unless they need another client.
-    fn resume(&self, producer: &Arc<Producer<InFlightRecord>>, compresses: bool) {
+    fn resume(&self, producer: &Arc<Producer<InFlightRecord>>, tuning: Tuning) {
         let (mut state, mut refused) = (self.lock(), Vec::new());
         if let State::Held(queued) = &mut *state
-            && compresses == self.compresses()
+            && tuning == self.tuning()
         {
             *state = self.send_held(producer, std::mem::take(queued), &mut refused);
         }
@@ -267,7 +282,12 @@ impl SharedProducer {
     }
 
     /// Waits for the client's remaining delivery reports, or until the closing deadline.
-    fn drain(&self, producer: &Producer<InFlightRecord>, unsent: &mut Vec<Arc<InFlightRecord>>) {
+    fn drain(
+        &self,
+        producer: &Producer<InFlightRecord>,
+        tuning: Tuning,
+        unsent: &mut Vec<Arc<InFlightRecord>>,
+    ) {
         while !producer.is_idle() {
             if producer.fatal().is_some() {
                 producer.purge_queued();
@@ -284,7 +304,7 @@ impl SharedProducer {
                 }
                 producer.flush();
             }
-            self.poll_reports(producer, Duration::from_millis(100), unsent);
+            self.poll_reports((producer, tuning), Duration::from_millis(100), unsent);
         }
     }
 
@@ -292,20 +312,26 @@ impl SharedProducer {
     /// for the next client.
     fn poll_reports(
         &self,
-        producer: &Producer<InFlightRecord>,
+        (producer, tuning): (&Producer<InFlightRecord>, Tuning),
         timeout: Duration,
         unsent: &mut Vec<Arc<InFlightRecord>>,
     ) {
         // Merge permits of the same producer, so that it is woken once for many records.
         let mut merged: Option<Permit> = None;
+        let (mut refused, mut refusal) = (Vec::new(), None);
         producer.poll(timeout, |in_flight, report| {
             let fatal = match report {
+                DeliveryReport::Refused(code) if Tuning::concerns(code) => {
+                    refusal = Some(code);
+                    return refused.push(in_flight);
+                }
                 DeliveryReport::Stored(_) | DeliveryReport::StoredWithoutOffset => None,
                 DeliveryReport::Refused(_) | DeliveryReport::Unknown(_) => producer.fatal(),
             };
             if let (DeliveryReport::Refused(Code::PurgeQueue | Code::Fatal), Some((cause, _))) =
                 (report, &fatal)
-                && kind_of(*cause) == ErrorKind::Unavailable
+                && (kind_of_refusal(*cause) == ErrorKind::Unavailable
+                    || producer.is_login_refused())
                 && in_flight.may_resend()
             {
                 unsent.push(in_flight);
@@ -317,5 +343,44 @@ impl SharedProducer {
                 (part, _) => drop(part),
             }
         });
+        // One poll reports on one batch.
+        if let Some(code) = refusal {
+            self.on_refused(tuning, code, refused, unsent);
+        }
+    }
+
+    /// Handles a batch that a client with `tuning` has sent. Its records are not blamed if other settings may help.
+    fn on_refused(
+        &self,
+        tuning: Tuning,
+        code: Code,
+        mut records: Vec<Arc<InFlightRecord>>,
+        unsent: &mut Vec<Arc<InFlightRecord>>,
+    ) {
+        let needs_compression = |record: &Record| self.limits.needs_compression(record);
+        let next = tuning.after(RefusedBatch {
+            code,
+            records: records.len(),
+            bytes: records.iter().filter_map(|it| it.inspect(Record::size_bytes)).sum(),
+            needs_compression: records.iter().any(|it| it.inspect(needs_compression) == Some(true)),
+        });
+        if let Some(next) = next {
+            let mut state = self.lock();
+            self.tune(&mut state, next);
+            // A later record may be stored already, and these must not follow it.
+            let appended = self.numbers.load(Ordering::Relaxed);
+            if records.last().is_some_and(|last| last.number() + 1 == appended) {
+                unsent.append(&mut records);
+            }
+        }
+        for in_flight in records {
+            let error = match next {
+                Some(_) => in_flight.transient(format!(
+                    "{code}; the producer now uses smaller batches or another codec; send the record again"
+                )),
+                None => in_flight.delivery_error(code, None),
+            };
+            drop(in_flight.refuse(error));
+        }
     }
 }

@@ -11,7 +11,7 @@ use procession_core::{
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use crate::native::{DeliveryReport, Outgoing};
-use crate::support::errors::kind_of;
+use crate::support::errors::{explain, kind_of_refusal};
 use crate::support::lock;
 use crate::support::timestamps::decode_timestamp;
 
@@ -100,10 +100,14 @@ impl InFlightRecord {
                      dead-letter or park topic";
                 Outcome::Refused(decode_timestamp(record), self.delivery_error(code, fatal).with_hint(hint))
             }
+            // With a key, the batch was damaged on its way.
+            DeliveryReport::Refused(code @ Code::InvalidMessage) => {
+                Outcome::Refused(decode_timestamp(record), self.transient(explain(code)))
+            }
             DeliveryReport::Refused(code) => Outcome::Refused(decode_timestamp(record), self.delivery_error(code, fatal)),
             DeliveryReport::Unknown(code) => {
                 let reason = fatal.map_or_else(|| code.to_string(), |(_, reason)| reason.clone());
-let hint = format!("the record may or may not be stored: {reason}");
+                let hint = format!("the record may or may not be stored: {reason}");
                 let error = self.error(ErrorKind::Unknown).with_hint(hint);
                 Outcome::Unknown(error.caused_by(KafkaError::MessageProduction(code)))
             }
@@ -134,7 +138,7 @@ let hint = format!("the record may or may not be stored: {reason}");
         match (code, fatal) {
             // Report the cause of the fatal error; a new client may accept the record.
             (Code::Fatal | Code::PurgeQueue, Some((cause, reason))) => self
-                .error(kind_of(*cause))
+                .error(kind_of_refusal(*cause))
                 .with_hint(format!("the producer failed before it sent the record: {reason}"))
                 .caused_by(KafkaError::MessageProduction(*cause)),
             (Code::PurgeQueue, None) => self
@@ -147,9 +151,9 @@ let hint = format!("the record may or may not be stored: {reason}");
                 let hint = "the record's timestamp is outside the range that the topic allows; \
                      correct it, or raise `message.timestamp.before.max.ms` or \
                      `message.timestamp.after.max.ms`";
-                self.error(kind_of(code)).with_hint(hint).caused_by(cause)
+                self.error(kind_of_refusal(code)).with_hint(hint).caused_by(cause)
             }
-            _ => self.error(kind_of(code)).with_hint(code.to_string()).caused_by(cause),
+            _ => self.error(kind_of_refusal(code)).with_hint(explain(code)).caused_by(cause),
         }
     }
 
@@ -160,6 +164,19 @@ let hint = format!("the record may or may not be stored: {reason}");
              topic, set the client property `message.max.bytes` to that limit, or store the \
              payload elsewhere"
         ))
+    }
+
+    /// A refusal after which the same record may be accepted.
+    pub(super) fn transient(&self, hint: String) -> Error {
+        self.error(ErrorKind::Unavailable).with_hint(hint)
+    }
+
+    /// Applies `inspect` to the record, unless it has completed.
+    pub(super) fn inspect<T>(&self, inspect: impl FnOnce(&Record) -> T) -> Option<T> {
+        match &*lock(&self.state) {
+            State::Pending { record, .. } => Some(inspect(record)),
+            State::Completed(_) | State::Taken => None,
+        }
     }
 
     fn error(&self, kind: ErrorKind) -> Error {

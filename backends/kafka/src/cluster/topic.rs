@@ -140,9 +140,11 @@ pub(crate) fn create(
         Ok(()) | Err((Code::TopicAlreadyExists, _)) => Ok(()),
         // Brokers check the Create right before they check whether the topic exists.
         Err(_) if count_partitions(metadata_client, topic, deadline, false).is_ok() => Ok(()),
-        Err((code, reason)) => Err(Error::new(kind_of(code), format!("create topic \"{topic}\""))
-            .with_hint(reason)
-            .caused_by(code)),
+        Err((code, reason)) => {
+            Err(Error::new(kind_of_change(code), format!("create topic \"{topic}\""))
+                .with_hint(reason)
+                .caused_by(code))
+        }
     }
 }
 
@@ -163,14 +165,16 @@ pub(crate) fn add_partitions(
         // Another client has made the same change.
         Err((Code::InvalidPartitions, _)) if is_done() => Ok(()),
         Err((code, mut reason)) => {
-            let kind = match code {
-                Code::InvalidPartitions | Code::InvalidArgument => ErrorKind::Config,
-                _ => kind_of(code),
-            };
+            let kind = kind_of_change(code);
             if kind == ErrorKind::Denied {
                 reason.push_str("; this requires the Alter permission on the topic");
             }
             Err(Error::new(kind, operation.to_owned()).with_hint(reason).caused_by(code))
         }
     }
+}
+
+/// A policy that forbids a change of a topic is permanent, unlike the throttling that has the same code.
+const fn kind_of_change(code: Code) -> ErrorKind {
+    if matches!(code, Code::PolicyViolation) { ErrorKind::Config } else { kind_of(code) }
 }

@@ -20,7 +20,7 @@ use super::event::{Event, EventKind};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
 use crate::config::{Config, Tokens};
-use crate::support::errors::{is_auth_failure, kind_of};
+use crate::support::errors::{is_auth_failure, is_throttling, kind_of};
 use crate::support::logging::log_transient;
 
 /// A record that a [`Producer`] holds until its delivery report.
@@ -216,6 +216,11 @@ impl<T: Outgoing> Producer<T> {
         fatal_error(&self.client).or_else(|| self.auth_failure.get().cloned())
     }
 
+    /// Whether a broker has refused the credentials or the certificate.
+    pub(crate) fn is_login_refused(&self) -> bool {
+        self.auth_failure.get().is_some()
+    }
+
     /// Interprets a delivery report. Its offset is valid only if it is `has_offset`.
     fn report(
         &self,
@@ -244,6 +249,7 @@ impl<T: Outgoing> Producer<T> {
     fn may_be_stored(&self, outgoing: &T, code: Code) -> bool {
         let inconclusive = match code {
             Code::InvalidDifferentRecord => false,
+            _ if is_throttling(code) => false,
             // After a fatal error, queued records are passed to the next client.
             Code::PurgeQueue | Code::Fatal => fatal_error(&self.client).is_none(),
             _ => matches!(kind_of(code), ErrorKind::Timeout | ErrorKind::Unavailable),

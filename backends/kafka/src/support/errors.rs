@@ -79,15 +79,41 @@ pub(crate) fn spawn_failed(operation: impl Into<String>, cause: &std::io::Error)
 }
 
 /// The hint for an error of which only the code is known.
-fn explain(code: Code) -> String {
+pub(crate) fn explain(code: Code) -> String {
     match code {
         Code::Authentication => {
             "TLS or SASL authentication failed; check the credentials and certificates (the \
              broker's reason is logged)"
                 .to_owned()
         }
+        Code::PolicyViolation => format!("{code}; the broker may be throttling this client"),
         _ => code.to_string(),
     }
+}
+
+/// Classifies the refusal of a record. Only a code that is about the record has a kind that blames it, as
+/// [`Log::append`](procession_core::Log::append) requires.
+pub(crate) const fn kind_of_refusal(code: Code) -> ErrorKind {
+    match code {
+        Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize => {
+            ErrorKind::TooLarge
+        }
+        Code::InvalidRecord | Code::InvalidTimestamp | Code::InvalidArgument => ErrorKind::Config,
+        Code::InvalidMessage => ErrorKind::Corrupt,
+        // These refuse every record until the broker or the client is configured otherwise.
+        Code::InvalidTopic | Code::InvalidRequest | Code::InvalidRequiredAcks => ErrorKind::Denied,
+        _ => match kind_of(code) {
+            ErrorKind::Unsupported | ErrorKind::Denied => ErrorKind::Denied,
+            kind @ (ErrorKind::NotFound | ErrorKind::Timeout | ErrorKind::Full) => kind,
+            _ => ErrorKind::Unavailable,
+        },
+    }
+}
+
+/// Whether the broker has rejected a request because the client sends too much. Event Hubs reports that as a policy
+/// violation.
+pub(crate) const fn is_throttling(code: Code) -> bool {
+    matches!(code, Code::PolicyViolation | Code::ThrottlingQuotaExceeded)
 }
 
 /// Classifies a broker or librdkafka code. A broker's error is permanent unless it is listed as
@@ -131,7 +157,7 @@ pub(crate) const fn kind_of(code: Code) -> ErrorKind {
         | Code::UnsupportedCompressionType
         | Code::UnsupportedForMessageFormat
         | Code::NotImplemented => ErrorKind::Unsupported,
-        _ if is_transient(code) => ErrorKind::Unavailable,
+        _ if is_transient(code) || is_throttling(code) => ErrorKind::Unavailable,
         _ => ErrorKind::Config,
     }
 }
@@ -160,7 +186,7 @@ const fn is_transient(code: Code) -> bool {
         | Code::OffsetNotAvailable
         | Code::PreferredLeaderNotAvailable
         | Code::EligibleLeadersNotAvailable
-        | Code::ThrottlingQuotaExceeded
+        | Code::LogDirNotFound
         | Code::UnknownTopicId
         | Code::InconsistentTopicId
         | Code::RebootstrapRequired => true,
@@ -219,7 +245,9 @@ pub(crate) fn is_transient_auth_error(code: Code, reason: &str) -> bool {
         "Connection reset",
         "Broken pipe",
         "Failed to acquire SASL OAUTHBEARER token",
+        // Amazon MSK's limit on the rate of connections.
+        "Too many connects",
     ];
-    matches!(code, Code::Authentication | Code::SSL)
+    matches!(code, Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL)
         && transient.iter().any(|part| reason.contains(part))
 }

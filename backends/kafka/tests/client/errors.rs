@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use procession_core::{
-    Epoch, ErrorKind, Key, Log, Offset, OffsetStore, Outcome, Position, Record, Version,
+    Epoch, Error, ErrorKind, Failure, Key, Letters, Log, Offset, OffsetStore, Outcome, Policy,
+    Position, Record, Version,
 };
 use procession_kafka::{KafkaLog, KafkaOptions};
+use procession_spool::Spool;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 
 use crate::support::Cluster;
@@ -27,7 +29,6 @@ fn permanent_broker_errors_are_not_retryable() {
     for code in [
         Answer::RD_KAFKA_RESP_ERR_INVALID_RECORD,
         Answer::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP,
-        Answer::RD_KAFKA_RESP_ERR_POLICY_VIOLATION,
         Answer::RD_KAFKA_RESP_ERR_TOPIC_EXCEPTION,
         Answer::RD_KAFKA_RESP_ERR_INVALID_REQUEST,
         Answer::RD_KAFKA_RESP_ERR_UNSUPPORTED_FOR_MESSAGE_FORMAT,
@@ -35,6 +36,71 @@ fn permanent_broker_errors_are_not_retryable() {
         cluster.faults().request_errors(Api::Produce, &[code]);
         let error = refusal(append(&log, Record::new("a", "2")));
         assert!(!error.is_retryable(), "{error:?}");
+    }
+}
+
+const THROTTLED: Answer = Answer::RD_KAFKA_RESP_ERR_POLICY_VIOLATION;
+
+/// The kinds for which the outbox and the spool set a record aside.
+fn blames_the_record(error: &Error) -> bool {
+    use ErrorKind::{Config, Corrupt, TooLarge, Unsupported};
+    matches!(error.kind(), TooLarge | Corrupt | Config | Unsupported)
+}
+
+#[test]
+fn only_errors_about_a_record_blame_it() {
+    let (cluster, log) = setup(|options| {
+        options.set("retry.backoff.ms", "1").set("retry.backoff.max.ms", "1").set("linger.ms", "0")
+    });
+    let mut blaming = Vec::new();
+    // librdkafka refuses all sends after TOPIC_AUTHORIZATION_FAILED, and takes a second for each change of leader.
+    for code in (1..=133).filter(|code| ![3, 5, 6, 8, 9, 15, 16, 29, 56].contains(code)) {
+        cluster.fail_next(Api::Produce, code);
+        if let Outcome::Refused(_, error) = append(&log, Record::new("a", "2")) {
+            blaming.extend(blames_the_record(&error).then_some(code));
+        }
+    }
+    // INVALID_MSG_SIZE, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE, INVALID_TIMESTAMP and INVALID_RECORD.
+    assert_eq!(blaming, [4, 10, 18, 32, 87]);
+}
+
+#[test]
+fn throttling_is_retryable_for_sends_and_reads() {
+    let (cluster, log) = setup(|options| options);
+    for code in [THROTTLED, Answer::RD_KAFKA_RESP_ERR_THROTTLING_QUOTA_EXCEEDED] {
+        cluster.faults().request_errors(Api::Produce, &[code]);
+        let error = refusal(append(&log, Record::new("a", "2")));
+        assert!(error.is_retryable(), "{error:?}");
+        cluster.faults().request_errors(Api::Fetch, &[code]);
+        assert_eq!(read_all(&log).unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn a_throttled_dead_letter_is_written_again() {
+    let (cluster, log) = setup(|options| options);
+    cluster.create("dead", 1);
+    let dead = KafkaLog::connect(cluster.brokers(), "dead").connect_blocking().unwrap();
+    // The claim's record, and then the dead letter.
+    let errors = [THROTTLED, Answer::RD_KAFKA_RESP_ERR_NO_ERROR, THROTTLED];
+    cluster.faults().request_errors(Api::Produce, &errors);
+    let consumer = log.subscribe("audit").on_exhausted(Policy::dead_letter(dead)).until_end();
+    let summary = block_on(consumer.run(|_| async { Err::<(), _>(Failure::permanent("invalid")) }));
+    assert_eq!(summary.unwrap().records_dead, 1);
+}
+
+#[test]
+fn a_spool_parks_nothing_while_the_broker_refuses_every_record() {
+    for code in [THROTTLED, Answer::RD_KAFKA_RESP_ERR_UNSUPPORTED_FOR_MESSAGE_FORMAT] {
+        let ((cluster, log), folder) = (setup(|options| options), tempfile::tempdir().unwrap());
+        let spool = Spool::open(folder.path()).open_blocking().unwrap();
+        block_on(spool.send(Record::new("a", "2"))).unwrap();
+        cluster.faults().request_errors(Api::Produce, &[code; 2]);
+        let options = KafkaLog::connect(cluster.brokers(), "topic");
+        block_on(spool.subscribe().until_end().run(spool.handler(move || options.clone())))
+            .unwrap();
+        assert!(block_on(Letters::new(spool.park_log().clone()).list()).unwrap().is_empty());
+        assert_eq!(read_all(&log).unwrap().len(), 2);
     }
 }
 
