@@ -53,7 +53,8 @@ impl KafkaOptions {
     }
 
     /// Sets a librdkafka property, such as `security.protocol`, `client.rack` or `fetch.min.bytes`,
-    /// for every client of this log.
+    /// for every client of this log. Reads outside a consumer group choose their own `fetch.wait.max.ms` and
+    /// `fetch.min.bytes`.
     ///
     /// Properties that this crate sets itself are accepted only with the same value (`acks=all`,
     /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused with the

@@ -12,6 +12,11 @@ use crate::config::{Config, KafkaOptions};
 use crate::native::{Consumer, Event, Queue, Rebootstrap};
 use crate::support::errors::error;
 
+/// How long a fetch of existing records waits. It delays the client's next request if it reaches the end of the log.
+pub(super) const SHORT_WAIT: Duration = Duration::from_millis(10);
+/// How long a fetch at the end of the log waits. A new record ends the wait.
+const WATCH_WAIT: Duration = Duration::from_millis(500);
+
 pub(super) struct Client {
     // Fields drop in order, and the queue must go before the consumer.
     queue: Queue,
@@ -21,14 +26,20 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// The user's properties override `defaults`.
-    pub(super) fn new(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Result<Self, Error> {
-        Self::start(options, &config(options, defaults))
+    /// A client whose fetches `wait` for records. The user's properties override `defaults`.
+    pub(super) fn new(
+        options: &KafkaOptions,
+        wait: Duration,
+        defaults: &[(&str, &str)],
+    ) -> Result<Self, Error> {
+        let client = Self::start(options, &config(options, wait, defaults))?;
+        // Offset queries share the connection, and wait behind a fetch.
+        Ok(Self { timeout: client.timeout.saturating_add(wait), ..client })
     }
 
     /// A client that will be polled continuously.
     pub(super) fn watching(options: &KafkaOptions) -> Result<Self, Error> {
-        Self::start(options, &Rebootstrap::enable(&config(options, &[])).0)
+        Self::start(options, &Rebootstrap::enable(&config(options, WATCH_WAIT, &[])).0)
     }
 
     fn start(options: &KafkaOptions, config: &Config) -> Result<Self, Error> {
@@ -88,6 +99,10 @@ impl Client {
 
     /// Fails if authentication does. librdkafka would only keep reconnecting.
     pub(super) fn check_auth(&self) -> Result<(), Error> {
+        // A request that succeeds clears the failure: the broker has refused only one login.
+        if self.consumer.auth_failure().is_some() {
+            let _ = self.knows_topic();
+        }
         let Some(reason) = self.consumer.auth_failure() else { return Ok(()) };
         Err(Error::new(ErrorKind::Denied, format!("read log \"{}\"", self.topic)).with_hint(reason))
     }
@@ -178,8 +193,15 @@ impl Client {
     }
 }
 
-pub(super) fn config(options: &KafkaOptions, defaults: &[(&str, &str)]) -> Config {
+/// The user's `fetch.wait.max.ms` and `fetch.min.bytes` are for members. Here they would delay every read.
+pub(super) fn config(options: &KafkaOptions, wait: Duration, defaults: &[(&str, &str)]) -> Config {
+    // librdkafka requires this margin.
+    let socket_timeout = options.settings.millis("socket.timeout.ms", 60_000);
+    let wait = wait.min(socket_timeout.saturating_sub(Duration::from_secs(1)));
+    let wait_ms = wait.as_millis().to_string();
     let fixed = [
+        ("fetch.wait.max.ms", wait_ms.as_str()),
+        ("fetch.min.bytes", "1"),
         // librdkafka requires one to assign partitions. The group is never joined or committed to.
         ("group.id", "procession-reader"),
         ("enable.auto.commit", "false"),

@@ -10,7 +10,7 @@ use procession_core::{
 use rdkafka::error::{KafkaResult, RDKafkaErrorCode as Code};
 
 use super::batch::ReadBatch;
-use super::client::Client;
+use super::client::{Client, SHORT_WAIT};
 use super::end_offsets::EndOffsets;
 use super::read_ahead::{Positions, ReadAhead};
 use crate::config::KafkaOptions;
@@ -24,12 +24,17 @@ use crate::support::{partition_id, time_left};
 const LINGER: Duration = Duration::from_millis(50);
 
 /// A short queue, because what is fetched for a read that is not continued is wasted.
-const DEFAULTS: [(&str, &str); 4] = [
-    ("fetch.wait.max.ms", "10"),
+const DEFAULTS: [(&str, &str); 3] = [
     ("queued.min.messages", "4096"),
     ("queued.max.messages.kbytes", "4096"),
     ("fetch.queue.backoff.ms", "5"),
 ];
+
+/// The fetch waits that are tried in turn for records that exist but do not arrive. Before Kafka 3.8, a fetch from
+/// tiered storage returns nothing unless the storage responds within the wait. The user's may raise the last.
+const LONGER_WAITS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
+/// A longer wait is tried after this time and two fetches.
+const WAIT_LONGER_AFTER: Duration = Duration::from_secs(1);
 
 /// A want, and the known end of its partition, which is above it.
 type Bounded = (Want, Offset);
@@ -38,13 +43,15 @@ type Bounded = (Want, Offset);
 pub(super) struct Fetcher {
     client: Client,
     ahead: ReadAhead,
-    topic: String,
+    options: KafkaOptions,
+    /// The fetch wait of `client`.
+    wait: Duration,
 }
 
 impl Fetcher {
     pub(super) fn new(options: &KafkaOptions) -> Result<Self, Error> {
-        let (client, topic) = (Client::new(options, &DEFAULTS)?, options.topic.clone());
-        Ok(Self { client, ahead: ReadAhead::default(), topic })
+        let client = Client::new(options, SHORT_WAIT, &DEFAULTS)?;
+        Ok(Self { client, ahead: ReadAhead::default(), options: options.clone(), wait: SHORT_WAIT })
     }
 
     pub(super) const fn client(&self) -> &Client {
@@ -66,7 +73,11 @@ impl Fetcher {
             let is_at_end =
                 |(partition, to): &(Partition, Offset)| *to >= end_offsets.end(*partition);
             let ended = self.ahead.fetched().filter(is_at_end).map(|(partition, _)| partition);
-            self.stop(ended.collect()).map(|()| batch)
+            let ended: Vec<_> = ended.collect();
+            if self.wait > SHORT_WAIT && !ended.is_empty() {
+                self.set_wait(SHORT_WAIT)?;
+            }
+            self.stop(ended).map(|()| batch)
         });
         if batch.is_err() {
             self.reset()?;
@@ -119,12 +130,29 @@ impl Fetcher {
         self.check_earliest(&continued, &positions)?;
         let mut batch = ReadBatch::new(wants.iter().copied(), max);
         wants.iter().for_each(|(want, _)| self.ahead.serve(want.partition, &mut batch));
-        let open = positions.into_keys().filter(|partition| batch.is_open(*partition));
-        let starts: Vec<_> = open.filter_map(|it| Some((it, self.ahead.start(it)?))).collect();
-        self.check(self.client.add(&starts))?;
-        let started = starts.into_iter().map(|(partition, _)| partition).collect();
-        self.fill(&mut batch, wants, &started)?;
-        Ok(batch)
+        loop {
+            let open: Vec<_> = positions.keys().copied().filter(|it| batch.is_open(*it)).collect();
+            let starts: Vec<_> =
+                open.iter().filter_map(|it| Some((*it, self.ahead.start(*it)?))).collect();
+            self.check(self.client.add(&starts))?;
+            let started = starts.into_iter().map(|(partition, _)| partition).collect();
+            match self.fill(&mut batch, wants, &started)? {
+                Some(longer) => self.set_wait(longer)?,
+                None => return Ok(batch),
+            }
+        }
+    }
+
+    /// Replaces the client, whose wait is fixed. The records that it has delivered are kept.
+    fn set_wait(&mut self, wait: Duration) -> Result<(), Error> {
+        self.stop(self.ahead.fetched().map(|(partition, _)| partition).collect())?;
+        (self.client, self.wait) = (Client::new(&self.options, wait, &DEFAULTS)?, wait);
+        Ok(())
+    }
+
+    fn longer_wait(&self) -> Option<Duration> {
+        let chosen = self.options.settings.millis("fetch.wait.max.ms", 0);
+        [LONGER_WAITS[0], LONGER_WAITS[1].max(chosen)].into_iter().find(|wait| *wait > self.wait)
     }
 
     /// Fails if records that were fetched for an earlier read have been deleted since.
@@ -139,13 +167,16 @@ impl Fetcher {
     }
 
     /// Polls until `batch` is done or nothing more arrives. The fetches of `started` are new.
+    /// Returns a longer fetch wait to try, if the brokers respond but send no records.
     fn fill(
         &mut self,
         batch: &mut ReadBatch,
         wants: &[Bounded],
         started: &BTreeSet<Partition>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<Duration>, Error> {
         let deadline = self.client.deadline();
+        let mut longer = self.longer_wait();
+        let longer_at = Instant::now() + WAIT_LONGER_AFTER + 2 * self.wait;
         let mut last_error = None;
         // Without room, the runs of this read have records, so the batch has some too.
         while !batch.is_done() && self.make_room()? {
@@ -160,12 +191,23 @@ impl Fetcher {
                     break;
                 }
                 self.client.check_auth()?;
-                if Instant::now() < deadline {
+                if last_error.is_none()
+                    && let Some(longer) = longer.take_if(|_| Instant::now() >= longer_at)
+                    && self.gets_empty_fetches(batch, wants)
+                {
+                    return Ok(Some(longer));
+                }
+                if Instant::now() < deadline || self.client.queued() > 0 {
                     continue;
                 }
                 let last_error = last_error.or_else(|| self.client.last_failure());
-                let hint = last_error
-                    .unwrap_or_else(|| "no broker responded within `connect_within`".to_owned());
+                let hint = last_error.unwrap_or_else(|| {
+                    match self.longer_wait() {
+                        Some(_) => "no broker responded within `connect_within`",
+                        None => "the brokers send no records; for slow tiered storage, raise `fetch.wait.max.ms` above 5000",
+                    }
+                    .to_owned()
+                });
                 return Err(Error::new(ErrorKind::Timeout, self.operation()).with_hint(hint));
             };
             match event.kind() {
@@ -197,7 +239,14 @@ impl Fetcher {
                 }
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    /// Whether the leaders respond, and still nothing has arrived. The query waits behind a fetch that is only slow.
+    fn gets_empty_fetches(&self, batch: &ReadBatch, wants: &[Bounded]) -> bool {
+        let open = wants.iter().map(|(want, _)| want.partition).filter(|it| batch.is_open(*it));
+        let responds = self.client.ends(&open.collect::<Vec<_>>(), Position::Earliest).is_ok();
+        responds && self.client.queued() == 0
     }
 
     /// Returns whether another record may be kept. The partitions of the running read come first.
@@ -279,7 +328,7 @@ impl Fetcher {
     }
 
     fn operation(&self) -> String {
-        format!("read log \"{}\"", self.topic)
+        format!("read log \"{}\"", self.options.topic)
     }
 }
 

@@ -7,7 +7,7 @@ use procession_core::Offset;
 use rdkafka::TopicPartitionList;
 use rdkafka::error::KafkaResult;
 
-use super::client::config;
+use super::client::{SHORT_WAIT, config};
 use crate::config::KafkaOptions;
 use crate::native::{Consumer, EventKind};
 use crate::support::time_left;
@@ -23,8 +23,8 @@ pub(crate) fn leader_epochs(
     mut records: HashMap<TopicPartition, Offset>,
     within: Duration,
 ) -> KafkaResult<HashMap<TopicPartition, i32>> {
-    let few = [("fetch.wait.max.ms", "10"), ("queued.min.messages", "1")];
-    let consumer = Consumer::new(&config(options, &few))?;
+    let few = [("queued.min.messages", "1")];
+    let consumer = Consumer::new(&config(options, SHORT_WAIT, &few))?;
     let queue = consumer.queue();
     let mut list = TopicPartitionList::new();
     for ((topic, number), offset) in &records {

@@ -3,6 +3,7 @@
 
 mod errors;
 mod properties;
+mod readers;
 #[path = "../support/mod.rs"]
 mod support;
 mod topics;
