@@ -21,6 +21,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use bytes::Bytes;
 use procession_core::{Claim, Epoch, Error, LogUuid, Offset, Progress};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use siphasher::sip::SipHasher13;
@@ -38,6 +39,8 @@ const FORGOTTEN: u8 = 1;
 const NAMED: u8 = 2;
 /// The highest tag of marks, so that the trailer stays last when they are sorted.
 const TRAILER_TAG: u8 = u8::MAX;
+/// The tag of the mark that names the logs in which groups are parked.
+const PARKED_TAG: u8 = 3;
 /// Without padding.
 const TRAILER_BYTES: usize = 2 + 4 + 4;
 const PADDING_MAX: usize = 2;
@@ -78,6 +81,8 @@ impl Origin {
 pub(crate) struct DecodedCommit {
     pub(crate) metadata: CommitMetadata,
     origin: Option<Origin>,
+    /// The mark of parked groups, also if the offset was moved. Empty if there are none.
+    parked: Bytes,
     /// Why `metadata` has less than what was committed.
     pub(crate) ignored: Option<Ignored>,
 }
@@ -102,9 +107,7 @@ impl Ignored {
                 "the commit metadata cannot be decoded: another client wrote it, or it is damaged"
             }
             Self::Moved => "the committed offset was moved by another client",
-            Self::Copied => {
-                "the commit was copied from another topic or cluster; groups parked there are not parked here"
-            }
+            Self::Copied => "the commit was copied from another topic or cluster",
             Self::Recreated => {
                 "the topic was deleted and recreated, so its old commit is discarded"
             }
@@ -180,7 +183,7 @@ impl DecodedCommit {
         let metadata =
             CommitMetadata { progress: Some(Progress::at(offset)), ..CommitMetadata::default() };
         let ignored = (!text.is_empty()).then_some(Ignored::Unreadable);
-        let foreign = Self { metadata, origin: None, ignored };
+        let foreign = Self { metadata, origin: None, parked: Bytes::new(), ignored };
         let Some(bytes) = text.strip_prefix(VERSION).and_then(|text| BASE64.decode(text).ok())
         else {
             return foreign;
@@ -200,7 +203,9 @@ impl DecodedCommit {
             _ => (None, rest),
         };
         let origin = Origin::split_off(&mut progress);
-        let (progress, ignored) = match (Progress::from_bytes(progress), state & !NAMED) {
+        let progress = Progress::from_bytes(progress);
+        let parked = progress.iter().find_map(|it| parked_mark(&it.marks)).unwrap_or_default();
+        let (progress, ignored) = match (progress, state & !NAMED) {
             (Ok(progress), _)
                 if CommitMetadata::kafka_offset(progress.next)
                     != CommitMetadata::kafka_offset(offset) =>
@@ -211,13 +216,14 @@ impl DecodedCommit {
             (Ok(_), FORGOTTEN) => (None, None),
             _ => (foreign.metadata.progress, foreign.ignored),
         };
-        Self { metadata: CommitMetadata { epoch, progress, topic }, origin, ignored }
+        Self { metadata: CommitMetadata { epoch, progress, topic }, origin, parked, ignored }
     }
 
     /// Interprets the commit for the topic `here`, whose current id is `now`.
     ///
     /// Of a commit that was copied from another topic only the offset counts: a mirror may number the records above
-    /// it differently. A commit for a deleted topic of this name does not count at all. Where it has no origin to
+    /// it differently. The mark of parked groups stays too, so that a consumer refuses to run their newer records.
+    /// A commit for a deleted topic of this name does not count at all. Where it has no origin to
     /// tell the two apart, `is_source` says whether the topic that it names is known to be a mirror's source.
     ///
     /// # Errors
@@ -243,7 +249,12 @@ impl DecodedCommit {
             _ => Some(Ignored::CopiedOrRecreated),
         };
         match ignored {
-            Some(Ignored::Copied) => *progress = progress.take().map(|it| Progress::at(it.next)),
+            Some(Ignored::Copied) => {
+                if let Some(progress) = progress {
+                    *progress = Progress::at(progress.next);
+                    progress.marks = self.parked.clone();
+                }
+            }
             Some(_) => *progress = None,
             None => {}
         }
@@ -342,6 +353,22 @@ pub(crate) const fn progress_bytes_max(characters: usize) -> usize {
     let all = bytes_max(characters).saturating_sub(HEAD_BYTES);
     let left = all.saturating_sub(TRAILER_BYTES + PADDING_MAX);
     if left < PROGRESS_BYTES_MIN { all } else { left }
+}
+
+/// The entry of `marks` that says where groups are parked. Each entry is a tag, a varint length and a value.
+fn parked_mark(marks: &Bytes) -> Option<Bytes> {
+    let mut rest = &marks[..];
+    loop {
+        let (tag, after) = rest.split_first()?;
+        let digits = after.iter().take(4).position(|byte| *byte < 0x80)? + 1;
+        let length =
+            after[..digits].iter().rfold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
+        let (entry, after) = rest.split_at_checked(1 + digits + length)?;
+        if *tag == PARKED_TAG {
+            return Some(marks.slice_ref(entry));
+        }
+        rest = after;
+    }
 }
 
 const fn bytes_max(characters: usize) -> usize {

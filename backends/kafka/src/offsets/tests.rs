@@ -105,6 +105,21 @@ fn of_a_copied_commit_only_the_offset_counts() {
 }
 
 #[test]
+fn a_copied_commit_still_says_that_groups_are_parked() {
+    let (parked, mut marked) = ([3, 4, 9, 9, 9, 9], progress());
+    marked.marks = [&[1, 0, 2, 0x82, 1][..], &[1; 130], &parked, &[4, 0]].concat().into();
+    let metadata = CommitMetadata::new(epoch(), marked, Some(TopicId(1)));
+    let text = metadata.encode(Offset::new(1000), Origin(9), 4096);
+    for at in [1000, 990].map(Offset::new) {
+        let here = (HERE, Some(TopicId(2)));
+        let found = DecodedCommit::new(at, &text).in_topic(here, |_| false, |_| false).unwrap();
+        let progress = found.metadata.progress.unwrap();
+        assert!(progress.has_parked_groups());
+        assert_eq!((progress.end(), &progress.marks[..]), (at, &parked[..]));
+    }
+}
+
+#[test]
 fn metadata_of_others_is_ignored_and_not_misread() {
     let at = Offset::new(7);
     let foreign = CommitMetadata { progress: Some(Progress::at(at)), ..CommitMetadata::default() };
@@ -213,7 +228,11 @@ fn what_was_committed_of_a_topic_says_nothing_of_its_successor() {
     let [one, other] = [1, 2].map(|id| Some(TopicId(id)));
     let metadata = CommitMetadata::new(epoch(), progress(), one);
     let in_topic = |metadata: &CommitMetadata, now, connected| {
-        let found = DecodedCommit { metadata: metadata.clone(), origin: Some(HERE), ignored: None };
+        let found = DecodedCommit {
+            metadata: metadata.clone(),
+            origin: Some(HERE),
+            ..DecodedCommit::default()
+        };
         let found = found.in_topic((HERE, now), |topic| Some(topic) == connected, |_| true);
         found.map(|found| found.metadata)
     };
