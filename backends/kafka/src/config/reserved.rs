@@ -57,7 +57,9 @@ pub(super) fn agrees(
         ("group.protocol", Protocol::Consumer) => &["consumer"],
         ("group.protocol", _) => &["classic"],
         ("partition.assignment.strategy", Protocol::Cooperative) => &["cooperative-sticky"],
-        ("partition.assignment.strategy", Protocol::Eager) => &["range"],
+        ("partition.assignment.strategy", Protocol::Eager) => {
+            &["range", "roundrobin", "range,roundrobin", "roundrobin,range"]
+        }
         ("partitioner", _) if router == Murmur2.id() => &["murmur2", "murmur2_random"],
         ("partitioner", _) if router == ConsistentCrc32.id() => {
             &["consistent", "consistent_random"]
