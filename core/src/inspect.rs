@@ -18,6 +18,8 @@ pub struct Unfinished {
     pub records: u64,
     /// Whether the search reached the end of the partition.
     pub is_complete: bool,
+    /// Where the open transaction starts that some of them are in or behind. Those cannot be read until it ends.
+    pub open_transaction: Option<Offset>,
 }
 
 impl Unfinished {
@@ -47,15 +49,20 @@ impl Unfinished {
         rekey: impl Fn(&mut Chunk),
     ) -> Result<Self, Error> {
         let progress = progress.of_group(Some(key));
-        let offset_at =
-            async |at| Ok::<Offset, Error>(log.end(partition, at).await?.unwrap_or_default());
-        let (mut from, end) = (
-            progress.next.max(offset_at(Position::Earliest).await?),
-            offset_at(Position::End).await?,
-        );
+        let mut from = progress.next.max(offset_at(log, partition, Position::Earliest).await?);
+        // Queried first, so that it exceeds the readable end only if a transaction is open.
+        let view = log.uncommitted();
+        let appended = match &view {
+            Some(view) => offset_at(&**view, partition, Position::End).await?,
+            None => Offset::ZERO,
+        };
+        let readable = offset_at(log, partition, Position::End).await?;
+        let end = readable.max(appended);
         let (mut found, mut left) = (Self::default(), SEARCH_MAX);
         while from < end && !left.is_spent() {
-            let chunks = log.read(&[Want { partition, from, max: READ_MAX }], READ_MAX).await?;
+            let view = view.as_deref().filter(|_| from >= readable);
+            let want = Want { partition, from, max: READ_MAX };
+            let chunks = view.unwrap_or(log).read(&[want], READ_MAX).await?;
             let Some(mut chunk) = chunks.into_iter().find(|chunk| chunk.next > from) else { break };
             rekey(&mut chunk);
             from = chunk.next;
@@ -64,9 +71,14 @@ impl Unfinished {
                 if stored.key() == Some(key) && !progress.covers(stored.offset) {
                     found.records += 1;
                     found.head.get_or_insert(stored);
+                    found.open_transaction = view.map(|_| readable);
                 }
             }
         }
         Ok(Self { is_complete: from >= end, ..found })
     }
+}
+
+async fn offset_at(log: &dyn Log, partition: Partition, at: Position) -> Result<Offset, Error> {
+    Ok(log.end(partition, at).await?.unwrap_or_default())
 }

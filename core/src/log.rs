@@ -91,12 +91,37 @@ pub trait Log: Send + Sync {
         CleanupPolicy::default()
     }
 
+    /// The backend's own handle, through any wrappers. A subscription over several logs uses it to find the progress
+    /// store of each. A wrapper should forward it; the default is `None`.
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
+
+    /// A view of this log that also has the records of transactions, and those that wait behind an open one. `None`,
+    /// the default, if the log has no transactions. Must be cheap.
+    ///
+    /// [`Position::End`] stops at the first record of the oldest open transaction. Lag, seeks and explanations use
+    /// the view, because they concern every acknowledged record.
+    fn uncommitted(&self) -> Option<Arc<dyn Log>> {
+        None
+    }
+
+    /// The [`LogInfo::uuid`] that this log may have had before its storage was upgraded. A consumer accepts it as
+    /// the name of a dead-letter log in its progress. `None` by default. Must be cheap.
+    fn former_uuid(&self) -> Option<LogUuid> {
+        None
+    }
+
     /// Appends a batch, in call order. The returned future resolves with one outcome per record.
     /// The append proceeds even if the future is never polled.
     ///
     /// # Errors
     /// The call itself cannot fail. Each record's [`Outcome`] is stored, refused (with the record)
     /// or unknown.
+    ///
+    /// A refusal has the kind [`TooLarge`](ErrorKind::TooLarge), [`Corrupt`](ErrorKind::Corrupt),
+    /// [`Config`](ErrorKind::Config) or [`Unsupported`](ErrorKind::Unsupported) only if the cause lies in the record
+    /// or its batch. Callers set such a record aside, and treat other errors as an outage.
     fn append(&self, batch: Batch) -> Appending;
 
     /// Like [`append`](Self::append), for a caller that will block its thread until the outcomes are
@@ -178,7 +203,7 @@ pub trait Log: Send + Sync {
     ///
     /// # Errors
     /// [`Unsupported`](ErrorKind::Unsupported) by default; [`Config`](ErrorKind::Config) for a count that the log
-    /// does not allow.
+    /// does not allow, or if it could not keep the order of unfinished records.
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
         let operation = format!("resize log \"{}\" to {partitions} partitions", self.info().name);
         Err(Error::new(ErrorKind::Unsupported, operation)
@@ -264,6 +289,9 @@ macro_rules! forward_log {
         impl<L: Log + ?Sized> Log for $ty {
             fn info(&self) -> Arc<LogInfo> { (**self).info() }
             fn cleanup_policy(&self) -> CleanupPolicy { (**self).cleanup_policy() }
+            fn as_any(&self) -> Option<&dyn std::any::Any> { (**self).as_any() }
+            fn uncommitted(&self) -> Option<Arc<dyn Log>> { (**self).uncommitted() }
+            fn former_uuid(&self) -> Option<LogUuid> { (**self).former_uuid() }
             fn append(&self, batch: Batch) -> Appending { (**self).append(batch) }
             fn append_blocking(&self, batch: Batch) -> Appending { (**self).append_blocking(batch) }
             async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {

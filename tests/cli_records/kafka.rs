@@ -1,10 +1,14 @@
 //! The commands on Kafka.
 
+mod transaction;
+
 use std::net::TcpListener;
 use std::num::NonZeroU32;
 
 use procession::KafkaLog;
+use serde_json::json;
 
+use self::transaction::Transaction;
 use crate::support::Folder;
 
 pub(crate) fn variable(name: &str) -> String {
@@ -62,4 +66,36 @@ fn a_topic_is_filled_printed_consumed_and_redriven() {
     assert!(follow.line().ends_with("\tc\t{\"k\":\"c\"}"));
     follow.close_output();
     follow.wait().ok();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn status_explain_and_resize_name_an_open_transaction() {
+    let (folder, name) = (Folder::new(), topic("cli-open"));
+    let log = format!("kafka://{}/{name}", variable("PROCESSION_KAFKA"));
+    let of = format!("--subscription {name}");
+    let consume = format!("consume {log} {of} --until-end");
+    folder.ok(&consume);
+    let transaction = Transaction::open(&name);
+    folder.pipe("k\na\na\n", &format!("send {log} --key k")).ok();
+
+    let resize = format!("resize {log} --partitions 4 {of}");
+    folder.run(&resize).fails(&["partition 0 has an open transaction at offset 0", "a lag of 3"]);
+    let status = folder.ok(&format!("status {log} {of}"));
+    assert!(
+        status.contains("lag 3") && status.contains("open transaction at offset 0"),
+        "{status}"
+    );
+    let explain = format!("explain {log} a {of}");
+    assert_eq!(folder.fields(&explain, "state open_transaction"), json!(["unfinished", 0]));
+    let text = folder.ok(&explain);
+    assert!(
+        text.contains("open transaction at offset 0") && !text.contains("procession skip"),
+        "{text}"
+    );
+
+    transaction.abort();
+    while folder.ok(&explain).contains("open transaction") {}
+    assert_eq!(folder.ok(&consume).lines().count(), 2);
+    folder.ok(&resize);
 }

@@ -5,7 +5,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use procession_core::{Durability, Error, ErrorKind, LogInfo, RoutingEpoch};
+use procession_core::{
+    Budget, Durability, Error, ErrorKind, LETTER_HEADER, Log, LogInfo, Partition, Position,
+    RoutingEpoch, Stored, Want,
+};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use regex_lite::Regex;
 
@@ -22,6 +25,9 @@ use crate::support::{spawn_blocking, time_left};
 
 /// How often connecting checks for an authentication failure.
 const AUTH_CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// How much of a topic is read to recognize a dead-letter topic.
+const SAMPLE_MAX: Budget = Budget::new(100, 1 << 20);
 
 impl KafkaOptions {
     /// Connects to the topic, blocking the current thread. In async code, await the options
@@ -62,7 +68,8 @@ impl KafkaOptions {
     /// one by one; meanwhile its partitions are assigned only to restarted members. Each topic has
     /// its own connections, so avoid patterns that match thousands.
     ///
-    /// Kafka's internal topics, whose names begin with two underscores, never match.
+    /// Kafka's internal topics, whose names begin with two underscores, never match. Dead-letter and park
+    /// topics are left out with a warning, once they have a record.
     /// [`create`](Self::create) has no effect here.
     ///
     /// # Cancel safety
@@ -73,7 +80,25 @@ impl KafkaOptions {
     /// Those of [`connect_blocking`](Self::connect_blocking), [`Config`](ErrorKind::Config) for an
     /// invalid pattern, and [`NotFound`](ErrorKind::NotFound) if no topic matches.
     pub async fn matching(self) -> Result<Vec<KafkaLog>, Error> {
-        spawn_blocking("connect to the matching topics", move || connect_to_all(self)).await
+        let operation = format!("connect to topics matching \"{}\"", self.topic);
+        let all = spawn_blocking("connect to the matching topics", move || connect_to_all(self));
+        let mut sources = Vec::new();
+        for log in all.await? {
+            if holds_dead_letters(&log).await? {
+                tracing::warn!(
+                    target: "procession::kafka",
+                    "{operation}: leaving out \"{}\", which is a dead-letter or park topic",
+                    log.topic()
+                );
+            } else {
+                sources.push(log);
+            }
+        }
+        if sources.is_empty() {
+            let hint = "only dead-letter or park topics match; to read one, connect to it by name";
+            return Err(Error::new(ErrorKind::NotFound, operation).with_hint(hint));
+        }
+        Ok(sources)
     }
 }
 
@@ -163,6 +188,7 @@ fn open(options: KafkaOptions) -> Result<KafkaLog, Error> {
             ),
             info: Mutex::new(Arc::new(info)),
             refreshing: Mutex::default(),
+            origins: Mutex::default(),
             metadata_client: Arc::new(metadata_client),
             options,
         }
@@ -229,6 +255,27 @@ fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
         options.clone().connect_blocking()
     };
     topics.into_iter().map(connect).collect()
+}
+
+/// Whether the topic's first records are all dead letters or control records. A source may have some dead letters
+/// that were sent back with their headers.
+async fn holds_dead_letters(log: &KafkaLog) -> Result<bool, Error> {
+    let is_marked = |stored: &Stored| stored.headers().get(LETTER_HEADER).is_some();
+    loop {
+        let starts = (0..).map(Partition::new).zip(log.ends(Position::Earliest).await?);
+        let want = |(partition, from)| Want { partition, from, max: SAMPLE_MAX };
+        match log.read(&starts.map(want).collect::<Vec<_>>(), SAMPLE_MAX).await {
+            Ok(chunks) => {
+                let mut records = chunks.iter().flat_map(|chunk| &chunk.records).peekable();
+                return Ok(records.peek().is_some() && records.all(is_marked));
+            }
+            // Retention has moved the start meanwhile.
+            Err(error) if error.kind() == ErrorKind::Trimmed => {}
+            Err(error) if error.is_retryable() => return Err(error),
+            // A consumer gets the same error, and a producer needs no permission to read.
+            Err(_) => return Ok(false),
+        }
+    }
 }
 
 /// The names of all topics that match, sorted.

@@ -10,7 +10,8 @@ impl KafkaLog {
     /// The lag is the number of offsets between the committed progress and the end of the
     /// partition, minus the finished ranges above the committed offset. A partition without
     /// progress counts from its first record. Compaction and transactions leave gaps, so there may
-    /// be fewer records than offsets; the lag still reaches zero.
+    /// be fewer records than offsets; the lag still reaches zero. Records in and behind an open
+    /// transaction count, although they cannot be read yet.
     ///
     /// While a partition has [isolated](procession_core::Progress::isolated) groups, its lag is an
     /// upper bound: it counts every offset from the lowest cursor, whichever group it belongs to.
@@ -29,7 +30,7 @@ impl KafkaLog {
         // Read progress first: concurrent commits then overstate the lag, and never understate it.
         let progress = self.store().progress(subscription).await?;
         let earliest = self.ends(Position::Earliest).await?;
-        let ends = self.ends(Position::End).await?;
+        let ends = self.high_watermarks().await?;
         let of_partition = |(partition, end): (usize, &Offset)| {
             let earliest = earliest.get(partition).copied().unwrap_or_default();
             let committed = progress.get(partition).and_then(Option::as_ref);

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, Growth, Log, LogInfo, Offset,
-    Partition, Position, Producer, Version, Want,
+    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, Growth, Log, LogInfo, LogUuid,
+    Offset, Partition, Position, Producer, Version, Want,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::growth;
 use super::topic_state::TopicState;
+use super::uncommitted::Uncommitted;
+use super::{growth, origins};
 use crate::append::Sender;
-use crate::cluster::{MetadataClient, name_hash};
+use crate::cluster::{MetadataClient, name_hash, without_id};
 use crate::config::KafkaOptions;
-use crate::support::spawn_blocking;
 
 /// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
 ///
@@ -23,8 +23,8 @@ use crate::support::spawn_blocking;
 /// One idempotent producer sends all records in call order. Retries do not reorder them. After partitions were
 /// added, it completes its sends in flight before it sends a key to a new partition.
 ///
-/// [`resize`](Log::resize) only adds partitions, and does not keep order by itself: stop the producers and drain the
-/// subscriptions first, or use [`KafkaOptions::growth_barrier`].
+/// [`resize`](Log::resize) only adds partitions. Unless [`KafkaOptions::growth_barrier`] is set, stop the producers
+/// first: it refuses while a subscription is not [drained](Self::check_drained).
 ///
 /// # Durability
 /// [`Replicated`](procession_core::Durability::Replicated): a receipt means that all in-sync
@@ -91,6 +91,11 @@ impl KafkaLog {
         &self.options().topic
     }
 
+    /// The offset after the last acknowledged record of each partition, also if a transaction is open.
+    pub(super) async fn high_watermarks(&self) -> Result<Vec<Offset>, Error> {
+        self.0.state.watermarks.ends(self.0.state.refresher(), Position::End).await
+    }
+
     /// Whether a log is a topic of this cluster.
     pub(super) fn is_in_cluster(&self, info: &LogInfo) -> bool {
         info.uuid.as_u128() as u64 == name_hash(&self.0.cluster, &info.name)
@@ -115,29 +120,46 @@ impl Log for KafkaLog {
         })
     }
 
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        Some(self)
+    }
+
+    fn uncommitted(&self) -> Option<Arc<dyn Log>> {
+        Some(Arc::new(Uncommitted(Arc::clone(&self.0.state))))
+    }
+
+    fn former_uuid(&self) -> Option<LogUuid> {
+        let uuid = self.info().uuid;
+        Some(without_id(uuid)).filter(|former| *former != uuid)
+    }
+
     fn append(&self, batch: Batch) -> Appending {
         self.0.sender.append(&self.info(), batch)
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        let state = Arc::clone(&self.0.state);
-        self.0.state.reader.read(move || state.refresh(), wants, max).await
+        let state = &self.0.state;
+        let mut chunks = state.reader.read(state.refresher(), wants, max).await?;
+        // A log that connected before the upgrade belongs with sources that have no ids either.
+        if self.former_uuid().is_some() {
+            for chunk in &mut chunks {
+                origins::update(state, &self.0.cluster, &mut chunk.records).await?;
+            }
+        }
+        Ok(chunks)
     }
 
     async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
         // Refresh first, so that the result covers added partitions.
-        let state = Arc::clone(&self.0.state);
-        self.0.state.reader.ends(move || state.refresh(), at).await
+        self.0.state.reader.ends(self.0.state.refresher(), at).await
     }
 
     async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
-        let state = Arc::clone(&self.0.state);
-        self.0.state.reader.end(move || state.refresh(), partition, at).await
+        self.0.state.reader.end(self.0.state.refresher(), partition, at).await
     }
 
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
-        let state = Arc::clone(&self.0.state);
-        spawn_blocking("resize the topic", move || growth::resize(&state, partitions)).await
+        self.resize_in_order(partitions).await
     }
 
     fn growth(&self) -> Growth {

@@ -1,16 +1,19 @@
 //! The public handles, and their implementations of the core traits.
 
 mod connect;
+mod drain;
 mod growth;
 mod lag;
 mod log;
 mod member;
 mod offset_client;
+mod origins;
 mod seat;
 mod store;
 #[cfg(test)]
 mod tests;
 mod topic_state;
+mod uncommitted;
 
 pub use log::KafkaLog;
 pub use store::KafkaStore;

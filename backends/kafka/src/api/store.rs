@@ -13,7 +13,7 @@ use super::log::KafkaLog;
 use super::offset_client::{
     OffsetClient, REQUEST_TIMEOUT, all_partitions, decode_commits, keys_of,
 };
-use crate::native::{Consumer, committed_by};
+use crate::native::{Consumer, committed_by, may_describe_cluster};
 use crate::offsets::{CommitMetadata, DecodedCommit, next_claim, progress_bytes_max};
 use crate::support::errors::{error, from_code};
 use crate::support::{lock, spawn_blocking};
@@ -66,6 +66,20 @@ impl KafkaLog {
 }
 
 impl KafkaStore {
+    /// Whether [`list`](OffsetStore::list) is known to be complete. Without the Describe permission on the cluster,
+    /// brokers leave out the consumer groups that the user may not describe. `false` if they do not say.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    pub async fn lists_all(&self) -> bool {
+        let log = self.log.clone();
+        let ask = move || {
+            let client = log.metadata_client().client();
+            Ok(may_describe_cluster(client.client(), log.topic(), REQUEST_TIMEOUT))
+        };
+        matches!(spawn_blocking("check the permissions", ask).await, Ok(Ok(true)))
+    }
+
     /// Runs `request` on a new thread, under [`STORE_LOCK`].
     async fn request<T: Send + 'static>(
         &self,

@@ -1,9 +1,10 @@
 //! Tracks a topic's partition count, which can grow without notice.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
-use procession_core::{Error, LogInfo};
+use procession_core::{Error, LogInfo, LogUuid};
 
 use crate::append::SharedProducer;
 use crate::cluster::{MetadataClient, count_partitions};
@@ -18,12 +19,14 @@ pub(super) struct TopicState {
     pub(super) metadata_client: Arc<MetadataClient>,
     pub(super) info: Mutex<Arc<LogInfo>>,
     pub(super) reader: Reader,
-    /// Queries high watermarks for barriers. The ends of `reader` stop at an open transaction, and its queries wait
+    /// Queries high watermarks, for barriers and lag. The ends of `reader` stop at an open transaction, and its queries wait
     /// behind reads.
     pub(super) watermarks: Reader,
     pub(super) producer: Arc<SharedProducer>,
     /// Held by the background refresh, so that only one runs.
     pub(super) refreshing: Mutex<()>,
+    /// The current identity of each source that dead letters in this topic name without a topic id.
+    pub(super) origins: Mutex<HashMap<LogUuid, LogUuid>>,
 }
 
 impl TopicState {
@@ -50,6 +53,12 @@ impl TopicState {
         let count = &mut Arc::make_mut(&mut info).partitions;
         *count = partitions.max(*count);
         Ok(Arc::clone(&info))
+    }
+
+    /// [`refresh`](Self::refresh), for the reader thread.
+    pub(super) fn refresher(self: &Arc<Self>) -> impl Fn() -> Result<Arc<LogInfo>, Error> + use<> {
+        let state = Arc::clone(self);
+        move || state.refresh()
     }
 
     /// Refreshes on a background thread, unless a refresh is running. Called by the producer

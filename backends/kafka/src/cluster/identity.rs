@@ -10,7 +10,15 @@ use crate::native::TopicId;
 /// A log's identity. It includes the topic id, so that dead letters and progress of a deleted topic
 /// do not apply to its successor. The low half is [`name_hash`].
 pub(crate) fn log_uuid(cluster: &str, topic: &str, id: Option<TopicId>) -> LogUuid {
-    let name = name_hash(cluster, topic);
+    from_name_hash(name_hash(cluster, topic), id)
+}
+
+/// The identity that `log` had before its brokers had topic ids.
+pub(crate) fn without_id(log: LogUuid) -> LogUuid {
+    from_name_hash(log.as_u128() as u64, None)
+}
+
+fn from_name_hash(name: u64, id: Option<TopicId>) -> LogUuid {
     let mut hasher = SipHasher13::new();
     hasher.write_u64(name);
     hasher.write_u32(id.map_or(0, |TopicId(id)| id));

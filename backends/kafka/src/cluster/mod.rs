@@ -6,6 +6,6 @@ mod mirror;
 mod topic;
 
 pub(crate) use client::{MetadataClient, sleep_before_retry};
-pub(crate) use identity::{identifies, log_uuid, name_hash};
+pub(crate) use identity::{identifies, log_uuid, name_hash, without_id};
 pub(crate) use mirror::MirrorEvidence;
 pub(crate) use topic::{add_partitions, count_partitions, create, describe, identify};

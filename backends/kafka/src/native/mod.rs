@@ -33,4 +33,4 @@ pub(crate) use message::Message;
 pub(crate) use producer::{DeliveryReport, Outgoing, Producer};
 pub(crate) use queue::Queue;
 pub(crate) use rebootstrap::Rebootstrap;
-pub(crate) use topics::{TopicId, topic_ids};
+pub(crate) use topics::{TopicId, may_describe_cluster, topic_ids};

@@ -1,4 +1,4 @@
-//! Looks up topic ids.
+//! Looks up topic ids and permissions, which both come with metadata.
 
 use std::collections::HashMap;
 use std::ffi::CString;
@@ -27,15 +27,8 @@ pub(crate) fn topic_ids<C: ClientContext>(
     names: &[&str],
     within: Duration,
 ) -> Result<HashMap<String, Option<TopicId>>, Code> {
-    // By default the request goes to the controller, which may be absent. Use a broker that just
-    // responded.
     let deadline = Instant::now() + within;
-    let ask = || metadata(client, names.first().copied(), within);
-    let metadata = match ask()? {
-        // A bootstrap connection has no broker id; the second request uses one that has.
-        first if first.origin < 0 => ask()?,
-        answer => answer,
-    };
+    let broker = responding_broker(client, names.first().copied(), within)?;
     let within = time_left(deadline);
     let queue = Queue::new(client);
     let names: Vec<_> = names.iter().filter_map(|name| CString::new(*name).ok()).collect();
@@ -43,18 +36,52 @@ pub(crate) fn topic_ids<C: ClientContext>(
     let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
     // SAFETY: the calls copy their arguments, and `topics` is destroyed once.
     send_request(client, &queue, operation, within, |client, options, queue| unsafe {
-        bindings::rd_kafka_AdminOptions_set_broker(
-            options,
-            metadata.origin,
-            std::ptr::null_mut(),
-            0,
-        );
+        bindings::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
         let topics =
             bindings::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), names.len());
         bindings::rd_kafka_DescribeTopics(client, topics, options, queue);
         bindings::rd_kafka_TopicCollection_destroy(topics);
     });
     described_ids(&response(&queue, within)?)
+}
+
+/// Whether the user has the Describe permission on the cluster. `topic` is any that it may describe.
+pub(crate) fn may_describe_cluster<C: ClientContext>(
+    client: &Client<C>,
+    topic: &str,
+    within: Duration,
+) -> Result<bool, Code> {
+    let (broker, queue) = (responding_broker(client, Some(topic), within)?, Queue::new(client));
+    let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER;
+    // SAFETY: the calls copy their arguments. The first returns null for this operation.
+    send_request(client, &queue, operation, within, |client, options, queue| unsafe {
+        bindings::rd_kafka_AdminOptions_set_include_authorized_operations(options, 1);
+        bindings::rd_kafka_AdminOptions_set_broker(options, broker, std::ptr::null_mut(), 0);
+        bindings::rd_kafka_DescribeCluster(client, options, queue);
+    });
+    let (event, mut count) = (response(&queue, within)?, 0);
+    // SAFETY: the event is alive and owns its result. Operations are read as integers, like error codes.
+    unsafe {
+        let answer = bindings::rd_kafka_event_DescribeCluster_result(event.0.as_ptr());
+        if answer.is_null() {
+            return Err(Code::Fail);
+        }
+        let first =
+            bindings::rd_kafka_DescribeCluster_result_authorized_operations(answer, &mut count);
+        let describe = bindings::rd_kafka_AclOperation_t::RD_KAFKA_ACL_OPERATION_DESCRIBE as u32;
+        Ok(!first.is_null() && array(first.cast::<u32>(), count).contains(&describe))
+    }
+}
+
+/// A broker that has just responded. By default admin requests go to the controller, which may be absent.
+fn responding_broker<C: ClientContext>(
+    client: &Client<C>,
+    topic: Option<&str>,
+    within: Duration,
+) -> Result<i32, Code> {
+    let ask = || metadata(client, topic, within).map(|answer| answer.origin);
+    // A bootstrap connection has no broker id; the second request uses one that has.
+    ask().and_then(|first| if first < 0 { ask() } else { Ok(first) })
 }
 
 fn described_ids(event: &Event) -> Result<HashMap<String, Option<TopicId>>, Code> {

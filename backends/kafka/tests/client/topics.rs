@@ -3,6 +3,8 @@
 use std::fs;
 use std::io::{Seek, SeekFrom, Write};
 use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::executor::block_on;
@@ -12,8 +14,9 @@ use procession_core::{
 use procession_kafka::{KafkaLog, KafkaOptions};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::types::RDKafkaApiKey as Api;
 
-use crate::support::{PATIENCE, broker, topic_name, variable};
+use crate::support::{PATIENCE, broker, proxy, topic_name, variable};
 use crate::{P0, append, consume, read_all, refusal, store};
 
 fn options(config: &[(&str, &str)]) -> KafkaOptions {
@@ -151,4 +154,99 @@ fn order_holds_when_a_large_dead_letter_turns_compression_on() {
         let ordinary = Record::new("a", vec![7; 300_000]);
         assert_eq!(refusal(append(&log, ordinary)).kind(), ErrorKind::TooLarge);
     }
+}
+
+fn letter(payload: Vec<u8>) -> Record {
+    Record::new("a", payload).with_header(LETTER_HEADER, "dead")
+}
+
+/// Fits 100,000 bytes only with zstd: it repeats at a distance that gzip does not see.
+fn repetitive() -> Vec<u8> {
+    let mut state = 1_u64;
+    let noise = |_| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 56) as u8
+    };
+    (0..50_000).map(noise).collect::<Vec<_>>().repeat(6)
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_large_dead_letter_is_stored_by_a_broker_that_refuses_zstd() {
+    let topic = create(&[("max.message.bytes", "100000")]).info().name.clone();
+    let has_refused = Arc::new(AtomicBool::new(false));
+    let (refuses, name) = (Arc::clone(&has_refused), topic.clone());
+    let brokers = proxy(&broker(), move |request, response| {
+        let has = |part: &[u8]| request.0.windows(part.len()).any(|found| found == part);
+        if request.is(Api::Produce) && has(&[0x28, 0xb5, 0x2f, 0xfd]) {
+            refuses.store(true, Ordering::SeqCst);
+            // UNSUPPORTED_FOR_MESSAGE_FORMAT, after the topic's name, the count and the partition.
+            let at = response.windows(name.len()).position(|found| found == name.as_bytes());
+            response[at.unwrap() + name.len() + 6] = 43;
+        }
+    });
+    let log = KafkaLog::connect(brokers, topic).connect_blocking().unwrap();
+    store(&log, letter(vec![7; 300_000]));
+    assert!(!has_refused.load(Ordering::SeqCst));
+    assert_eq!(refusal(append(&log, letter(repetitive()))).kind(), ErrorKind::TooLarge);
+    store(&log, letter(vec![7; 300_000]));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_dead_letter_that_fits_only_with_zstd_is_stored() {
+    store(&create(&[("max.message.bytes", "100000")]), letter(repetitive()));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn small_records_are_not_blamed_for_the_size_of_their_batch() {
+    let topic = create(&[("max.message.bytes", "10000")]).info().name.clone();
+    // The client takes the limit for higher than it is, as if it had been lowered since.
+    let brokers = proxy(&broker(), |request, response| {
+        let name = b"max.message.bytes";
+        let found = response.windows(name.len()).position(|found| found == name);
+        if let Some(at) = found.filter(|_| request.is(Api::DescribeConfigs)) {
+            let digit = response[at..].iter().position(|byte| *byte == b'1').unwrap();
+            response[at + digit] = b'9';
+        }
+    });
+    let log = KafkaLog::connect(brokers, topic).set("linger.ms", "50").connect_blocking().unwrap();
+    assert!(log.info().record_bytes_max > 80_000);
+    let (mut left, mut rounds) = (vec![Record::new("a", vec![7; 1000]); 200], 0..10);
+    while !left.is_empty() {
+        rounds.next().expect("the batches stay too large");
+        for outcome in block_on(log.append(Batch::many(left.drain(..).map(|it| (P0, it))))) {
+            if let Outcome::Refused(record, error) = outcome {
+                assert!(error.is_retryable(), "{error:?}");
+                left.push(record);
+            }
+        }
+    }
+    assert_eq!(
+        refusal(append(&log, Record::new("a", vec![7; 20_000]))).kind(),
+        ErrorKind::TooLarge
+    );
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_pattern_leaves_out_dead_letter_and_park_topics() {
+    let name = topic_name("orders");
+    let [source, parked, dead, _empty] = ["eu", "parked", "dead", "empty"].map(|suffix| {
+        let options = KafkaLog::connect(broker(), format!("{name}-{suffix}"));
+        options.create(NonZeroU32::new(2).unwrap(), 1).connect_blocking().unwrap()
+    });
+    store(&dead, letter(Vec::new()));
+    store(&source, Record::new("a", "1"));
+    let consumer = source.subscribe(&*name).on_exhausted(Policy::park(parked.clone())).until_end();
+    block_on(consumer.run(|_| async { Err::<(), _>(Failure::permanent("invalid")) })).unwrap();
+    // A dead letter that was sent back with its headers does not make its topic a dead-letter topic.
+    store(&source, read_all(&parked).unwrap().into_iter().find(|it| it.key().is_some()).unwrap());
+    let matching =
+        |suffix| block_on(KafkaLog::connect(broker(), format!("{name}-{suffix}")).matching());
+    let found: Vec<_> = matching(".*").unwrap().iter().map(|log| log.info().name.clone()).collect();
+    assert_eq!(found, [format!("{name}-empty"), format!("{name}-eu")]);
+    let error = matching("park.*").unwrap_err();
+    assert!(error.to_string().contains("dead-letter or park"), "{error}");
 }

@@ -157,7 +157,7 @@ fn a_waiting_backlog_that_exceeds_the_budget_does_not_starve_its_parent() {
     }
 }
 
-fn transactional(topic: &Topic) -> BaseProducer {
+pub(crate) fn transactional(topic: &Topic) -> BaseProducer {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", support::broker()).set("transactional.id", &topic.site.topic);
     let producer: BaseProducer = config.create().unwrap();
@@ -166,7 +166,7 @@ fn transactional(topic: &Topic) -> BaseProducer {
 }
 
 /// Opens a transaction with one record in partition 0.
-fn begin(producer: &BaseProducer, topic: &Topic, payload: &str) {
+pub(crate) fn begin(producer: &BaseProducer, topic: &Topic, payload: &str) {
     producer.begin_transaction().unwrap();
     producer
         .send(BaseRecord::to(&topic.site.topic).partition(0).key("k").payload(payload))

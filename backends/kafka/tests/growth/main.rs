@@ -6,6 +6,7 @@ mod java;
 mod resize;
 #[path = "../support/mod.rs"]
 mod support;
+mod transactions;
 mod warning;
 
 use std::collections::BTreeMap;

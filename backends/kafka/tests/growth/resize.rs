@@ -3,7 +3,10 @@
 use futures::FutureExt;
 use futures::executor::block_on;
 use procession_core::{ErrorKind, Log, Record};
+use procession_kafka::KafkaLog;
+use rdkafka::types::RDKafkaApiKey as Api;
 
+use crate::support::{broker, proxy};
 use crate::{Topic, key_in};
 
 #[test]
@@ -48,4 +51,20 @@ fn a_producer_completes_its_sends_in_flight_before_it_changes_routes() {
         let earlier = earlier.now_or_never().expect("the earlier record was overtaken");
         assert_eq!(earlier.unwrap().partition.get(), partition / 2);
     }
+}
+
+/// Brokers report no operation on the cluster to a user without the Describe permission on it.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn the_list_of_subscriptions_is_complete_only_with_the_permission_to_describe_the_cluster() {
+    let topic = Topic::new(1, false);
+    assert!(block_on(topic.log().store().lists_all()));
+    let brokers = proxy(&broker(), |request, response| {
+        if request.is(Api::Metadata) && request.version() == 10 {
+            let end = response.len() - 1;
+            response[end - 4..end].fill(0);
+        }
+    });
+    let log = KafkaLog::connect(brokers, &topic.site.topic).connect_blocking().unwrap();
+    assert!(!block_on(log.store().lists_all()));
 }

@@ -13,7 +13,7 @@ use crate::consumer::report::{GroupCondition, GroupStatus, HeadRecord, Status};
 use crate::dead_letter::Letter;
 use crate::executor::Scope;
 use crate::inspect::Unfinished;
-use crate::log::{Chunk, Position, Want};
+use crate::log::{Chunk, Log, Position, Want};
 use crate::store::Key;
 use crate::types::{Budget, GroupKey, Offset, PartitionId, Progress};
 
@@ -24,7 +24,7 @@ const LETTERS_READ: Budget = Budget::new(256, 1 << 20);
 
 pub(crate) async fn status(engine: &Engine) -> Status {
     let ends = join_all(engine.logs.iter().map(async |log| {
-        match select(log.ends(Position::End), pin!(sleep(engine, ENDS_WITHIN))).await {
+        match select(pin!(appended_ends(&**log)), pin!(sleep(engine, ENDS_WITHIN))).await {
             Either::Left((Ok(ends), _)) => ends,
             _ => Vec::new(),
         }
@@ -40,6 +40,11 @@ pub(crate) async fn status(engine: &Engine) -> Status {
     status.members = members.unwrap_or_default();
     add_ends(&mut status, &ends);
     status
+}
+
+/// The ends that lag is measured against. Records behind an open transaction count.
+pub(super) async fn appended_ends(log: &dyn Log) -> Result<Vec<Offset>, Error> {
+    log.uncommitted().as_deref().unwrap_or(log).ends(Position::End).await
 }
 
 /// Completes the partitions with the ends of each log, as far as they are known.
@@ -168,6 +173,9 @@ async fn search(
     }
     status.state = match &found.head {
         _ if !is_owned => GroupCondition::NotOwned,
+        Some(head) if found.open_transaction.is_some_and(|start| start <= head.offset) => {
+            GroupCondition::BehindTransaction
+        }
         Some(_) => GroupCondition::NotFetched,
         None if found.is_complete => GroupCondition::Idle,
         None => GroupCondition::Unknown,

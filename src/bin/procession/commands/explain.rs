@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use procession::backend::RoutingEpoch;
 use procession::{
-    ErrorKind, GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Partition, Progress,
-    SubscriptionOffsets, Timestamp, Unfinished,
+    ErrorKind, GroupCursor, GroupKey, GroupLetters, LetterKind, Letters, Log, Offset, Partition,
+    Progress, SubscriptionOffsets, Timestamp, Unfinished,
 };
 use serde::Serialize;
 
@@ -72,6 +72,9 @@ struct Explanation<'a> {
     unfinished: u64,
     /// If `false`, there may be more.
     is_complete: bool,
+    /// Where the open Kafka transaction starts that some of them wait for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    open_transaction: Option<u64>,
     crashes: u32,
     /// The group's records in the park and dead-letter logs, and the last failure of the first.
     letters: u64,
@@ -214,7 +217,11 @@ async fn explain<'a>(
     let head = held.map(|(_, group)| &group.head.stored).or(found.head.as_ref());
 
     let mut advice = Vec::new();
-    let waiting = found.head.as_ref().filter(|_| held.is_none());
+    advice.extend(found.open_transaction.map(|start| format!(
+        "The partition has an open transaction at offset {start}. No record from there on is read until its producer commits or aborts it; `kafka-transactions.sh` finds the producer."
+    )));
+    let is_readable = |offset| found.open_transaction.is_none_or(|start| offset < start);
+    let waiting = found.head.as_ref().filter(|head| held.is_none() && is_readable(head.offset));
     let refusal = match waiting.filter(|head| head.routing > RoutingEpoch::FIRST) {
         Some(head) => offsets.skip(partition, head.offset).dry_run().await.err(),
         None => None,
@@ -251,7 +258,7 @@ async fn explain<'a>(
     }
     if advice.is_empty() && !lacks_park_log {
         advice.push(format!(
-            "Nothing to do. If the key's producer does not send it to partition {partition}, pass --partition."
+            "Nothing to do for the consumer. If the handler buffers records with `Versions`, `Versions::gaps` lists those that wait or have failed. If the key's producer does not send it to partition {partition}, pass --partition."
         ));
     }
     let now = Timestamp::from(SystemTime::now()).as_millis();
@@ -269,6 +276,7 @@ async fn explain<'a>(
         }),
         unfinished: found.records,
         is_complete: found.is_complete,
+        open_transaction: found.open_transaction.map(Offset::get),
         crashes,
         letters: own.iter().map(|(_, group)| group.letters).sum(),
         attempts: first.map(|group| group.head.attempts),

@@ -1,6 +1,6 @@
 //! `procession resize`: changes the partition count of a log.
 
-use procession::{Log, Partition, Position, Progress};
+use procession::{Log, Partition};
 use serde::Serialize;
 
 use super::subscriptions::Subscriptions;
@@ -13,7 +13,8 @@ use crate::output::{Output, note, phrases};
 /// A file log grows or shrinks while it is in use, and keeps the order of every key.
 ///
 /// A Kafka topic can only grow, and that cannot be undone. Stop its producers first, and restart them afterwards.
-/// The command refuses unless the subscriptions have finished every record and have no parked groups.
+/// The command refuses unless the subscriptions have finished every record and have no parked groups, and no
+/// transaction is open.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession resize data/orders --partitions 16
@@ -48,8 +49,12 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let opened = args.log.write(IfMissing::Fail, if_locked).await?;
     let (log, to) = (opened.log(), args.partitions);
     let from = log.info().partitions.get();
-    let drained = if is_topic && to > from { check_drained(&args).await? } else { Vec::new() };
-    log.resize(to).await?;
+    #[allow(clippy::match_single_binding, reason = "without the feature `kafka`")]
+    let drained = match &opened {
+        #[cfg(feature = "kafka")]
+        crate::location::Writable::Kafka(topic) if to > from => grow(topic, &args).await?,
+        _ => log.resize(to).await.map(|()| Vec::new())?,
+    };
     opened.close().await?;
     if !is_topic
         && to != from
@@ -93,55 +98,23 @@ async fn note_parked(args: &Args) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns the names of the checked subscriptions, or an error that lists what is left in each.
-async fn check_drained(args: &Args) -> Result<Vec<String>, CliError> {
-    let subscriptions = Subscriptions::open(&args.log).await?;
-    let log = subscriptions.log();
+/// Adds partitions to a drained topic, and returns the names of the checked subscriptions.
+#[cfg(feature = "kafka")]
+async fn grow(topic: &procession::KafkaLog, args: &Args) -> Result<Vec<String>, CliError> {
     let mut names = args.subscription.clone();
     if names.is_empty() {
-        names.extend(subscriptions.names(None).await?.iter().map(ToString::to_string));
-    }
-    let (starts, ends) = (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
-    let mut reasons = Vec::new();
-    for name in &names {
-        let offsets = subscriptions.offsets(name);
-        let (mut lag, mut lagging, mut parked, mut is_known) = (0, Vec::new(), Vec::new(), false);
-        for (partition, (earliest, end)) in (0..).zip(starts.iter().zip(&ends)) {
-            let progress = offsets.progress(Partition::new(partition)).await?;
-            is_known |= progress.is_some();
-            parked.extend(
-                progress.as_ref().is_some_and(Progress::has_parked_groups).then_some(partition),
+        let listed = Subscriptions::open(&args.log).await?.names(None).await?;
+        names.extend(listed.iter().map(ToString::to_string));
+        if !topic.store().lists_all().await {
+            note(
+                &"ACLs may hide subscriptions from this user, and those are not checked; grant Describe on the \
+                 cluster, or name each with --subscription",
             );
-            let unfinished = progress.unwrap_or_default().lag(*earliest, *end);
-            lagging.extend((unfinished > 0).then_some(partition));
-            lag += unfinished;
-        }
-        let mut add = |reason: String| reasons.push(format!("  subscription {name:?} {reason}"));
-        if !is_known {
-            add("has no committed offsets in this topic; check the name".to_owned());
-        } else if lag > 0 {
-            add(format!("has a lag of {lag} in {}; let it finish", listed(&lagging)));
-        }
-        if !parked.is_empty() {
-            add(format!(
-                "has parked groups in {}; redrive or discard them, and let it run",
-                listed(&parked)
-            ));
         }
     }
-    if log.ends(Position::End).await? != ends {
-        reasons.push("  records were appended during this check".to_owned());
-    }
-    if reasons.is_empty() {
-        return Ok(names);
-    }
-    Err(format!(
-        "cannot grow topic {:?}: keys would move to other partitions and overtake their unfinished records\n{}\n\
-         Stop the producers first, drain the subscriptions, and run this command again.",
-        log.info().name,
-        reasons.join("\n")
-    )
-    .into())
+    topic.check_drained(&names.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+    topic.add_partitions(args.partitions).await?;
+    Ok(names)
 }
 
 /// `partition 3`, `partitions 0, 2`

@@ -36,6 +36,9 @@ struct Row<'a> {
     /// Whether the log has shrunk, so that no new records are routed to the partition.
     is_retired: bool,
     has_parked_groups: bool,
+    /// Where the oldest open Kafka transaction starts. No record from there on can be read yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    open_transaction: Option<u64>,
     isolated: Vec<Isolated>,
     /// The owner of the partition, in a shared file log.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,6 +68,11 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         all.push((Some(&**name), progress));
     }
     all.extend(names.is_empty().then_some((None, Vec::new())));
+    // Queried first, so that it exceeds the readable end only if a transaction is open.
+    let appended = match log.uncommitted() {
+        Some(view) => view.ends(Position::End).await?,
+        None => Vec::new(),
+    };
     let (starts, ends) = (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
     let (no_progress, mut texts) = (Progress::default(), Vec::new());
     for (subscription, progress) in all {
@@ -81,6 +89,8 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 let offsets = cursor.next.max(*earliest)..*end;
                 isolated.push(describe(&*log, Partition::new(partition), offsets, cursor).await?);
             }
+            let withheld = appended.get(partition as usize).filter(|appended| *appended > end);
+            let (open_transaction, end) = (withheld.map(|_| end.get()), withheld.unwrap_or(end));
             rows.push(Row {
                 subscription,
                 partition,
@@ -90,6 +100,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 lag: subscription.map(|_| progress.unwrap_or(&no_progress).lag(*earliest, *end)),
                 is_retired: partition >= log.info().partitions.get(),
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
+                open_transaction,
                 isolated,
                 member: Member::owner(&members, partition),
             });
@@ -136,7 +147,11 @@ fn text(subscription: Option<&str>, members: &[Member], rows: &[Row<'_>]) -> Str
         let notes = [(row.is_retired, "retired"), (row.has_parked_groups, "has parked groups")];
         let notes: Vec<_> = notes.into_iter().filter_map(|(is, note)| is.then_some(note)).collect();
         let isolated = |it: &Isolated| format!("{} is isolated at offset {}", it.name, it.cursor);
-        table.row([a, b, c, d, e, notes.join(", ")], row.isolated.iter().map(isolated).collect());
+        let open = row.open_transaction.map(|start| {
+            format!("reading waits for an open transaction at offset {start}, until its producer commits or aborts it")
+        });
+        let details = open.into_iter().chain(row.isolated.iter().map(isolated));
+        table.row([a, b, c, d, e, notes.join(", ")], details.collect());
     }
     let lag: u64 = rows.iter().filter_map(|row| row.lag).sum();
     let title = match subscription {

@@ -13,12 +13,11 @@ use futures::future::{Either, join_all, select};
 use self::member::Member;
 use self::series::Series;
 use self::updates::Updates;
-use super::inspect::add_ends;
+use super::inspect::{add_ends, appended_ends};
 use super::wait::{sleep, until};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Status;
 use crate::consumer::state::Timings;
-use crate::log::Position;
 use crate::metrics::{has_recorder, names};
 use crate::runtime::{later, yield_now};
 use crate::types::Offset;
@@ -71,7 +70,7 @@ impl Publisher<'_> {
     /// Asks the logs for their ends, and keeps publishing with the last known ones until all have answered.
     async fn refresh(&mut self, ends: &mut [Vec<Offset>]) {
         let engine = self.engine;
-        let mut request = join_all(engine.logs.iter().map(|log| log.ends(Position::End)));
+        let mut request = join_all(engine.logs.iter().map(|log| appended_ends(&**log)));
         let answers = loop {
             match select(&mut request, pin!(sleep(engine, PUBLISH_EVERY))).await {
                 Either::Left((answers, _)) => break answers,

@@ -100,6 +100,8 @@ pub enum GroupCondition {
     Redriving,
     /// It has moved to this partition in a [resize](crate::Log::resize), and waits for its earlier records.
     AtBarrier,
+    /// Its first unfinished record cannot be read until a Kafka producer commits or aborts an open transaction.
+    BehindTransaction,
 }
 
 impl GroupStatus {
@@ -172,6 +174,7 @@ impl fmt::Display for GroupCondition {
             Self::Cascading => "cascading",
             Self::Redriving => "being redriven",
             Self::AtBarrier => "waiting at a barrier",
+            Self::BehindTransaction => "waiting behind an open transaction",
         })
     }
 }

@@ -1,0 +1,49 @@
+//! Acknowledged records that an open transaction keeps from readers.
+
+use futures::executor::block_on;
+use procession_core::{Log, Record, SeekTo};
+use rdkafka::producer::{BaseProducer, Producer};
+
+use crate::Topic;
+use crate::barrier::{begin, transactional};
+use crate::support::PATIENCE;
+
+/// A drained subscription, then an open transaction at offset 0 and three records of the key `late`.
+fn behind_a_transaction() -> (Topic, BaseProducer) {
+    let topic = Topic::new(1, false);
+    block_on(topic.log().offsets(&*topic.site.subscription).seek(SeekTo::Earliest).execute())
+        .unwrap();
+    let producer = transactional(&topic);
+    begin(&producer, &topic, "0");
+    topic.site.append(0, (1..=3).map(|number| Record::new("late", number.to_string())));
+    (topic, producer)
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn records_behind_an_open_transaction_count_as_lag_and_explain_names_it() {
+    let (topic, producer) = behind_a_transaction();
+    assert_eq!(block_on(topic.log().lag(&topic.site.subscription)).unwrap(), [4]);
+    let member = topic.start(topic.builder());
+    member.wait("the lag", |handle| {
+        block_on(handle.status()).partitions.first().is_some_and(|it| it.lag == Some(4))
+    });
+    let groups = block_on(member.handle.explain_group("late")).unwrap();
+    assert!(groups[0].to_string().contains("open transaction"), "{groups:?}");
+    producer.abort_transaction(PATIENCE).unwrap();
+    member.leave();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn resize_refuses_an_open_transaction_and_unfinished_records() {
+    let (topic, producer) = behind_a_transaction();
+    let log = topic.log();
+    let refusal = || block_on(log.resize(2)).unwrap_err().to_string();
+    assert!(refusal().contains("open transaction at offset 0"));
+    producer.commit_transaction(PATIENCE).unwrap();
+    crate::wait("the end of the transaction", || !refusal().contains("open transaction"));
+    assert!(refusal().contains("has a lag of 5 in partition 0"));
+    topic.finish(topic.builder());
+    block_on(log.resize(2)).unwrap();
+}
