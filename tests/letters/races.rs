@@ -332,3 +332,36 @@ fn a_redrive_that_crashes_the_process_at_every_start_is_ended() {
     shop.run(Policy::park(log)).unwrap();
     assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
 }
+
+#[test]
+fn a_turn_that_hangs_delays_the_redrive_of_no_other_group() {
+    let bad = ["a:0", "b:0", "c:0"];
+    let (shop, log) = (Shop { log: MemoryLog::new(1), ..Shop::new(&bad) }, MemoryLog::new(1));
+    shop.send(0..1);
+    shop.run(Policy::dead_letter(log.clone())).unwrap();
+    shop.mend();
+    let letters = Letters::new(log.clone());
+    let consumer = shop.builder(Policy::dead_letter(log)).build().unwrap();
+    let handle = consumer.handle();
+    let run = consumer.run_local(async |turn: Turn| {
+        if turn.payload() == b"1" {
+            shop.world.sleep(ms(10_000)).await;
+        }
+        shop.clone().handle(turn).await
+    });
+    let operator = async {
+        send(&shop, 1..2).await;
+        shop.world.sleep(ms(500)).await;
+        for groups in [&["a", "b"][..], &["c"]] {
+            for group in groups {
+                letters.redrive(*group).await.unwrap();
+            }
+            shop.world.sleep(ms(500)).await;
+        }
+        assert_eq!(*shop.done.lock().unwrap(), ["b:0", "c:0"]);
+        shop.world.sleep(ms(10_000)).await;
+        handle.shutdown().await;
+    };
+    shop.world.block_on(async { futures::join!(run, operator).0.unwrap() });
+    assert_eq!(shop.done_of("a"), ["1", "0"]);
+}

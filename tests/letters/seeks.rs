@@ -4,7 +4,9 @@ use std::pin::pin;
 
 use futures::executor::block_on;
 use futures::future::select;
-use procession::{ErrorKind, Letters, Offset, Partition, Policy, SeekTo, SubscriptionOffsets};
+use procession::{
+    Class, ErrorKind, Letters, Offset, Partition, Policy, SeekTo, SubscriptionOffsets,
+};
 use procession_memory::MemoryLog;
 
 use crate::shop::{Shop, ms};
@@ -103,4 +105,32 @@ fn a_skip_after_a_crash_keeps_parked_groups_parked() {
     assert_eq!(shop.done_of("a"), [""; 0]);
     assert_eq!(shop.done_of("b"), ["0", "2"]);
     assert_eq!(shop.letters(&log), ["3 parked"]);
+}
+
+#[test]
+fn dead_letters_come_back_when_a_seek_abandons_their_replay() {
+    for policy in [Policy::park as fn(MemoryLog) -> Policy, Policy::dead_letter] {
+        for (replayed, to, left) in [(0, 9, "0 1 2"), (1, 9, "1 2"), (0, 4, "0 1 2"), (3, 9, "")] {
+            let (shop, log) = shop(&["a:0", "a:1", "a:2"]);
+            shop.run(policy(log.clone())).unwrap();
+            seek(&shop, 0);
+            // The replay stops at a record of the group.
+            shop.break_at(&[&format!("a:{replayed}")]);
+            let stops =
+                shop.builder(Policy::Stop).on_exhausted_of(Class::Corrupt, policy(log.clone()));
+            assert_eq!(shop.run_with(stops).is_ok(), replayed == 3);
+            assert_eq!(shop.letters(&log), [""; 0]);
+
+            seek(&shop, to);
+            shop.break_at(&["a:2"]);
+            for _ in 0..2 {
+                shop.run(policy(log.clone())).unwrap();
+            }
+            assert_eq!(shop.done_of("a"), [""; 0]);
+            shop.mend();
+            block_on(Letters::new(log.clone()).redrive_all()).unwrap();
+            shop.run(policy(log)).unwrap();
+            assert_eq!(shop.done_of("a").join(" "), left, "{replayed} replayed, then to {to}");
+        }
+    }
 }

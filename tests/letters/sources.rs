@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use procession::{ConsumerBuilder, ErrorKind, Failure, Letter, Letters, Policy, Turn};
+use procession::{Budget, ConsumerBuilder, ErrorKind, Failure, Letter, Letters, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::shop::Shop;
@@ -24,11 +24,15 @@ fn a_subscription_cannot_read_its_own_dead_letter_log() {
 fn another_subscription_gets_the_dead_letters_without_the_control_records() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     shop.run(Policy::park(parked.clone())).unwrap();
-    shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap();
+    // They take many times the budget of the other subscription.
+    for _ in 0..50 {
+        shop.world.block_on(Letters::new(parked.clone()).redrive("a")).unwrap();
+    }
     shop.run(Policy::park(parked.clone())).unwrap();
     let (store, seen) = (MemoryStore::new(), RefCell::new(Vec::new()));
     for _ in 0..2 {
-        let builder = ConsumerBuilder::new("alerts", parked.clone(), store.clone());
+        let builder = ConsumerBuilder::new("alerts", parked.clone(), store.clone())
+            .budget(Budget::new(8, 1 << 20));
         let run = builder.runtime(shop.world.clone()).until_end().run_local(async |turn: Turn| {
             seen.borrow_mut().push(Letter::read(turn.record()).is_some());
             Ok::<_, Failure>(())

@@ -17,6 +17,8 @@ pub(crate) enum ControlRecord {
     Snapshot { from: Offset, epoch: Epoch },
     /// These letters were redriven, discarded or retired.
     Finished { letters: Ranges, epoch: Epoch },
+    /// These letters are about to be finished because their source records are delivered again.
+    Retired { letters: Ranges },
     /// These letters are duplicates; the other copies remain valid.
     Repeats { letters: Ranges, epoch: Epoch },
     /// The group's redrive failed at this letter. Commands up to offset `heard` had been applied.
@@ -56,8 +58,7 @@ impl ControlRecord {
             Self::Claimed { epoch } => write!(text, " epoch={epoch}"),
             Self::Snapshot { from, epoch } => write!(text, " from={from} epoch={epoch}"),
             Self::Finished { letters, epoch } | Self::Repeats { letters, epoch } => {
-                let ranges = letters.iter().map(|(from, to)| format!("{from}-{to}"));
-                payload = Some(ranges.collect::<Vec<_>>().join(" ").into());
+                payload = Some(write_ranges(letters));
                 write!(text, " epoch={epoch}")
             }
             Self::Failed { letter, group, attempts, heard, epoch } => {
@@ -67,6 +68,10 @@ impl ControlRecord {
             Self::Extended { letter, group, epoch } => {
                 key.clone_from(group);
                 write!(text, " letter={letter} epoch={epoch}")
+            }
+            Self::Retired { letters } => {
+                payload = Some(write_ranges(letters));
+                Ok(())
             }
             Self::Resumed => Ok(()),
             Self::Redrive(target, below)
@@ -123,6 +128,7 @@ impl ControlRecord {
                 epoch: epoch()?,
             },
             "extended" => Self::Extended { letter: letter()?, group: group(), epoch: epoch()? },
+            "retired" => Self::Retired { letters: ranges(stored.payload())? },
             "resumed" => Self::Resumed,
             "redrive" => Self::Redrive(target(), below()?),
             "discard" => Self::Discard(target(), below()?),
@@ -146,6 +152,7 @@ impl ControlRecord {
             | Self::Repeats { .. }
             | Self::Extended { .. }
             | Self::Resumed
+            | Self::Retired { .. }
             | Self::Failed { .. } => false,
             Self::Redrive(..)
             | Self::Discard(..)
@@ -163,6 +170,7 @@ impl ControlRecord {
             Self::Repeats { .. } => "repeats",
             Self::Failed { .. } => "failed",
             Self::Extended { .. } => "extended",
+            Self::Retired { .. } => "retired",
             Self::Resumed => "resumed",
             Self::Redrive(..) => "redrive",
             Self::Discard(..) => "discard",
@@ -171,6 +179,10 @@ impl ControlRecord {
             Self::Supersede { .. } => "supersede",
         }
     }
+}
+
+fn write_ranges(ranges: &Ranges) -> Bytes {
+    ranges.iter().map(|(from, to)| format!("{from}-{to}")).collect::<Vec<_>>().join(" ").into()
 }
 
 /// Parses ascending, end-exclusive ranges such as "17-19 23-24".
@@ -205,6 +217,7 @@ mod tests {
             ControlRecord::Claimed { epoch },
             ControlRecord::Snapshot { from, epoch },
             ControlRecord::Finished { letters: letters.clone(), epoch },
+            ControlRecord::Retired { letters: letters.clone() },
             ControlRecord::Repeats { letters, epoch },
             ControlRecord::Failed {
                 letter,

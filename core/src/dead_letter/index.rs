@@ -5,6 +5,7 @@ mod group;
 mod offset_set;
 mod postponed;
 
+pub(super) use offset_set::OffsetSet;
 pub(crate) use postponed::Earlier;
 
 use std::collections::btree_map::Entry;
@@ -15,12 +16,11 @@ use bytes::Bytes;
 
 use self::claims::ClaimHistory;
 use self::group::{Command, Fate, GroupEntry, Phase, Request};
-use self::offset_set::OffsetSet;
 use self::postponed::{Following, Postponed};
 use super::control::{ControlRecord, Target};
 use super::letter::Letter;
 use crate::store::Key;
-use crate::types::{Epoch, GroupKey, LetterKind, Offset, Oldest};
+use crate::types::{Epoch, GroupKey, LetterKind, Offset, Oldest, Ranges, Replay};
 
 /// A group's key; `None` for records without a key.
 pub(crate) type Group = Option<GroupKey>;
@@ -34,6 +34,8 @@ pub(crate) type Group = Option<GroupKey>;
 #[derive(Clone, Debug)]
 pub(crate) struct PartitionIndex {
     pub(crate) key: Arc<Key>,
+    /// Set by the claim, for its checkpoints.
+    pub(crate) replay: Option<Replay>,
     claims: ClaimHistory,
     /// Letters that are finished or are duplicates.
     finished: OffsetSet,
@@ -101,6 +103,7 @@ impl PartitionIndex {
     pub(crate) fn new(key: Arc<Key>) -> Self {
         Self {
             key,
+            replay: None,
             claims: ClaimHistory::default(),
             finished: OffsetSet::default(),
             repeats: OffsetSet::default(),
@@ -137,6 +140,7 @@ impl PartitionIndex {
         }
         match control {
             ControlRecord::Resumed => self.crashes = self.crashes.saturating_add(1),
+            ControlRecord::Retired { .. } => {}
             ControlRecord::Claimed { epoch } => self.claimed(at, epoch),
             ControlRecord::Snapshot { from, epoch } => {
                 if self.claims.last().is_none() {
@@ -369,6 +373,12 @@ impl PartitionIndex {
         self.groups.get(group).filter(|entry| entry.kind().holds()).map(|entry| entry.handled_below)
     }
 
+    /// Whether a further letter of this source record would be a duplicate.
+    pub(super) fn has_letter(&self, group: &Group, source: Offset) -> bool {
+        self.by_source.contains_key(&source)
+            || self.groups.get(group).is_some_and(|entry| source < entry.handled_below)
+    }
+
     /// Whether a redrive or discard of the group is requested or running.
     pub(crate) fn is_redriving(&self, group: &Group) -> bool {
         self.groups.get(group).is_some_and(|entry| entry.phase != Phase::Idle)
@@ -444,6 +454,15 @@ impl PartitionIndex {
     /// Whether any redrive or discard is requested or running.
     pub(crate) fn is_busy(&self) -> bool {
         self.counts.requested + self.counts.redriving > 0
+    }
+
+    pub(crate) const fn has_requests(&self) -> bool {
+        self.counts.requested > 0
+    }
+
+    /// Takes a group out of a scan that has read nothing yet, and leaves it to the next one.
+    pub(crate) fn leave_scan(&mut self, group: &Group) {
+        self.update(group, |entry| entry.interrupt(entry.first));
     }
 
     /// Starts the requested redrives. Returns the offsets to read, and the groups whose source
@@ -730,9 +749,17 @@ impl Bounds {
 
 /// The control records that mark the dead letters at these offsets as finished.
 pub(crate) fn finished_records(letters: &[Offset], epoch: Epoch) -> Vec<ControlRecord> {
+    ranges_of(letters)
+        .into_iter()
+        .map(|letters| ControlRecord::Finished { letters, epoch })
+        .collect()
+}
+
+/// Encodes offsets as lists of ranges that each fit into one record.
+pub(super) fn ranges_of(letters: &[Offset]) -> Vec<Ranges> {
     let mut set = OffsetSet::default();
     letters.iter().for_each(|at| set.add(*at, at.after()));
-    set.chunks().map(|letters| ControlRecord::Finished { letters, epoch }).collect()
+    set.chunks().collect()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! - `index`: the state that those records add up to; no I/O.
 //! - `load`, `batcher`, `scan`: read the indexes of many claims in shared passes.
 //! - `reconcile`: detects progress resets and deleted letters.
+//! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
 //! - `admin`, `selector`: [`Letters`] and [`Whose`].
 
 mod admin;
@@ -20,6 +21,7 @@ mod index;
 mod letter;
 mod load;
 mod reconcile;
+mod replay;
 mod scan;
 mod selector;
 
@@ -36,4 +38,5 @@ pub(crate) use load::{
     HeldGroup, HeldGroups, LoadRequest, LoadedIndex, Loader, read_offsets, resolve,
 };
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
+pub(crate) use replay::{restore_skipped, retire};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, read_next};

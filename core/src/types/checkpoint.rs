@@ -3,6 +3,7 @@
 //! ```text
 //! checkpoint: log: u32, big endian | epoch | partition | oldest + 1 | oldest_held + 1
 //! newest:     log: u32, big endian | offset
+//! replay:     log: u32, big endian | epoch | from | to | letters_from
 //! ```
 //!
 //! All fields after the first are varints, and 0 stands for no oldest offset.
@@ -24,6 +25,30 @@ pub(crate) struct Checkpoint {
     pub(crate) oldest: Oldest,
     /// The last dead letter of a held group, or of any group if none is held. A restored or truncated log lacks it.
     pub(crate) newest: Option<Offset>,
+    pub(crate) replay: Option<Replay>,
+}
+
+/// Dead letters were retired because their source records are delivered again, and the progress has not passed all of
+/// those yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Replay {
+    /// The source offsets that it has yet to pass.
+    pub(crate) from: Offset,
+    pub(crate) to: Offset,
+    /// The offset of the oldest of those dead letters.
+    pub(crate) letters_from: Offset,
+}
+
+impl Replay {
+    /// What is left once every record below `next` is finished.
+    pub(crate) fn after(self, next: Offset) -> Option<Self> {
+        (next < self.to).then(|| Self { from: self.from.max(next), ..self })
+    }
+
+    pub(crate) fn and(self, other: Self) -> Self {
+        let letters_from = self.letters_from.min(other.letters_from);
+        Self { from: self.from.min(other.from), to: self.to.max(other.to), letters_from }
+    }
 }
 
 /// Where the unfinished dead letters of a source partition start in their log.
@@ -73,6 +98,30 @@ impl Checkpoint {
         bytes.is_empty().then_some(())
     }
 
+    pub(super) fn write_replay(&self, out: &mut Vec<u8>) {
+        if let Some(Replay { from, to, letters_from }) = self.replay {
+            out.extend_from_slice(&self.log.0.to_be_bytes());
+            for number in [self.epoch.get(), from.get(), to.get(), letters_from.get()] {
+                put_varint(out, number);
+            }
+        }
+    }
+
+    pub(super) fn read_replays(mut bytes: &[u8], all: &mut [Self]) -> Option<()> {
+        while let Some((log, rest)) = bytes.split_first_chunk() {
+            bytes = rest;
+            let epoch = take_varint(&mut bytes)?;
+            let mut offset = || take_varint(&mut bytes).map(Offset::new);
+            let replay = Replay { from: offset()?, to: offset()?, letters_from: offset()? };
+            // An older version carries the mark into a later epoch without updating it.
+            let is_of = |it: &&mut Self| (it.log.0.to_be_bytes(), it.epoch.get()) == (*log, epoch);
+            if let Some(checkpoint) = all.iter_mut().find(is_of) {
+                checkpoint.replay = Some(replay);
+            }
+        }
+        bytes.is_empty().then_some(())
+    }
+
     pub(super) fn read_all(mut bytes: &[u8]) -> Option<Vec<Self>> {
         let mut all = Vec::new();
         while let Some((log, rest)) = bytes.split_first_chunk() {
@@ -82,7 +131,7 @@ impl Checkpoint {
             let partition = Partition::new(take_varint(&mut bytes)?.try_into().ok()?);
             let mut offset = || Some(take_varint(&mut bytes)?.checked_sub(1).map(Offset::new));
             let oldest = Oldest { any: offset()?, held: offset()? };
-            all.push(Self { log, epoch, partition, oldest, newest: None });
+            all.push(Self { log, epoch, partition, oldest, newest: None, replay: None });
         }
         bytes.is_empty().then_some(all)
     }
@@ -122,6 +171,7 @@ mod tests {
             partition: Partition::new(7),
             oldest: Oldest::default().with(Offset::ZERO, false),
             newest: None,
+            replay: None,
         };
         let mut bytes = Vec::new();
         checkpoint.write(&mut bytes);
@@ -135,5 +185,17 @@ mod tests {
         with_newest.write_newest(&mut bytes);
         assert_eq!(bytes, [1, 2, 3, 4, 8]);
         assert_eq!((Checkpoint::read_newest(&bytes, &mut read), read), (Some(()), [with_newest]));
+
+        let [from, to, letters_from] = [3, 9, 1].map(Offset::new);
+        let replaying =
+            Checkpoint { replay: Some(Replay { from, to, letters_from }), ..checkpoint };
+        let later = Checkpoint { epoch: Epoch::LAST, ..checkpoint };
+        let (mut bytes, mut read) = (Vec::new(), [later, checkpoint]);
+        replaying.write_replay(&mut bytes);
+        assert_eq!(bytes, [1, 2, 3, 4, 0xac, 2, 3, 9, 1]);
+        assert_eq!(
+            (Checkpoint::read_replays(&bytes, &mut read), read),
+            (Some(()), [later, replaying])
+        );
     }
 }

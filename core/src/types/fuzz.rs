@@ -22,6 +22,7 @@ fn marks() -> Marks {
         partition: Partition::new(3),
         oldest: Oldest::default().with(Offset::new(300), true),
         newest: Some(Offset::new(400)),
+        replay: None,
     };
     Marks {
         open: true,

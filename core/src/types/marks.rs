@@ -8,6 +8,8 @@
 //!   3 letters      n x u32, big endian                logs that hold groups of the partition, ascending
 //!   4 checkpoints  n x checkpoint                     one per dead-letter log; see `checkpoint.rs`
 //!   5 newest       n x newest                         one per checkpoint with unfinished dead letters
+//! 6, 7, 100        see `extra_marks.rs`
+//!   8 replays      n x replay                         one per checkpoint whose retired dead letters are being replayed
 //! 255 reserved                                        added and removed by the Kafka backend
 //! ```
 //!
@@ -26,6 +28,7 @@ const SUSPECTS: u8 = 2;
 const LETTERS: u8 = 3;
 const CHECKPOINTS: u8 = 4;
 const NEWEST: u8 = 5;
+const REPLAYS: u8 = 8;
 
 /// The decoded marks of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -79,6 +82,9 @@ impl Marks {
             let mut value = Vec::new();
             all.iter().for_each(|checkpoint| checkpoint.write_newest(&mut value));
             entries.extend((!value.is_empty()).then(|| (NEWEST, value.into())));
+            let mut value = Vec::new();
+            all.iter().for_each(|checkpoint| checkpoint.write_replay(&mut value));
+            entries.extend((!value.is_empty()).then(|| (REPLAYS, value.into())));
         }
         let mut out = Vec::new();
         for (tag, value) in entries {
@@ -114,6 +120,10 @@ impl Marks {
                 NEWEST => {
                     let all = marks.checkpoints.as_deref_mut().unwrap_or_default();
                     Checkpoint::read_newest(value, all)?;
+                }
+                REPLAYS => {
+                    let all = marks.checkpoints.as_deref_mut().unwrap_or_default();
+                    Checkpoint::read_replays(value, all)?;
                 }
                 other => _ = marks.others.insert(other, bytes.slice_ref(value)),
             }

@@ -15,7 +15,7 @@ mod ranges;
 mod record;
 
 pub use budget::{Budget, Credit, Permit};
-pub(crate) use checkpoint::{Checkpoint, LogName, Oldest};
+pub(crate) use checkpoint::{Checkpoint, LogName, Oldest, Replay};
 pub(crate) use extra_marks::KeyDigest;
 pub(crate) use extractor::KeyExtractor;
 pub use extractor::UNKEYED_GROUP;

@@ -7,6 +7,7 @@ const SLOW_SECONDS = 10;
 const STATES = {
   idle: ["Idle", "good", "It has no unfinished record. If you expected one, check the key and the producer's partitioner."],
   not_fetched: ["Not fetched", "warn", "Its next record has not been read from the log yet."],
+  behind_transaction: ["Behind a transaction", "warn", "Its next record cannot be read until a Kafka producer commits or aborts an open transaction."],
   not_owned: ["Not owned", "", "This member does not own its partition. Open the page of the member that does."],
   unknown: ["Not found", "", "It has no unfinished record in the part of the log that could be searched."],
   ready: ["Ready", "accent", "It waits for a concurrency slot. If that lasts, raise the concurrency or add members."],

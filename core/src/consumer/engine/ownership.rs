@@ -47,7 +47,7 @@ impl Engine {
         let now = self.runtime.now();
         lock(&self.rates).sample(claim.partition, &chunk, now);
         self.update(|state, effects| {
-            state.assignment().add_rekeyed_bytes(claim, added);
+            effects.credits.extend(state.assignment().add_rekeyed_bytes(claim, added));
             state.admit(claim, chunk, now, effects);
         });
     }

@@ -9,10 +9,10 @@ const RANGES_MAX: usize = 10_000;
 
 /// A set of offsets, stored as disjoint, non-adjacent ranges.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OffsetSet(BTreeMap<Offset, Offset>);
+pub(crate) struct OffsetSet(BTreeMap<Offset, Offset>);
 
 impl OffsetSet {
-    pub(super) fn add(&mut self, from: Offset, mut to: Offset) {
+    pub(crate) fn add(&mut self, from: Offset, mut to: Offset) {
         while let Some((&start, end)) = self.0.range_mut(..=to).next_back()
             && *end >= from
         {
@@ -26,7 +26,7 @@ impl OffsetSet {
         self.0.insert(from, to);
     }
 
-    pub(super) fn contains(&self, at: Offset) -> bool {
+    pub(crate) fn contains(&self, at: Offset) -> bool {
         self.0.range(..=at).next_back().is_some_and(|(_, end)| at < *end)
     }
 

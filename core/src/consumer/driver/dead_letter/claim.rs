@@ -11,11 +11,11 @@ use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution,
-    append_one, finished_records, resolve,
+    append_one, finished_records, resolve, restore_skipped, retire,
 };
 use crate::log::{Batch, CleanupPolicy};
 use crate::store::Key;
-use crate::types::{Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress};
+use crate::types::{Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Replay};
 use crate::{Error, ErrorKind};
 
 /// What a claim found in the dead-letter logs.
@@ -114,8 +114,9 @@ async fn load_index(
         control_records: Vec::new(),
         is_foreign: Arc::new(move |letter| is_foreign(&config, letter)),
     };
+    let (skipped, mut replay) = split_replay(progress, info.uuid.into())?;
     loop {
-        let loaded = retry(engine, wanted, refused, || loader.load(&request).boxed()).await?;
+        let mut loaded = retry(engine, wanted, refused, || loader.load(&request).boxed()).await?;
         if loaded.conflict.is_some() {
             return Ok(loaded);
         }
@@ -132,6 +133,21 @@ async fn load_index(
         }
         if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, loaded.loss)?;
+            if let Some(skipped) = skipped {
+                let restore = || restore_skipped(log, &request, &loaded.index, skipped).boxed();
+                let count = retry(engine, wanted, refused, restore).await?;
+                if count > 0 {
+                    tracing::warn!(
+                        subscription = &*engine.config.subscription,
+                        "partition {partition}: a seek skipped the replay of {count} dead letters; they are back in \
+                         log \"{}\"; redrive or discard them",
+                        info.name
+                    );
+                    // A claim loads only the letters before it.
+                    return Ok(LoadedIndex { conflict: Some(epoch), ..loaded });
+                }
+            }
+            loaded.index.replay = replay;
             if loaded.index.is_busy() {
                 let crashes = loaded.index.crashes();
                 let is_crash_loop = crashes >= engine.options().retry.crashes_max().max(2);
@@ -153,16 +169,39 @@ async fn load_index(
             return Ok(LoadedIndex { uncovered: absorbed, ..loaded });
         }
         report_displaced(engine, &info.name, displaced.len())?;
+        let again: Vec<_> = retired.iter().filter(|letter| !letter.is_skipped).collect();
+        let (replayed, records) = retire(&again);
+        replay = replay.into_iter().chain(replayed).reduce(Replay::and);
+        for control in records {
+            write(&control).await?;
+        }
         let letters = retired.iter().chain(&displaced).map(|letter| letter.at);
         for control in finished_records(&letters.collect::<Vec<_>>(), epoch) {
             write(&control).await?;
             request.control_records.push(control);
         }
-        if let Some(first) = retired.iter().map(|letter| letter.stored.offset).min() {
-            let (log, next, records) = (info.name.clone(), progress.next, retired.len() as u64);
+        if let Some(Replay { from: first, .. }) = replayed {
+            let (log, next, records) = (info.name.clone(), progress.next, again.len() as u64);
             engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
         }
     }
+}
+
+/// The part of an unfinished replay that a seek has skipped, and the part that is still to come.
+fn split_replay(
+    progress: &Progress,
+    log: LogName,
+) -> Result<(Option<Replay>, Option<Replay>), Error> {
+    let mut checkpoints = Marks::from_bytes(&progress.marks)?.checkpoints.into_iter().flatten();
+    let Some((epoch, replay)) =
+        checkpoints.find(|it| it.log == log).and_then(|it| Some((it.epoch, it.replay?)))
+    else {
+        return Ok((None, None));
+    };
+    // Only a seek sets that epoch.
+    let is_skipped = epoch == Epoch::LAST && replay.from < progress.next;
+    let skipped = Replay { to: replay.to.min(progress.next), ..replay };
+    Ok((is_skipped.then_some(skipped), replay.after(progress.next)))
 }
 
 fn crash_loop(partition: PartitionId, offset: Offset, group: Group, crashes: u32) -> Warning {

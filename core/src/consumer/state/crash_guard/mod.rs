@@ -383,6 +383,10 @@ impl<T> CrashGuard<T> {
         guarded.made_open = guarded.marks.open && !drained;
         let mut marks = guarded.marks.clone();
         marks.open = guarded.made_open;
+        let next = new.as_ref().unwrap_or(&guarded.durable).next;
+        for checkpoint in marks.checkpoints.iter_mut().flatten() {
+            checkpoint.replay = checkpoint.replay.and_then(|replay| replay.after(next));
+        }
         let marks = marks.to_bytes();
         let unchanged = guarded.awaited <= guarded.acked && marks == guarded.durable.other_marks();
         let new = new.map(|new| new.with_other_marks(&marks));

@@ -81,7 +81,7 @@ impl DeadLetterState {
             let owned = self.indexes.get_mut(&index_id(number, source))?;
             let (epoch, partition) = (owned.claim.epoch, owned.partition);
             let (oldest, newest) = owned.index.bounds();
-            Some(Checkpoint { log, epoch, partition, oldest, newest })
+            Some(Checkpoint { log, epoch, partition, oldest, newest, replay: owned.index.replay })
         });
         checkpoints.collect()
     }

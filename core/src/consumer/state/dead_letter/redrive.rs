@@ -39,6 +39,7 @@ pub(crate) struct RedriveJob {
     pub(crate) earlier: EarlierLetters,
     /// Its groups that had an open turn at the last check.
     busy: Vec<Scope>,
+    groups: usize,
     /// None has one any more, so the end of the scan is fixed.
     sealed: bool,
 }
@@ -94,6 +95,7 @@ impl DeadLetterState {
                     scan,
                     key,
                     earlier: EarlierLetters::default(),
+                    groups: busy.len(),
                     busy,
                     sealed: false,
                 },
@@ -102,8 +104,8 @@ impl DeadLetterState {
         })
     }
 
-    /// Whether the job may read: none of its groups has an open turn, and there is room. `None` if the claim
-    /// has ended.
+    /// Whether the job may read: there is room, and none of its groups has an open turn. Those that have one wait for
+    /// a later job, unless nothing else can be redriven. `None` if the claim has ended.
     pub(crate) fn is_ready(
         &mut self,
         job: &mut RedriveJob,
@@ -121,6 +123,10 @@ impl DeadLetterState {
                 || (0..self.logs.len()).any(is_scheduled)
                 || executor.explain(scope).is_some_and(|explain| is_open(explain.state))
         });
+        if job.busy.len() < job.groups || owned.index.has_requests() {
+            // A turn that hangs must delay no other group.
+            job.busy.drain(..).for_each(|scope| owned.index.leave_scan(&scope.key));
+        }
         if !job.busy.is_empty() {
             self.awaits_turns = true;
             return Some(false);
@@ -214,11 +220,6 @@ impl DeadLetterState {
     pub(crate) fn postponing_logs(&self) -> BTreeSet<LogId> {
         let postponing = self.indexes.values().filter(|owned| owned.index.has_postponed());
         postponing.map(|owned| owned.claim.partition.log).collect()
-    }
-
-    /// The groups whose new records wait for a discard. There are none: such records are parked.
-    pub(crate) fn awaiting_discard(&self) -> impl Iterator<Item = Scope> {
-        self.regrouped.values().take(0).cloned()
     }
 
     /// Requests the postponed redrives of a source log that need not wait any more. Returns their groups, and the

@@ -7,7 +7,6 @@ use crate::ErrorKind;
 use crate::consumer::report::Warning;
 use crate::consumer::state::barriers::{Applies, Barriers, EarlierLetters, Obstacle, View, Waiter};
 use crate::consumer::state::commit::CommitDue;
-use crate::consumer::state::dead_letter::DeadLetterState;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::holds::Holds;
 use crate::executor::{BarrierWait, Chains, GroupExecutor, Hold, Order, Scope, Turn};
@@ -139,7 +138,7 @@ impl State {
                 && self.explain_partition(*id).is_some_and(|it| it.stall.is_some())
         };
         let Some(partition) = self.barriers.crowded_by_parked().find(is_cut_off) else { return };
-        if !is_idle(&*self.executor, &self.holds, &self.barriers, &self.dead_letters)
+        if !is_idle(&*self.executor, &self.holds, &self.barriers)
             || self.executor.chains().is_some_and(Chains::awaits_backlog)
             || self.dead_letters.writes() > 0
             || self.dead_letters.has_redrives()
@@ -214,16 +213,8 @@ impl State {
 }
 
 /// Whether every record in the executor is blocked, or waits for another partition.
-pub(super) fn is_idle(
-    executor: &dyn GroupExecutor,
-    holds: &Holds,
-    barriers: &Barriers,
-    letters: &DeadLetterState,
-) -> bool {
-    let is_counted = |it: &Scope| barriers.waiter(it).is_some() || holds.is_blocked(it);
-    let discarding = || letters.awaiting_discard().filter(|it| !is_counted(it));
-    let waiting = barriers.waiters().map(|(it, _)| it).chain(discarding());
-    holds.is_idle(executor, (barriers.count() + discarding().count(), waiting))
+pub(super) fn is_idle(executor: &dyn GroupExecutor, holds: &Holds, barriers: &Barriers) -> bool {
+    holds.is_idle(executor, (barriers.count(), barriers.waiters().map(|(it, _)| it)))
 }
 
 fn describe(Waiter { wait, .. }: &Waiter) -> BarrierWait {

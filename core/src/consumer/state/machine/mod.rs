@@ -125,11 +125,8 @@ impl State {
     /// Adds the effects that any change can have. The engine calls this before it unlocks.
     #[inline]
     pub(crate) fn after_change(&mut self, effects: &mut Effects) {
-        while let Some((claim, mut window)) = self.executor.credit() {
-            if self.config.options.extractor.is_some() {
-                window = self.assignment.original_window(claim, window);
-            }
-            effects.credits.push((claim, window));
+        while let Some((claim, window)) = self.executor.credit() {
+            effects.credits.push((claim, self.assignment.original_window(claim, window)));
         }
         if self.reader_waits && !self.executor.is_over_budget() {
             (self.reader_waits, effects.wake_reader) = (false, true);

@@ -38,7 +38,7 @@ impl State {
 
     fn update_end(&mut self, effects: &mut Effects) {
         let is_idle = || {
-            barriers::is_idle(&*self.executor, &self.holds, &self.barriers, &self.dead_letters)
+            barriers::is_idle(&*self.executor, &self.holds, &self.barriers)
                 && !self.executor.chains().is_some_and(Chains::awaits_backlog)
         };
         // Once the end was reached, a dead-letter write is for a later record and does not delay the stop.
