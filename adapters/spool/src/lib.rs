@@ -20,8 +20,10 @@
 
 mod event_id;
 mod half;
+mod options;
 mod spool;
 mod sync;
 
 pub use half::{CheckBack, HalfId, HalfMessage, HalfMessages, HalfOptions};
-pub use spool::{Spool, SpoolOptions};
+pub use options::SpoolOptions;
+pub use spool::Spool;

@@ -1,18 +1,20 @@
 //! The public handle of the half messages of a spool.
 
+use std::future::poll_fn;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::oneshot;
-use futures::future::Shared;
-use procession_core::{AbsentKey, Error, ErrorKind, Record};
+use futures::future::{Shared, select};
+use procession_core::{AbsentKey, Bare, Error, ErrorKind, Record, Runtime};
 
 use super::entry::OVERHEAD_BYTES;
 use super::message::{HalfId, HalfMessage};
+use super::recovered::Recovered;
 use super::table::{Decision, Limits, Table, weight};
 use super::worker::{Change, Request, Worker};
 use crate::event_id::{EventIds, with_event_id};
@@ -45,17 +47,22 @@ use crate::sync::lock;
 /// ```
 ///
 /// # Ordering
-/// The records of a key are sent in the order of the calls to `commit`, not to `prepare`. An undecided message holds
-/// back no other, so one that a check-back commits follows those committed meanwhile. If that matters, put a version
-/// into the record, or decide a key's [`undecided`](Self::undecided) messages before its next transaction.
+/// The records of a key are sent in the order of the calls to `commit`, not to `prepare`.
+///
+/// If a crash has left a message undecided, the next `prepare` of its key first asks the check-back, and commits that
+/// message if its transaction did. So call [`check_back`](Self::check_back) before the first `prepare`.
+///
+/// Otherwise an undecided message holds back no other, and one that is committed later follows those committed
+/// meanwhile. So if your transaction ends with an unknown outcome, look it up and decide the message before the key's
+/// next transaction, or put a version into the record.
 ///
 /// The database's commit order is not known here: two concurrent transactions on one key may call `commit` in either
 /// order. Hold a lock per key from the transaction until the call, or use a version.
 ///
 /// # Durability
 /// Each call is synced when its future resolves. A crash after a commit is stored still delivers the record, in commit
-/// order and with the same event id: the next open completes it. Open the half messages before the first
-/// [`Spool::send`](crate::Spool::send), which could otherwise overtake such a record.
+/// order and with the same event id: opening the spool completes it, before any
+/// [`Spool::send`](crate::Spool::send).
 ///
 /// **This links only the local transaction and the send.** Delivery is at least once, and the consumer's own work is
 /// outside the transaction. The consumer must still deduplicate by [event id](procession_core::EVENT_ID_HEADER).
@@ -80,6 +87,7 @@ struct Inner {
     limits: Limits,
     admission: Admission,
     table: Arc<Mutex<Table>>,
+    recovered: Mutex<Recovered>,
     ids: EventIds,
     /// `None` after `close`.
     worker: Mutex<Option<(Sender<Request>, JoinHandle<()>)>>,
@@ -124,8 +132,17 @@ impl HalfMessages {
                     .caused_by(cause)
             })?;
         let (worker, stopped) = (Mutex::new(Some((sender, thread))), stopped.shared());
-        let ids = EventIds::new();
-        Ok(Self(Arc::new(Inner { name, limits, admission, table, ids, worker, stopped })))
+        let (ids, recovered) = (EventIds::new(), Mutex::new(Recovered::new(&lock(&table))));
+        Ok(Self(Arc::new(Inner {
+            name,
+            limits,
+            admission,
+            table,
+            recovered,
+            ids,
+            worker,
+            stopped,
+        })))
     }
 
     /// Stores a record without sending it, and gives it an event id and a timestamp unless it has them. Await this
@@ -133,6 +150,9 @@ impl HalfMessages {
     ///
     /// `token` is passed to the check-back. Choose something that the transaction writes and that no other attempt
     /// uses, such as a payment id. Several messages may share a token.
+    ///
+    /// If an earlier run has left a message of this key undecided, this waits for [its check-back](Self#ordering), for
+    /// up to [`check_timeout`](crate::HalfOptions::check_timeout).
     ///
     /// # Cancel safety
     /// The message is stored even if the future is dropped. The check-back then decides it.
@@ -154,8 +174,21 @@ impl HalfMessages {
         let record = with_event_id(record, id.0).with_timestamp(timestamp);
         let token = Bytes::copy_from_slice(token.as_ref());
         let message = HalfMessage { id, token, record, prepared_at, checks: 0 };
+        let earlier = message
+            .record
+            .key()
+            .and_then(|key| lock(&self.0.recovered).ask(&self.0.name, key, &lock(&self.0.table)));
+        let earlier =
+            earlier.map(|checked| (checked, Instant::now() + self.0.limits.check_timeout));
         let stored = self.admit(&message).map(|()| self.submit(Change::Prepare(message)));
-        async move { stored?.await.map(|()| id) }
+        async move {
+            stored?.await?;
+            if let Some((checked, deadline)) = earlier {
+                let mut timer = Bare.timer();
+                select(checked, poll_fn(|cx| timer.poll_at(deadline, cx))).await;
+            }
+            Ok(id)
+        }
     }
 
     /// Commits a message. Its order is fixed by this call. Repeating a commit has no effect.
@@ -230,6 +263,10 @@ impl HalfMessages {
 
     pub(super) fn table(&self) -> &Mutex<Table> {
         &self.0.table
+    }
+
+    pub(super) fn recovered(&self) -> &Mutex<Recovered> {
+        &self.0.recovered
     }
 
     pub(super) fn submit(

@@ -12,7 +12,9 @@ use futures::{FutureExt, StreamExt};
 use procession_core::{Bare, Runtime};
 
 use super::api::HalfMessages;
-use super::message::HalfMessage;
+use super::message::{HalfId, HalfMessage};
+use super::recovered::Request;
+use super::report;
 use super::worker::Change;
 use crate::sync::lock;
 
@@ -40,6 +42,9 @@ impl HalfMessages {
     /// [`Unknown`](CheckBack::Unknown) until [`prepared_at`](HalfMessage::prepared_at) is older than the longest possible
     /// transaction.
     ///
+    /// A message of an earlier run is also checked once when its key is [prepared again](Self#ordering). Only
+    /// [`Commit`](CheckBack::Commit) counts as an answer to that.
+    ///
     /// Calls run concurrently, and at most 1,000 start per second. One that panics or exceeds
     /// [`check_timeout`](crate::HalfOptions::check_timeout) is logged, counts as `Unknown` and delays no other. `check` must
     /// not block its thread: move synchronous queries to another one.
@@ -51,12 +56,17 @@ impl HalfMessages {
         C: Fn(HalfMessage) -> F + Send + Sync,
         F: Future<Output = CheckBack> + Send,
     {
-        let half = self.clone();
+        let (half, mut requests) = (self.clone(), lock(self.recovered()).subscribe().fuse());
         async move {
             let (mut running, mut timer) = (FuturesUnordered::new(), Bare.timer());
+            let mut early = FuturesUnordered::new();
             let (mut stopped, mut not_before) = (half.stopped(), Instant::now());
             poll_fn(|cx| {
                 while stopped.poll_unpin(cx).is_pending() {
+                    while let Poll::Ready(Some(request)) = requests.poll_next_unpin(cx) {
+                        early.push(ask_early(&half, &check, request));
+                    }
+                    while early.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
                     let now = Instant::now();
                     if now >= not_before {
                         let due = lock(half.table()).take_due(now, STARTS_MAX);
@@ -81,6 +91,32 @@ where
     C: Fn(HalfMessage) -> F + Sync,
     F: Future<Output = CheckBack> + Send,
 {
+    let id = message.id;
+    store(half, id, call(half, check, message).await).await;
+}
+
+/// Checks messages before they are due, when a missing row does not yet prove a rollback.
+async fn ask_early<C, F>(half: &HalfMessages, check: &C, (messages, done): Request)
+where
+    C: Fn(HalfMessage) -> F + Sync,
+    F: Future<Output = CheckBack> + Send,
+{
+    for message in messages {
+        let id = message.id;
+        match call(half, check, message).await {
+            CheckBack::Commit => store(half, id, CheckBack::Commit).await,
+            CheckBack::Rollback => {}
+            CheckBack::Unknown => report::overtaken(half.name(), id, "its outcome is unknown"),
+        }
+    }
+    drop(done);
+}
+
+async fn call<C, F>(half: &HalfMessages, check: &C, message: HalfMessage) -> CheckBack
+where
+    C: Fn(HalfMessage) -> F + Sync,
+    F: Future<Output = CheckBack> + Send,
+{
     let (spool, id) = (half.name(), message.id);
     let (mut timer, deadline) = (Bare.timer(), Instant::now() + half.limits().check_timeout);
     let answer = {
@@ -90,16 +126,19 @@ where
             Either::Right(_) => Err("timed out"),
         }
     };
-    let answer = answer.unwrap_or_else(|failure| {
+    answer.unwrap_or_else(|failure| {
         tracing::warn!(spool, %id, "the check-back of a half message {failure}; it counts as unknown");
         CheckBack::Unknown
-    });
+    })
+}
+
+async fn store(half: &HalfMessages, id: HalfId, answer: CheckBack) {
     let stored = match answer {
         CheckBack::Commit => half.commit(id).await,
         CheckBack::Rollback => half.rollback(id).await,
         CheckBack::Unknown => half.submit(Change::CountCheck(id)).await,
     };
     if let Err(error) = stored {
-        tracing::warn!(spool, %id, "cannot store the answer of a check-back: {error}");
+        tracing::warn!(spool = half.name(), %id, "cannot store the answer of a check-back: {error}");
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use procession_core::{BoxFuture, Error, ErrorKind, spawn_blocking};
+use procession_file::disk::Kind;
 
 use super::api::{Admission, HalfMessages};
 use super::journal::Journal;
@@ -119,5 +120,23 @@ impl IntoFuture for HalfOptions {
     /// Opens the store on a background thread.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(spawn_blocking("open the half messages", move || self.open_blocking()))
+    }
+}
+
+/// Passes the committed records that a crash has interrupted to the spool, so that no `send` overtakes them. If that
+/// fails, `send` is refused until the half messages are opened.
+pub(crate) fn finish_commits(spool: &Spool) {
+    let storage = spool.storage();
+    if matches!(storage.disk.kind(&storage.path.join("half")), Ok(Kind::Missing)) {
+        return;
+    }
+    // The application's limit on check-backs is not known yet, so nothing is reported as unresolved.
+    let opened = spool.half_messages().checks_max(u32::MAX).open_blocking();
+    if let Err(error) = opened.and_then(|half| block_on(half.close())) {
+        tracing::warn!(
+            spool = %storage.path.display(),
+            "`send` is refused until the half messages can be opened: {error}"
+        );
+        spool.set_reserved(true);
     }
 }

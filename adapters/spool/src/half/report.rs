@@ -1,6 +1,6 @@
 //! The warnings and metrics of half messages.
 
-use super::message::HalfMessage;
+use super::message::{HalfId, HalfMessage};
 use super::table::Counts;
 
 /// Logs a message that has used up its check-backs. The token is omitted, because it may be personal data.
@@ -10,6 +10,16 @@ pub(super) fn unresolved(spool: &str, message: &HalfMessage) {
         id = %message.id,
         checks = message.checks,
         "a half message is still undecided after its last check-back and is kept; commit it or roll it back"
+    );
+}
+
+/// Logs a message of an earlier run that is undecided while its key gets a new one.
+pub(super) fn overtaken(spool: &str, id: HalfId, reason: &str) {
+    tracing::warn!(
+        spool,
+        %id,
+        "a half message of an earlier run is still undecided, because {reason}; if it is committed later, it follows \
+         newer records of its key"
     );
 }
 

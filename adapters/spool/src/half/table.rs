@@ -220,6 +220,10 @@ impl Table {
         self.live_bytes + (self.finished.len() * 2 * OVERHEAD_BYTES) as u64
     }
 
+    pub(super) fn undecided(&self, id: HalfId) -> Option<HalfMessage> {
+        self.undecided.get(&id).map(|live| live.message.clone())
+    }
+
     /// The undecided messages with at least so many check-backs, oldest first.
     pub(super) fn list(&self, checks_min: u32) -> Vec<HalfMessage> {
         let messages = self.undecided.values().map(|live| &live.message);

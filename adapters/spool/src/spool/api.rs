@@ -71,7 +71,7 @@ impl Spool {
     /// The name of the forwarder's subscription in [`log`](Self::log).
     pub const SUBSCRIPTION: &str = "forward";
 
-    pub(super) fn new(
+    pub(crate) fn new(
         storage: Storage,
         log: FileLog,
         parked: FileLog,

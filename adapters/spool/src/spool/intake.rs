@@ -76,8 +76,10 @@ impl Log for Intake {
     fn append(&self, batch: Batch) -> Appending {
         let info = self.info();
         if self.reserved.load(Ordering::SeqCst) {
-            let error =
-                full(&info, "the spool is full, and committed half messages wait for space");
+            let error = full(
+                &info,
+                "committed half messages wait for space, or for `half_messages` to be opened",
+            );
             let refuse = |(_, record)| Outcome::Refused(record, error.clone());
             return Appending::ready(
                 batch.records.into_iter().map(refuse).collect::<OneOrMany<_>>(),

@@ -1,12 +1,12 @@
 //! The spool: a file log, and a consumer whose handler sends to the target.
 
 mod api;
+mod gate;
 mod intake;
-mod options;
 mod quota;
 mod storage;
 mod target;
 
 pub use api::Spool;
-pub use options::SpoolOptions;
-pub(crate) use storage::claim_from_start;
+pub(crate) use quota::QuotaDisk;
+pub(crate) use storage::{Storage, claim_from_start};

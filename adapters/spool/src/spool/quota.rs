@@ -12,7 +12,7 @@ use procession_file::disk::{Disk, DiskFile, Kind};
 
 /// A disk on which the files of one folder may total at most `bytes_max`.
 #[derive(Debug)]
-pub(super) struct QuotaDisk {
+pub(crate) struct QuotaDisk {
     disk: Arc<dyn Disk>,
     usage: Arc<Usage>,
 }
@@ -34,7 +34,7 @@ struct QuotaFile {
 }
 
 impl QuotaDisk {
-    pub(super) fn new(disk: Arc<dyn Disk>, folder: &Path, bytes_max: u64) -> io::Result<Self> {
+    pub(crate) fn new(disk: Arc<dyn Disk>, folder: &Path, bytes_max: u64) -> io::Result<Self> {
         let mut bytes = 0;
         if disk.kind(folder)? == Kind::Folder {
             bytes = disk.list(folder)?.iter().map(|name| size(&*disk, &folder.join(name))).sum();

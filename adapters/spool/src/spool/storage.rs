@@ -28,7 +28,7 @@ impl Storage {
             .progress_bytes((self.segment_bytes / 8).clamp(4 << 10, 1 << 20) as usize)
     }
 
-    pub(super) fn create_folder(&self) -> Result<(), Error> {
+    pub(crate) fn create_folder(&self) -> Result<(), Error> {
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let create = || {
             match self.disk.kind(&self.path)? {
@@ -45,7 +45,7 @@ impl Storage {
         create().map_err(|cause| self.io_error(cause))
     }
 
-    pub(super) fn io_error(&self, cause: io::Error) -> Error {
+    pub(crate) fn io_error(&self, cause: io::Error) -> Error {
         use io::ErrorKind as Io;
         let (kind, hint) = match cause.kind() {
             Io::NotFound => (ErrorKind::NotFound, "the parent folder does not exist; create it"),
@@ -61,7 +61,7 @@ impl Storage {
         self.error(kind).with_hint(hint).caused_by(cause)
     }
 
-    pub(super) fn error(&self, kind: ErrorKind) -> Error {
+    pub(crate) fn error(&self, kind: ErrorKind) -> Error {
         Error::new(kind, "open the spool").at_path(&self.path)
     }
 }

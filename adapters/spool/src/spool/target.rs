@@ -1,5 +1,6 @@
 //! Sends records to the target log, which is connected on demand, and classifies its errors.
 
+use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
@@ -9,16 +10,18 @@ use procession_core::{
     AbsentKey, BoxFuture, Class, Error, ErrorKind, Failure, Log, Producer, Record, Turn,
 };
 
+use super::gate::Gate;
 use crate::sync::lock;
 
-type Connecting = BoxFuture<'static, Result<Producer, Error>>;
+type Connecting = BoxFuture<'static, Result<(Producer, Arc<dyn Log>), Error>>;
 
 pub(super) struct Target {
     connect: Box<dyn Fn() -> Connecting + Send + Sync>,
     /// Concurrent turns share one attempt to connect.
     connection: Mutex<Option<Shared<Connecting>>>,
-    /// Held while a refused record is sent a second time.
-    confirming: futures::lock::Mutex<()>,
+    absent_key: AbsentKey,
+    /// By partition of the target, because only records of one partition share a batch.
+    gates: Mutex<HashMap<u32, Arc<Gate>>>,
 }
 
 impl Target {
@@ -33,7 +36,8 @@ impl Target {
             let connect = Arc::clone(&connect);
             let attempt = async move {
                 let connecting = connect().into_future();
-                Ok(Producer::builder(connecting.await?).absent_key(absent_key).build())
+                let log: Arc<dyn Log> = Arc::new(connecting.await?);
+                Ok((Producer::builder(Arc::clone(&log)).absent_key(absent_key).build(), log))
             };
             // A panic would poison the shared future, and no later turn could connect.
             let panicked = |_| {
@@ -49,38 +53,40 @@ impl Target {
         Self {
             connect: Box::new(connect),
             connection: Mutex::new(None),
-            confirming: Default::default(),
+            absent_key,
+            gates: Mutex::default(),
         }
     }
 
     pub(super) async fn forward(&self, turn: &Turn) -> Result<(), Failure> {
         // One at a time: if two were in flight, the target could refuse the first and store the second.
         for (done, stored) in (0..).zip(turn.records()) {
-            let mut result = self.send(stored.original()).await;
-            // Kafka refuses a whole batch for one invalid record. Resend the refused ones separately, so that
+            let mut result = self.send(stored.original(), false).await;
+            // Kafka refuses a whole batch for one invalid record. Resend each refused one alone, so that
             // the keys of the valid ones are not parked.
             if result.as_ref().is_err_and(|failure| failure.class() == Class::Permanent) {
-                let _separately = self.confirming.lock().await;
-                result = self.send(stored.original()).await;
+                result = self.send(stored.original(), true).await;
             }
             result.map_err(|failure| failure.after_first(done))?;
         }
         Ok(())
     }
 
-    async fn send(&self, record: Record) -> Result<(), Failure> {
+    async fn send(&self, record: Record, alone: bool) -> Result<(), Failure> {
         let connection =
             lock(&self.connection).get_or_insert_with(|| (self.connect)().shared()).clone();
-        let producer = connection.clone().await.map_err(|error| {
+        let (producer, log) = connection.clone().await.map_err(|error| {
             self.disconnect(&connection);
             Failure::unavailable(error)
         })?;
+        let gate = self.gate(&*log, &record);
+        let _inside = gate.enter(alone).await;
         let Err(error) = producer.send(record).await else { return Ok(()) };
         let (refused, error) = error.into_parts();
         match error.kind() {
             // Stored, at an unknown offset.
             ErrorKind::Repeated => Ok(()),
-            // Kafka reports a record that fails the broker's validation as `Config` or `Corrupt`.
+            // A log refuses with these only for a fault of the record, or of another in its batch.
             ErrorKind::TooLarge
             | ErrorKind::Unsupported
             | ErrorKind::Corrupt
@@ -97,6 +103,16 @@ impl Target {
                 Err(Failure::unavailable(error))
             }
         }
+    }
+
+    fn gate(&self, log: &dyn Log, record: &Record) -> Arc<Gate> {
+        let (info, key) = (log.info(), record.key().map_or(&[][..], AsRef::as_ref));
+        let partition = match self.absent_key {
+            // A record without a key may go to any partition.
+            AbsentKey::Spread => 0,
+            _ => info.router.route(key, info.partitions),
+        };
+        Arc::clone(lock(&self.gates).entry(partition).or_default())
     }
 
     /// Forgets `failed`, unless another turn has already replaced it.

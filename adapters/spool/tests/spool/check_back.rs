@@ -54,6 +54,28 @@ fn after_a_crash_the_check_back_commits_or_rolls_back() {
 }
 
 #[test]
+fn a_new_message_does_not_overtake_one_that_a_crash_has_left_undecided() {
+    let (spool, target) = (open(&MemoryDisk::new()), Target::new());
+    let open = || spool.half_messages().check_every(Duration::MAX).open_blocking().unwrap();
+    let half = open();
+    ["committed", "missing"].into_iter().for_each(|token| prepare(&half, token));
+    drop(half);
+    let half = open();
+    let checking = half.check_back(|message| async move {
+        if message.token == "committed" { CheckBack::Commit } else { CheckBack::Rollback }
+    });
+    let next = async {
+        half.commit(half.prepare(Record::new("key", "next"), "").await?).await?;
+        half.clone().close().await
+    };
+    block_on(futures::future::join(next, checking)).0.unwrap();
+    target.drain(&spool);
+    assert_eq!(target.texts(), ["committed", "next"]);
+    // It is too early to trust a rollback.
+    assert_eq!(open().undecided().len(), 1);
+}
+
+#[test]
 fn after_the_last_check_back_a_message_is_kept_until_an_operator_decides() {
     let (spool, target, calls) = (open(&MemoryDisk::new()), Target::new(), AtomicUsize::new(0));
     let open = || spool.half_messages().check_every(MILLI).open_blocking().unwrap();

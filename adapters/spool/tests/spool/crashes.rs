@@ -111,6 +111,15 @@ fn a_crash_at_any_step_delivers_exactly_the_committed_half_messages_in_commit_or
 
 #[test]
 fn commits_that_were_stored_but_not_spooled_are_delivered_in_order_at_the_next_open() {
+    deliver_interrupted_commits(true);
+}
+
+#[test]
+fn a_send_before_the_half_messages_are_opened_does_not_overtake_a_commit() {
+    deliver_interrupted_commits(false);
+}
+
+fn deliver_interrupted_commits(opens_half_first: bool) {
     let (disk, target) = (MemoryDisk::new(), Target::new());
     let spool = open(&disk);
     let half = spool.half_messages().open_blocking().unwrap();
@@ -123,8 +132,10 @@ fn commits_that_were_stored_but_not_spooled_are_delivered_in_order_at_the_next_o
     drop((half, spool));
     disk.crash(1);
     let spool = open(&disk);
-    let _half = spool.half_messages().open_blocking().unwrap();
+    let open_half = || spool.half_messages().open_blocking().unwrap();
+    let first = opens_half_first.then(open_half);
     send(&spool, 15..16);
+    let _half = first.unwrap_or_else(open_half);
     target.drain(&spool);
     assert_eq!(target.texts(), ["0", "5", "10", "15"]);
     assert_eq!(event_id(&target.records()[0]), ids[2].to_string());

@@ -7,9 +7,8 @@ use futures::executor::block_on;
 use procession_core::{AbsentKey, BoxFuture, Error, ErrorKind, Log, Partition, spawn_blocking};
 use procession_file::disk::{Disk, RealDisk};
 
-use super::api::Spool;
-use super::quota::QuotaDisk;
-use super::storage::{Storage, claim_from_start};
+use crate::half::finish_commits;
+use crate::spool::{QuotaDisk, Spool, Storage, claim_from_start};
 
 /// Options for opening a [`Spool`], created by [`Spool::open`]. Await them, or call
 /// [`open_blocking`](Self::open_blocking).
@@ -100,7 +99,9 @@ impl SpoolOptions {
             partitions.map(|partition| claim_from_start(&log, Spool::SUBSCRIPTION, partition));
         block_on(futures::future::try_join_all(claims))?;
         let parked = storage.log("parked").partitions(1).open_blocking()?;
-        Ok(Spool::new(storage, log, parked, absent_key))
+        let spool = Spool::new(storage, log, parked, absent_key);
+        finish_commits(&spool);
+        Ok(spool)
     }
 }
 
