@@ -7,6 +7,7 @@ mod support;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use metrics_exporter_prometheus::PrometheusBuilder;
 use procession_core::{
     BoxError, BoxFuture, Error, ErrorKind, Failure, GroupKey, Headers, Record, Timestamp,
 };
@@ -235,6 +236,38 @@ on_each_database! {
             assert_eq!(versions.gaps(&db.pool).await.unwrap(), []);
         }
 
+        async fn the_error_of_a_buffered_record_is_in_the_warnings_and_the_metrics() {
+            let (db, (versions, mut warnings)) = (migrated().await, buffered(GapBuffer::default().timeout(Duration::ZERO)));
+            let recorder = PrometheusBuilder::new().build_recorder();
+            let mut scenario = Box::pin(async {
+                for (version, payload) in [(2, "DELETE FROM absent_table"), (3, ""), (1, "")] {
+                    handle(&db.pool, &versions, version, payload).await.unwrap();
+                }
+                let failed = warnings.try_recv().unwrap();
+                // As in another process, or after a restart.
+                let (other, mut warnings) = buffered(GapBuffer::default().timeout(Duration::ZERO));
+                let overdue = tokio::select! { _ = other.watch(&db.pool) => None, it = warnings.recv() => it };
+                for warning in [failed, overdue.unwrap()] {
+                    assert!(warning.to_string().contains("absent_table"), "{warning}");
+                }
+            });
+            std::future::poll_fn(|cx| metrics::with_local_recorder(&recorder, || scenario.as_mut().poll(cx))).await;
+            let text = recorder.handle().render();
+            for (name, value) in [("failures", 1), ("failed_keys", 1), ("buffered", 2)] {
+                let line = format!("procession_versions_{name}{{procession_versions_name=\"orders\"}} {value}");
+                assert!(text.contains(&line), "{text}");
+            }
+        }
+
+        async fn a_buffered_record_that_panics_spares_the_record_that_fills_its_gap() {
+            let (db, (versions, mut warnings)) = (migrated().await, buffered(GapBuffer::default()));
+            for (version, payload) in [(2, "panic"), (1, "")] {
+                handle(&db.pool, &versions, version, payload).await.unwrap();
+            }
+            assert_eq!(history(&db.pool).await, [1]);
+            assert!(warnings.try_recv().unwrap().to_string().contains("a deliberate panic"));
+        }
+
         async fn a_buffered_record_that_failed_is_tried_again_by_resume_and_by_the_next_record() {
             let (db, (versions, _)) = (migrated().await, buffered(GapBuffer::default()));
             let execute = async |sql: &'static str| sqlx::query(sql).execute(&db.pool).await.unwrap();
@@ -324,6 +357,7 @@ on_each_database! {
                 insert.bind(version as i64).execute(&mut **tx).await?;
                 match str::from_utf8(record.payload().unwrap())? {
                     "" => {}
+                    "panic" => panic!("a deliberate panic"),
                     "outage" => return Err(Failure::unavailable("a service is down").into()),
                     sql => _ = sqlx::query(AssertSqlSafe(sql.to_owned())).execute(&mut **tx).await?,
                 }

@@ -4,14 +4,19 @@
 //! locked. The ids of a key therefore ascend in commit order. SQLite has one writer at a time.
 
 use std::hash::{BuildHasher, RandomState};
-use std::time::SystemTime;
+use std::pin::pin;
+use std::time::{Duration, Instant, SystemTime};
 
-use procession_core::{EVENT_ID_HEADER, Error, ErrorKind, Record, Timestamp};
+use procession_core::{EVENT_ID_HEADER, Error, ErrorKind, Headers, Record, Timestamp};
 
+use super::numbers::{FIRST_HEADER, first_header};
 use super::statement::{bytes, int, key_hash, unsigned_at};
 use crate::database::{Database, Dialect, Param, by_dialect};
 use crate::errors::failed;
-use crate::schema;
+use crate::{schema, session};
+
+/// The interval of warnings while an insert waits.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) async fn one<DB: Database>(
     outbox: &str,
@@ -49,6 +54,13 @@ impl NewRow {
             return Err(Error::new(ErrorKind::Unsupported, operation(outbox))
                 .with_hint("the record has no key; add one"));
         };
+        // A copy of a consumed record is not the first of its key in this outbox.
+        if record.headers().get(FIRST_HEADER).is_some() {
+            let others = record.headers().iter().filter(|(name, _)| *name != FIRST_HEADER);
+            let headers = others.fold(Headers::EMPTY, |all, (name, value)| all.with(name, value));
+            let (key, payload) = (record.key().cloned(), record.payload().cloned());
+            record = Record::from_parts(key, payload, headers, record.timestamp());
+        }
         if record.headers().get(EVENT_ID_HEADER).is_none() {
             record = record.with_header(EVENT_ID_HEADER, new_event_id());
         }
@@ -77,27 +89,35 @@ async fn insert<DB: Database>(
     connection: &mut DB::Connection,
     row: &NewRow,
 ) -> Result<u64, Error> {
+    // `xmax = 0` is true for a counter that was inserted, not updated.
     let sql = by_dialect::<DB>(
         "WITH counter AS (
             INSERT INTO procession_outbox_keys AS k
-            SELECT $1, $2, 1 WHERE NOT EXISTS (SELECT FROM procession_migrations WHERE version > $7)
-            ON CONFLICT (outbox, key_hash) DO UPDATE SET sequence = k.sequence + 1 RETURNING sequence
+            SELECT $1, $2, 1 + coalesce((SELECT sequence FROM procession_outbox_floors WHERE outbox = $1), 0)
+            WHERE NOT EXISTS (SELECT FROM procession_migrations WHERE version > $7)
+            ON CONFLICT (outbox, key_hash) DO UPDATE SET sequence = k.sequence + 1
+            RETURNING sequence, xmax = 0 AS is_new
         )
         INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
-        SELECT $1, $2, $3, $4, $5, $6, sequence FROM counter RETURNING sequence",
+        SELECT $1, $2, $3, CASE WHEN is_new AND sequence > 1 THEN $4 || $8 ELSE $4 END, $5, $6, sequence
+        FROM counter RETURNING sequence",
         "INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
-        SELECT $1, $2, $3, $4, $5, $6,
-            1 + coalesce((SELECT sequence FROM procession_outbox_keys WHERE outbox = $1 AND key_hash = $2), 0)
+        SELECT $1, $2, $3, CASE WHEN counter IS NULL AND floor > 0 THEN unhex(hex($4) || hex($8)) ELSE $4 END, $5, $6,
+            1 + coalesce(counter, floor, 0)
+        FROM (
+            SELECT (SELECT sequence FROM procession_outbox_keys WHERE outbox = $1 AND key_hash = $2) AS counter,
+                (SELECT sequence FROM procession_outbox_floors WHERE outbox = $1) AS floor
+        )
         WHERE NOT EXISTS (SELECT 1 FROM procession_migrations WHERE version > $7)
         RETURNING sequence",
     );
     let [_, key, headers, payload] = row.byte_columns().map(Param::Bytes);
     let (name, time) = (Param::Text(Some(outbox)), Param::Int(Some(row.timestamp_ms())));
-    let params =
-        [name, bytes(&row.key_hash), key, headers, payload, time, int(schema::known::<DB>())];
+    let (known, first) = (int(schema::COMPATIBLE), bytes(first_header()));
+    let params = [name, bytes(&row.key_hash), key, headers, payload, time, known, first];
     let failed = |error| failed(operation(outbox), error);
-    let rows = DB::fetch(connection, sql, &params).await.map_err(failed)?;
-    let row = rows.first().ok_or_else(|| schema::newer::<DB>(operation(outbox)))?;
+    let rows = warn_if_slow(outbox, DB::fetch(connection, sql, &params)).await.map_err(failed)?;
+    let row = rows.first().ok_or_else(|| schema::newer(operation(outbox)))?;
     unsigned_at::<DB>(row, 0).map_err(failed)
 }
 
@@ -112,31 +132,57 @@ async fn insert_arrays<DB: Database>(
             SELECT * FROM unnest($2::BYTEA[], $3::BYTEA[], $4::BYTEA[], $5::BYTEA[], $6::BIGINT[])
             WITH ORDINALITY AS t (key_hash, key, headers, payload, timestamp_ms, n)
             WHERE NOT EXISTS (SELECT FROM procession_migrations WHERE version > $7)
+        ), floor AS (
+            SELECT coalesce((SELECT sequence FROM procession_outbox_floors WHERE outbox = $1), 0) AS floor
         ), counters AS (
             INSERT INTO procession_outbox_keys AS k
-            SELECT $1, key_hash, count(*) FROM input GROUP BY key_hash ORDER BY key_hash
-            ON CONFLICT (outbox, key_hash) DO UPDATE SET sequence = k.sequence + excluded.sequence
-            RETURNING key_hash, sequence
+            SELECT $1, key_hash, count(*) + (SELECT floor FROM floor) FROM input GROUP BY key_hash ORDER BY key_hash
+            ON CONFLICT (outbox, key_hash) DO UPDATE
+            SET sequence = k.sequence + excluded.sequence - (SELECT floor FROM floor)
+            RETURNING key_hash, sequence, xmax = 0 AS is_new
         ), numbered AS (
-            SELECT *, first_value(last) OVER w + 2 - row_number() OVER w AS sequence
+            SELECT *, first_value(last) OVER w + 2 - row_number() OVER w AS sequence,
+                first_value(is_new) OVER w AS has_new_counter
             FROM (
-                SELECT *, NULL::BIGINT AS last FROM input
-                UNION ALL SELECT key_hash, NULL, NULL, NULL, NULL, NULL, sequence FROM counters
+                SELECT *, NULL::BIGINT AS last, NULL::BOOLEAN AS is_new FROM input
+                UNION ALL SELECT key_hash, NULL, NULL, NULL, NULL, NULL, sequence, is_new FROM counters
             ) merged
             WINDOW w AS (PARTITION BY key_hash ORDER BY n DESC NULLS FIRST)
         )
         INSERT INTO procession_outbox (outbox, key_hash, key, headers, payload, timestamp_ms, sequence)
-        SELECT $1, key_hash, key, headers, payload, timestamp_ms, sequence FROM numbered WHERE n IS NOT NULL ORDER BY n";
+        SELECT $1, key_hash, key,
+            CASE WHEN has_new_counter AND sequence > 1 AND sequence = 1 + (SELECT floor FROM floor)
+                THEN headers || $8 ELSE headers END,
+            payload, timestamp_ms, sequence
+        FROM numbered WHERE n IS NOT NULL ORDER BY n";
     let columns: [Vec<_>; 4] =
         std::array::from_fn(|column| rows.iter().map(|row| row.byte_columns()[column]).collect());
     let [hashes, keys, headers, payloads] = columns.each_ref().map(|it| Param::ByteStrings(it));
     let times: Vec<_> = rows.iter().map(NewRow::timestamp_ms).collect();
-    let (name, known) = (Param::Text(Some(outbox)), int(schema::known::<DB>()));
-    let params = [name, hashes, keys, headers, payloads, Param::Ints(&times), known];
-    match DB::execute(connection, SQL, &params).await {
-        Ok(0) => Err(schema::newer::<DB>(operation(outbox))),
+    let (name, known) = (Param::Text(Some(outbox)), int(schema::COMPATIBLE));
+    let first = bytes(first_header());
+    let params = [name, hashes, keys, headers, payloads, Param::Ints(&times), known, first];
+    match warn_if_slow(outbox, DB::execute(connection, SQL, &params)).await {
+        Ok(0) => Err(schema::newer(operation(outbox))),
         Ok(_) => Ok(()),
         Err(error) => Err(failed(operation(outbox), error)),
+    }
+}
+
+/// The transaction is the application's, so the wait is reported but not ended.
+async fn warn_if_slow<T>(outbox: &str, insert: impl Future<Output = T> + Send) -> T {
+    let (mut insert, started) = (pin!(insert), Instant::now());
+    loop {
+        if let Ok(result) = session::timeout(WARN_EVERY, &mut insert).await {
+            return result;
+        }
+        tracing::warn!(
+            target: "procession::sql",
+            outbox,
+            "`enqueue` has waited for {} s: an open transaction has enqueued the same key, or the database does not \
+             answer; on PostgreSQL, see `pg_blocking_pids` and set `idle_in_transaction_session_timeout`",
+            started.elapsed().as_secs()
+        );
     }
 }
 

@@ -1,10 +1,13 @@
 //! The transactional outbox, and the relay that publishes it.
 
+mod dead_rows;
 mod enqueue;
 mod holds;
 mod lease;
 #[cfg(feature = "metrics")]
 mod metered;
+mod numbers;
+mod prune;
 mod publisher;
 mod queue;
 mod relay;
@@ -15,7 +18,8 @@ mod status;
 mod task;
 
 pub use holds::HeldRecord;
-pub use queue::OUTBOX_SEQUENCE_HEADER;
+pub use numbers::OUTBOX_SEQUENCE_HEADER;
+pub(crate) use numbers::{is_first, number};
 pub use relay::Relay;
 pub use status::OutboxStatus;
 pub use task::RelaySummary;
@@ -61,7 +65,7 @@ use statement::Table;
 ///
 /// ```sql
 /// SELECT outbox, id, key, error FROM procession_outbox_holds WHERE action IS NULL;
-/// UPDATE procession_outbox_holds SET action = 'retry' WHERE id = 42; -- or 'discard'
+/// UPDATE procession_outbox_holds SET action = 'retry' WHERE id = 42 AND action IS NULL; -- or 'discard'
 /// ```
 ///
 /// # Slow work outside a transaction
@@ -90,9 +94,7 @@ use statement::Table;
 /// ```
 ///
 /// # Storage
-/// Published records are deleted. Each key keeps one small row in `procession_outbox_keys`. You may delete the row of a
-/// key that has ended; if the key is used again, its sequence restarts at 1, and a consumer that checks
-/// versions drops the new records as stale.
+/// Published records are deleted. Each key keeps a counter of about 170 bytes until [`prune`](Self::prune) deletes it.
 #[derive(Clone, Debug)]
 pub struct Outbox {
     name: Arc<str>,
@@ -202,6 +204,24 @@ impl Outbox {
     /// As for [`status`](Self::status).
     pub async fn discard<DB: Database>(&self, pool: &Pool<DB>, id: i64) -> Result<bool, Error> {
         holds::resolve(&self.table(pool).await?, id, "discard").await
+    }
+
+    /// Deletes the counters of the keys that have no unpublished records, and returns how many. Call it daily or weekly
+    /// if keys are short-lived. Writers and relays may keep running, but none of an older release may still enqueue.
+    ///
+    /// A key's [numbers](OUTBOX_SEQUENCE_HEADER) never go back. From now on, a key without a counter starts above
+    /// every number that the outbox had used, and no longer at 1. [`Versions::apply`](crate::Versions::apply) and
+    /// [`accept`](crate::Versions::accept) recognise such a first record, and need no gap to be filled. Other checks
+    /// for gaps, including [`compare_and_set`](crate::Versions::compare_and_set), report one.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: some counters may be left for the next call.
+    ///
+    /// # Errors
+    /// [`Timeout`](procession_core::ErrorKind::Timeout) if a PostgreSQL snapshot that is older than this call stays
+    /// open for 60 s. Otherwise as for [`status`](Self::status).
+    pub async fn prune<DB: Database>(&self, pool: &Pool<DB>) -> Result<u64, Error> {
+        prune::counters(&self.table(pool).await?).await
     }
 
     async fn table<DB: Database>(&self, pool: &Pool<DB>) -> Result<Table<DB>, Error> {

@@ -130,7 +130,7 @@ impl Publisher {
     }
 }
 
-/// Other refusals, such as a full disk or a missing permission, apply to every record and must not hold keys.
+/// Other refusals, such as a full disk, a quota or a missing permission, apply to every record and must not hold keys.
 fn is_about_the_record(error: &Error) -> bool {
     matches!(
         error.kind(),

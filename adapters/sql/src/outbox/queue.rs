@@ -3,13 +3,9 @@
 use bytes::Bytes;
 use procession_core::{Error, GroupKey, Headers, Record, Timestamp};
 
+use super::numbers::OUTBOX_SEQUENCE_HEADER;
 use super::statement::{Table, bytes, int, int_at};
 use crate::database::{Database, Dialect, Param, by_dialect};
-
-/// The header with a record's number among the records of its key in its [`Outbox`](crate::Outbox), in decimal.
-///
-/// The numbers start at 1 and follow commit order. They have no gaps, except where an operator has discarded a record.
-pub const OUTBOX_SEQUENCE_HEADER: &str = "procession-outbox-sequence";
 
 /// The queue that `enqueue` adds to. A held key has a queue of its own, named by its hash.
 pub(super) const MAIN: &[u8] = b"";

@@ -35,9 +35,11 @@ use crate::database::Database;
 /// |---|---|
 /// | The database is unreachable, busy or full, or fails in another way after the start | Warns, and retries with a backoff of up to 5 s |
 /// | The log is unreachable or full, or denies access; an outcome is unknown | The same |
+/// | A connection goes silent, or is read-only after a failover | Closes it, and continues on a new one |
+/// | An old PostgreSQL snapshot keeps many published rows from being removed | Warns, and reads pages less often, which delays records |
 /// | A Kafka partition has no leader | Warns, and waits for the outcome; other partitions wait too |
 /// | The log refuses a record as too large, invalid or unsupported | Warns, and [holds its key](crate::Outbox#refused-records) |
-/// | The log is closed or poisoned; the pool is closed; the tables are newer | Logs the error and returns it |
+/// | The log is closed or poisoned; the pool is closed; a newer release has changed the tables incompatibly | Logs the error and returns it |
 /// | At the start, the tables are missing or the database denies access | The same |
 ///
 /// # Metrics

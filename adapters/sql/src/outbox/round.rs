@@ -26,7 +26,9 @@ pub(super) struct Round {
     pub(super) damaged: Vec<Entry>,
     pub(super) released: Vec<Released>,
     pub(super) is_idle: bool,
-    is_full: bool,
+    pub(super) is_full: bool,
+    /// The highest id in the page of the main queue.
+    pub(super) last_id: Option<i64>,
 }
 
 /// The rows of one queue whose records are in the log.
@@ -47,6 +49,7 @@ impl Round {
     ) -> Result<Self, Error> {
         let mut released = holds::released(table, RELEASED_MAX).await?;
         let is_idle = page.is_empty() && released.is_empty();
+        let last_id = page.last().map(|entry| entry.id);
         let is_full = page.len() as i64 >= PAGE_ROWS
             || page.iter().map(Entry::size_bytes).sum::<usize>() as i64 >= PAGE_BYTES;
         if is_full && is_paced {
@@ -62,7 +65,7 @@ impl Round {
         // While a backlog is being moved, other keys wait behind it, so the round takes one acknowledgement.
         let is_moving = is_full && held.len() > page.len();
         let shares = if is_moving { PAGE_ROWS } else { released.len() as i64 };
-        let mut round = Self { is_idle, is_full, ..Self::default() };
+        let mut round = Self { is_idle, is_full, last_id, ..Self::default() };
         round.add(None, page);
         for (index, Released { key_hash, discard }) in released.iter().enumerate() {
             if let Some(id) = *discard {

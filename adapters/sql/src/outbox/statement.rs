@@ -8,16 +8,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use procession_core::{Bare, Error, ErrorKind, Runtime};
+use procession_core::{Bare, Error, Runtime};
 use sha2::{Digest, Sha256};
 use sqlx::Pool;
-use sqlx::pool::PoolConnection;
 
 use crate::database::{Database, Param};
 use crate::errors::failed;
+use crate::session::Session;
 
 /// Bounds the wait on a connection whose server has disappeared without closing it.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Joins the parts of a statement for `DB`. `now` is the database's time in milliseconds. `is_leader` is true while the
 /// lease has the epoch `$2`, and delays a takeover until the statement ends.
@@ -39,18 +39,24 @@ pub(super) struct Table<DB: Database> {
     name: Arc<str>,
     pool: Pool<DB>,
     /// The connection for the next statement.
-    reserved: Mutex<Option<PoolConnection<DB>>>,
+    reserved: Mutex<Option<Session<DB>>>,
+    timeout: Duration,
 }
 
 impl<DB: Database> Table<DB> {
     pub(super) const fn new(name: Arc<str>, pool: Pool<DB>) -> Self {
-        Self { name, pool, reserved: Mutex::new(None) }
+        Self { name, pool, reserved: Mutex::new(None), timeout: STATEMENT_TIMEOUT }
+    }
+
+    /// Returns a table for statements whose time grows with the number of rows.
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..Self::new(Arc::clone(&self.name), self.pool.clone()) }
     }
 
     /// Returns a table whose first statement is sent in its first poll, because it has a connection already.
     pub(super) async fn reserve(&self) -> sqlx::Result<Self> {
-        let reserved = Mutex::new(Some(self.pool.acquire().await?));
-        Ok(Self { name: Arc::clone(&self.name), pool: self.pool.clone(), reserved })
+        let reserved = Mutex::new(Some(Session::acquire(&self.pool).await?));
+        Ok(Self { reserved, ..self.with_timeout(self.timeout) })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -70,23 +76,16 @@ impl<DB: Database> Table<DB> {
         decode: fn(&DB::Row) -> sqlx::Result<T>,
     ) -> Result<Vec<T>, Error> {
         let params = [&[Param::Text(Some(&self.name))], params].concat();
-        let operation = || format!("{verb} outbox \"{}\"", self.name);
-        let mut connection = self.reserved.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let reserved = self.reserved.lock().unwrap_or_else(PoisonError::into_inner).take();
         let run = async {
-            let connection = match &mut connection {
-                Some(reserved) => reserved,
-                none => none.insert(self.pool.acquire().await?),
+            let mut session = match reserved {
+                Some(session) => session,
+                None => Session::acquire(&self.pool).await?,
             };
-            DB::fetch(connection, sql, &params).await?.iter().map(decode).collect()
+            let rows = session.run_within(self.timeout, |it| DB::fetch(it, sql, &params)).await?;
+            rows.iter().map(decode).collect::<sqlx::Result<_>>()
         };
-        let result: Option<sqlx::Result<_>> = timeout(STATEMENT_TIMEOUT, run).await;
-        if let Some(result) = result {
-            return result.map_err(|error| failed(operation(), error));
-        }
-        // The pool would wait for the answer before it reuses the connection.
-        drop(connection.map(PoolConnection::detach));
-        Err(Error::new(ErrorKind::Timeout, operation())
-            .with_hint(format!("the database did not answer within {STATEMENT_TIMEOUT:?}")))
+        run.await.map_err(|error| failed(format!("{verb} outbox \"{}\"", self.name), error))
     }
 
     /// Like `query`, and returns whether the statement returned a row.

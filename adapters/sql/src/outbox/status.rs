@@ -30,5 +30,6 @@ pub(super) async fn read<DB: Database>(table: &Table<DB>) -> Result<OutboxStatus
             held_keys: unsigned_at::<DB>(row, 2)?,
         })
     };
+    let table = table.with_timeout(Duration::from_secs(60));
     Ok(table.query("read the status of", sql, &[], decode).await?.pop().unwrap_or_default())
 }

@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, FutureExt, Shared, join3};
 use futures::select_biased;
 use procession_core::{Error, ErrorKind, Log};
 
+use super::dead_rows::{self, DeadRows};
 use super::holds;
 use super::lease::Lease;
 #[cfg(feature = "metrics")]
@@ -61,14 +62,17 @@ pub(super) async fn run<DB: Database>(
         log,
         settings,
         shutdown: shutdown.boxed().shared(),
+        dead_rows: DeadRows::default(),
         failures: AtomicU32::new(0),
         published: AtomicU64::new(0),
         refused: AtomicU64::new(0),
     };
     let overdue = task.shutdown.clone().then(|()| sleep(SHUTDOWN_TIMEOUT));
+    let warn = |hint: String| task.warn(&task.error(ErrorKind::Locked).with_hint(hint));
     select_biased! {
         result = task.run().boxed().fuse() => result?,
         () = task.report_status().boxed().fuse() => {}
+        () = task.dead_rows.watch(&task.table, warn).boxed().fuse() => {}
         () = overdue.boxed().fuse() => task.warn(&task.error(ErrorKind::Timeout).with_hint(
             "the shutdown timed out; the next relay repeats the records in flight",
         )),
@@ -85,6 +89,7 @@ struct Task<'a, DB: Database> {
     settings: Settings,
     lease: Lease,
     shutdown: Shared<BoxFuture<'a, ()>>,
+    dead_rows: DeadRows,
     /// Backoffs since the last progress.
     failures: AtomicU32,
     published: AtomicU64,
@@ -99,6 +104,11 @@ struct Term {
     publisher: Publisher,
     /// Published rows that are not deleted yet.
     receipts: Vec<Receipts>,
+    round_started: Instant,
+    /// The rounds since the last one that had rows.
+    idle_rounds: u32,
+    /// Of the last page that had rows. It only tells when to read a page, never from where.
+    last_id: Option<i64>,
 }
 
 impl<DB: Database> Task<'_, DB> {
@@ -147,7 +157,14 @@ impl<DB: Database> Task<'_, DB> {
     /// Publishes while the lease is valid. Returns whether a drain is complete.
     async fn lead(&self, epoch: i64) -> Result<bool, Error> {
         let publisher = Publisher::new(Arc::clone(&self.log), self.table.name());
-        let mut term = Term { epoch, publisher, receipts: Vec::new() };
+        let mut term = Term {
+            epoch,
+            publisher,
+            receipts: Vec::new(),
+            round_started: Instant::now(),
+            idle_rounds: 0,
+            last_id: None,
+        };
         let result = self.publish_rounds(&mut term).await;
         self.delete(&mut term.receipts).await?;
         if matches!(result, Ok(false)) && !self.is_stopping() {
@@ -170,11 +187,30 @@ impl<DB: Database> Task<'_, DB> {
             ahead = self.publish(term, &round).await?;
             if round.is_idle && self.settings.until_empty {
                 return Ok(true);
-            } else if round.is_idle {
-                self.pause(self.settings.poll_interval).await;
             }
+            self.wait_for_next_round(term, &round).await?;
+            term.round_started = Instant::now();
         }
         Ok(false)
+    }
+
+    /// Waits for the poll interval after an idle round, and longer while dead rows make each page expensive.
+    async fn wait_for_next_round(&self, term: &mut Term, round: &Round) -> Result<(), Error> {
+        term.last_id = round.last_id.or(term.last_id);
+        term.idle_rounds = if round.is_idle { term.idle_rounds.saturating_add(1) } else { 0 };
+        let early_by = self.dead_rows.page_interval(0).saturating_sub(term.round_started.elapsed());
+        if !round.is_full && !early_by.is_zero() {
+            self.pause(early_by).await;
+        }
+        while round.is_idle && self.may_send() {
+            self.pause(self.settings.poll_interval).await;
+            if term.round_started.elapsed() >= self.dead_rows.page_interval(term.idle_rounds)
+                || dead_rows::has_work(&self.table, &mut term.last_id).await?
+            {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// While the log stores a round, deletes the rows of the previous one and reads the next page. Returns that page
@@ -274,7 +310,8 @@ impl<DB: Database> Task<'_, DB> {
                 )));
             }
             // Counting a long backlog must not take much of the database's time.
-            sleep((started.elapsed() * 20).clamp(STATUS_EVERY, REMIND_EVERY)).await;
+            let interval = (started.elapsed() * 20).max(self.dead_rows.status_interval());
+            sleep(interval.clamp(STATUS_EVERY, REMIND_EVERY)).await;
         }
     }
 

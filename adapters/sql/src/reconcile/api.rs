@@ -14,7 +14,8 @@ use super::keys::{Difference, DifferenceKind, Finding, Keys};
 use crate::database::Database;
 use crate::errors::failed;
 use crate::inbox::{Inbox, Mark, find_marks, pruned_below};
-use crate::schema;
+use crate::session::Session;
+use crate::{outbox, schema, versions};
 
 const PAGE: Budget = Budget::new(1000, 4 << 20);
 
@@ -105,6 +106,8 @@ impl<DB: Database> Reconcile<DB> {
         mut report: impl FnMut(Difference) + Send,
     ) -> Result<ReconcileSummary, Error> {
         schema::check(self.inbox.pool()).await?;
+        // Without version checks, a number that is used twice does no harm, and two outboxes may share a key.
+        let checks_numbers = versions::is_in_use(self.inbox.pool()).await?;
         let mut summary = ReconcileSummary::default();
         // In this order, so that every resize below the ends is listed.
         let (ends, resizes) = (log.ends(Position::End).await?, log.resizes().await?);
@@ -124,7 +127,7 @@ impl<DB: Database> Reconcile<DB> {
         // Without a resize, no key spans partitions.
         let together = if resizes.is_empty() { 1 } else { stretches.len() };
         for stretches in stretches.chunks(together) {
-            self.compare(log, store, stretches, &mut summary, &mut report).await?;
+            self.compare(log, store, stretches, checks_numbers, &mut summary, &mut report).await?;
         }
         Ok(summary)
     }
@@ -135,6 +138,7 @@ impl<DB: Database> Reconcile<DB> {
         log: &dyn Log,
         store: &dyn OffsetStore,
         stretches: &[(Key, Range<Offset>)],
+        checks_numbers: bool,
         summary: &mut ReconcileSummary,
         report: &mut (dyn FnMut(Difference) + Send),
     ) -> Result<(), Error> {
@@ -157,7 +161,10 @@ impl<DB: Database> Reconcile<DB> {
                         .collect();
                     let ids: Vec<_> = records.iter().map(|(.., id)| Some(&id[..])).collect();
                     let (marks, pruned_below) = self.look_up(key, &ids).await?;
-                    for (&Stored { offset, routing, .. }, group, id) in records {
+                    for (stored, group, id) in records {
+                        let &Stored { offset, routing, .. } = stored;
+                        let number = outbox::number(&stored.record)
+                            .filter(|_| checks_numbers && group.as_ref() == stored.record.key());
                         let record = RecordId::new(key.log, key.partition, offset);
                         let (count, finding) = match marks.get(&id) {
                             Some(mark) if mark.applied == record => {
@@ -179,7 +186,7 @@ impl<DB: Database> Reconcile<DB> {
                         *count += u64::from(counts);
                         match (group, finding) {
                             (Some(group), Some(finding)) => {
-                                keys.add(&group, record, routing, finding);
+                                keys.add(&group, record, routing, number, finding);
                             }
                             (None, Some(Finding::Missing)) => {
                                 summary.differences += 1;
@@ -207,11 +214,14 @@ impl<DB: Database> Reconcile<DB> {
         ids: &[Option<&[u8]>],
     ) -> Result<(HashMap<Vec<u8>, Mark>, Offset), Error> {
         let look_up = async {
-            let mut connection = self.inbox.pool().acquire().await?;
-            let marks = find_marks::<DB>(&mut connection, &key.subscription, ids).await?;
-            // Read after the marks: pruning raises it before it deletes them.
-            let pruned_below = pruned_below::<DB>(&mut connection, key).await?;
-            Ok((marks.into_iter().map(|mark| (mark.id.clone(), mark)).collect(), pruned_below))
+            let mut session = Session::acquire(self.inbox.pool()).await?;
+            let found = session.run(|connection| async move {
+                let marks = find_marks::<DB>(connection, &key.subscription, ids).await?;
+                // Read after the marks: pruning raises it before it deletes them.
+                let pruned_below = pruned_below::<DB>(connection, key).await?;
+                Ok((marks.into_iter().map(|mark| (mark.id.clone(), mark)).collect(), pruned_below))
+            });
+            found.await
         };
         look_up.await.map_err(|error| failed(format!("read the inbox for {key}"), error))
     }

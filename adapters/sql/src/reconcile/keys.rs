@@ -39,6 +39,13 @@ pub enum DifferenceKind {
         /// The earlier record.
         overtook: RecordId,
     },
+    /// The record's [outbox number](crate::OUTBOX_SEQUENCE_HEADER) is not above that of an earlier event of its key, as
+    /// after a restore of the source. A version check may have dropped it. This is reported only for a database that
+    /// has [`Versions`](crate::Versions).
+    NumberReused {
+        /// The record's number.
+        number: u64,
+    },
 }
 
 impl fmt::Display for Difference {
@@ -49,6 +56,10 @@ impl fmt::Display for Difference {
         write!(f, "partition {}, offset {}: ", self.record.partition, self.record.offset)?;
         match self.kind {
             DifferenceKind::Missing => f.write_str("not applied"),
+            DifferenceKind::NumberReused { number } => write!(
+                f,
+                "its outbox number {number} was already used, so a version check may have dropped it"
+            ),
             DifferenceKind::OutOfOrder { overtook } => {
                 write!(
                     f,
@@ -80,6 +91,8 @@ enum State {
         serial: i64,
         /// The events that were checked at their first record, and were applied from a later one.
         early: BTreeSet<i64>,
+        /// The outbox number of the last applied record that had one.
+        number: Option<u64>,
     },
     Differs(Difference),
 }
@@ -99,21 +112,22 @@ impl State {
         key: &GroupKey,
         record: RecordId,
         routing: RoutingEpoch,
+        number: Option<u64>,
         finding: Finding,
     ) -> Self {
         // The key is copied, because it shares the buffer of a whole read.
         let differs = |kind| {
             Self::Differs(Difference { key: Some(key.as_ref().to_vec().into()), record, kind })
         };
-        let (last, mut early) = match state {
+        let (last, mut early, mut highest) = match state {
             Some(differs @ Self::Differs(_)) => return differs,
             // Two partitions are ordered only across a resize.
-            Some(Self::InOrder { record: last, routing: epoch, serial, early })
+            Some(Self::InOrder { record: last, routing: epoch, serial, early, number })
                 if last.partition == record.partition || epoch < routing =>
             {
-                (Some((last, epoch, serial)), early)
+                (Some((last, epoch, serial)), early, number)
             }
-            _ => (None, BTreeSet::new()),
+            _ => (None, BTreeSet::new(), None),
         };
         let (record, routing, serial) = match (finding, last) {
             (Finding::Missing, _) => return differs(DifferenceKind::Missing),
@@ -121,14 +135,20 @@ impl State {
             (Finding::Applied(serial), Some((overtook, _, earlier))) if serial < earlier => {
                 return differs(DifferenceKind::OutOfOrder { overtook });
             }
-            (Finding::Applied(serial), _) => (record, routing, serial),
+            (Finding::Applied(serial), _) => {
+                if let Some(number) = number.filter(|number| Some(*number) <= highest) {
+                    return differs(DifferenceKind::NumberReused { number });
+                }
+                highest = number.or(highest);
+                (record, routing, serial)
+            }
             (Finding::Duplicate { serial, .. }, Some(last)) if serial <= last.2 => last,
             (Finding::Duplicate { serial, in_same_log }, _) => {
                 early.extend(in_same_log.then_some(serial));
                 (record, routing, serial)
             }
         };
-        Self::InOrder { record, routing, serial, early }
+        Self::InOrder { record, routing, serial, early, number: highest }
     }
 }
 
@@ -157,6 +177,7 @@ impl Keys {
         key: &GroupKey,
         record: RecordId,
         routing: RoutingEpoch,
+        number: Option<u64>,
         finding: Finding,
     ) {
         let hash = hash(key);
@@ -165,7 +186,7 @@ impl Keys {
         }
         let old = self.states.remove(&hash);
         self.bytes -= old.as_ref().map_or(0, State::bytes);
-        let state = State::next(old, key, record, routing, finding);
+        let state = State::next(old, key, record, routing, number, finding);
         self.bytes += state.bytes();
         self.states.insert(hash, state);
         // One key always stays, so that every pass makes progress.
@@ -216,7 +237,7 @@ mod tests {
                     } else {
                         Finding::Missing
                     };
-                    keys.add(&key, record, RoutingEpoch::FIRST, finding);
+                    keys.add(&key, record, RoutingEpoch::FIRST, None, finding);
                     assert!(keys.bytes <= bytes_max || keys.states.len() == 1);
                 }
                 let (differences, rest) = keys.finish();

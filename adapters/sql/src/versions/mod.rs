@@ -1,5 +1,8 @@
 //! Version checks: applies each key's events in version order, whatever their order of arrival.
 
+mod admission;
+mod events;
+mod report;
 mod table;
 mod types;
 
@@ -7,22 +10,22 @@ use std::collections::HashSet;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Bare, BoxError, Error, ErrorKind, GroupKey, Record, Runtime};
+use futures::FutureExt;
+use procession_core::{Bare, BoxError, Error, Failure, GroupKey, Record, Runtime};
 use sqlx::{Pool, Transaction};
 
-use self::table::{Before, KeyRows};
+use self::admission::Checker;
+use self::report::{Reporter, error_chain};
+use self::table::KeyRows;
 pub use self::types::{GapBuffer, VersionCheck, VersionGap, VersionHandler};
 use crate::database::Database;
 use crate::errors::{classify, failed, is_temporary};
 use crate::schema;
-
-const RESOLVE_HINT: &str =
-    "fix the cause and call `Versions::resume`, or send a corrected record with that version";
-
-type WarningHook = dyn Fn(&Error) + Send + Sync;
+use crate::session::Session;
 
 /// Keeps the last applied version of each key, in the transaction that applies the event.
 ///
@@ -50,24 +53,35 @@ type WarningHook = dyn Fn(&Error) + Send + Sync;
 /// rolls back, the version can be applied again. Check several keys in sorted order to avoid deadlocks. Above
 /// PostgreSQL's `READ COMMITTED`, the later of two concurrent checks fails with a retryable error.
 ///
+/// # Numbers of an outbox
+/// If the version is the record's [outbox number](crate::OUTBOX_SEQUENCE_HEADER), [`apply`](Self::apply) and
+/// [`accept`](Self::accept) also remember a hash of its event id. A source that was restored uses numbers again. Such a
+/// record is not taken for a duplicate, but refused with [`Mismatch`](procession_core::ErrorKind::Mismatch) until you
+/// call [`rewind`](Self::rewind).
+///
+/// # Metrics
+/// With the `metrics` feature, the counter `procession.versions.failures` counts the failures of buffered records, and
+/// [`watch`](Self::watch) sets the gauges `procession.versions.buffered` and `.failed_keys`. Their label is
+/// `procession.versions.name`.
+///
 /// # Storage
-/// Each key has one row in `procession_versions`, which is never deleted. Keys may be binary and of any length.
-/// Call [`migrate`](crate::migrate) first. Tables that are newer than this release are refused with
-/// [`Version`](ErrorKind::Version).
+/// Each key has one row in `procession_versions`, which is never deleted. Keys may be binary and of any length. The
+/// hashes take one row per key and 64 versions in `procession_version_events`, and about 12 bytes each.
+/// Call [`migrate`](crate::migrate) first. Tables that a newer release has changed incompatibly are refused with
+/// [`Version`](procession_core::ErrorKind::Version).
 ///
 /// # Cancel safety
 /// If a method that takes a transaction is cancelled or fails, roll the transaction back.
 #[derive(Clone)]
 pub struct Versions {
-    name: Arc<str>,
+    reporter: Reporter,
     buffer: Option<GapBuffer>,
-    on_warning: Option<Arc<WarningHook>>,
 }
 
 impl Versions {
     /// Creates a handle that rejects gaps. Each `name` has its own versions, so use one per table or subscription.
     pub fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into().into(), buffer: None, on_warning: None }
+        Self { reporter: Reporter::new(name.into().into()), buffer: None }
     }
 
     /// Makes [`apply`](Self::apply) and [`accept`](Self::accept) store early records in the database instead of rejecting them.
@@ -79,22 +93,24 @@ impl Versions {
         self
     }
 
-    /// Calls `hook` when the buffer is full ([`Full`](ErrorKind::Full)), when a record exceeds its timeout
-    /// ([`NotYetWritten`](ErrorKind::NotYetWritten)), when a buffered record fails
-    /// ([`Exhausted`](ErrorKind::Exhausted)), and when [`watch`](Self::watch) cannot read the buffer.
+    /// Calls `hook` when the buffer is full ([`Full`](procession_core::ErrorKind::Full)), when a record exceeds its timeout
+    /// ([`NotYetWritten`](procession_core::ErrorKind::NotYetWritten)), when a buffered record fails
+    /// ([`Exhausted`](procession_core::ErrorKind::Exhausted)), when a version belongs to another event
+    /// ([`Mismatch`](procession_core::ErrorKind::Mismatch)), and when [`watch`](Self::watch) cannot read the buffer.
     /// These are also logged with `tracing`. The hook must not block.
     #[must_use]
     pub fn on_warning(mut self, hook: impl Fn(&Error) + Send + Sync + 'static) -> Self {
-        self.on_warning = Some(Arc::new(hook));
+        self.reporter.set_hook(Arc::new(hook));
         self
     }
 
     /// Sets the key's version to `version` if that is the next one, in one round trip.
     ///
-    /// It neither stores nor releases buffered records. With a buffer, use [`apply`](Self::apply).
+    /// It neither stores nor releases buffered records. With a buffer, use [`apply`](Self::apply). Use that for the
+    /// [numbers of an outbox](Self#numbers-of-an-outbox) too, because this method cannot tell a repeat from a new event.
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) unless `version` is from 1 to `i64::MAX`; any error of the database.
+    /// [`Config`](procession_core::ErrorKind::Config) unless `version` is from 1 to `i64::MAX`; any error of the database.
     pub async fn compare_and_set<DB: Database>(
         &self,
         transaction: &mut Transaction<'_, DB>,
@@ -102,7 +118,10 @@ impl Versions {
         version: u64,
     ) -> Result<VersionCheck, Error> {
         let key = key.into();
-        let before = self.advance(transaction, &key, version.saturating_sub(1), version).await?;
+        let before = self
+            .checker(&key)
+            .advance::<DB>(transaction, version.saturating_sub(1), version)
+            .await?;
         Ok(VersionCheck::of(version, before.version))
     }
 
@@ -110,13 +129,13 @@ impl Versions {
     /// Those are the records that [`accept`](Self::accept) would return.
     ///
     /// A buffered record is applied in a savepoint. If it fails, only its own writes are undone: it stays in the
-    /// buffer with its successors, a [warning](Self::on_warning) names it, and this call succeeds. It is tried again by
-    /// each later call for its key and by [`resume`](Self::resume). A record with the same version replaces it.
+    /// buffer with its successors, a [warning](Self::on_warning) names it and its error, and this call succeeds. It is
+    /// tried again by each later call for its key and by [`resume`](Self::resume). A record with the same version replaces it.
     ///
     /// # Errors
     /// As for [`accept`](Self::accept), and the handler's error for `record`. For a buffered record, only an outage
-    /// by [`classify`](crate::classify), a conflict between transactions or a timeout is returned. A panic, or a
-    /// deferred constraint at the commit, fails the whole transaction.
+    /// by [`classify`](crate::classify), a conflict between transactions or a timeout is returned. A deferred
+    /// constraint at the commit fails the whole transaction.
     pub async fn apply<'c, DB: Database>(
         &self,
         transaction: &mut Transaction<'c, DB>,
@@ -124,7 +143,8 @@ impl Versions {
         record: Record,
         mut handler: impl VersionHandler<'c, DB>,
     ) -> Result<(), BoxError> {
-        let (key, before) = self.admit(transaction, version, &record).await?;
+        let key = self.reporter.key_of(&record)?;
+        let before = self.checker(&key).admit::<DB>(transaction, version, &record).await?;
         let mut current = before.version;
         if version == current + 1 {
             handler(transaction, version, record).await?;
@@ -148,8 +168,7 @@ impl Versions {
         handler: impl VersionHandler<'c, DB>,
     ) -> Result<u64, BoxError> {
         let key = key.into();
-        // No version is in this range, so it only locks the key.
-        let before = self.advance(transaction, &key, 1, 1).await?;
+        let before = self.checker(&key).lock::<DB>(transaction).await?;
         self.apply_buffered(transaction, &key, before.version, handler).await
     }
 
@@ -168,10 +187,12 @@ impl Versions {
     /// gap. [`apply`](Self::apply) keeps them apart.
     ///
     /// # Errors
-    /// - [`NotYetWritten`](ErrorKind::NotYetWritten) for a gap without a buffer, and [`Full`](ErrorKind::Full) if
+    /// - [`NotYetWritten`](procession_core::ErrorKind::NotYetWritten) for a gap without a buffer, and [`Full`](procession_core::ErrorKind::Full) if
     ///   the buffer is full. Return the error from the handler, so that the consumer retries the record and then
     ///   applies its failure policy.
-    /// - [`Config`](ErrorKind::Config) if the record has no key, or `version` is not from 1 to `i64::MAX`.
+    /// - [`Mismatch`](procession_core::ErrorKind::Mismatch) for an [outbox number](Self#numbers-of-an-outbox) that
+    ///   another event has used, or that a later one has overtaken after [`Outbox::prune`](crate::Outbox::prune).
+    /// - [`Config`](procession_core::ErrorKind::Config) if the record has no key, or `version` is not from 1 to `i64::MAX`.
     /// - Any error of the database.
     pub async fn accept<DB: Database>(
         &self,
@@ -179,7 +200,8 @@ impl Versions {
         version: u64,
         record: Record,
     ) -> Result<Vec<(u64, Record)>, Error> {
-        let (key, before) = self.admit(transaction, version, &record).await?;
+        let key = self.reporter.key_of(&record)?;
+        let before = self.checker(&key).admit::<DB>(transaction, version, &record).await?;
         if version != before.version + 1 {
             return Ok(Vec::new());
         }
@@ -204,7 +226,7 @@ impl Versions {
     /// them in this transaction.
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) unless `version` is from 1 to `i64::MAX`; any error of the database.
+    /// [`Config`](procession_core::ErrorKind::Config) unless `version` is from 1 to `i64::MAX`; any error of the database.
     pub async fn skip_to<DB: Database>(
         &self,
         transaction: &mut Transaction<'_, DB>,
@@ -212,12 +234,28 @@ impl Versions {
         version: u64,
     ) -> Result<Vec<(u64, Record)>, Error> {
         let key = key.into();
-        let before = self.advance(transaction, &key, 0, version).await?.version;
+        let before = self.checker(&key).advance::<DB>(transaction, 0, version).await?.version;
         let mut rows = self.rows(transaction, &key);
         let mut released =
             rows.release(before.max(version), u64::MAX).await.map_err(self.failed(&key))?;
         released.retain(|(version, _)| *version > before);
         Ok(released)
+    }
+
+    /// Lowers the key's version to `version`, which may be 0, after the source has lost the later events and uses their
+    /// [numbers](Self#numbers-of-an-outbox) again. It never raises the version, and undoes nothing that was applied.
+    ///
+    /// # Errors
+    /// Any error of the database.
+    pub async fn rewind<DB: Database>(
+        &self,
+        transaction: &mut Transaction<'_, DB>,
+        key: impl Into<GroupKey> + Send,
+        version: u64,
+    ) -> Result<(), Error> {
+        let key = key.into();
+        self.checker(&key).lock::<DB>(transaction).await?;
+        self.rows(transaction, &key).rewind(version).await.map_err(self.failed(&key))
     }
 
     /// Lists the keys that have buffered records, oldest first. Cancel safe.
@@ -226,8 +264,12 @@ impl Versions {
     /// Any error of the database.
     pub async fn gaps<DB: Database>(&self, pool: &Pool<DB>) -> Result<Vec<VersionGap>, Error> {
         schema::check(pool).await?;
-        let read = async { table::gaps::<DB>(&mut *pool.acquire().await?, &self.name).await };
-        read.await.map_err(|error| failed(format!("list the gaps of \"{}\"", self.name), error))
+        let name = self.reporter.name();
+        let read = async {
+            let mut session = Session::acquire(pool).await?;
+            session.run(|connection| table::gaps::<DB>(connection, name)).await
+        };
+        read.await.map_err(|error| failed(format!("list the gaps of \"{name}\""), error))
     }
 
     /// [Warns](Self::on_warning) once about each gap whose oldest record exceeds the [timeout](GapBuffer::timeout).
@@ -241,54 +283,21 @@ impl Versions {
         loop {
             match self.gaps(pool).await {
                 Ok(gaps) => {
+                    self.reporter.count(&gaps);
                     let earlier = std::mem::take(&mut reported);
                     for gap in gaps.iter().filter(|gap| gap.age >= timeout) {
                         let id = (gap.key.clone(), gap.missing.start);
                         if !earlier.contains(&id) {
-                            self.warn(&self.overdue(gap));
+                            self.reporter.overdue(gap);
                         }
                         reported.insert(id);
                     }
                 }
-                Err(error) => self.warn(&error),
+                Err(error) => self.reporter.warn(&error),
             }
             let next = Bare.now() + interval;
             poll_fn(|context| timer.poll_at(next, context)).await;
         }
-    }
-
-    /// Sets the key's version if `version` is the next one, and buffers or rejects an early record.
-    async fn admit<DB: Database>(
-        &self,
-        transaction: &mut Transaction<'_, DB>,
-        version: u64,
-        record: &Record,
-    ) -> Result<(GroupKey, Before), Error> {
-        let Some(key) = record.key().cloned() else {
-            let error = Error::new(ErrorKind::Config, self.operation());
-            return Err(error.with_hint("the record has no key; versions are kept per key"));
-        };
-        let before = self.advance(transaction, &key, version.saturating_sub(1), version).await?;
-        let next = before.version + 1;
-        if version <= next {
-            return Ok((key, before));
-        }
-        let Some(GapBuffer { records_max, .. }) = self.buffer else {
-            let hint = format!(
-                "version {version} arrived before version {next}; deliver the missing versions first, or use `Versions::buffer`"
-            );
-            return Err(self.error(ErrorKind::NotYetWritten, &key, hint));
-        };
-        let stored = self.rows(transaction, &key).buffer(version, record, records_max).await;
-        if stored.map_err(self.failed(&key))? {
-            return Ok((key, before));
-        }
-        let hint = format!(
-            "version {version} is early, and the buffer has reached its limit of {records_max} records; fill the gaps that `Versions::gaps` lists, or raise `records_max`"
-        );
-        let error = self.error(ErrorKind::Full, &key, hint);
-        self.warn(&error);
-        Err(error)
     }
 
     /// Applies the buffered records that follow `current`, up to a gap or a failure. Returns the key's version.
@@ -318,7 +327,11 @@ impl Versions {
                 // This fails if the handler has ignored an error that aborted the transaction.
                 Ok::<_, BoxError>(DB::script(transaction, "RELEASE procession_version").await?)
             };
-            let Err(failure) = step.await.map_err(classify) else {
+            let result = match AssertUnwindSafe(step).catch_unwind().await {
+                Ok(result) => result.map_err(classify),
+                Err(panic) => Err(Failure::panic(&*panic)),
+            };
+            let Err(failure) = result else {
                 current += 1;
                 continue;
             };
@@ -327,29 +340,19 @@ impl Versions {
             }
             let undo = "ROLLBACK TO procession_version; RELEASE procession_version";
             DB::script(transaction, undo).await.map_err(self.failed(key))?;
-            let hint =
-                format!("buffered version {} failed: {failure}; {RESOLVE_HINT}", current + 1);
-            self.warn(&self.error(ErrorKind::Exhausted, key, hint));
+            let (version, error) = (current + 1, error_chain(&*failure.into_inner()));
+            self.rows(transaction, key)
+                .set_error(version, &error)
+                .await
+                .map_err(self.failed(key))?;
+            self.reporter.buffered_failed(key, version, &error);
             break;
         }
         Ok(current)
     }
 
-    /// Locks the key, and sets its version to `to` if it is at least `from` and below `to`.
-    async fn advance<DB: Database>(
-        &self,
-        transaction: &mut Transaction<'_, DB>,
-        key: &GroupKey,
-        from: u64,
-        to: u64,
-    ) -> Result<Before, Error> {
-        // Version 0 would count as a duplicate, so the first event of a source that counts from 0 would be lost.
-        if to == 0 || i64::try_from(to).is_err() {
-            let hint = format!("version {to} is out of range; use 1 to {}", i64::MAX);
-            return Err(self.error(ErrorKind::Config, key, hint));
-        }
-        let before = self.rows(transaction, key).advance(from, to).await;
-        before.map_err(self.failed(key))?.ok_or_else(|| schema::newer::<DB>(self.operation()))
+    fn checker<'a>(&'a self, key: &'a GroupKey) -> Checker<'a> {
+        Checker { reporter: &self.reporter, buffer: self.buffer, key }
     }
 
     fn rows<'a, DB: Database>(
@@ -357,45 +360,30 @@ impl Versions {
         transaction: &'a mut Transaction<'_, DB>,
         key: &'a GroupKey,
     ) -> KeyRows<'a, DB> {
-        KeyRows::new(&mut **transaction, &self.name, key.as_ref())
-    }
-
-    fn overdue(&self, gap: &VersionGap) -> Error {
-        let (version, age, buffered) = (gap.missing.start, gap.age, gap.buffered);
-        let hint = match gap.missing.is_empty() {
-            true => format!(
-                "buffered version {version} is not applied after {age:.1?} (buffered records: {buffered}); {RESOLVE_HINT}"
-            ),
-            false => format!(
-                "version {version} has been missing for {age:.1?} (buffered records: {buffered}); send it again, or call `Versions::skip_to`"
-            ),
-        };
-        self.error(ErrorKind::NotYetWritten, &gap.key, hint)
-    }
-
-    fn warn(&self, warning: &Error) {
-        tracing::warn!("{warning}");
-        if let Some(hook) = &self.on_warning {
-            hook(warning);
-        }
-    }
-
-    fn operation(&self) -> String {
-        format!("check the version in \"{}\"", self.name)
-    }
-
-    fn error(&self, kind: ErrorKind, key: &GroupKey, hint: String) -> Error {
-        Error::new(kind, self.operation()).in_group(key.clone()).with_hint(hint)
+        self.checker(key).rows(&mut **transaction)
     }
 
     fn failed(&self, key: &GroupKey) -> impl FnOnce(sqlx::Error) -> Error {
-        |error| failed(self.operation(), error).in_group(key.clone())
+        self.reporter.failed(key)
     }
+}
+
+/// Whether the database has the version of any key.
+pub(crate) async fn is_in_use<DB: Database>(pool: &Pool<DB>) -> Result<bool, Error> {
+    let read = async {
+        let sql = "SELECT 1 FROM procession_versions LIMIT 1";
+        let mut session = Session::acquire(pool).await?;
+        session.run(|connection| DB::fetch(connection, sql, &[])).await
+    };
+    Ok(!read.await.map_err(|error| failed("read the versions", error))?.is_empty())
 }
 
 impl fmt::Debug for Versions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug = f.debug_struct("Versions");
-        debug.field("name", &self.name).field("buffer", &self.buffer).finish_non_exhaustive()
+        debug
+            .field("name", &self.reporter.name())
+            .field("buffer", &self.buffer)
+            .finish_non_exhaustive()
     }
 }

@@ -107,4 +107,6 @@ pub struct VersionGap {
     pub buffered: u64,
     /// How long the oldest of them has waited, by the database's clock.
     pub age: Duration,
+    /// The handler's last error, with its sources, if the first buffered record has failed.
+    pub error: Option<String>,
 }

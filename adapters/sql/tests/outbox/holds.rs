@@ -64,6 +64,40 @@ crate::on_each_database! {
             assert_eq!(read_all(&log).await.iter().map(sequence).collect::<Vec<_>>(), [2, 4, 5]);
         }
 
+        async fn a_discard_that_races_with_enqueues_removes_exactly_its_record() {
+            let (db, log) = (test_db().await, MemoryLog::new(4));
+            let outbox = orders(&db.pool).await;
+            let operator = async {
+                for _ in 0..10 {
+                    commit(&outbox, &db.pool, records("a! a")).await;
+                    until(|| async { !outbox.held(&db.pool, 1).await.unwrap().is_empty() }).await;
+                    let id = outbox.held(&db.pool, 1).await.unwrap()[0].id;
+                    let (first, second, ()) = futures::join!(
+                        outbox.discard(&db.pool, id),
+                        outbox.discard(&db.pool, id),
+                        commit(&outbox, &db.pool, records("a")),
+                    );
+                    assert!(first.unwrap() != second.unwrap());
+                    assert!(!outbox.retry(&db.pool, id).await.unwrap());
+                    commit(&outbox, &db.pool, records("a")).await;
+                }
+                until(|| async { outbox.status(&db.pool).await.unwrap().backlog == 0 }).await;
+            };
+            let relay = outbox.relay(db.pool.clone(), strict(&log)).poll_interval(Duration::from_millis(1));
+            relay.lease(Duration::from_secs(3600)).run_until(Box::pin(operator)).await.unwrap();
+            let expected: Vec<_> = (1..=40).filter(|n| n % 4 != 1).collect();
+            assert_eq!(read_all(&log).await.iter().map(sequence).collect::<Vec<_>>(), expected);
+        }
+
+        async fn a_hold_cannot_be_deleted_while_records_wait_behind_it() {
+            let (db, log) = (test_db().await, MemoryLog::new(1));
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, records("a1! a2")).await;
+            outbox.relay(db.pool.clone(), strict(&log)).drain().await.unwrap();
+            let error = sqlx::query("DELETE FROM procession_outbox_holds").execute(&db.pool).await.unwrap_err();
+            assert!(error.to_string().contains("set its action"), "{error}");
+        }
+
         async fn a_held_backlog_longer_than_a_page_delays_no_other_key() {
             let (db, log) = (test_db().await, MemoryLog::new(4));
             let outbox = orders(&db.pool).await;

@@ -7,10 +7,14 @@ mod proxy;
 #[path = "../support/mod.rs"]
 mod support;
 
+mod connections;
 mod enqueue;
 mod event_table;
 mod failures;
 mod holds;
 mod hot_keys;
 mod logs;
+mod numbers;
 mod relays;
+mod schemas;
+mod snapshots;
