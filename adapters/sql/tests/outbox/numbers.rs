@@ -100,6 +100,23 @@ crate::on_each_database! {
             assert_eq!(accept(&new[2]).await.unwrap(), ["b3"]);
         }
 
+        async fn every_call_can_run_in_a_spawned_task() {
+            let (db, log) = (test_db().await, MemoryLog::new(1));
+            let pool = db.pool.clone();
+            let task = tokio::spawn(async move {
+                let (outbox, versions) = (orders(&pool).await, Versions::new("orders"));
+                let mut tx = pool.begin().await.unwrap();
+                outbox.enqueue(&mut tx, Record::new("a", "")).await.unwrap();
+                versions.apply(&mut tx, 1, Record::new("a", ""), |_, _, _| Box::pin(async { Ok(()) })).await.unwrap();
+                versions.rewind(&mut tx, "a", 0).await.unwrap();
+                tx.commit().await.unwrap();
+                let (reconcile, store) = (Reconcile::new(&Inbox::new(pool.clone()), "s"), log.store());
+                let summary = reconcile.run(&log, &store, drop).await.unwrap();
+                (summary.differences, outbox.prune(&pool).await.unwrap(), versions.gaps(&pool).await.unwrap())
+            });
+            assert_eq!(task.await.unwrap(), (0, 0, vec![]));
+        }
+
         async fn reconcile_reports_a_number_that_two_events_have() {
             let (db, log) = (test_db().await, MemoryLog::new(1));
             let outbox = orders(&db.pool).await;
