@@ -42,13 +42,13 @@ use crate::schema;
 ///
 /// # Duplicates
 /// A record's id is the first of these that is present and not empty. Each subscription applies an id once,
-/// whatever its key or log.
+/// whatever its key or log. If the keys differ, it reports [`EventIdReused`](procession_core::Warning::EventIdReused).
 ///
 /// | Id | Recognises |
 /// |---|---|
 /// | The result of [`event_id`](Self::event_id) | A redelivery, a redrive, and an event that was sent again, also to a recreated log |
 /// | The header [`EVENT_ID_HEADER`](procession_core::EVENT_ID_HEADER) | The same |
-/// | The [`RecordId`](procession_core::RecordId) | A redelivery and a redrive. The records of a recreated log are new |
+/// | The [`RecordId`](procession_core::RecordId) | A redelivery and a redrive. The records of a recreated log are new, and so is one with another key or log time at an offset that a restored log reuses |
 ///
 /// A record that failed has no mark, so a redrive applies it. After a seek, applied records are skipped, with a warning,
 /// unless you [`seek`](Self::seek) through the inbox or [`forget`](Self::forget) them. Marks stay until you [`prune`](Self::prune) them.
@@ -282,8 +282,8 @@ impl<DB: Database> Inbox<DB> {
     /// Deletes the marks of the records at or above an offset in each given partition, so that **they are applied
     /// again** when they are next delivered. Returns their number. Stop the subscription's consumers first.
     ///
-    /// Use it for a deliberate replay, for a restored log that reuses offsets, and to remove the marks of a deleted
-    /// log. An event that was first applied from a lower offset remains a duplicate.
+    /// Use it after a seek by another program, and to remove the marks of a deleted log. An event that was first applied
+    /// from a lower offset remains a duplicate.
     ///
     /// ```
     /// # use procession_core::*;

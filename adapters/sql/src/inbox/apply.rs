@@ -12,12 +12,12 @@ use futures::future::OptionFuture;
 use procession_core::{BoxError, BoxFuture, ErrorKind, Failure, Handle, Key, Offset, Stored, Turn};
 use sqlx::Transaction;
 
-use super::identity::Identity;
+use super::identity::{Entry, Identity};
 use super::lease;
 use super::mark::{MARK, mark, outage};
+use super::notices::Notices;
 use super::shared::Shared;
 use super::shares::Share;
-use super::skips::Skips;
 use super::transaction::TurnTransaction;
 use crate::database::{Database, Dialect, by_dialect};
 use crate::errors::{Damage, among_sources, classify, damage, failed, is_outage, is_timeout};
@@ -53,7 +53,7 @@ pub(super) struct Applier<DB: Database> {
     shared: Arc<Shared<DB>>,
     identity: Identity,
     subscription: Arc<str>,
-    skips: Skips,
+    notices: Notices,
     idle_timeout: Duration,
     /// The greatest multiple of `idle_timeout` that a successful handler has needed.
     idle_factor: AtomicU32,
@@ -88,7 +88,7 @@ impl<DB: Database> Applier<DB> {
         let (subscription, idle_factor) = (subscription.into(), AtomicU32::new(1));
         let applier = Self {
             share: None,
-            skips: Skips::default(),
+            notices: Notices::default(),
             shared,
             identity,
             subscription,
@@ -101,7 +101,7 @@ impl<DB: Database> Applier<DB> {
 
     /// For a consumer in this process.
     pub(super) fn of_consumer(mut self, handle: Handle) -> Self {
-        self.skips = Skips::of_consumer(handle.clone());
+        self.notices = Notices::of_consumer(handle.clone());
         self.share = Some(Share::new(&self.shared.pool, handle));
         self
     }
@@ -155,8 +155,7 @@ impl<DB: Database> Applier<DB> {
         let id = turn.record_id();
         let subscription = Arc::clone(&self.subscription);
         let key = Key { subscription, log: id.log, partition: id.partition };
-        let ids: Vec<_> = records.iter().map(|stored| self.identity.of(&key, stored)).collect();
-        let marks: Vec<_> = ids.iter().zip(records).map(|(id, it)| (&id[..], it.offset)).collect();
+        let marks: Vec<_> = records.iter().map(|it| self.identity.entry(&key, it)).collect();
         let _access = self.shared.write_access().await;
         let (mut retries, mut factor) =
             (0..CONFLICT_RETRIES, self.idle_factor.load(Ordering::Relaxed));
@@ -189,7 +188,7 @@ impl<DB: Database> Applier<DB> {
         &self,
         turn: &Turn,
         key: &Key,
-        marks: &[(&[u8], Offset)],
+        marks: &[Entry],
         handler: &dyn InboxHandler<DB>,
         idle_timeout: Duration,
     ) -> Result<(), Stop> {
@@ -199,7 +198,7 @@ impl<DB: Database> Applier<DB> {
         let work = async {
             let hold_and_mark = async {
                 lease::hold::<DB>(tx, &self.subscription, turn).await?;
-                mark::<DB>(tx, turn, key, backend.tag, marks, &self.skips).await
+                mark::<DB>(tx, turn, key, backend.tag, marks, &self.notices).await
             };
             let new = within::<DB, _>(STATEMENT_TIMEOUT, hold_and_mark.map(Ok)).await;
             let new = new.map_err(|error| outage(MARK, error))??;

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use procession_core::{Error, ErrorKind, Failure, Key, Offset, RecordId, Turn};
+use procession_core::{Error, ErrorKind, Failure, Key, Offset, RecordId, Timestamp, Turn};
 
-use super::identity::is_event;
-use super::skips::{Skip, Skips};
+use super::identity::{Entry, is_event};
+use super::notices::{Notice, Notices};
 use super::tables;
 use crate::database::Database;
 use crate::errors::failed;
@@ -18,44 +18,78 @@ pub(super) async fn mark<DB: Database>(
     turn: &Turn,
     key: &Key,
     tag: i64,
-    marks: &[(&[u8], Offset)],
-    skips: &Skips,
+    entries: &[Entry],
+    notices: &Notices,
 ) -> Result<Vec<Offset>, Failure> {
     let outage = |error| outage(MARK, error);
-    let new =
-        tables::mark::<DB>(connection, key, turn.epoch(), tag, marks).await.map_err(outage)?;
-    if new.len() == marks.len() {
-        return Ok(new);
-    }
-    let newest = tables::epoch::<DB>(connection, key).await.map_err(outage)?;
-    if let Some(newest) = newest.filter(|newest| *newest > turn.epoch()) {
-        let hint = format!(
-            "another member claimed the partition with epoch {newest}, and this turn has epoch {}",
-            turn.epoch()
-        );
-        // The record is not at fault, so the failure policy must not apply to it.
-        let error = Error::new(ErrorKind::Fenced, MARK).in_partition(turn.partition());
-        return Err(Failure::unavailable(error.with_hint(hint)));
-    }
-    let skipped: Vec<_> = marks.iter().filter(|(_, at)| new.binary_search(at).is_err()).collect();
-    let ids: Vec<_> = skipped.iter().map(|(id, _)| Some(*id)).collect();
-    let found =
-        tables::find_marks::<DB>(connection, &key.subscription, &ids).await.map_err(outage)?;
-    let found: HashMap<_, _> = found.iter().map(|mark| (&mark.id[..], mark)).collect();
-    for &&(id, offset) in &skipped {
-        if found
-            .get(id)
-            .is_some_and(|it| it.applied == RecordId::new(key.log, key.partition, offset))
-        {
-            skips.report(&key.subscription, turn, Skip::Replay, offset);
+    let subscription = &*key.subscription;
+    loop {
+        let new = tables::mark::<DB>(connection, key, turn.epoch(), tag, entries);
+        let new = new.await.map_err(outage)?;
+        if new.len() == entries.len() {
+            return Ok(new);
         }
+        check_epoch::<DB>(connection, turn, key).await?;
+        let (added, skipped): (Vec<_>, Vec<_>) =
+            entries.iter().partition(|it| new.binary_search(&it.offset).is_ok());
+        let marks = tables::find_marks::<DB>(connection, subscription, &ids(&skipped)).await;
+        let marks = marks.map_err(outage)?;
+        let marks: HashMap<_, _> = marks.iter().map(|mark| (&mark.id, mark)).collect();
+        let mut outdated = Vec::new();
+        for &entry in &skipped {
+            let Some(notice) = marks.get(&entry.id).and_then(|it| compare(key, entry, it)) else {
+                continue;
+            };
+            notices.report(subscription, turn, notice, entry.offset);
+            outdated.extend((notice == Notice::OffsetReused).then_some(entry));
+        }
+        if outdated.is_empty() {
+            let events = skipped.iter().filter(|it| is_event(&it.id));
+            let events: HashMap<_, _> = events.map(|it| (&it.id[..], it.offset)).collect();
+            if !events.is_empty() {
+                tables::extend_marks::<DB>(connection, key, &events).await.map_err(outage)?;
+            }
+            return Ok(new);
+        }
+        // The new marks are also stored again, so that their serials stay in the order of the records.
+        let (ids, any_time) = (ids(&[added, outdated].concat()), Timestamp::from_millis(i64::MAX));
+        tables::delete_marks::<DB>(connection, subscription, &ids, any_time)
+            .await
+            .map_err(outage)?;
     }
-    let events: HashMap<_, _> =
-        skipped.into_iter().copied().filter(|(id, _)| is_event(id)).collect();
-    if !events.is_empty() {
-        tables::extend_marks::<DB>(connection, key, &events).await.map_err(outage)?;
+}
+
+/// Fails if the partition has a newer claim.
+async fn check_epoch<DB: Database>(
+    connection: &mut DB::Connection,
+    turn: &Turn,
+    key: &Key,
+) -> Result<(), Failure> {
+    let newest = tables::epoch::<DB>(connection, key).await.map_err(|error| outage(MARK, error))?;
+    let Some(newest) = newest.filter(|newest| *newest > turn.epoch()) else { return Ok(()) };
+    let hint = format!(
+        "another member claimed the partition with epoch {newest}, and this turn has epoch {}",
+        turn.epoch()
+    );
+    // The record is not at fault, so the failure policy must not apply to it.
+    let error = Error::new(ErrorKind::Fenced, MARK).in_partition(turn.partition());
+    Err(Failure::unavailable(error.with_hint(hint)))
+}
+
+/// Compares a record with the mark that has its id. `None` for an event that was sent again.
+fn compare(key: &Key, entry: &Entry, mark: &tables::Mark) -> Option<Notice> {
+    if mark.digest.is_some_and(|digest| digest != entry.digest) {
+        return Some(if is_event(&entry.id) {
+            Notice::EventIdReused
+        } else {
+            Notice::OffsetReused
+        });
     }
-    Ok(new)
+    (mark.applied == RecordId::new(key.log, key.partition, entry.offset)).then_some(Notice::Replay)
+}
+
+fn ids<'a>(entries: &[&'a Entry]) -> Vec<Option<&'a [u8]>> {
+    entries.iter().map(|it| Some(&it.id[..])).collect()
 }
 
 /// The inbox's own statements do not depend on a record's contents, so no record is to blame for their errors.

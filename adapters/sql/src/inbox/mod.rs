@@ -9,10 +9,10 @@ mod identity;
 mod lease;
 mod lent;
 mod mark;
+mod notices;
 mod prune;
 mod shared;
 mod shares;
-mod skips;
 mod tables;
 mod transaction;
 

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use procession_core::{Epoch, Key, LogUuid, Offset, Partition, RecordId, Timestamp};
 
+use super::identity::Entry;
 use crate::database::{Database, Dialect, Param, by_dialect};
 
 /// A row of `procession_inbox`.
@@ -14,13 +15,16 @@ pub(crate) struct Mark {
     pub(crate) serial: i64,
     pub(crate) last_offset: Offset,
     pub(crate) seen_at: Timestamp,
+    /// `None` if an earlier release stored the mark.
+    pub(crate) digest: Option<i64>,
 }
 
 macro_rules! select_marks {
-    ($rest:literal) => {
+    ($digest:literal, $rest:literal) => {
         concat!(
-            "SELECT id, log_id, partition_id, applied_offset, serial, last_offset, seen_at_ms
-             FROM procession_inbox WHERE subscription = $1 AND ",
+            "SELECT id, log_id, partition_id, applied_offset, serial, last_offset, seen_at_ms, ",
+            $digest,
+            " FROM procession_inbox WHERE subscription = $1 AND ",
             $rest
         )
     };
@@ -70,17 +74,24 @@ pub(super) async fn mark<DB: Database>(
     key: &Key,
     epoch: Epoch,
     tag: i64,
-    records: &[(&[u8], Offset)],
+    records: &[Entry],
 ) -> sqlx::Result<Vec<Offset>> {
     let tag = Param::Int(Some(tag));
-    if let (Dialect::Postgres, [(id, offset)]) = (DB::DIALECT, records) {
-        let sql = "SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7) FROM pg_advisory_xact_lock($8)";
-        let params = [int(epoch.get()), Param::Bytes(Some(id)), int(offset.get()), now(), tag];
+    if let (Dialect::Postgres, [Entry { id, offset, digest }]) = (DB::DIALECT, records) {
+        let sql = "SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7, $8) FROM pg_advisory_xact_lock($9)";
+        let params = [
+            int(epoch.get()),
+            Param::Bytes(Some(id)),
+            int(offset.get()),
+            now(),
+            Param::Int(Some(*digest)),
+            tag,
+        ];
         let new = numbers::<DB>(connection, sql, key, &params).await?;
         return Ok(new.into_iter().map(Offset::new).collect());
     }
     let sql = by_dialect::<DB>(
-        "SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7) FROM pg_advisory_xact_lock($8)",
+        "SELECT procession_inbox_mark($1, $2, $3, $4, $5, $6, $7, $8) FROM pg_advisory_xact_lock($9)",
         "INSERT INTO procession_inbox
              (subscription, id, log_id, partition_id, applied_offset, last_offset, seen_at_ms)
          SELECT $1, unhex(value), $2, $3, $6 ->> key, $6 ->> key, $7 FROM json_each($5)
@@ -88,11 +99,26 @@ pub(super) async fn mark<DB: Database>(
              WHERE subscription = $1 AND log_id = $2 AND partition_id = $3 AND epoch > $4)
          ON CONFLICT (subscription, id) DO NOTHING RETURNING applied_offset",
     );
-    let (ids, offsets): (Vec<_>, Vec<_>) =
-        records.iter().map(|(id, offset)| (Some(*id), offset.get() as i64)).unzip();
-    let params = [int(epoch.get()), Param::ByteStrings(&ids), Param::Ints(&offsets), now(), tag];
+    let ids: Vec<_> = records.iter().map(|it| Some(&it.id[..])).collect();
+    let (offsets, digests): (Vec<_>, Vec<_>) =
+        records.iter().map(|it| (it.offset.get() as i64, it.digest)).unzip();
+    let (ids, offsets, digests) =
+        (Param::ByteStrings(&ids), Param::Ints(&offsets), Param::Ints(&digests));
+    let params = [int(epoch.get()), ids, offsets, now(), digests, tag];
     let mut new = numbers::<DB>(connection, sql, key, &params).await?;
     new.sort_unstable();
+    if DB::DIALECT == Dialect::Sqlite && !new.is_empty() {
+        let added = records.iter().filter(|it| new.binary_search(&it.offset.get()).is_ok());
+        let (ids, digests): (Vec<_>, Vec<_>) =
+            added.map(|it| (Some(&it.id[..]), it.digest)).unzip();
+        let sql =
+            "INSERT OR REPLACE INTO procession_inbox_digests SELECT mark.serial, $3 ->> added.key
+                   FROM json_each($2) AS added CROSS JOIN procession_inbox AS mark
+                   WHERE mark.subscription = $1 AND mark.id = unhex(added.value)";
+        let params =
+            [Param::Text(Some(&key.subscription)), Param::ByteStrings(&ids), Param::Ints(&digests)];
+        DB::execute(connection, sql, &params).await?;
+    }
     Ok(new.into_iter().map(Offset::new).collect())
 }
 
@@ -126,20 +152,23 @@ pub(crate) async fn find_marks<DB: Database>(
     ids: &[Option<&[u8]>],
 ) -> sqlx::Result<Vec<Mark>> {
     let sql = by_dialect::<DB>(
-        select_marks!("id = ANY ($2)"),
-        select_marks!("id IN (SELECT unhex(value) FROM json_each($2))"),
+        select_marks!("digest", "id = ANY ($2)"),
+        select_marks!(
+            "(SELECT digest FROM procession_inbox_digests WHERE serial = procession_inbox.serial)",
+            "id IN (SELECT unhex(value) FROM json_each($2))"
+        ),
     );
     let params = [Param::Text(Some(subscription)), Param::ByteStrings(ids)];
     DB::fetch(connection, sql, &params).await?.iter().map(decode_mark::<DB>).collect()
 }
 
-/// The next marks in the order of their ids.
+/// The next marks in the order of their ids, without their digests.
 pub(super) async fn marks_after<DB: Database>(
     connection: &mut DB::Connection,
     subscription: &str,
     id: &[u8],
 ) -> sqlx::Result<Vec<Mark>> {
-    let sql = select_marks!("id > $2 ORDER BY id LIMIT 1000");
+    let sql = select_marks!("CAST(NULL AS BIGINT)", "id > $2 ORDER BY id LIMIT 1000");
     let params = [Param::Text(Some(subscription)), Param::Bytes(Some(id))];
     DB::fetch(connection, sql, &params).await?.iter().map(decode_mark::<DB>).collect()
 }
@@ -217,6 +246,7 @@ fn decode_mark<DB: Database>(row: &DB::Row) -> sqlx::Result<Mark> {
         serial: number(4)?,
         last_offset: Offset::new(number(5)? as u64),
         seen_at: Timestamp::from_millis(number(6)?),
+        digest: DB::int(row, 7)?,
     })
 }
 

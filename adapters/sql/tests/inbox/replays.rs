@@ -1,9 +1,12 @@
 //! Seeks and restored logs.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::StreamExt;
-use procession_core::{ConsumerBuilder, ErrorKind, Offset, SeekTo};
+use procession_core::{ConsumerBuilder, ErrorKind, Offset, Record, SeekTo};
+use procession_file::FileLog;
 
 use crate::fixtures::*;
 
@@ -19,8 +22,65 @@ async fn warnings<DB: App>(
     all.into_iter().filter(|it| it.contains("inbox")).collect()
 }
 
+fn copy_folder(from: &Path, to: &Path) {
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (kind, to) = (entry.file_type().unwrap(), to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_folder(&entry.path(), &to);
+        } else if kind.is_file() {
+            std::fs::copy(entry.path(), to).unwrap();
+        }
+    }
+}
+
 crate::on_each_database! {
     tests {
+        async fn new_records_at_the_reused_offsets_of_a_restored_log_are_applied_once() {
+            for batch in [1, 100] {
+                let db = test_db().await;
+                let (inbox, live, backup) = (setup(&db.pool).await, db.dir.path().join("live"), db.dir.path().join("backup"));
+                let run = async |dir: &Path, payloads: &[&str]| {
+                    let log = FileLog::open(dir).await.unwrap();
+                    for payload in payloads {
+                        log.producer().send(plain(payload)).await.unwrap();
+                    }
+                    log.offsets("s").seek(SeekTo::Earliest).execute().await.unwrap();
+                    drain(&inbox, log.subscribe("s").until_end().batch(batch, Duration::ZERO)).await;
+                    log.close().await.unwrap();
+                };
+                run(&live, &["a"]).await;
+                copy_folder(&live, &backup);
+                run(&live, &["lost", "lost"]).await;
+                run(&backup, &["b", "c", "d"]).await;
+                run(&backup, &[]).await;
+                assert_eq!(effects(&db.pool).await, ["a", "lost", "lost", "b", "c", "d"], "{batch}");
+            }
+        }
+
+        async fn a_mark_without_a_digest_still_counts() {
+            let db = test_db().await;
+            let (inbox, log) = (setup(&db.pool).await, log_of([plain("a"), event("1", "b")]).await);
+            drain(&inbox, once(&log)).await;
+            // The columns that earlier releases fill.
+            let columns = "subscription, id, log_id, partition_id, applied_offset, last_offset, seen_at_ms";
+            execute(&db.pool, &format!(
+                "CREATE TABLE marks AS SELECT {columns} FROM procession_inbox; DELETE FROM procession_inbox;
+                 INSERT INTO procession_inbox ({columns}) SELECT * FROM marks"
+            )).await;
+            drain(&inbox, separate(&log)).await;
+            assert_eq!((effects(&db.pool).await.len(), inbox.duplicates()), (2, 2));
+        }
+
+        async fn an_event_id_on_two_keys_is_reported() {
+            let db = test_db().await;
+            let record = |key| Record::new(key, "a").with_header(procession_core::EVENT_ID_HEADER, "1");
+            let (inbox, log) = (setup(&db.pool).await, log_of(["k1", "k2", "k3"].map(record)).await);
+            let warnings = warnings(&inbox, once(&log)).await;
+            assert!(matches!(&warnings[..], [one] if one.contains("another key")), "{warnings:?}");
+            assert_eq!(effects(&db.pool).await, ["a"]);
+        }
+
         async fn a_replay_that_is_skipped_is_reported_once_and_a_repeated_event_is_not() {
             let db = test_db().await;
             let inbox = setup(&db.pool).await;
