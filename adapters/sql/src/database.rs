@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use futures::future::BoxFuture;
-use sqlx::{Pool, Transaction};
 
 /// A supported database: `sqlx::Postgres` or `sqlx::Sqlite`. It cannot be implemented outside this crate.
 pub trait Database: Driver {}
@@ -86,14 +85,6 @@ pub(crate) const fn by_dialect<DB: Database>(
         Dialect::Postgres => postgres,
         Dialect::Sqlite => sqlite,
     }
-}
-
-/// Begins a transaction that will write. SQLite takes its write lock at once, because it does not wait for the lock
-/// in a transaction that has already read.
-pub(crate) async fn begin_write<DB: Database>(
-    pool: &Pool<DB>,
-) -> sqlx::Result<Transaction<'static, DB>> {
-    pool.begin_with(by_dialect::<DB>("BEGIN", "BEGIN IMMEDIATE")).await
 }
 
 macro_rules! driver {
