@@ -12,6 +12,7 @@ mod resize;
 mod resized;
 mod send;
 mod support;
+mod untidy;
 
 use std::fs;
 

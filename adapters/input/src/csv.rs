@@ -7,13 +7,17 @@ use std::sync::Arc;
 use crate::error::{Error, ErrorKind, excerpt};
 use crate::lines::{Line, Lines};
 use crate::names;
+use crate::notes::Note;
 use crate::row::{Content, Row};
 use crate::split::Splitter;
+use crate::suspect;
 
 /// In ascending order of preference, for a header that several of them split equally well.
 const SEPARATORS: [u8; 4] = [b'|', b'\t', b';', b','];
 /// How many lines that are not blank are searched for the header.
 const HEADER_LINES_MAX: usize = 100;
+/// How many rows below the header may show that it was a title.
+const TITLE_ROWS_MAX: usize = 10;
 
 /// A header, and the state for reading its rows.
 pub(crate) struct Table {
@@ -27,6 +31,8 @@ pub(crate) struct Table {
     header_width: usize,
     /// The first row's number of fields.
     row_width: Option<usize>,
+    /// The rows so far, or `None` if the caller has chosen the header.
+    rows_since_guess: Option<usize>,
 }
 
 impl Table {
@@ -55,6 +61,25 @@ impl Table {
             None => Self::new(&best, lines, required),
             Some(name) => Err(no_column(name, &best.line)),
         }
+    }
+
+    /// Reads up to and including the header on line `number`, starting with the line `first`.
+    pub(crate) fn at(
+        number: u64,
+        first: Line,
+        lines: &mut Lines<impl Read>,
+        required: &[String],
+    ) -> Result<Self, Error> {
+        let mut line = Some(first);
+        while line.as_ref().is_some_and(|line| line.number < number) {
+            line = lines.next_filled()?;
+        }
+        let Some(line) = line.filter(|line| line.number == number) else {
+            let cause = "expected the header, but the line is blank or missing";
+            return Err(Error::new(ErrorKind::MissingField, number, cause));
+        };
+        let table = Self::new(&Candidate::of(line, required), lines, required)?;
+        Ok(Self { rows_since_guess: None, ..table })
     }
 
     fn new(
@@ -89,6 +114,7 @@ impl Table {
             required: positions,
             header_width: fields.len(),
             row_width: None,
+            rows_since_guess: Some(0),
         })
     }
 
@@ -103,7 +129,7 @@ impl Table {
     ) -> Result<Option<Row>, Error> {
         while let Some(mut line) = lines.next_filled()? {
             // A header with one column may have been a title that equals the required name.
-            if self.names.len() == 1 && self.row_width.is_none() {
+            if self.names.len() == 1 && self.rows_since_guess == Some(0) {
                 let candidate = Candidate::of(line, required);
                 if candidate.missing.is_empty() && candidate.width > 1 {
                     *self = Self::new(&candidate, lines, required)?;
@@ -111,14 +137,35 @@ impl Table {
                 }
                 line = candidate.line;
             }
-            let mut values =
-                self.splitter.split(&line, || Ok(lines.next_line()?.map(|line| line.text)))?;
+            let (separator, mut spans_lines) = (self.splitter.separator(), false);
+            if suspect::is_rule(&line.text, separator) && line.text.matches('"').count() % 2 == 0 {
+                lines.notes.add(Note::Rule, line.number, &line.text);
+                continue;
+            }
+            let mut values = self.splitter.split(&line, || {
+                spans_lines = true;
+                Ok(lines.next_line()?.map(|line| line.text))
+            })?;
             if filled_width(&values) == 0 || self.is_header(&values) {
                 continue;
             }
+            let as_header = self.check_other_header(&values, &line)?;
             self.check_width(&values, &line)?;
+            self.rows_since_guess = self.rows_since_guess.map(|rows| rows.saturating_add(1));
             values.truncate(self.names.len());
-            let fields = self.required.iter().map(|at| values[*at].clone()).collect();
+            let fields: Vec<_> = self.required.iter().map(|at| values[*at].clone()).collect();
+            let key = fields.first().map(String::as_str);
+            if let Some(note) = as_header.or_else(|| suspect::note(&values, key)) {
+                lines.notes.add(note, line.number, &line.text);
+            }
+            if let Some(key) = key.filter(|key| suspect::is_reformatted(key)) {
+                lines.notes.add(Note::Number, line.number, key);
+            }
+            if let Some(text) = spans_lines.then(|| values.join(&char::from(separator).to_string()))
+                && suspect::joins_rows(&text, separator, values.len())
+            {
+                lines.notes.add(Note::JoinedRows, line.number, &text);
+            }
             let content = Content::Csv { names: Arc::clone(&self.names), values };
             return Ok(Some(Row::new(line.number, fields, content)));
         }
@@ -127,13 +174,42 @@ impl Table {
 
     /// With one column, a row that equals the header is more likely to be data.
     fn is_header(&self, values: &[String]) -> bool {
-        let equal = |(name, value): (&String, &String)| {
-            let value = value.trim().chars().flat_map(char::to_lowercase);
-            name.chars().flat_map(char::to_lowercase).eq(value)
-        };
         self.names.len() > 1
             && filled_width(values) == self.names.len()
-            && self.names.iter().zip(values).all(equal)
+            && self.names.iter().zip(values).all(|(name, value)| names::spells(value, name))
+    }
+
+    /// Refuses a row that is another header, or that may be the real one. Returns a note if it only resembles one.
+    fn check_other_header(&self, values: &[String], line: &Line) -> Result<Option<Note>, Error> {
+        let is_name = |value: &String, at: &usize| names::spells(value, &self.names[*at]);
+        let is_present = |at: &usize| values.iter().any(|value| is_name(value, at));
+        if self.required.is_empty() || !self.required.iter().all(is_present) {
+            return Ok(None);
+        }
+        let lower_case = |texts: &[String]| -> HashSet<_> {
+            texts.iter().filter(|it| !it.is_empty()).map(|it| it.trim().to_lowercase()).collect()
+        };
+        let shared = lower_case(values).intersection(&lower_case(&self.names)).count();
+        let (found, header) = (excerpt(&line.text), self.header_line);
+        if shared > 1 && shared * 2 > filled_width(values) {
+            let cause = format!(
+                "{found} is another header, whose columns differ from those on line {header}; split the file here"
+            );
+            return Err(Error::malformed(line.number, cause));
+        }
+        if values.iter().any(|value| value.parse::<f64>().is_ok()) {
+            return Ok(None);
+        }
+        let has_moved =
+            self.required.iter().any(|at| !values.get(*at).is_some_and(|it| is_name(it, at)));
+        let rows_max = if has_moved { TITLE_ROWS_MAX } else { 1 };
+        if self.names.len() > 1 && self.rows_since_guess.is_some_and(|rows| rows < rows_max) {
+            let cause = format!(
+                "both {found} and line {header} could be the header; remove the lines above the header"
+            );
+            return Err(Error::new(ErrorKind::AmbiguousHeader, line.number, cause));
+        }
+        Ok(Some(Note::Header))
     }
 
     /// Empty fields beyond the header are accepted only if the first row has them too. In a single

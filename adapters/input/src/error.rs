@@ -16,6 +16,8 @@ pub enum ErrorKind {
     MissingField,
     /// The input is not valid CSV or JSON Lines.
     Malformed,
+    /// Two lines could be the header. Choose one with [`Options::header_line`](crate::Options::header_line).
+    AmbiguousHeader,
 }
 
 /// Why the input cannot be read. `Display` prints the line and the cause.

@@ -18,11 +18,14 @@
 //!   told apart reliably, so they need [`Options::encoding`].
 //! - Lines end with LF, CRLF or CR, all read as LF. Blank lines are skipped.
 //! - A field name matches in any letter case, unless another one matches exactly.
+//! - In JSON, `order.id` is the field of that name, or else the field `id` of the object `order`.
+//! - Input that is valid but may be misread is reported by [`Reader::take_notes`].
 //!
 //! # CSV
 //! - The header is the first of the first 100 lines that has all required fields. It determines the
-//!   separator: comma, semicolon, tab or `|`. Titles above it are skipped.
-//! - Rows without values, and repetitions of the header, are skipped.
+//!   separator: comma, semicolon, tab or `|`. Titles above it are skipped. If one of the next rows could be the
+//!   header too, that is an error; see [`Options::header_line`].
+//! - Rows without values, ruled lines and repetitions of the header are skipped. A header with other columns is an error.
 //! - White space around a value is removed, unless it is inside quotes. Values are otherwise unchanged.
 //! - If the first required field is given in lower case and the header spells it differently, all
 //!   column names are converted to lower case.
@@ -35,10 +38,13 @@ mod error;
 mod fuzz;
 mod json;
 mod lines;
+mod magic;
 mod names;
+mod notes;
 mod reader;
 mod row;
 mod split;
+mod suspect;
 
 pub use self::error::{Error, ErrorKind};
 pub use self::reader::{Format, Options, Reader};

@@ -5,20 +5,11 @@ use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::error::{Error, ErrorKind};
+use crate::magic;
+use crate::notes::{Note, Notes};
 
 /// The limit of a line, and of a CSV row that spans lines, in bytes of UTF-8.
 pub(crate) const ROW_BYTES_MAX: usize = 16 << 20;
-
-/// The first bytes of files that are often mistaken for CSV.
-const UNREADABLE: [(&[u8], &str); 7] = [
-    (b"PK\x03\x04", "a spreadsheet or ZIP file; save or extract it as CSV"),
-    (b"\xd0\xcf\x11\xe0", "an Excel file; save it as CSV"),
-    (b"\x1f\x8b", "compressed with gzip; decompress it first"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd; decompress it first"),
-    (b"%PDF", "a PDF file; export the table as CSV"),
-    (b"\xff\xfe\0\0", "in UTF-32; save it as UTF-8"),
-    (b"\0\0\xfe\xff", "in UTF-32; save it as UTF-8"),
-];
 
 /// A line without its line end.
 #[derive(Debug)]
@@ -45,15 +36,15 @@ pub(crate) struct Lines<R> {
     after_cr: bool,
     /// The number of the line that is being read.
     number: u64,
+    pub(crate) notes: Notes,
 }
 
 impl<R: Read> Lines<R> {
     /// A byte order mark overrides `encoding`.
     pub(crate) fn new(mut input: R, encoding: Option<&'static Encoding>) -> Result<Self, Error> {
-        let mut start = Vec::new();
-        let read = input.by_ref().take(4).read_to_end(&mut start);
-        read.map_err(|e| Error::new(ErrorKind::Io, 1, e.to_string()))?;
-        if let Some((_, what)) = UNREADABLE.iter().find(|(magic, _)| start.starts_with(magic)) {
+        let start = magic::read_start(&mut input);
+        let start = start.map_err(|e| Error::new(ErrorKind::Io, 1, e.to_string()))?;
+        if let Some(what) = magic::unreadable(&start) {
             return Err(Error::malformed(1, format!("the input is {what}")));
         }
         let detected = match start[..] {
@@ -69,13 +60,14 @@ impl<R: Read> Lines<R> {
             taken: 0,
             after_cr: false,
             number: 1,
+            notes: Notes::default(),
         })
     }
 
-    /// The next line that is not blank, without the byte order marks that concatenating files leaves.
+    /// The next line that is not blank, without the byte order marks and padding that concatenating files leaves.
     pub(crate) fn next_filled(&mut self) -> Result<Option<Line>, Error> {
         while let Some(mut line) = self.next_line()? {
-            let marks = line.text.len() - line.text.trim_start_matches('\u{feff}').len();
+            let marks = line.text.len() - line.text.trim_start_matches(['\u{feff}', '\0']).len();
             line.text.drain(..marks);
             // Old Windows programs end a file with Ctrl-Z.
             if !line.text.chars().all(|c| c.is_whitespace() || c == '\u{1a}') {
@@ -88,8 +80,12 @@ impl<R: Read> Lines<R> {
     pub(crate) fn next_line(&mut self) -> Result<Option<Line>, Error> {
         let mut text = String::new();
         loop {
-            if self.taken == self.decoded.len() && !self.decode()? {
-                return Ok((!text.is_empty()).then(|| self.finish(text)));
+            if self.taken == self.decoded.len() && !self.decode(&text)? {
+                return Ok((!text.is_empty()).then(|| {
+                    let mut last = self.finish(text);
+                    last.text.truncate(last.text.trim_end_matches(['\0', '\u{1a}']).len());
+                    last
+                }));
             }
             let rest = &self.decoded[self.taken..];
             if std::mem::take(&mut self.after_cr) && rest.starts_with('\n') {
@@ -112,19 +108,26 @@ impl<R: Read> Lines<R> {
         }
     }
 
-    const fn finish(&mut self, text: String) -> Line {
+    fn finish(&mut self, text: String) -> Line {
+        if text.contains('\0') {
+            self.notes.add(Note::Padding, self.number, "");
+        }
         self.number += 1;
         Line { number: self.number - 1, text }
     }
 
-    /// Replaces `decoded` with more text. Returns `false` at the end of the input.
-    fn decode(&mut self) -> Result<bool, Error> {
+    /// Replaces `decoded` with more text. Returns `false` at the end of the input. `line` is the current line so far.
+    fn decode(&mut self, line: &str) -> Result<bool, Error> {
         self.decoded.clear();
         self.taken = 0;
         while self.decoded.is_empty() {
             match self.state {
                 State::Reading => {}
                 State::Ended => return Ok(false),
+                State::Invalid if line.contains(|c: char| c.is_ascii_control() && c != '\t') => {
+                    let cause = "the input is binary data; expected CSV or JSON Lines";
+                    return Err(Error::malformed(self.number, cause));
+                }
                 State::Invalid => {
                     let name = self.decoder.encoding().name();
                     let cause = format!("the text is not valid {name}; save the file as UTF-8");

@@ -19,3 +19,9 @@ pub(crate) fn position<'a>(
         similar.next().filter(|_| similar.next().is_none()).map(|(position, _)| position)
     })
 }
+
+/// Whether `value` is `name`, apart from letter case and the white space around it.
+pub(crate) fn spells(value: &str, name: &str) -> bool {
+    let value = value.trim().chars().flat_map(char::to_lowercase);
+    name.chars().flat_map(char::to_lowercase).eq(value)
+}

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::Read;
+use std::num::NonZeroU64;
 
 use encoding_rs::Encoding;
 
@@ -15,6 +16,7 @@ use crate::row::Row;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     encoding: Option<&'static Encoding>,
+    header_line: Option<NonZeroU64>,
 }
 
 impl Options {
@@ -24,6 +26,13 @@ impl Options {
     pub fn encoding(mut self, label: &str) -> Option<Self> {
         self.encoding = Some(Encoding::for_label_no_replacement(label.as_bytes())?);
         Some(self)
+    }
+
+    /// Reads the input as CSV whose header is on this line, counted from 1. By default it is searched for.
+    #[must_use]
+    pub const fn header_line(mut self, line: NonZeroU64) -> Self {
+        self.header_line = Some(line);
+        self
     }
 }
 
@@ -68,14 +77,17 @@ impl<R: Read> Reader<R> {
     pub fn new(input: R, required: &[&str], options: Options) -> Result<Self, Error> {
         let required: Vec<_> = required.iter().map(|name| (*name).to_owned()).collect();
         let mut lines = Lines::new(input, options.encoding)?;
-        let body = match lines.next_filled()? {
-            None => Body::Empty,
-            Some(first) if first.text.trim_start().starts_with('{') => Body::Json(Some(first)),
-            Some(first) if json::opens_array(&first.text) => {
+        let body = match (lines.next_filled()?, options.header_line) {
+            (None, _) => Body::Empty,
+            (Some(first), Some(number)) => {
+                Body::Csv(Box::new(Table::at(number.get(), first, &mut lines, &required)?))
+            }
+            (Some(first), _) if first.text.trim_start().starts_with('{') => Body::Json(Some(first)),
+            (Some(first), _) if json::opens_array(&first.text) => {
                 let cause = "the input is a JSON array; convert it with `jq -c '.[]'`";
                 return Err(Error::malformed(first.number, cause));
             }
-            Some(first) => Body::Csv(Box::new(Table::find(first, &mut lines, &required)?)),
+            (Some(first), _) => Body::Csv(Box::new(Table::find(first, &mut lines, &required)?)),
         };
         Ok(Self { lines, required, body, failed: false })
     }
@@ -90,6 +102,12 @@ impl<R: Read> Reader<R> {
         }
     }
 
+    /// Returns the notes since the last call, each with its line. They are about input that is valid but may be
+    /// misread, such as a total row. There are at most ten of each kind.
+    pub fn take_notes(&mut self) -> Vec<String> {
+        self.lines.notes.take()
+    }
+
     fn next_row(&mut self) -> Result<Option<Row>, Error> {
         let line = match &mut self.body {
             Body::Empty => None,
@@ -97,7 +115,7 @@ impl<R: Read> Reader<R> {
             Body::Json(first @ Some(_)) => first.take(),
             Body::Json(None) => self.lines.next_filled()?,
         };
-        line.map(|line| json::row(&line, &self.required)).transpose()
+        line.map(|line| json::row(&line, &self.required, &mut self.lines.notes)).transpose()
     }
 }
 

@@ -5,6 +5,9 @@ use csv_core::{ReadFieldResult, ReaderBuilder, Terminator};
 use crate::error::{Error, ErrorKind, excerpt};
 use crate::lines::{Line, ROW_BYTES_MAX};
 
+/// Far more than a spreadsheet has. An empty field takes much more memory than its one byte of input.
+const FIELDS_MAX: usize = 250_000;
+
 /// Adds to `csv_core`, which accepts any input, the checks that keep a stray quote from merging rows.
 pub(crate) struct Splitter {
     separator: u8,
@@ -17,6 +20,10 @@ impl Splitter {
         let parser =
             ReaderBuilder::new().delimiter(separator).terminator(Terminator::Any(b'\n')).build();
         Self { separator, parser, unquoted: Vec::new() }
+    }
+
+    pub(crate) const fn separator(&self) -> u8 {
+        self.separator
     }
 
     /// Splits the row that starts with `first`, which is not blank. Calls `more` for the next line
@@ -66,6 +73,10 @@ impl Splitter {
             })?);
             if is_last {
                 return Ok(values);
+            }
+            if values.len() == FIELDS_MAX {
+                let cause = format!("the row has more than {FIELDS_MAX} fields");
+                return Err(Error::new(ErrorKind::TooLarge, first.number, cause));
             }
         }
     }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 use std::io::{self, Read};
+use std::num::NonZeroU64;
 
 use procession_input::{Error, ErrorKind, Format, Options, Reader};
 
@@ -48,6 +49,9 @@ fn common_variants_give_the_rows_of_the_clean_file() {
         CLEAN.replace("\"\n8,日本,", "\",\n8,日本,,"),
         format!("\u{feff}{CLEAN}\u{1a}"),
         format!("\"Orders, \"May\n,,\nExported by,Ann,\n{CLEAN}"),
+        format!("{CLEAN}\0\0\0"),
+        format!("{}\0\0\0", CLEAN.trim_end()),
+        CLEAN.replace("note\n", "note\n---+---+---\n"),
         format!("sep=;\n{}", CLEAN.replace(',', ";")),
         format!("Id\n{}", CLEAN.replace(',', ";")),
     ];
@@ -111,7 +115,17 @@ fn the_format_is_reported() {
 
 #[test]
 fn an_error_names_the_line_and_the_cause() {
-    let cases: [(&[u8], &str); 16] = [
+    let cases: [(&[u8], &str); 26] = [
+        (b"id,a,b\n1,x,y\n\nB,ID,a\n", "line 4: \"B,ID,a\" is another header"),
+        (b"id,a,b\n1,x,y\nid,a,c\n", "line 3: \"id,a,c\" is another header"),
+        (b"id,ascending\nid,a\n1,x\n", "line 2: both \"id,a\" and line 1 could be the header"),
+        (b"Key,id\nYear,2024\nid,a\n", "line 3: both \"id,a\" and line 1"),
+        (b"BZh1", "line 1: the input is compressed with bzip2"),
+        (b"\xfd7zXZ\0", "line 1: the input is compressed with xz"),
+        (b"SQLite format 3\0", "line 1: the input is an SQLite database"),
+        (b"PAR1\x15", "line 1: the input is a Parquet file"),
+        (b"PAR1,PAR2\n", "line 1: no column"),
+        (b"\x7fELF\x02\x01\xff", "line 1: the input is binary data"),
         (b"Title\nname,age\nAnn,7\n", "line 2: no column \"id\" in \"name,age\""),
         (b"id,a,a\n", "line 1: two columns are named \"a\""),
         (b"id,a\r1,\"x\ry\"\r\r2\r", "line 5: 1 field in \"2\", but the header on line 1 has 2"),
@@ -133,6 +147,60 @@ fn an_error_names_the_line_and_the_cause() {
         let error = read(input).unwrap_err().to_string();
         assert!(error.starts_with(expected), "{error}");
     }
+}
+
+#[test]
+fn the_header_line_can_be_given() {
+    let read_at = |text: &str, line| {
+        let options = Options::default().header_line(NonZeroU64::new(line).unwrap());
+        read_with(text.as_bytes(), "id", options)
+    };
+    assert_eq!(read_at(&format!("{{Sorted}},id\n\n{CLEAN}"), 3).unwrap(), ROWS);
+    assert_eq!(read_at("id,name\nid,Indonesian\n", 1).unwrap().len(), 1);
+    for line in [2, 9] {
+        assert_eq!(read_at("id\n\nid\n", line).unwrap_err().line(), line);
+    }
+}
+
+#[test]
+fn a_dotted_name_is_a_nested_field_unless_a_field_has_that_name() {
+    let key = |text: &str| {
+        let mut rows = Reader::new(text.as_bytes(), &["a.b.c"], Options::default()).unwrap();
+        rows.next().unwrap().map(|row| row.field(0).to_owned()).map_err(|error| error.kind())
+    };
+    assert_eq!(key(r#"{"A":{"b":{"c":1}}}"#).unwrap(), "1");
+    assert_eq!(key(r#"{"a":7,"a.b":{"c":"x"}}"#).unwrap(), "x");
+    assert_eq!(key(r#"{"a":{"b":{"c":1}},"a.b.c":2}"#).unwrap(), "2");
+    assert_eq!(key(r#"{"a":{"b":[1]}}"#), Err(ErrorKind::MissingField));
+}
+
+#[test]
+fn doubtful_input_is_noted_a_few_times_and_other_input_is_not() {
+    let notes = |text: &str| {
+        let mut reader = Reader::new(text.as_bytes(), &["id"], Options::default()).unwrap();
+        reader.by_ref().for_each(|row| drop(row.unwrap()));
+        reader.take_notes()
+    };
+    let cases = [
+        ("id,a,b\n1,x,y\n2,\",y\n3,\",z\n", "line 3: a quote joins"),
+        ("id\nx\n\"\n\"\ny\n", "line 3: a quote joins"),
+        ("a;id\nx;1\nGrand Total:;1\n", "line 3: \"Grand Total:;1\" looks like a total"),
+        ("id,a\n1,x\nid,b\n", "line 3: \"id,b\" looks like a header"),
+        ("id,a\n-,-\n", "line 2: \"-,-\" has only placeholders"),
+        ("id,a\n===,===\n", "line 2: skipping"),
+        ("id,a\n1\0\0,x\n", "line 2: found NUL"),
+        ("id,a\n1.23457E+11,x\n", "line 2: the number"),
+        ("{\"id\":1E3}", "line 1: the number \"1E3\""),
+    ];
+    for (text, expected) in cases {
+        let notes = notes(text);
+        assert!(notes.len() == 1 && notes[0].starts_with(expected), "{text:?}: {notes:?}");
+    }
+    for text in [CLEAN, "id,a\nid,7\n1.5,total\n", "{\"id\":true}\n{\"id\":-7}\n{\"id\":\"1.0\"}"] {
+        assert_eq!(notes(text), [""; 0], "{text:?}");
+    }
+    let many = notes(&"{\"id\":1.0}\n".repeat(50));
+    assert!(many.len() == 10 && many[9].ends_with("not reported)"), "{many:?}");
 }
 
 #[test]

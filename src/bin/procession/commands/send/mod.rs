@@ -5,7 +5,7 @@ mod window;
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -34,7 +34,7 @@ pub(crate) struct Args {
     /// The file to read [default: standard input, also written as `-`]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The column or top-level field whose value is the record's key
+    /// The column or field whose value is the record's key; a nested field is written as order.id
     #[arg(long, value_name = "FIELD")]
     key: String,
     /// The partition count of a new file log [default: 8]; an existing log must have it, or have had it before a resize
@@ -43,6 +43,9 @@ pub(crate) struct Args {
     /// The encoding of input that is not UTF-8 or UTF-16, such as windows-1252
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     encoding: Option<Options>,
+    /// The line of a CSV file that has the column names [default: the first with the key's column]
+    #[arg(long, value_name = "N")]
+    header_line: Option<NonZeroU64>,
 }
 
 /// Field names are stable.
@@ -116,7 +119,9 @@ impl Input {
     ) -> Result<Self, CliError> {
         let progress = progress_bar(length).with_message(stage);
         let input = Box::new(progress.wrap_read(input));
-        let rows = Rows::new(name, input, &args.key, args.encoding.unwrap_or_default());
+        let options = args.encoding.unwrap_or_default();
+        let options = args.header_line.map_or(options, |line| options.header_line(line));
+        let rows = Rows::new(name, input, &args.key, options);
         Ok(Self { rows: rows.map_err(nothing_sent)?, largest: None, progress })
     }
 }

@@ -13,6 +13,7 @@ pub(super) struct Rows {
     name: String,
     key: String,
     record_bytes_max: usize,
+    prints_notes: bool,
 }
 
 /// The largest record of a file.
@@ -35,6 +36,7 @@ impl Rows {
             name: name.to_owned(),
             key: key.to_owned(),
             record_bytes_max: usize::MAX,
+            prints_notes: false,
         })
     }
 
@@ -57,8 +59,9 @@ impl Rows {
         Ok(self)
     }
 
-    /// Reports input that is not sent, although it is no error.
-    pub(super) fn note_skipped(&self) {
+    /// From now on, reports input that is skipped or may be misread, although it is no error.
+    pub(super) fn print_notes(&mut self) {
+        self.prints_notes = true;
         match self.reader.format() {
             Format::Empty => note(&format!("{} is empty", self.name)),
             Format::Csv { header_line: line @ 2.. } => {
@@ -96,7 +99,11 @@ impl Iterator for Rows {
     type Item = Result<(u64, Record), String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let row = self.reader.next()?.map_err(|e| unreadable(&self.name, &e));
+        let row = self.reader.next();
+        if self.prints_notes {
+            self.reader.take_notes().iter().for_each(|it| note(&format!("{}: {it}", self.name)));
+        }
+        let row = row?.map_err(|e| unreadable(&self.name, &e));
         Some(row.and_then(|row| self.record(row)))
     }
 }
@@ -104,6 +111,7 @@ impl Iterator for Rows {
 fn unreadable(name: &str, error: &Error) -> String {
     let advice = match error.kind() {
         ErrorKind::Encoding => ", or pass its encoding, such as `--encoding windows-1252`",
+        ErrorKind::AmbiguousHeader => ", or pass its line as `--header-line N`",
         _ => "",
     };
     format!("cannot read {name}: {error}{advice}")

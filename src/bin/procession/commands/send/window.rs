@@ -34,8 +34,8 @@ enum Event {
 }
 
 /// Stops at the first bad row, failed send or signal, and then waits for the records in flight.
-pub(super) async fn send(rows: Rows, producer: &Producer) -> Result<Outcome, CliError> {
-    rows.note_skipped();
+pub(super) async fn send(mut rows: Rows, producer: &Producer) -> Result<Outcome, CliError> {
+    rows.print_notes();
     let (signal, signalled) = oneshot::channel();
     let mut signalled = signalled.fuse();
     stop::on_signal(move || signal.send(()).unwrap_or(()), || ())?;
