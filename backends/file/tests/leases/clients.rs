@@ -88,3 +88,31 @@ fn wrong_folders_and_settings_are_refused() {
     // It can be stopped while it waits for a server.
     assert_eq!(site.worker(|it| it).stop().connections, 0);
 }
+
+#[test]
+fn turns_that_are_lost_together_spend_no_attempt_and_then_run_alone() {
+    let site = Site::new([("a", "0"), ("b", "0")]);
+    let server = site.serve(site.subscribe(), LONG);
+    let held = || server.handle.workers().iter().map(|it| it.leases_held).collect::<Vec<_>>();
+    for _ in 0..2 {
+        let dying = connect(&site, &[hello(1), frame(&[ASK]), frame(&[ASK])].concat());
+        crate::children::wait_until(|| held() == [2]);
+        drop(dying);
+        crate::children::wait_until(|| held().is_empty());
+        server.warning("worker raw lost its lease");
+    }
+    let worker = site.worker(|it| it.concurrency(2));
+    for _ in 0..2 {
+        let reply = worker.expect("0", 1);
+        assert_eq!(held(), [1]);
+        reply.send(Ok(())).unwrap();
+    }
+    // Other turns share the worker again.
+    for key in ["a", "b"] {
+        block_on(site.log.producer().send(procession_core::Record::new(key, "1"))).unwrap();
+    }
+    let replies = [worker.expect("1", 1), worker.expect("1", 1)];
+    replies.into_iter().for_each(|reply| reply.send(Ok(())).unwrap());
+    worker.stop();
+    assert_eq!(server.stop().records_done, 4);
+}

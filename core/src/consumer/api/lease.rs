@@ -50,6 +50,9 @@ pub enum LeaseEnd {
     TimedOut,
     /// The worker is gone, for this reason. Like a panic, this is an attempt and never an outage.
     Lost(String),
+    /// The worker is gone, for this reason, and held other leases too. Any of their turns may be the cause, so this is
+    /// not an attempt.
+    LostWithOthers(String),
 }
 
 /// Removes a lease from the status when it is dropped.
@@ -81,6 +84,12 @@ impl WorkerRegistry {
         let ended = Ended::cancelled(delivery.id(), self.0.runtime.now());
         // An error means that the records run again anyway.
         let _ = delivery.end(ended);
+    }
+
+    /// Whether a delivery that still waits for a worker must be released; see [`Lease::is_cancelled`].
+    #[must_use]
+    pub fn is_cancelled(&self, delivery: &Delivery) -> bool {
+        self.0.is_cancelled(delivery.claim())
     }
 
     /// Reports [`Warning::NoWorkers`].
@@ -132,9 +141,18 @@ impl Lease {
         let (engine, worker) = (Arc::clone(&entry.engine), Arc::clone(&entry.worker_name));
         drop(entry);
         let failed = |why: String, end| (Failure::transient(why), end);
+        if let LeaseEnd::Lost(cause) | LeaseEnd::LostWithOthers(cause) = &end {
+            engine.warn(&Warning::LeaseLost {
+                partition: delivery.partition(),
+                offset: delivery.offset(),
+                group: delivery.group().cloned(),
+                worker: worker.to_string(),
+                cause: cause.clone(),
+            });
+        }
         let failure = match end {
             LeaseEnd::Returned(Ok(())) => return delivery.ack(),
-            LeaseEnd::Released => {
+            LeaseEnd::Released | LeaseEnd::LostWithOthers(_) => {
                 let ended = Ended::cancelled(delivery.id(), engine.runtime.now());
                 return delivery.end(ended);
             }
@@ -148,15 +166,7 @@ impl Lease {
                 failed(why, TurnEnd::TimedOut)
             }
             LeaseEnd::Lost(cause) => {
-                let why = format!("worker {worker} lost its lease: {cause}");
-                engine.warn(&Warning::LeaseLost {
-                    partition: delivery.partition(),
-                    offset: delivery.offset(),
-                    group: delivery.group().cloned(),
-                    worker: worker.to_string(),
-                    cause,
-                });
-                failed(why, TurnEnd::Panicked)
+                failed(format!("worker {worker} lost its lease: {cause}"), TurnEnd::Panicked)
             }
         };
         delivery.fail_as(failure)

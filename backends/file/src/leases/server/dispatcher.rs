@@ -1,5 +1,6 @@
 //! The server's thread. It never blocks on a worker, and sleeps while there is nothing to do.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use rustix::event::{PollFd, PollFlags};
 use super::exchange::Exchange;
 use super::folder::{Folder, OPERATION};
 use super::session::Session;
+use super::suspects::Suspects;
 use crate::socket::wire::Wire;
 
 /// Further workers are refused, and keep trying.
@@ -19,6 +21,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Dispatcher {
     sessions: Vec<Session>,
+    suspects: Suspects,
+    /// The turns that wait for a worker without leases.
+    alone: VecDeque<Delivery>,
     folder: Folder,
     registry: WorkerRegistry,
     exchange: Arc<Exchange>,
@@ -47,6 +52,8 @@ impl Dispatcher {
         let (sessions, absence) = (Vec::new(), Absence::ReportAt(Instant::now() + lease));
         Self {
             sessions,
+            suspects: Suspects::default(),
+            alone: VecDeque::new(),
             folder,
             registry,
             exchange,
@@ -62,7 +69,10 @@ impl Dispatcher {
             let (events, now) = (self.wait(), Instant::now());
             let (offered, goodbye) = self.exchange.take();
             if let Some(error) = goodbye {
-                offered.into_iter().for_each(|delivery| self.registry.release(delivery));
+                offered
+                    .into_iter()
+                    .chain(self.alone.drain(..))
+                    .for_each(|delivery| self.registry.release(delivery));
                 self.sessions.iter_mut().for_each(|session| session.dismiss(error.clone()));
                 return;
             }
@@ -70,11 +80,15 @@ impl Dispatcher {
             for (session, events) in self.sessions.iter_mut().zip(&mut events) {
                 session.advance(&self.registry, events, now);
             }
-            for delivery in offered {
-                self.grant(delivery, now);
-            }
-            self.sessions.retain_mut(Session::flush);
-            self.exchange.set_wanted(self.sessions.iter().map(Session::wanted).sum());
+            self.grant_all(offered, now);
+            self.sessions.retain_mut(|session| {
+                let is_open = session.flush();
+                session.take_lost().into_iter().for_each(|it| self.suspects.lost(it));
+                is_open
+            });
+            let reserved = self.reserved();
+            let others = self.sessions.iter().enumerate().filter(|(at, _)| Some(*at) != reserved);
+            self.exchange.set_wanted(others.map(|(_, session)| session.wanted()).sum());
             self.paused_until = self.paused_until.filter(|until| now < *until);
             if events.next().is_some_and(|events| !events.is_empty()) {
                 self.accept(now);
@@ -94,12 +108,50 @@ impl Dispatcher {
         self.exchange.wakeup().wait(fds, deadline)
     }
 
-    fn grant(&mut self, delivery: Delivery, now: Instant) {
-        let asking = self.sessions.iter_mut().filter(|session| session.wanted() > 0);
+    fn grant_all(&mut self, offered: Vec<Delivery>, now: Instant) {
+        let (alone, others): (Vec<_>, Vec<_>) =
+            offered.into_iter().partition(|it| self.suspects.runs_alone(it));
+        self.alone.extend(alone);
+        for delivery in std::mem::take(&mut self.alone) {
+            if !self.sessions.iter().any(Session::is_connected)
+                || self.registry.is_cancelled(&delivery)
+            {
+                self.registry.release(delivery);
+            } else if let Some(at) =
+                self.sessions.iter().position(|it| it.is_idle() && it.wanted() > 0)
+            {
+                self.grant(Some(at), delivery, now);
+            } else {
+                self.alone.push_back(delivery);
+            }
+        }
+        let reserved = self.reserved();
+        for delivery in others {
+            let asking = |at: &usize| self.sessions[*at].wanted() > 0 && Some(*at) != reserved;
+            let at =
+                (0..self.sessions.len()).filter(asking).min_by_key(|at| self.sessions[*at].load());
+            self.grant(at, delivery, now);
+        }
+    }
+
+    /// The worker that gets no turns, so that it becomes idle for one that must run alone. A worker that is running
+    /// such a turn will be idle anyway.
+    fn reserved(&self) -> Option<usize> {
+        if self.alone.is_empty() || self.sessions.iter().any(Session::runs_alone) {
+            return None;
+        }
+        let available = self.sessions.iter().enumerate().filter(|(_, it)| it.is_available());
+        available.min_by_key(|(_, session)| session.load()).map(|(at, _)| at)
+    }
+
+    fn grant(&mut self, session: Option<usize>, delivery: Delivery, now: Instant) {
         self.granted += 1;
         let timeout_at = self.registry.turn_timeout().and_then(|limit| now.checked_add(limit));
-        let refused = match asking.min_by_key(|session| session.load()) {
-            Some(session) => session.grant(self.granted, delivery, timeout_at),
+        let refused = match session {
+            Some(at) => {
+                let losses = self.suspects.take(&delivery);
+                self.sessions[at].grant(self.granted, delivery, losses, timeout_at)
+            }
             // The worker that asked has left since.
             None => Some(delivery),
         };

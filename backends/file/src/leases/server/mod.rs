@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `folder` | The lock and the socket |
 //! | `exchange` | What the future and the thread pass to each other |
+//! | `suspects` | Which turns were lost repeatedly, and so run alone |
 //! | `session` | One worker: its handshake, its leases and their expiry |
 //! | `dispatcher` | The thread: accepts workers and chooses one for each turn |
 
@@ -11,6 +12,7 @@ mod dispatcher;
 mod exchange;
 mod folder;
 mod session;
+mod suspects;
 
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
@@ -37,8 +39,11 @@ const LEASE_RANGE: RangeInclusive<Duration> =
 /// retries, policies, batches, pauses, the turn timeout, and the concurrency, which limits the leases of all workers
 /// together. The exception is [`classify`](procession_core::ConsumerBuilder::classify), because errors arrive as text.
 ///
-/// If a worker disconnects or does not renew its leases in time, each of its turns counts as a failed attempt, and its
-/// results are refused from then on. Other groups continue. At most 512 workers can be connected.
+/// If a worker disconnects or does not renew its leases in time, its turns run again, and its results are refused from
+/// then on. That counts as a failed attempt only if it held a single turn. Turns that are lost twice run alone on a
+/// worker, so a record that kills workers spends only its own attempts. Other groups continue.
+///
+/// At most 512 workers can be connected.
 #[derive(Debug)]
 #[must_use = "a server does nothing until it is run"]
 pub struct LeaseServer {

@@ -12,6 +12,7 @@ use procession_core::{
 use rustix::event::{PollFd, PollFlags};
 
 use super::folder::OPERATION;
+use super::suspects::Losses;
 use crate::leases::protocol::{
     FromServer, FromWorker, LeasedTurn, MAGIC, Outcome, REQUEST_BYTES_MAX, VERSION,
 };
@@ -30,6 +31,8 @@ pub(super) struct Session {
     wanted: usize,
     /// The number of its latest lease.
     latest: u64,
+    /// The turns that ended with the connection.
+    lost: Vec<Losses>,
     leaving: bool,
     closed: bool,
 }
@@ -37,6 +40,7 @@ pub(super) struct Session {
 struct Held {
     lease: Lease,
     state: LeaseState,
+    losses: Losses,
 }
 
 #[derive(Clone, Copy)]
@@ -61,6 +65,7 @@ impl Session {
             expires: now + duration,
             wanted: 0,
             latest: 0,
+            lost: Vec::new(),
             leaving: false,
             closed: false,
         }
@@ -70,9 +75,30 @@ impl Session {
         self.worker.is_some()
     }
 
-    /// The turns that it has asked for and not received.
-    pub(super) const fn wanted(&self) -> usize {
-        if self.leaving || self.closed { 0 } else { self.wanted }
+    pub(super) const fn is_connected(&self) -> bool {
+        self.is_worker() && !self.closed
+    }
+
+    /// The turns that it has asked for and not received, unless it must get none now.
+    pub(super) fn wanted(&self) -> usize {
+        if self.is_available() { self.wanted } else { 0 }
+    }
+
+    /// Whether it is a worker that stays, and has no turn that must run alone.
+    pub(super) fn is_available(&self) -> bool {
+        self.is_connected() && !self.leaving && !self.runs_alone()
+    }
+
+    pub(super) fn runs_alone(&self) -> bool {
+        self.leases.values().next().is_some_and(|held| held.losses.runs_alone())
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.leases.is_empty()
+    }
+
+    pub(super) fn take_lost(&mut self) -> Vec<Losses> {
+        std::mem::take(&mut self.lost)
     }
 
     /// Least for the worker with the fewest leases, and among those for the one that has waited longest.
@@ -114,12 +140,14 @@ impl Session {
         &mut self,
         number: u64,
         delivery: Delivery,
+        losses: Losses,
         timeout_at: Option<Instant>,
     ) -> Option<Delivery> {
         let Some(worker) = &self.worker else { return Some(delivery) };
         let (lease, turn) = worker.lease(delivery);
         self.wire.send(number, &FromServer::Grant { turn: LeasedTurn(Box::new(turn)) });
-        self.leases.insert(number, Held { lease, state: LeaseState::Active { timeout_at } });
+        self.leases
+            .insert(number, Held { lease, state: LeaseState::Active { timeout_at }, losses });
         (self.wanted, self.latest) = (self.wanted - 1, number);
         None
     }
@@ -210,7 +238,9 @@ impl Session {
         if kind != ErrorKind::Closed {
             tracing::warn!(worker = ?self.worker, "closing a worker's connection: {cause}");
         }
-        self.end_leases(|| LeaseEnd::Lost(cause.to_owned()));
+        let end = if self.leases.len() > 1 { LeaseEnd::LostWithOthers } else { LeaseEnd::Lost };
+        self.lost.extend(self.leases.values().map(|held| held.losses));
+        self.end_leases(|| end(cause.to_owned()));
         let error = Error::new(kind, OPERATION).with_hint(cause.to_owned());
         self.wire.send(0, &FromServer::Goodbye { error });
     }
