@@ -8,6 +8,7 @@ mod cat;
 mod consume;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod owners;
 mod resize;
 mod resized;
 mod send;

@@ -12,7 +12,6 @@ use crate::requests::mailbox::Mailbox;
 use crate::requests::maintenance::MaintenanceQueue;
 use crate::requests::progress::ProgressRequest;
 use crate::requests::read::ReadClient;
-use crate::retention::policy::RetentionRules;
 use crate::segment::stream::SegmentStream;
 
 /// Only the API layer sees all components. Each worker gets the ones it needs.
@@ -24,7 +23,6 @@ pub(crate) struct Handles {
     pub(crate) progress: Arc<Mailbox<ProgressRequest>>,
     pub(crate) maintenance: Arc<MaintenanceQueue>,
     pub(crate) membership: LocalMembership,
-    pub(crate) rules: RetentionRules,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -43,7 +41,7 @@ impl Handles {
     }
 
     pub(super) fn cleanup_policy(&self) -> CleanupPolicy {
-        cleanup_policy(self.rules)
+        self.maintenance.rules().cleanup_policy()
     }
 
     /// Makes every worker finish its queued work and stop.
@@ -53,11 +51,4 @@ impl Handles {
         self.reads.mailbox().close();
         self.maintenance.close();
     }
-}
-
-pub(super) fn cleanup_policy(rules: RetentionRules) -> CleanupPolicy {
-    let mut policy = CleanupPolicy::default();
-    (policy.retain_bytes, policy.retain_for) = (rules.bytes, rules.age);
-    policy.keeps_unfinished = rules.is_enabled() && !rules.unfinished;
-    policy
 }

@@ -35,8 +35,7 @@ impl Parts {
         let server = listener.and_then(|listener| {
             let Handles { stream, appender, progress, maintenance, membership, .. } =
                 handles.clone();
-            let (workers, cleanup) = ((progress, maintenance), handles.cleanup_policy());
-            let service = Service::new(stream, appender, workers, membership, cleanup);
+            let service = Service::new(stream, appender, progress, maintenance, membership);
             Server::start(listener, service, Arc::clone(&guard))
         });
         let (writer, writer_handle) = SharedWriter::new(writer);

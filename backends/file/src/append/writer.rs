@@ -22,7 +22,6 @@ use crate::format::codec::Codec;
 use crate::format::segment::SegmentHeader;
 use crate::requests::mailbox::Reply;
 use crate::requests::maintenance::{Job, MaintenanceQueue};
-use crate::retention::policy::RetentionRules;
 use crate::segment::checkpoint::{Checkpoint, Extent};
 use crate::segment::file::Segment;
 use crate::segment::folder::{META, wipe};
@@ -37,7 +36,6 @@ pub(crate) struct WriterConfig {
     pub(crate) codec: Codec,
     /// The longest time that a written record stays unsynced.
     pub(crate) sync_lag: Duration,
-    pub(crate) rules: RetentionRules,
 }
 
 #[derive(Debug)]
@@ -349,7 +347,7 @@ impl Writer {
         // segments.
         self.maintenance.add(Job::Index(old, roll.rolled.groups));
         self.stream.push(segment);
-        if self.config.rules.is_enabled() {
+        if self.maintenance.rules().is_enabled() {
             self.maintenance.request_retention();
         }
         self.maintenance.add(Job::Spare);
@@ -369,7 +367,7 @@ impl Writer {
         let operation = format!("append to log \"{}\"", self.stream.info.name);
         let mut error = system(operation, &self.segment.path, cause);
         let segment_bytes = self.stream.folder.segment_bytes;
-        if let Some(needed) = self.config.rules.space_needed(segment_bytes) {
+        if let Some(needed) = self.maintenance.rules().space_needed(segment_bytes) {
             error = error.with_hint(format!(
                 "the disk is full; with `segment_bytes({segment_bytes})` retention needs {} MiB \
                  for segments, plus those with unfinished records (see `subscriptions()`); free \

@@ -4,6 +4,7 @@
 //! operating system; [`MemoryDisk`] simulates power cuts and I/O errors.
 
 mod memory;
+pub(crate) mod owner;
 mod read_only;
 mod real;
 mod watch;

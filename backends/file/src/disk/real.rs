@@ -1,6 +1,6 @@
 //! The operating system's disk and clocks.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
 #[cfg(unix)]
 use std::os::unix::fs::FileExt;
@@ -15,21 +15,28 @@ use procession_core::Timestamp;
 
 #[cfg(target_os = "linux")]
 use super::Watch;
+use super::owner::{self, with_owner};
 use super::{Clock, Disk, DiskFile, Kind};
 
 /// The operating system's file system, accessed through `std`.
+///
+/// On Unix, new files get the owner, group and mode of the log's file `meta`, as far as this process may set them. Until
+/// there is one, and for a new log's folder, they get the owner of the folder that holds them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn DiskFile>> {
-        let file =
-            OpenOptions::new().read(true).write(true).create(create).truncate(false).open(path)?;
+        let file = if create {
+            owner::open_or_create(path)?
+        } else {
+            owner::writable().open(path).map_err(|e| with_owner(path, e))?
+        };
         Ok(Arc::new(RealFile::new(file)))
     }
 
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RealFile::new(File::open(path)?)))
+        Ok(Arc::new(RealFile::new(File::open(path).map_err(|e| with_owner(path, e))?)))
     }
 
     #[cfg(target_os = "linux")]
@@ -58,7 +65,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir(path)
+        owner::create_dir(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {

@@ -20,6 +20,8 @@ use procession_core::{Offset, Resize, RouterId, RoutingEpoch};
 
 use super::{COUNTER_MAX, array, put, u16_at, u32_at, u64_at};
 
+/// The name of the file.
+pub(crate) const META: &str = "meta";
 const MAGIC: [u8; 8] = *b"PRCNMETA";
 const FIXED: usize = 48;
 /// The version of a log that was resized. Its frames may link to other partitions, and its segment

@@ -11,7 +11,7 @@ use super::file::Contents;
 use super::staged::Staged;
 use crate::disk::Clock;
 use crate::requests::maintenance::MaintenanceQueue;
-use crate::retention::policy::{self, Decision, Finished, RetentionRules, SubscriptionProgress};
+use crate::retention::policy::{self, Decision, Finished, SubscriptionProgress};
 use crate::retention::report::{PartitionState, SubscriptionState};
 use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
@@ -19,7 +19,6 @@ use crate::segment::trims::Trims;
 /// The inputs of retention other than progress.
 pub(crate) struct RetentionContext {
     pub(crate) log: LogUuid,
-    pub(crate) rules: RetentionRules,
     pub(crate) clock: Arc<dyn Clock>,
     /// The members that joined through `FileLog::subscribe`.
     pub(crate) membership: LocalMembership,
@@ -131,12 +130,13 @@ impl RetentionContext {
         staged: &Staged,
         now: i64,
     ) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
-        if self.rules.expire.is_none() {
+        let rules = self.maintenance.rules();
+        if rules.expire.is_none() {
             return (Vec::new(), Vec::new());
         }
         let subscriptions = self.subscriptions(contents, staged, 0);
-        let expired = policy::expired(&subscriptions, &self.rules, now);
-        (expired, policy::to_refresh(&subscriptions, &self.rules, now))
+        let expired = policy::expired(&subscriptions, &rules, now);
+        (expired, policy::to_refresh(&subscriptions, &rules, now))
     }
 
     pub(super) fn decide(
@@ -151,7 +151,7 @@ impl RetentionContext {
         let subscriptions = self.subscriptions(contents, staged, partitions);
         // Log time never decreases, even if the clock does.
         let now = segments.last().map_or(now, |active| now.max(active.header.log_time));
-        policy::decide(segments, &self.rules, &subscriptions, trims, now)
+        policy::decide(segments, &self.maintenance.rules(), &subscriptions, trims, now)
     }
 }
 

@@ -1,16 +1,17 @@
 //! Jobs and retention triggers for the maintenance worker.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use procession_core::Error;
 
 use super::mailbox::{Mailbox, Reply};
-use crate::retention::policy::Decision;
+use crate::retention::policy::{Decision, RetentionRules};
 use crate::retention::report::Trimmed;
 use crate::segment::file::Segment;
 use crate::segment::lookup::GroupLast;
 use crate::segment::summary::Update;
+use crate::sync::IgnorePoison;
 use crate::worker::Parker;
 
 pub(crate) enum Job {
@@ -36,6 +37,9 @@ pub(crate) struct MaintenanceQueue {
     retention_requested: AtomicBool,
     /// Whether a subscription pins segments that retention would otherwise remove.
     pinned: AtomicBool,
+    rules: Mutex<RetentionRules>,
+    /// Whether the rules are those of other handles.
+    adopts_rules: bool,
 }
 
 /// The work for one step of the maintenance worker.
@@ -50,7 +54,27 @@ impl MaintenanceQueue {
     pub(crate) fn new() -> Self {
         let jobs = Mailbox::default();
         let trims = Mailbox::new(Arc::clone(jobs.parker()));
-        Self { jobs, trims, retention_requested: false.into(), pinned: false.into() }
+        let (retention_requested, pinned, rules, adopts_rules) = Default::default();
+        Self { jobs, trims, retention_requested, pinned, rules, adopts_rules }
+    }
+
+    /// A shared primary without rules of its own adopts those of other handles.
+    pub(crate) fn with_rules(self, rules: RetentionRules, is_shared: bool) -> Self {
+        Self { rules: Mutex::new(rules), adopts_rules: is_shared && !rules.is_enabled(), ..self }
+    }
+
+    pub(crate) fn rules(&self) -> RetentionRules {
+        *self.rules.lock().ignore_poison()
+    }
+
+    /// Reports the rules of the handles that are open now.
+    #[cfg(unix)]
+    pub(crate) fn offer_rules(&self, rules: RetentionRules) {
+        if self.adopts_rules
+            && std::mem::replace(&mut *self.rules.lock().ignore_poison(), rules) != rules
+        {
+            self.request_retention();
+        }
     }
 
     /// Queues a job. After the worker has stopped the job is dropped; the next open redoes it.

@@ -15,14 +15,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Offset, Partition, Progress};
+use procession_core::{CleanupPolicy, Offset, Partition, Progress};
 
 use crate::retention::report::Pin;
 use crate::segment::file::Segment;
 use crate::segment::trims::Trims;
 
 /// The retention options of the log.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RetentionRules {
     pub(crate) bytes: Option<u64>,
     pub(crate) age: Option<Duration>,
@@ -35,6 +35,13 @@ impl RetentionRules {
     /// Whether anything is ever removed or forgotten.
     pub(crate) const fn is_enabled(&self) -> bool {
         self.bytes.is_some() || self.age.is_some() || self.expire.is_some()
+    }
+
+    pub(crate) fn cleanup_policy(&self) -> CleanupPolicy {
+        let mut policy = CleanupPolicy::default();
+        (policy.retain_bytes, policy.retain_for) = (self.bytes, self.age);
+        policy.keeps_unfinished = self.is_enabled() && !self.unfinished;
+        policy
     }
 
     /// Bytes of segment files, the spare included, that must fit before one can be removed; `None`

@@ -10,6 +10,7 @@ use procession_core::{Error, ErrorKind};
 use super::file::{Cached, Segment};
 use crate::disk::{Disk, DiskFile, Kind, parent, read_full, read_whole, write_all, zero_fill};
 use crate::errors::{is_full, system};
+pub(crate) use crate::format::meta::META;
 use crate::format::meta::Meta;
 use crate::format::segment::SegmentHeader;
 use crate::segment::index::SparseIndex;
@@ -281,6 +282,5 @@ pub(crate) const SPARE: &str = "spare.seg";
 pub(crate) const UNFINISHED_BACKUP: &str = "backup.unfinished";
 /// A spare that is being made, or a removed segment that becomes one.
 pub(crate) const UNFINISHED: &str = "spare.new";
-pub(crate) const META: &str = "meta";
 pub(crate) const LOCK: &str = "lock";
 pub(crate) const QUARANTINE: &str = "quarantine";

@@ -19,4 +19,4 @@ mod tests;
 pub(crate) mod wire;
 
 pub(crate) use self::address::{Listener, bind};
-pub(crate) use self::server::{Server, Service};
+pub(crate) use self::server::{Server, Service, living_member};

@@ -1,10 +1,16 @@
 //! The lock file of a shared handle, which tells a process that has exited from one that is stopped.
+//!
+//! If the handle sets retention, the file holds it as one line, for a primary that sets none.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+
+use crate::disk::owner;
+use crate::retention::policy::RetentionRules;
 
 const PREFIX: &str = ".client-";
 
@@ -36,22 +42,28 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// Holds the lock. The file is empty, so it can be created on a full disk.
+/// Holds the lock. The file may stay empty, so it can be created on a full disk.
 #[derive(Debug)]
-pub(super) struct Presence {
+pub(crate) struct Presence {
     id: ClientId,
     path: PathBuf,
     _lock: File,
 }
 
 impl Presence {
-    pub(super) fn create(folder: &Path) -> io::Result<Self> {
+    pub(super) fn create(folder: &Path, retention: RetentionRules) -> io::Result<Self> {
         loop {
             let id = ClientId(RandomState::new().hash_one(std::process::id()));
             let path = folder.join(id.to_string());
-            let lock = File::create_new(&path)?;
+            let lock = owner::create_new(&path)?;
             match lock.try_lock() {
-                Ok(()) if path.exists() => return Ok(Self { id, path, _lock: lock }),
+                Ok(()) if path.exists() => {
+                    if retention.is_enabled() {
+                        // After a failure, the handle warns that its retention does not apply.
+                        let _ = (&lock).write_all(retention.to_line().as_bytes());
+                    }
+                    return Ok(Self { id, path, _lock: lock });
+                }
                 // The primary found the file before it was locked.
                 Ok(()) | Err(fs::TryLockError::WouldBlock) => {}
                 Err(fs::TryLockError::Error(e)) => return Err(e),
@@ -71,10 +83,12 @@ impl Drop for Presence {
     }
 }
 
-/// Removes the files of handles whose process has exited.
-pub(super) fn remove_stale(folder: &Path) {
+/// Removes the files of handles whose process has exited, and returns the retention of a remaining one.
+pub(super) fn survey(folder: &Path) -> Option<RetentionRules> {
     let names = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    for client in names.filter_map(|name| ClientId::parse(name.to_str()?)) {
-        client.is_gone(folder);
-    }
+    let clients = names.filter_map(|name| ClientId::parse(name.to_str()?));
+    let open: BTreeSet<_> = clients.filter(|client| !client.is_gone(folder)).collect();
+    open.iter().find_map(|client| {
+        RetentionRules::from_line(&fs::read_to_string(folder.join(client.to_string())).ok()?)
+    })
 }

@@ -11,6 +11,10 @@ pub(crate) const fn bind(_: &Path) -> Option<Arc<Listener>> {
     None
 }
 
+pub(crate) const fn living_member(_: &Path) -> Option<(u32, String)> {
+    None
+}
+
 pub(crate) struct Service;
 
 impl Service {

@@ -5,9 +5,12 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 mod cost;
+mod custom_store;
 mod dead_letters;
 mod lost_files;
 mod memory;
+#[cfg(unix)]
+mod sharing;
 mod support;
 mod volumes;
 mod warnings;

@@ -34,7 +34,7 @@ fn a_tool_that_takes_over_keeps_the_size_limits_and_the_lost_retention_is_logged
         FileLog::open(&path).name("restarted").record_bytes_max(2 << 20).segment_bytes(5 << 20);
     let application = options.retain_bytes(20 << 20).shared();
     let first = application.clone().open_blocking().unwrap();
-    let tool = FileLog::open(&path).shared().open_blocking().unwrap();
+    let tool = FileLog::open(&path).retain_bytes(40 << 20).shared().open_blocking().unwrap();
     drop(first);
     block_on(tool.trim()).unwrap();
     let second = application.open_blocking().unwrap();

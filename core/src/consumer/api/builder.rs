@@ -1,6 +1,7 @@
 //! Building a consumer.
 
 mod copies;
+mod pins;
 
 use std::any::Any;
 use std::error::Error as StdError;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::copies::CopyingStore;
+use self::pins::PinningStore;
 use super::consumer::Consumer;
 use super::stream::Deliveries;
 use crate::consumer::config::limit_records;
@@ -60,7 +62,7 @@ pub struct ConsumerBuilder {
     /// Whether `store` is the first log's own.
     has_own_store: bool,
     find_own: Option<fn(&dyn Any) -> Option<OwnStore>>,
-    /// Those of the further logs.
+    /// Those of the further logs, and that of the first one once it is replaced.
     own_stores: Vec<(LogUuid, OwnStore)>,
     membership: Arc<dyn Membership>,
     executor: Option<Box<dyn GroupExecutor>>,
@@ -111,10 +113,15 @@ impl ConsumerBuilder {
     }
 
     /// Stores progress in `store` instead of the log's own store, for example in the database that
-    /// the handler writes to. The log's lag reports and retention then do not see this
-    /// subscription.
+    /// the handler writes to. The log's lag reports, seeks and skips then do not see this subscription.
+    ///
+    /// A file log with retention still keeps its unfinished records: each commit is copied to the log's own store, as
+    /// the subscription `NAME (custom store)`. Remove that one when you retire the subscription.
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
-        (self.store, self.has_own_store) = (Arc::new(store), false);
+        let replaced = std::mem::replace(&mut self.store, Arc::new(store));
+        if std::mem::take(&mut self.has_own_store) {
+            self.own_stores.push((self.subscription.logs[0].info().uuid, (replaced, None)));
+        }
         self
     }
 
@@ -673,6 +680,9 @@ impl ConsumerBuilder {
             self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
             let copies = own.into_iter().map(|(log, (store, _))| (log, store)).collect();
             self.store = Arc::new(CopyingStore::new(self.store, copies));
+        } else {
+            let own = std::mem::take(&mut self.own_stores);
+            self.store = PinningStore::wrap(self.store, &self.subscription.logs, own);
         }
         let Self { mut subscription, store, membership, options, .. } = self;
         subscription.out_of_range = options.out_of_range;

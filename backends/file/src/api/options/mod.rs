@@ -51,6 +51,8 @@ pub struct OpenOptions {
     compression: Compression,
     progress_bytes: usize,
     socket: bool,
+    /// Whether it is opened as the primary of a shared handle.
+    is_shared: bool,
     /// Seeds the UUID and router of a new log.
     entropy: Option<u64>,
     disk: Arc<dyn Disk>,
@@ -88,6 +90,7 @@ impl OpenOptions {
             compression: Compression::None,
             progress_bytes: FILE_BYTES,
             socket: true,
+            is_shared: false,
             entropy: None,
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::default()),

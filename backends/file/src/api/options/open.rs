@@ -28,11 +28,11 @@ use crate::requests::maintenance::{Job, MaintenanceQueue};
 use crate::requests::read::ReadClient;
 use crate::segment::checkpoint::Extent;
 use crate::segment::folder::{
-    Folder, LOCK, META, UNFINISHED_BACKUP, create_folder, is_system_entry,
+    Folder, LOCK, META, SPARE, UNFINISHED_BACKUP, create_folder, is_system_entry,
 };
 use crate::segment::shutdown::CLEAN_SHUTDOWN;
 use crate::segment::stream::SegmentStream;
-use crate::socket::bind;
+use crate::socket::{bind, living_member};
 
 impl OpenOptions {
     /// Opens the log without starting its threads.
@@ -41,6 +41,9 @@ impl OpenOptions {
         let lock = self.lock_folder()?;
         // Bound before recovery, so that a client that finds the log locked can connect and wait.
         let listener = (self.socket && self.disk.is_real()).then(|| bind(&self.path)).flatten();
+        if !self.socket && self.disk.is_real() {
+            self.refuse_unserved_members()?;
+        }
         let mut report = RecoveryReport::default();
         let folder = Folder::new(Arc::clone(&self.disk), self.path.clone(), self.segment_bytes);
         let names =
@@ -51,7 +54,7 @@ impl OpenOptions {
         ids.sort_unstable();
         let has_progress = NAMES.iter().any(|name| names.iter().any(|n| n == name));
         let partitions = meta.width().get() as usize;
-        folder.wipe_spare().map_err(|e| system("open the log", &folder.path, e))?;
+        folder.wipe_spare().map_err(|e| system("open the log", &folder.at(SPARE), e))?;
         let files = Inspector {
             folder: &folder,
             log: meta.log,
@@ -84,10 +87,10 @@ impl OpenOptions {
         // Created after the first segment: a progress store without segments indicates data loss.
         let progress = Arc::new(Mailbox::default());
         let (begun, skip) = (recovered.log_number > 0, self.skip_corruption);
-        let (maintenance, membership) = (Arc::new(MaintenanceQueue::new()), LocalMembership::new());
+        let maintenance = MaintenanceQueue::new().with_rules(self.rules, self.is_shared);
+        let (maintenance, membership) = (Arc::new(maintenance), LocalMembership::new());
         let context = RetentionContext {
             log: LogUuid::from_u128(meta.log),
-            rules: self.rules,
             clock: Arc::clone(&self.clock),
             membership: membership.clone(),
             maintenance: Arc::clone(&maintenance),
@@ -154,15 +157,11 @@ impl OpenOptions {
             maintenance.request_retention();
         }
         maintenance.add(Job::Spare);
-        let Self { clock, durability, sync_lag, rules, compression, .. } = self;
+        let Self { clock, durability, sync_lag, compression, .. } = self;
         let appender =
             Arc::new(Appender::new(Arc::clone(&stream), Arc::clone(&clock), durability, queue));
-        let config = WriterConfig {
-            open_count: recovered.open_count,
-            codec: compression.codec(),
-            sync_lag,
-            rules,
-        };
+        let config =
+            WriterConfig { open_count: recovered.open_count, codec: compression.codec(), sync_lag };
         let writer = Writer::new(
             config,
             Arc::clone(&appender),
@@ -173,8 +172,7 @@ impl OpenOptions {
             recovered.proven,
         );
         let reads = ReadClient::new(Arc::clone(&stream));
-        let handles =
-            Handles { stream, appender, reads, progress, maintenance, membership, rules, clock };
+        let handles = Handles { stream, appender, reads, progress, maintenance, membership, clock };
         Ok(Parts { handles, report, listener, lock, writer, progress_writer })
     }
 
@@ -277,6 +275,7 @@ impl OpenOptions {
         }
         self.refuse_foreign_folder()?;
         let path = self.path.join(LOCK);
+        let fail = |e| system("open the log", &path, e);
         let lock = self.disk.open(&path, true).map_err(fail)?;
         if !lock.try_lock().map_err(fail)? {
             let holder = read_whole(&*lock).map_err(fail)?;
@@ -293,6 +292,15 @@ impl OpenOptions {
             Err(e) if !is_full(&e) => Err(fail(e)),
             _ => Ok(lock),
         }
+    }
+
+    /// Without a socket, the members of other processes could not hand over their partitions.
+    fn refuse_unserved_members(&self) -> Result<(), Error> {
+        let Some((process, subscription)) = living_member(&self.path) else { return Ok(()) };
+        Err(self.error(ErrorKind::Locked).with_hint(format!(
+            "process {process} shares the log and consumes subscription {subscription:?}; stop it, or remove \
+             `socket(false)`"
+        )))
     }
 
     /// Refuses a folder that is neither a log nor empty, before anything is written to it.

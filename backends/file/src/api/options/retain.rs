@@ -12,8 +12,9 @@ impl OpenOptions {
     /// Retention runs in the background and removes whole segments. It keeps any segment with a
     /// record that a subscription in this log's progress store has not finished, unless
     /// [`trim_unfinished`](Self::trim_unfinished) is set. Newer, finished segments are still
-    /// removed, which leaves up to 1,024 gaps in the offsets. Progress kept in another store is not
-    /// considered.
+    /// removed, which leaves up to 1,024 gaps in the offsets. A subscription from
+    /// [`subscribe`](crate::FileLog::subscribe) also counts if it has a
+    /// [custom store](procession_core::ConsumerBuilder::store).
     ///
     /// ```
     /// # use procession_core::*;

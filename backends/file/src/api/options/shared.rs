@@ -8,13 +8,13 @@ use std::time::Duration;
 use procession_core::{CleanupPolicy, Error, ErrorKind};
 
 use super::OpenOptions;
-use crate::api::handles::cleanup_policy;
 use crate::api::log::FileLog;
 use crate::api::shared::{Opener, SharedLog};
 use crate::format::batch::BATCH_HEADER;
 use crate::format::frame::FRAME_HEADER;
 use crate::read::follow::Follower;
 use crate::requests::read::ReadClient;
+use crate::retention::policy::RetentionRules;
 use crate::segment::folder::META;
 use crate::socket::protocol::{LEASE_RANGE, Welcome};
 
@@ -31,7 +31,8 @@ pub struct SharedOptions {
 impl OpenOptions {
     /// Opens the log together with other processes on this host. Call it after the other options. Available on Unix.
     ///
-    /// The process that gets the lock is the *primary*: it writes the files, with its own options. Every shared handle
+    /// The process that gets the lock is the *primary*: it writes the files, with its own options. If it sets no
+    /// retention, it applies that of another open handle. Every shared handle
     /// sends its requests to the primary's socket, and reads records from the files. When the primary closes the log
     /// or is killed, another process takes over, and requests in flight are repeated.
     ///
@@ -134,7 +135,7 @@ impl Opener for OpenOptions {
             let hint = "the folder was moved or deleted while the log was open; open it again";
             return Err(self.error(ErrorKind::NotFound).with_hint(hint));
         }
-        let mut options = self.clone();
+        let mut options = Self { is_shared: true, ..self.clone() };
         // A tool beside an application must not refuse its records, or fill its volume with larger segments.
         if let Some(previous) = previous.filter(|_| self.has_default_sizes()) {
             let largest = previous.record_bytes_max.saturating_add(FRAME_HEADER + BATCH_HEADER);
@@ -151,9 +152,13 @@ impl Opener for OpenOptions {
         parts.start()
     }
 
+    fn retention(&self) -> RetentionRules {
+        self.rules
+    }
+
     fn ignored_options(&self, welcome: &Welcome) -> Vec<&'static str> {
         let (has_sizes, own, theirs) =
-            (!self.has_default_sizes(), cleanup_policy(self.rules), welcome.cleanup);
+            (!self.has_default_sizes(), self.rules.cleanup_policy(), welcome.cleanup);
         // The protocol carries whole milliseconds.
         let rules = |it: CleanupPolicy| {
             (it.retain_bytes, it.retain_for.map(|age| age.as_millis()), it.keeps_unfinished)

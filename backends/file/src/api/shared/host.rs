@@ -11,6 +11,7 @@ use super::view::View;
 use crate::api::log::FileLog;
 use crate::read::follow::Follower;
 use crate::requests::read::ReadClient;
+use crate::retention::policy::RetentionRules;
 use crate::segment::checkpoint::Extent;
 use crate::socket::client::Hooks;
 use crate::socket::protocol::Welcome;
@@ -21,6 +22,8 @@ pub(crate) trait Opener: Send + Sync {
     /// Fails with `Locked` if another process is the primary. `previous` has the settings of the last one; the log
     /// is created only if there was none.
     fn open_primary(&self, previous: Option<Welcome>) -> Result<FileLog, Error>;
+
+    fn retention(&self) -> RetentionRules;
 
     /// The options of this handle that the primary does not apply.
     fn ignored_options(&self, welcome: &Welcome) -> Vec<&'static str>;

@@ -53,11 +53,12 @@ impl SharedLog {
         timeout: Duration,
     ) -> Result<Self, Error> {
         let (on_closed, closed) = oneshot::channel();
-        let host = Host::new(opener, on_closed);
+        let (retention, host) = (opener.retention(), Host::new(opener, on_closed));
         let linker = Linker::new(&path, timeout)?;
-        let link = linker.open(&*host)?;
+        let (link, presence) = linker.open(&*host, retention)?;
         let report = host.primary().map(|log| log.recovery().clone()).unwrap_or_default();
-        let (connection, thread) = client::start(linker, link, Arc::<Host>::clone(&host))?;
+        let (connection, thread) =
+            client::start(linker, link, presence, Arc::<Host>::clone(&host))?;
         Ok(Self {
             path,
             report,

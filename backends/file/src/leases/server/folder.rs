@@ -1,11 +1,12 @@
 //! The server's folder, with its lock and its socket.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use procession_core::{Error, ErrorKind};
 
+use crate::disk::owner;
 use crate::errors::system;
 use crate::segment::folder::{LOCK, META};
 use crate::socket::address::Listener;
@@ -30,9 +31,8 @@ impl Folder {
         if path.join(META).exists() {
             return refused(ErrorKind::Config, "the folder holds a log; choose another folder");
         }
-        fs::create_dir_all(path).map_err(failed)?;
-        let file =
-            File::options().append(true).create(true).open(path.join(LOCK)).map_err(failed)?;
+        owner::create_dir_all(path).map_err(failed)?;
+        let file = owner::open_or_create(&path.join(LOCK)).map_err(failed)?;
         let lock = match file.try_lock() {
             Ok(()) => Lock(file),
             Err(TryLockError::Error(cause)) => return Err(failed(cause)),

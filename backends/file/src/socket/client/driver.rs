@@ -11,7 +11,7 @@ use super::appends::{Appends, Next};
 use super::connection::{Call, Connection, Queue};
 use super::link::{Hooks, Link, Linker};
 use super::primary::OPERATION;
-use crate::errors::{spawn_failed, system};
+use crate::errors::spawn_failed;
 use crate::segment::checkpoint::Extent;
 use crate::socket::presence::Presence;
 use crate::socket::protocol::{AppendRequest, AppendResult, Frame, Request, Response};
@@ -24,10 +24,10 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 pub(crate) fn start(
     linker: Linker,
     link: Link,
+    presence: Presence,
     hooks: Arc<dyn Hooks>,
 ) -> Result<(Connection, JoinHandle<()>), Error> {
     let folder = linker.folder.clone();
-    let presence = Presence::create(&folder).map_err(|e| system(OPERATION, &folder, e))?;
     let connection = Connection::new(presence.id(), folder.clone(), Arc::clone(&linker.wakeup));
     let mut driver = Driver {
         connection: connection.clone(),

@@ -10,8 +10,10 @@ use procession_core::{Error, ErrorKind};
 use super::handshake::handshake;
 use super::primary::{OPERATION, Primary};
 use crate::errors::system;
+use crate::retention::policy::RetentionRules;
 use crate::segment::checkpoint::Extent;
 use crate::socket::address;
+use crate::socket::presence::Presence;
 use crate::socket::protocol::Welcome;
 use crate::socket::wire::{Wakeup, Wire};
 
@@ -53,9 +55,20 @@ impl Linker {
         Ok(Self { folder: folder.to_owned(), timeout, wakeup })
     }
 
-    /// The first connection.
-    pub(crate) fn open(&self, hooks: &dyn Hooks) -> Result<Link, Error> {
-        self.connect(hooks, self.timeout.min(UNSERVED_MAX), || true)
+    /// The first connection, and the lock file of the handle.
+    pub(crate) fn open(
+        &self,
+        hooks: &dyn Hooks,
+        retention: RetentionRules,
+    ) -> Result<(Link, Presence), Error> {
+        // This creates the folder of a new log.
+        hooks
+            .take_over()
+            .or_else(|e| if e.kind() == ErrorKind::Locked { Ok(()) } else { Err(e) })?;
+        // Before the handshake, at which the primary reads it.
+        let presence = Presence::create(&self.folder, retention);
+        let presence = presence.map_err(|e| system(OPERATION, &self.folder, e))?;
+        Ok((self.connect(hooks, self.timeout.min(UNSERVED_MAX), || true)?, presence))
     }
 
     /// Blocks while the primary changes, for up to `patience` and only while `is_wanted`.

@@ -28,6 +28,7 @@ use futures::stream::FuturesUnordered;
 use procession_core::ErrorKind;
 use rustix::event::{PollFd, PollFlags};
 
+pub(crate) use self::lease_file::living_member;
 use self::leases::{Leases, SessionId};
 pub(crate) use self::service::Service;
 use self::session::Session;

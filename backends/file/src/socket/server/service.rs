@@ -8,8 +8,8 @@ use std::task::Waker;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use procession_core::{
-    Batch, BoxFuture, CleanupPolicy, Epoch, Error, ErrorKind, Key, LocalMembership, LogInfo,
-    Offset, Progress, Receipts,
+    Batch, BoxFuture, Epoch, Error, ErrorKind, Key, LocalMembership, LogInfo, Offset, Progress,
+    Receipts,
 };
 
 use crate::append::appender::Appender;
@@ -20,7 +20,7 @@ use crate::requests::maintenance::MaintenanceQueue;
 use crate::requests::progress::ProgressRequest;
 use crate::segment::stream::SegmentStream;
 use crate::socket::address::folder_id;
-use crate::socket::presence::{ClientId, remove_stale};
+use crate::socket::presence::{ClientId, survey};
 use crate::socket::protocol::{Author, FolderId, Response, VERSION, Welcome};
 
 /// A request that has started.
@@ -33,24 +33,17 @@ pub(crate) struct Service {
     progress: Arc<Mailbox<ProgressRequest>>,
     maintenance: Arc<MaintenanceQueue>,
     membership: LocalMembership,
-    welcome: Welcome,
 }
 
 impl Service {
-    pub(crate) fn new(
+    pub(crate) const fn new(
         stream: Arc<SegmentStream>,
         appender: Arc<Appender>,
-        (progress, maintenance): (Arc<Mailbox<ProgressRequest>>, Arc<MaintenanceQueue>),
+        progress: Arc<Mailbox<ProgressRequest>>,
+        maintenance: Arc<MaintenanceQueue>,
         membership: LocalMembership,
-        cleanup: CleanupPolicy,
     ) -> Self {
-        let welcome = Welcome {
-            log: stream.info.uuid,
-            record_bytes_max: stream.info.record_bytes_max,
-            segment_bytes: stream.folder.segment_bytes,
-            cleanup,
-        };
-        Self { stream, appender, progress, maintenance, membership, welcome }
+        Self { stream, appender, progress, maintenance, membership }
     }
 
     pub(super) fn info(&self) -> Arc<LogInfo> {
@@ -101,8 +94,18 @@ impl Service {
                 "opened the folder before it was moved; move it back, or restart that process";
             Err(self.error(ErrorKind::Mismatch, cause))
         } else {
-            Ok(self.welcome)
+            self.survey_handles();
+            Ok(Welcome {
+                log: self.stream.info.uuid,
+                record_bytes_max: self.stream.info.record_bytes_max,
+                segment_bytes: self.stream.folder.segment_bytes,
+                cleanup: self.maintenance.rules().cleanup_policy(),
+            })
         }
+    }
+
+    fn survey_handles(&self) {
+        self.maintenance.offer_rules(survey(self.folder()).unwrap_or_default());
     }
 
     pub(super) fn append(&self, batch: Batch, starts: Vec<usize>) -> Arc<dyn Receipts> {
@@ -127,7 +130,7 @@ impl Service {
 
     /// Removes the lock files and producers of shared handles that are gone.
     pub(super) fn clean_up(&self) -> BoxFuture<'static, ()> {
-        remove_stale(self.folder());
+        self.survey_handles();
         let mut names = self.producer_names();
         names.retain(|name| ClientId::parse(name).is_some_and(|it| it.is_gone(self.folder())));
         let appender = Arc::clone(&self.appender);
