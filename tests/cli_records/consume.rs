@@ -107,3 +107,17 @@ fn a_closed_pipe_ends_quietly_and_leaves_unprinted_records_unfinished() {
     }
     assert_eq!(folder.run(TO_END).ok().lines().count(), 2);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn records_that_the_reader_of_a_pipe_has_not_read_stay_unfinished() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1"), ("a", "2"), ("a", "3"), ("a", "4")]);
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    let mut consumer = folder.command(TO_END).stdout(writer).spawn().unwrap();
+    // One line, and one byte of the next.
+    std::io::Read::read_exact(&mut reader, &mut [0; 9]).unwrap();
+    drop(reader);
+    assert!(consumer.wait().unwrap().success());
+    assert_eq!(folder.run(&format!("{TO_END} --json")).column("payload"), ["2", "3", "4"]);
+}

@@ -5,6 +5,7 @@
 
 mod beside;
 mod cat;
+mod commands;
 mod consume;
 #[cfg(feature = "kafka")]
 mod kafka;

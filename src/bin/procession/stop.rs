@@ -4,12 +4,19 @@
 //! pipe is noticed at the next write.
 
 #[cfg(not(unix))]
-pub(crate) use self::other::{is_stdout_closed, on_signal, on_stdout_closed};
+pub(crate) use self::other::{
+    is_stdout_a_pipe, is_stdout_closed, on_signal, on_stdout_closed, wait_until_stdout_is_read,
+};
 #[cfg(unix)]
-pub(crate) use self::unix::{is_stdout_closed, on_signal, on_stdout_closed};
+pub(crate) use self::unix::{
+    is_stdout_a_pipe, is_stdout_closed, on_signal, on_stdout_closed, wait_until_stdout_is_read,
+};
 
 #[cfg(unix)]
 mod unix {
+    use std::fs::File;
+    use std::os::fd::AsFd;
+    use std::os::unix::fs::FileTypeExt;
     use std::{io, process, thread};
 
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -49,6 +56,31 @@ mod unix {
         closes_within(Some(&Timespec::default()))
     }
 
+    pub(crate) fn is_stdout_a_pipe() -> bool {
+        let file = io::stdout().as_fd().try_clone_to_owned().map(File::from);
+        file.and_then(|file| file.metadata()).is_ok_and(|file| file.file_type().is_fifo())
+    }
+
+    /// Blocks until the pipe is empty, which only Linux tells its writer. Returns `false` if its reader exits first.
+    pub(crate) fn wait_until_stdout_is_read() -> bool {
+        let is_read = || !rustix::io::ioctl_fionread(io::stdout()).is_ok_and(|unread| unread > 0);
+        // There is no event for an empty pipe. A reader that is waiting needs only a few microseconds.
+        for _ in 0..64 {
+            if is_read() {
+                return true;
+            }
+            thread::yield_now();
+        }
+        let mut pause = Timespec { tv_sec: 0, tv_nsec: 50_000 };
+        while !is_read() {
+            if closes_within(Some(&pause)) {
+                return is_read();
+            }
+            pause.tv_nsec = (pause.tv_nsec / 4 * 5).min(50_000_000);
+        }
+        true
+    }
+
     fn closes_within(timeout: Option<&Timespec>) -> bool {
         let stdout = io::stdout();
         // Errors and hang-ups are reported without being requested.
@@ -77,5 +109,13 @@ mod other {
 
     pub(crate) const fn is_stdout_closed() -> bool {
         false
+    }
+
+    pub(crate) const fn is_stdout_a_pipe() -> bool {
+        false
+    }
+
+    pub(crate) const fn wait_until_stdout_is_read() -> bool {
+        true
     }
 }

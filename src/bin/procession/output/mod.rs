@@ -1,6 +1,7 @@
 //! Formats results as tables, sentences or JSON, and prints them.
 
 pub(crate) mod json;
+pub(crate) mod logging;
 pub(crate) mod names;
 pub(crate) mod phrases;
 pub(crate) mod record;

@@ -1,15 +1,18 @@
 //! Runs the shell command of `--exec`.
 
-use std::collections::HashSet;
-use std::io::{self, Write};
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+use std::{io, thread};
 
 use procession::{Failure, Turn};
 
 use super::admin::TOKEN_VARIABLE;
+use super::processes::{self, Processes, terminate};
 use super::verdict::{Halt, Verdict};
-use crate::output::names;
+use crate::error::CliError;
+use crate::output::{names, note};
 use crate::stop;
 
 /// `EX_DATAERR` of `sysexits.h`.
@@ -19,13 +22,21 @@ const PERMANENT: i32 = 65;
 #[derive(Debug)]
 pub(super) struct Commands {
     script: String,
-    /// Process ids; `None` once they have been killed.
-    running: Mutex<Option<HashSet<u32>>>,
+    timeout: Option<Duration>,
+    processes: Arc<Processes>,
+}
+
+enum Ended {
+    Exited(ExitStatus),
+    /// Whatever its exit code was.
+    TimedOut(Duration),
 }
 
 impl Commands {
-    pub(super) fn new(script: String) -> Self {
-        Self { script, running: Mutex::new(Some(HashSet::new())) }
+    pub(super) fn new(script: &str, timeout: Option<Duration>) -> Result<Self, CliError> {
+        let processes =
+            Processes::new().map_err(|e| format!("cannot run `{script}`: cannot start sh: {e}"))?;
+        Ok(Self { script: script.to_owned(), timeout, processes })
     }
 
     /// Blocks until the command has exited.
@@ -37,10 +48,14 @@ impl Commands {
             )))
         };
         let status = match self.wait_for(turn) {
-            Ok(Some(status)) => status,
+            Ok(Some(Ended::Exited(status))) => status,
+            Ok(Some(Ended::TimedOut(limit))) => {
+                let cause = format!("the command ran for longer than its --timeout of {limit:?}");
+                return Verdict::Failed(Failure::transient(cause));
+            }
             // The process is exiting. A killed command has no verdict, so its turn stays open.
             Ok(None) => loop {
-                std::thread::park();
+                thread::park();
             },
             Err(e) if e.kind() == io::ErrorKind::ArgumentListTooLong => {
                 let cause = "the key is too long for the variable PROCESSION_KEY";
@@ -60,36 +75,44 @@ impl Commands {
         }
     }
 
-    /// Kills the running commands and their children, and starts no more.
-    pub(super) fn kill(&self) {
-        self.running().take().into_iter().flatten().for_each(kill_group);
+    /// Ends the running commands and their children, and starts no more.
+    pub(super) fn stop(&self) {
+        self.processes.stop();
     }
 
-    /// `None` after [`kill`](Self::kill).
-    fn wait_for(&self, turn: &Turn) -> io::Result<Option<ExitStatus>> {
-        let mut command = self.command(turn);
-        // Start under the lock, so that `kill` misses no process.
-        let mut child = {
-            let mut running = self.running();
-            let Some(running) = running.as_mut() else { return Ok(None) };
-            let child = command.spawn()?;
-            running.insert(child.id());
-            child
+    /// `None` after [`stop`](Self::stop).
+    fn wait_for(&self, turn: &Turn) -> io::Result<Option<Ended>> {
+        let Some(mut process) = self.processes.start(&mut self.command(turn))? else {
+            return Ok(None);
         };
-        if let Some(mut stdin) = child.stdin.take() {
-            // A command need not read its input.
-            let _ = stdin.write_all(turn.payload());
-        }
-        let status = child.wait();
-        let is_known = self.running().as_mut().is_some_and(|running| running.remove(&child.id()));
-        Ok(Some(status?).filter(|_| is_known))
+        let (group, (exited, has_exited)) = (process.group(), mpsc::channel::<()>());
+        let end_after = move |limit: Duration| {
+            let is_late = has_exited.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+            is_late.then(|| {
+                let (key, partition) = (names::of_group(turn.group()), turn.partition().partition);
+                let place = format!("key {key}, offset {partition}:{}", turn.offset());
+                note(&format!("{place}: ending the command, which has run for {limit:?}"));
+                terminate(&[group]);
+                limit
+            })
+        };
+        let ended = thread::scope(|scope| {
+            let spawn =
+                |limit| thread::Builder::new().spawn_scoped(scope, move || end_after(limit));
+            // Dropped before the scope waits for the timer, also after an error.
+            let (exited, timer) = (exited, self.timeout.map(spawn).transpose()?);
+            let status = process.run(turn.payload())?;
+            drop(exited);
+            let timeout = timer.and_then(|timer| timer.join().ok().flatten());
+            Ok(timeout.map_or(Ended::Exited(status), Ended::TimedOut))
+        });
+        let succeeded = matches!(&ended, Ok(Ended::Exited(status)) if status.success());
+        if self.processes.finish(&process, succeeded) { ended.map(Some) } else { Ok(None) }
     }
 
     fn command(&self, turn: &Turn) -> Command {
-        let mut command = Command::new("sh");
+        let mut command = processes::shell(&self.script);
         command
-            .args(["-c", &self.script])
-            .stdin(Stdio::piped())
             .env_remove(TOKEN_VARIABLE)
             .env("PROCESSION_PARTITION", turn.partition().partition.to_string())
             .env("PROCESSION_OFFSET", turn.offset().to_string())
@@ -101,27 +124,6 @@ impl Commands {
             Some(key) => command.env("PROCESSION_KEY", names::text(key)),
             None => command.env_remove("PROCESSION_KEY"),
         };
-        // In its own process group, the command does not get the terminal's Ctrl-C and can finish.
-        #[cfg(unix)]
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
         command
     }
-
-    fn running(&self) -> MutexGuard<'_, Option<HashSet<u32>>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
-
-#[cfg(unix)]
-fn kill_group(leader: u32) {
-    use rustix::process::{Pid, Signal, kill_process_group};
-
-    if let Some(leader) = i32::try_from(leader).ok().and_then(Pid::from_raw) {
-        // The group may have exited already.
-        let _ = kill_process_group(leader, Signal::KILL);
-    }
-}
-
-/// Without process groups, commands get the console's Ctrl-C themselves.
-#[cfg(not(unix))]
-const fn kill_group(_: u32) {}

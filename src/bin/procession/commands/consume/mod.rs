@@ -2,21 +2,25 @@
 
 mod admin;
 mod exec;
+mod pipe;
+mod processes;
 mod verdict;
 
 use std::error::Error as _;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use procession::{AbsentKey, Class, ErrorKind, Failure, Policy, Retry, Summary, Turn};
+use procession::{AbsentKey, Class, ErrorKind, Failure, Policy, Retry, Summary, Turn, Warning};
 
 use self::admin::AdminArgs;
 use self::exec::Commands;
+use self::pipe::Printer;
 use self::verdict::{Halt, Verdict};
 use super::letters;
 use crate::error::CliError;
 use crate::location::{IfMissing, Location, LogArgs, Writable};
-use crate::output::{Output, Pipe, note, record};
+use crate::output::{Output, Pipe, note};
 use crate::stop;
 
 /// The default number of commands that run at once.
@@ -25,7 +29,7 @@ const COMMANDS: u16 = 16;
 /// Print a subscription's records or run a command for each, in order per key
 ///
 /// Progress is committed, so the next run continues where this one stopped. Ctrl-C or SIGTERM lets
-/// running commands finish for up to 30 s; a second one kills them.
+/// running commands finish for up to 30 s; a second one ends them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession consume data/orders --subscription export --until-end --json
@@ -52,6 +56,9 @@ pub(crate) struct Args {
     /// How many keys are handled at once [default: 16 with --exec, otherwise 1]
     #[arg(long, value_name = "N")]
     concurrency: Option<NonZeroU16>,
+    /// End a command that has run for this long, such as 30s, 500ms or 5m; it counts as failed [default: no limit]
+    #[arg(long, value_name = "TIME", requires = "exec", value_parser = duration)]
+    timeout: Option<Duration>,
     /// How often a failing command is run for one record
     #[arg(long, value_name = "N", default_value = "8")]
     attempts: NonZeroU32,
@@ -101,6 +108,11 @@ async fn consume(
 ) -> Result<(), CliError> {
     let halt: Arc<OnceLock<Halt>> = Arc::default();
     let halted = Arc::clone(&halt);
+    let if_stuck = match (&args.exec, args.timeout) {
+        (None, _) => "; standard output is not being read",
+        (Some(_), None) => " with --timeout",
+        (Some(_), Some(_)) => "",
+    };
     let mut builder = log
         .subscribe(&args.subscription)
         .absent_key(AbsentKey::Serial)
@@ -110,7 +122,9 @@ async fn consume(
         .on_exhausted_of(Class::Corrupt, Policy::Stop)
         .on_warning(move |warning| {
             if halted.get().is_none() {
-                note(warning);
+                let advice =
+                    if matches!(warning, Warning::TurnSlow { .. }) { if_stuck } else { "" };
+                note(&format!("{warning}{advice}"));
             }
         });
     if args.until_end {
@@ -119,11 +133,12 @@ async fn consume(
     let consumer = builder.build()?;
     let _server = args.admin.serve(consumer.handle())?;
 
-    let commands = args.exec.clone().map(|script| Arc::new(Commands::new(script)));
+    let commands = args.exec.as_deref().map(|script| Commands::new(script, args.timeout));
+    let (commands, printer) = (commands.transpose()?.map(Arc::new), Printer::new(out));
     let (handle, running) = (consumer.handle(), commands.clone());
     stop::on_signal(
         move || handle.request_shutdown(),
-        move || running.iter().for_each(|all| all.kill()),
+        move || running.iter().for_each(|all| all.stop()),
     )?;
     let handle = consumer.handle();
     stop::on_stdout_closed(move || handle.request_shutdown())?;
@@ -133,7 +148,7 @@ async fn consume(
     let (running, halting) = (commands.clone(), Arc::clone(&halt));
     let handler = move |turn: Turn| match running
         .as_ref()
-        .map_or_else(|| print(&turn, out), |all| all.run(&turn))
+        .map_or_else(|| print(&turn, &printer), |all| all.run(&turn))
     {
         Verdict::Done => Ok(()),
         Verdict::Failed(failure) => Err(failure),
@@ -144,7 +159,7 @@ async fn consume(
     };
     let result = consumer.run_blocking(threads.into(), handler).await;
     // A command that outlived the drain would overlap the next run of its record.
-    commands.inspect(|all| all.kill());
+    commands.inspect(|all| all.stop());
     match (result, halt.get()) {
         (Err(e), _) if e.kind() != ErrorKind::Exhausted => Err(e.into()),
         (_, Some(Halt::Error(message))) => Err(message.as_str().into()),
@@ -158,8 +173,8 @@ async fn consume(
     }
 }
 
-fn print(turn: &Turn, out: Output) -> Verdict {
-    match out.stream(&record::line(turn.partition().partition, turn.record(), out.is_json())) {
+fn print(turn: &Turn, printer: &Printer) -> Verdict {
+    match printer.print(turn) {
         Ok(Pipe::Open) => Verdict::Done,
         Ok(Pipe::Closed) => Verdict::Halt(Halt::PipeClosed),
         Err(error) => Verdict::Halt(Halt::Error(error.to_string())),
@@ -184,4 +199,16 @@ fn report(summary: &Summary, args: &Args) -> Result<(), CliError> {
         )
         .into()),
     }
+}
+
+/// A number without a unit is in seconds.
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let units = [("ms", 0.001), ("s", 1.0), ("min", 60.0), ("m", 60.0), ("h", 3600.0), ("", 1.0)];
+    let seconds = units.iter().find_map(|(unit, seconds)| {
+        Some(text.strip_suffix(*unit)?.trim().parse::<f64>().ok()? * seconds)
+    });
+    let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    duration
+        .filter(|it| !it.is_zero())
+        .ok_or("expected a time above zero, such as 30s, 500ms or 5m")
 }

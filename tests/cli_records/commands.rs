@@ -1,0 +1,83 @@
+//! How the commands of `consume --exec` end.
+
+use rustix::process::Signal;
+
+use crate::support::Folder;
+
+const TO_END: &str = "consume log --subscription s --until-end";
+
+/// In these tests, the consumer's output ends only when all processes of its commands have exited too.
+#[test]
+fn a_command_and_its_children_end_with_a_consumer_that_is_killed() {
+    // `timeout` moves to a process group of its own.
+    let script = "trap '' TERM HUP; timeout 60 sh -c 'echo started; sleep 20; echo child' & sleep 20; echo late";
+    for signal in [Signal::HUP, Signal::QUIT, Signal::KILL] {
+        let folder = Folder::new();
+        folder.send("log", &[("a", "1"), ("b", "2")]);
+        let mut consumer = folder.start(&format!("{TO_END} --exec {script}"));
+        assert_eq!([consumer.line(), consumer.line()], ["started"; 2]);
+        consumer.signal(signal);
+        // The tests may have been started with this signal ignored.
+        consumer.signal(Signal::KILL);
+        assert_eq!(consumer.wait().out, "", "{signal:?}");
+        assert_eq!(folder.run(TO_END).ok().lines().count(), 2);
+    }
+}
+
+#[test]
+fn background_processes_end_with_the_consumer() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1")]);
+    assert_eq!(folder.run(&format!("{TO_END} --exec (sleep 20; echo late) & cat")).ok(), "1");
+}
+
+#[test]
+fn the_processes_of_a_failed_command_end_before_it_is_retried() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1")]);
+    let script = "if [ $PROCESSION_ATTEMPT = 2 ]; then echo second; exit; fi
+                  (trap 'echo first; exit' TERM; touch ready; for n in $(seq 400); do sleep 0.05; done) &
+                  until [ -e ready ]; do sleep 0.01; done; exit 1";
+    assert_eq!(folder.run(&format!("{TO_END} --exec {script}")).ok(), "first\nsecond\n");
+}
+
+#[test]
+fn a_command_that_times_out_is_terminated_and_has_failed() {
+    let folder = Folder::new();
+    // The command does not read this payload, which is larger than a pipe's buffer.
+    folder.send("log", &[("a", &"x".repeat(100_000))]);
+    let script = "trap 'echo terminated; exit 0' TERM; sleep 60 & wait";
+    let ended = folder.run(&format!("{TO_END} --attempts 2 --timeout 2s --exec {script}"));
+    ended.fails(&["key a, offset 0:0", "after 2 attempts", "--timeout"]);
+    assert_eq!(ended.out, "terminated\nterminated\n");
+}
+
+#[test]
+fn a_command_that_ignores_sigterm_is_killed() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1")]);
+    let script = "trap '' TERM; timeout 60 sh -c \"trap '' TERM; sleep 30; echo child\"; echo late";
+    let ended = folder.run(&format!("{TO_END} --attempts 1 --timeout 1 --exec {script}"));
+    ended.fails(&["--timeout"]);
+    assert_eq!(ended.out, "");
+}
+
+#[test]
+fn a_second_signal_lets_the_command_clean_up() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1")]);
+    let script = "trap 'echo terminated; exit 0' TERM; sh -c 'echo started; exec sleep 20' & wait";
+    let mut consumer = folder.start(&format!("{TO_END} --exec {script}"));
+    assert_eq!(consumer.line(), "started");
+    consumer.signal(Signal::INT);
+    consumer.signal(Signal::TERM);
+    assert_eq!(consumer.wait().out, "terminated\n");
+    assert_eq!(folder.run(TO_END).ok(), "0:0\ta\t1\n");
+}
+
+#[test]
+fn a_timeout_needs_a_command_and_a_positive_duration() {
+    for rest in ["--timeout 1", "--timeout 0 --exec true", "--timeout soon --exec true"] {
+        Folder::new().refuses(&format!("{TO_END} {rest}"), 2, "--timeout");
+    }
+}
