@@ -1,5 +1,6 @@
 //! The public handle of a log that is open read-only.
 
+use std::any::Any;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -11,7 +12,7 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, GroupKey,
-    Growth, Log, LogInfo, Offset, Partition, Position, Resize, Version, Want,
+    Growth, Log, LogInfo, LogUuid, Offset, Partition, Position, Resize, Version, Want,
 };
 
 use super::history::History;
@@ -229,6 +230,18 @@ impl fmt::Debug for FileReader {
 impl Log for FileReader {
     fn info(&self) -> Arc<LogInfo> {
         self.stream().current_info()
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+
+    fn uncommitted(&self) -> Option<Arc<dyn Log>> {
+        None
+    }
+
+    fn former_uuid(&self) -> Option<LogUuid> {
+        None
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {

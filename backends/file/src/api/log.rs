@@ -1,5 +1,6 @@
 //! The public handle of a log that is open for writing.
 
+use std::any::Any;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -11,7 +12,7 @@ use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, Growth, Log, LogInfo,
-    Offset, Partition, Position, Resize, Version, Want,
+    LogUuid, Offset, Partition, Position, Resize, Version, Want,
 };
 
 use super::handles::Handles;
@@ -225,6 +226,18 @@ impl Log for FileLog {
             Backend::Local(log) => log.handles.stream.current_info(),
             Backend::Shared(log) => log.info(),
         }
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+
+    fn uncommitted(&self) -> Option<Arc<dyn Log>> {
+        None
+    }
+
+    fn former_uuid(&self) -> Option<LogUuid> {
+        None
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {

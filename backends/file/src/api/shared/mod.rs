@@ -3,6 +3,7 @@
 mod host;
 mod view;
 
+use std::any::Any;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,7 @@ use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, Growth,
-    Log, LogInfo, Membership, Offset, Partition, Position, Resize, Version, Want,
+    Log, LogInfo, LogUuid, Membership, Offset, Partition, Position, Resize, Version, Want,
 };
 
 use self::host::Host;
@@ -191,6 +192,18 @@ impl Remote for SharedLog {
 impl Log for SharedLog {
     fn info(&self) -> Arc<LogInfo> {
         self.host.view().info()
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+
+    fn uncommitted(&self) -> Option<Arc<dyn Log>> {
+        None
+    }
+
+    fn former_uuid(&self) -> Option<LogUuid> {
+        None
     }
 
     fn cleanup_policy(&self) -> CleanupPolicy {
