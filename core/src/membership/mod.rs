@@ -92,12 +92,15 @@ pub struct Subscription {
     pub logs: Vec<Arc<dyn Log>>,
     /// What to do when unprocessed records were deleted from a log.
     pub out_of_range: OutOfRange,
+    /// The consumer's [`drain_within`](crate::ConsumerBuilder::drain_within), if it was set. A
+    /// handoff must wait that long for running turns.
+    pub drain_within: Option<Duration>,
 }
 
 impl Subscription {
     /// Creates a subscription with [`OutOfRange::Fail`].
     pub fn new(name: impl Into<Arc<str>>, logs: Vec<Arc<dyn Log>>) -> Self {
-        Self { name: name.into(), logs, out_of_range: OutOfRange::default() }
+        Self { name: name.into(), logs, out_of_range: OutOfRange::default(), drain_within: None }
     }
 }
 
@@ -134,6 +137,12 @@ pub trait Seat: Send + Sync {
     /// [`Handle::load`](crate::Handle::load) includes them. Must not block.
     fn buffered_bytes(&self) -> u64 {
         0
+    }
+
+    /// Whether the condition that [`Event::Unread`] reported still holds; false by default.
+    /// [`Handle::health`](crate::Handle::health) calls it under the consumer's lock.
+    fn has_unread_partitions(&self) -> bool {
+        false
     }
 
     /// Lists the members of the subscription for [`Handle::status`](crate::Handle::status); none by default or if
@@ -238,6 +247,14 @@ pub enum Event {
     /// The assignment is overdue or has not been confirmed for a long time. Holds the likely cause,
     /// for [`Warning::MemberWaits`](crate::Warning::MemberWaits).
     Waits(String),
+    /// Partitions of the subscription are not being read, for
+    /// [`Warning::PartitionsUnread`](crate::Warning::PartitionsUnread).
+    Unread {
+        /// The partitions.
+        partitions: Vec<PartitionId>,
+        /// The likely cause, and what to do.
+        why: String,
+    },
     /// Records for a started claim, in ascending order.
     Records(Claim, Chunk),
     /// The member no longer owns these partitions. If they were not drained, they are fenced: the

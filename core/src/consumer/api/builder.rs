@@ -332,10 +332,11 @@ impl ConsumerBuilder {
     /// Limits how long a shutdown or handoff waits for running turns. The default is 30 s.
     ///
     /// After that, turns are cancelled at their next await point. This does not count as an
-    /// attempt, and their records run again. The same limit applies to retrying the final commit
-    /// after transient errors.
+    /// attempt, and their records run again. A shutdown retries its final commit within the same
+    /// limit. If the turns have used it up, the commit gets up to 6 s more, and leaving 12 s.
     pub const fn drain_within(mut self, limit: Duration) -> Self {
         self.options.drain_within = limit;
+        self.subscription.drain_within = Some(limit);
         self
     }
 

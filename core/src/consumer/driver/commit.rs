@@ -1,12 +1,13 @@
-//! Stores snapshots of progress: at an interval, on demand, and once more at the end.
+//! Stores snapshots of progress: at an interval, and on demand.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::wait::{changed_before, report_if_slow, sleep};
+use super::wait::{changed_before, report_if_slow};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
@@ -20,22 +21,21 @@ use crate::types::{Claim, Epoch};
 use crate::{Error, ErrorKind};
 
 /// The minimum wait before a failed commit is repeated.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
+pub(super) const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Commits until the consumer is drained.
-pub(super) async fn commit_loop(engine: &Arc<Engine>) {
+/// Commits whenever that is due. If it is dropped, the next [`commit`] completes the one in flight.
+pub(super) async fn commit_loop(engine: &Arc<Engine>) -> Infallible {
     let (mut seen, mut timer) = (Seen::default(), engine.runtime.timer());
     let now = engine.runtime.now();
     let (mut interval_ends, mut back_off_ends) = (now, now);
     loop {
-        let not_before = match engine.locked(|it| (it.lifecycle().is_drained(), it.commit_due())) {
-            (true, _) => return last_commit(engine).await,
-            (_, CommitDue::No) => {
+        let not_before = match engine.locked(|state| state.commit_due()) {
+            CommitDue::No => {
                 engine.changed.changed(&mut seen).await;
                 continue;
             }
-            (_, CommitDue::AfterInterval) => interval_ends.max(back_off_ends),
-            (_, CommitDue::Now) => back_off_ends,
+            CommitDue::AfterInterval => interval_ends.max(back_off_ends),
+            CommitDue::Now => back_off_ends,
         };
         let started = engine.runtime.now();
         if started < not_before {
@@ -48,17 +48,6 @@ pub(super) async fn commit_loop(engine: &Arc<Engine>) {
         };
         // Measured from the start of the commit, so that a slow store does not lengthen the interval.
         interval_ends = later(started, engine.options().commit_every);
-    }
-}
-
-/// Retries for up to `drain_within`, so that a short outage of the store repeats no records.
-async fn last_commit(engine: &Arc<Engine>) {
-    let deadline = later(engine.runtime.now(), engine.options().drain_within);
-    while let Err(error) = commit(engine).await {
-        if !error.is_transient() || later(engine.runtime.now(), RETRY_AFTER) > deadline {
-            return engine.fail(error);
-        }
-        sleep(engine, RETRY_AFTER).await;
     }
 }
 

@@ -33,6 +33,9 @@ impl Inlet for EngineInlet {
                 engine.warn(&Warning::Skipped { partition: claim.partition, from, to });
             }
             Event::Waits(why) => engine.warn(&Warning::MemberWaits { why }),
+            Event::Unread { partitions, why } => {
+                engine.warn(&Warning::PartitionsUnread { partitions, why });
+            }
             Event::Live => engine.update(|_, effects| effects.wake_workers = true),
             Event::Failed(error) => engine.fail(error),
         }

@@ -24,9 +24,9 @@ pub(super) use inspect::{explain_group, status};
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use futures::future::{select, try_join_all};
+use futures::future::{Either, select, try_join_all};
 
 use self::growth::KnownPartitions;
 use self::wait::{changed_before, sleep_until, unless_stopping};
@@ -36,12 +36,7 @@ use super::state::SLOW_AFTER;
 use crate::Error;
 use crate::log::Position;
 use crate::membership::{Membership, Seat, Subscription};
-use crate::runtime::later;
 use crate::signal::Seen;
-
-/// The minimum timeout for leaving the group, even when `drain_within` is zero. A Kafka group may need this
-/// long to answer a join and then a leave.
-const LEAVE_WITHIN: Duration = Duration::from_secs(12);
 
 pub(crate) struct Driver {
     pub(crate) engine: Arc<Engine>,
@@ -67,10 +62,8 @@ impl Driver {
         };
         engine.update(|state, effects| state.joined(Arc::clone(&seat), effects));
         find_ends(engine).await;
-        {
-            let foreground = pin!(async {
-                futures::join!(commit::commit_loop(engine), shutdown::drain_on_stop(engine));
-            });
+        let leave_by = {
+            let foreground = pin!(shutdown::commit_until_stopped(engine));
             let background = pin!(async {
                 futures::join!(
                     claim::claim_loop(engine, &known),
@@ -84,14 +77,15 @@ impl Driver {
                     suspect_lease_loop(engine),
                     shutdown::stop_at_end(engine, &*seat),
                     async { engine.fail(seat.drive().await) },
-                    std::future::pending::<()>(),
                 );
+                std::future::pending().await
             });
-            select(foreground, background).await;
-        }
+            let (Either::Left((leave_by, _)) | Either::Right((leave_by, _))) =
+                select(foreground, background).await;
+            leave_by
+        };
         engine.release(&engine.partitions());
-        let within = engine.options().drain_within.max(LEAVE_WITHIN);
-        engine.close(seat.leave(later(engine.runtime.now(), within)).await)
+        engine.close(seat.leave(leave_by).await)
     }
 
     /// Returns `None` if the consumer is stopped first.

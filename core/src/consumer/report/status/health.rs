@@ -48,6 +48,9 @@ pub enum HealthProblem {
     ShuttingDown,
     /// It leases its turns to worker processes, and none is connected.
     NoWorkers,
+    /// Some partitions of the subscription are not being read; see
+    /// [`Warning::PartitionsUnread`](crate::Warning::PartitionsUnread).
+    PartitionsUnread,
 }
 
 impl Health {
@@ -71,6 +74,7 @@ impl fmt::Display for HealthProblem {
             Self::CommitsFailing => "progress cannot be committed",
             Self::CircuitOpen => "the circuit breaker is open",
             Self::NoWorkers => "no worker is connected",
+            Self::PartitionsUnread => "some partitions are not being read",
             Self::Paused => "paused",
             Self::ShuttingDown => "shutting down",
         })

@@ -44,6 +44,10 @@ impl State {
                 self.assignment.was_assigned()
                     && self.seat.as_ref().is_some_and(|seat| !seat.live()),
             ),
+            (
+                HealthProblem::PartitionsUnread,
+                self.seat.as_ref().is_some_and(|seat| seat.has_unread_partitions()),
+            ),
             (HealthProblem::CommitsFailing, self.commits.pending_for(now) >= COMMITS_FAILING_AFTER),
             (HealthProblem::CircuitOpen, self.admission.is_circuit_open()),
             (HealthProblem::NoWorkers, self.leases.lacks_workers()),
