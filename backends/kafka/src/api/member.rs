@@ -123,11 +123,14 @@ impl Membership for Member {
         }
         let topics: Vec<_> = infos.iter().map(|info| info.name.clone()).collect();
         let group = subscription.name.to_string();
+        let loop_config = LoopConfig::new(log.options(), subscription);
         let config = JoinConfig {
             options: log.options().clone(),
             group: group.clone(),
             topics: topics.clone(),
-            partitions: infos.iter().map(|info| info.partitions.get()).sum(),
+            partitions: infos.iter().map(|info| info.partitions.get()).collect(),
+            poll_interval: loop_config.poll_interval(),
+            fetch_wait: JoinConfig::FETCH_WAIT,
             uuids: infos.iter().map(|info| info.uuid).collect(),
             cluster: log.0.cluster.clone(),
             metadata_client: Arc::clone(log.metadata_client()),
@@ -152,7 +155,6 @@ impl Membership for Member {
         }
         let (client, feed) = config.join()?;
         mailbox.open(client.queue());
-        let loop_config = LoopConfig::new(log.options(), subscription.out_of_range);
         let (task, jobs) = job_channel();
         let poll_loop =
             PollLoop::new(client, feed, config, (inlet, task), Arc::clone(mailbox), loop_config);

@@ -18,6 +18,8 @@ use crate::support::{number, sleep_until};
 
 /// The interval for polling other members' commits, which Kafka does not announce.
 const POLL_EVERY: Duration = Duration::from_secs(1);
+/// The timeout for leaving while no broker is reachable.
+const LEAVE_WHILE_DOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Dropping it leaves the group in the background.
 pub(super) struct KafkaSeat {
@@ -48,6 +50,10 @@ impl Seat for KafkaSeat {
 
     fn buffered_bytes(&self) -> u64 {
         self.mailbox.buffered_bytes()
+    }
+
+    fn has_unread_partitions(&self) -> bool {
+        self.mailbox.has_unread()
     }
 
     /// Runs handoff jobs. Returns only if the poll thread ends, which means that it panicked.
@@ -93,9 +99,19 @@ impl Seat for KafkaSeat {
         if self.mailbox.send(|commands| commands.leave = Some(leave)).is_none() {
             return Ok(());
         }
+        let is_down = self.mailbox.is_down();
+        let deadline =
+            if is_down { deadline.min(Instant::now() + LEAVE_WHILE_DOWN_WITHIN) } else { deadline };
         match select(left, pin!(sleep_until(deadline))).await {
             // The sender is dropped when the client has closed.
             Either::Left(_) => Ok(()),
+            // librdkafka does not report a failed LeaveGroup either.
+            Either::Right(_) if is_down => {
+                tracing::warn!(target: "procession::kafka", subscription = self.group,
+                    "cannot leave the consumer group because no broker is reachable; the \
+                     coordinator will remove this member after `session.timeout.ms`");
+                Ok(())
+            }
             Either::Right(_) => Err(Error::new(ErrorKind::Timeout, "leave the consumer group")
                 .with_hint(
                     "the group coordinator did not respond; it will remove this member after \

@@ -9,8 +9,8 @@ pub enum Protocol {
     /// clients that do not.
     #[default]
     Cooperative,
-    /// Eager rebalancing (`range`): every rebalance revokes and reassigns all partitions. This is
-    /// the traditional default of Kafka clients.
+    /// Eager rebalancing (`range` or `roundrobin`, whichever the other members use): every rebalance
+    /// revokes and reassigns all partitions. This is the traditional default of Kafka clients.
     Eager,
     /// Server-side assignment (KIP-848, Kafka 4.0 or later). The broker chooses the assignor and
     /// the session timeout. Experimental.

@@ -10,6 +10,9 @@ use super::client::{Config, canonical};
 use super::oauth::Tokens;
 use super::reserved;
 
+/// The default of `reconnect.backoff.ms`.
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(500);
+
 /// Brokers and properties. Not `Debug`, because properties may contain passwords.
 #[derive(Clone)]
 pub(crate) struct Settings {
@@ -96,6 +99,16 @@ impl Settings {
         self.properties.get(canonical(name)).map(String::as_str)
     }
 
+    /// The value that the user gave for a reserved property.
+    pub(crate) fn get_reserved(&self, name: &str) -> Option<&str> {
+        self.reserved.get(name).map(|value| value.trim())
+    }
+
+    /// The longest wait between two attempts to connect to a broker.
+    pub(crate) fn reconnect_backoff_max(&self) -> Duration {
+        self.millis("reconnect.backoff.max.ms", 10_000)
+    }
+
     /// A property in milliseconds. librdkafka rejects values that are not numbers.
     pub(crate) fn millis(&self, name: &str, default: u64) -> Duration {
         let chosen = self.get(name).and_then(|value| value.parse().ok());
@@ -143,6 +156,10 @@ impl Settings {
         if fetch_bytes.is_some_and(|bytes| bytes < 1_000_000) {
             config.set("message.max.bytes", "1000");
         }
+        // A client that has lost all brokers bootstraps again after half of this, without a growing backoff, and
+        // starts a thread each time. librdkafka's default of 100 ms makes that a busy loop.
+        let backoff = RECONNECT_BACKOFF.min(self.reconnect_backoff_max());
+        config.set("reconnect.backoff.ms", backoff.as_millis().to_string());
         for (name, value) in defaults {
             config.set(name, *value);
         }

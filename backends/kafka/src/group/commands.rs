@@ -1,7 +1,7 @@
 //! Commands for the poll thread, and the mailbox that delivers them.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,10 @@ pub(crate) struct Mailbox {
     live_until_ms: AtomicU64,
     /// Bytes in the read-ahead buffers of all partitions.
     buffered_bytes: AtomicU64,
+    /// Partitions were reported as unread, and still are.
+    has_unread: AtomicBool,
+    /// No broker is reachable.
+    is_down: AtomicBool,
 }
 
 /// Pending commands, each kind in arrival order. Bounded by the partition count and one commit at a
@@ -77,10 +81,22 @@ pub(crate) enum LookupResult {
     Woken,
     /// This topic was deleted and recreated since its log was connected.
     Recreated(String),
+    /// The partitions that the group's members own.
+    Assigned(Result<Vec<PartitionOffset>, Code>),
+    /// The ends of partitions that have not advanced.
+    Ends(HashMap<(String, i32), u64>),
+    /// Whether the coordinator has answered a probe.
+    Probed(bool),
 }
 
-/// A partition and its decoded commit.
-pub(crate) type FetchedCommit = (PartitionOffset, Result<DecodedCommit, Code>);
+/// A partition and its commit.
+#[derive(Debug)]
+pub(crate) struct FetchedCommit {
+    pub(crate) at: PartitionOffset,
+    pub(crate) found: Result<DecodedCommit, Code>,
+    /// The end of the committed progress and its leader epoch, if a member has committed one.
+    pub(crate) leader_epoch: Option<(Offset, i32)>,
+}
 
 impl ClaimRequest {
     /// Refuses the claim of a revoked partition, which would fence its new owner.
@@ -143,6 +159,22 @@ impl Mailbox {
     pub(crate) fn set_live_until(&self, until: Duration) {
         let until = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
         self.live_until_ms.store(until, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_unread(&self) -> bool {
+        self.has_unread.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_has_unread(&self, has_unread: bool) {
+        self.has_unread.store(has_unread, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        self.is_down.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_is_down(&self, is_down: bool) {
+        self.is_down.store(is_down, Ordering::Relaxed);
     }
 
     pub(crate) fn buffered_bytes(&self) -> u64 {

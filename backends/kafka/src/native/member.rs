@@ -5,6 +5,8 @@
 //! enqueue their event, which the [`Feed`] returns after the records that preceded it. The commit
 //! callback runs on librdkafka's background thread, so responses also arrive while polling has stopped.
 
+mod assignments;
+
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
@@ -20,11 +22,12 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::producer::PARTITION_UA;
 use rdkafka::types::RDKafkaType;
 
+use self::assignments::assigned_partitions;
 use super::client::{Context, fatal_error, metadata, start};
 use super::code::{self, RawCode, outcome};
-use super::event::{EventKind, locations};
+use super::event::{EventKind, PartitionOffset, locations};
 use super::feed::{Callbacks, Feed};
-use super::ffi::{millis, result, text};
+use super::ffi::{array, millis, result, text};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
 use super::topics::{TopicId, topic_ids};
@@ -88,15 +91,40 @@ impl GroupClient {
         unsafe { bindings::rd_kafka_poll_set_consumer(client.native_ptr()) };
         let is_static = config.get("group.instance.id").is_some_and(|id| !id.is_empty());
         let member = Self { client, is_static };
+        member.subscribe(topics).map_err(|code| KafkaError::Subscription(code.to_string()))?;
+        let feed = Feed::new(member.queue(), Arc::clone(&member.client.context().events));
+        Ok((member, feed))
+    }
+
+    fn subscribe(&self, topics: &[String]) -> Result<(), Code> {
         let mut list = TopicPartitionList::new();
         for topic in topics {
             list.add_partition(topic, PARTITION_UA);
         }
         // SAFETY: both are alive, and the list is copied.
-        result(unsafe { bindings::rd_kafka_subscribe(member.native(), list.ptr()) })
-            .map_err(|code| KafkaError::Subscription(code.to_string()))?;
-        let feed = Feed::new(member.queue(), Arc::clone(&member.client.context().events));
-        Ok((member, feed))
+        result(unsafe { bindings::rd_kafka_subscribe(self.native(), list.ptr()) })
+    }
+
+    /// Revokes all partitions, leaves the group and joins it again. Unlike a restart, this makes
+    /// the group rebalance even for a static member.
+    pub(crate) fn resubscribe(&self, topics: &[String]) -> Result<(), Code> {
+        // SAFETY: the client is alive.
+        result(unsafe { bindings::rd_kafka_unsubscribe(self.native()) })?;
+        self.subscribe(topics)
+    }
+
+    /// The partitions that the members of `group` own, if it is stable. Blocks.
+    pub(crate) fn assigned_in(
+        &self,
+        group: &str,
+        within: Duration,
+    ) -> Result<Vec<PartitionOffset>, Code> {
+        assigned_partitions(&self.client, group, within)
+    }
+
+    /// Whether it has a `group.instance.id`.
+    pub(crate) const fn is_static(&self) -> bool {
+        self.is_static
     }
 
     /// A handle that can wake the [`Feed`]. Must be dropped before the client.
@@ -182,6 +210,29 @@ impl GroupClient {
     ) -> Result<(), Code> {
         // SAFETY: both are alive.
         result(unsafe { code::rd_kafka_committed(self.native(), partitions.ptr(), millis(within)) })
+    }
+
+    /// The committed leader epoch of each partition of the list, in order; negative where there is none.
+    pub(crate) fn committed_leader_epochs(list: &TopicPartitionList) -> Vec<i32> {
+        // SAFETY: the list is alive, and has `cnt` elements.
+        unsafe {
+            let elements = array((*list.ptr()).elems, (*list.ptr()).cnt).iter();
+            elements
+                .map(|element| bindings::rd_kafka_topic_partition_get_leader_epoch(element))
+                .collect()
+        }
+    }
+
+    /// Sets the leader epoch that is committed with the last partition of the list.
+    pub(crate) fn set_last_leader_epoch(list: &TopicPartitionList, epoch: i32) {
+        let Some(last) = list.count().checked_sub(1) else { return };
+        // SAFETY: the list is alive, nothing borrows its elements, and `last` is within it.
+        unsafe {
+            bindings::rd_kafka_topic_partition_set_leader_epoch(
+                (*list.ptr()).elems.add(last),
+                epoch,
+            );
+        }
     }
 
     /// The ids of these topics.

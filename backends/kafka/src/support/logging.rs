@@ -1,7 +1,19 @@
 //! Forwards librdkafka's logs and transient errors to `tracing`.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::RDKafkaErrorCode as Code;
+
+/// How long a repeated failure is logged only at `DEBUG`.
+const REPEAT_AFTER: Duration = Duration::from_secs(30);
+/// The most failures that are remembered. Further ones are always logged.
+const RECENT_MAX: usize = 1024;
+
+/// Shared by all clients, because each of them reports the same outage.
+static RECENT: Mutex<RecentFailures> = Mutex::new(RecentFailures(BTreeMap::new()));
 
 /// The most verbose level that `tracing` has enabled. By default, `rdkafka` would ask the `log`
 /// crate.
@@ -21,6 +33,7 @@ pub(crate) fn log_transient(code: Option<Code>, reason: &str) {
         Some(Code::BrokerTransportFailure | Code::Resolve) => {
             tracing::debug!(target: "procession::kafka", "{reason}");
         }
+        _ if is_repeat(reason) => tracing::debug!(target: "procession::kafka", "{reason}"),
         Some(code) => tracing::warn!(target: "procession::kafka", "{code}: {reason}"),
         None => tracing::warn!(target: "procession::kafka", "{reason}"),
     }
@@ -31,7 +44,16 @@ pub(crate) fn log(level: RDKafkaLogLevel, facility: &str, message: &str) {
     // Every client gets all of the user's properties, and the one that validates them has no brokers.
     let expected = facility == "CONFWARN"
         && (message.contains("will be ignored by this") || message.contains("`bootstrap.servers`"));
-    match if expected { RDKafkaLogLevel::Debug } else { level } {
+    let level = match (facility, level) {
+        _ if expected => RDKafkaLogLevel::Debug,
+        // A failed connection is retried. Whatever it makes fail returns its own error.
+        ("FAIL", RDKafkaLogLevel::Error | RDKafkaLogLevel::Warning) => match is_repeat(message) {
+            true => RDKafkaLogLevel::Debug,
+            false => RDKafkaLogLevel::Warning,
+        },
+        _ => level,
+    };
+    match level {
         RDKafkaLogLevel::Emerg
         | RDKafkaLogLevel::Alert
         | RDKafkaLogLevel::Critical
@@ -47,5 +69,43 @@ pub(crate) fn log(level: RDKafkaLogLevel, facility: &str, message: &str) {
         RDKafkaLogLevel::Debug => {
             tracing::debug!(target: "procession::kafka", "{facility}: {message}");
         }
+    }
+}
+
+fn is_repeat(message: &str) -> bool {
+    RECENT.lock().unwrap_or_else(PoisonError::into_inner).is_repeat(message, Instant::now())
+}
+
+/// When each failure was last logged. librdkafka suppresses repeats too, but forgets them each time it bootstraps.
+struct RecentFailures(BTreeMap<String, Instant>);
+
+impl RecentFailures {
+    fn is_repeat(&mut self, message: &str, now: Instant) -> bool {
+        // Removes the parts that vary: "[thrd:name]: failure (after 3ms in state CONNECT)".
+        let thread = message.strip_prefix("[thrd:").and_then(|rest| rest.split_once("]: "));
+        let failure = thread.map_or(message, |(_, failure)| failure);
+        let failure = failure.rsplit_once(" (after ").map_or(failure, |(failure, _)| failure);
+        self.0.retain(|_, at| now.saturating_duration_since(*at) < REPEAT_AFTER);
+        let is_repeat = self.0.contains_key(failure);
+        if !is_repeat && self.0.len() < RECENT_MAX {
+            self.0.insert(failure.to_owned(), now);
+        }
+        is_repeat
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_logged_once_per_interval_and_broker() {
+        let (mut recent, now) = (RecentFailures(BTreeMap::new()), Instant::now());
+        assert!(
+            !recent.is_repeat("[thrd:a:1/1]: a:1/1: refused (after 0ms in state CONNECT)", now)
+        );
+        assert!(recent.is_repeat("a:1/1: refused (after 7ms in state CONNECT)", now));
+        assert!(!recent.is_repeat("b:1/2: refused (after 7ms in state CONNECT)", now));
+        assert!(!recent.is_repeat("a:1/1: refused", now + REPEAT_AFTER));
     }
 }

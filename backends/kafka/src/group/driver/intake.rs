@@ -1,6 +1,6 @@
 //! Copies fetched records into the read-ahead buffer of their partition.
 
-use procession_core::{Offset, RoutingEpoch, Stored};
+use procession_core::{Offset, PartitionId, RoutingEpoch, Stored};
 
 use crate::group::state::FetchBuffers;
 use crate::native::Message;
@@ -19,24 +19,30 @@ impl RecordIntake {
         Self { topic_ids: Vec::new(), pool: BufferPool::new() }
     }
 
-    /// Buffers a record if its partition wants it. `topics` is indexed by log.
+    /// Buffers a record if its partition wants it. `topics` is indexed by log. Returns the place of a
+    /// record that shows that the log was truncated.
     pub(super) fn take(
         &mut self,
         message: Message<'_>,
         topics: &[String],
         buffers: &mut FetchBuffers,
-    ) {
-        let Some(log) = self.log_of(message, topics) else { return };
+    ) -> Option<(PartitionId, Offset)> {
+        let log = self.log_of(message, topics)?;
         let partition = partition_id(log, message.partition());
         // Offsets of records are never negative.
         let offset = Offset::new(message.offset().unsigned_abs());
+        let leader_epoch = message.leader_epoch();
+        if !buffers.epochs(partition)?.observe(offset, leader_epoch) {
+            return Some((partition, offset));
+        }
         if buffers.wants(partition, offset) {
             let record = message.copy(|key, payload| self.pool.join(key, payload));
             let log_time = record.timestamp().unwrap_or_default();
             let routing = RoutingEpoch::new(1);
             let stored = Stored { offset, sequence: None, log_time, routing, record };
-            buffers.push(partition, stored, message.leader_epoch());
+            buffers.push(partition, stored, leader_epoch);
         }
+        None
     }
 
     /// Clears the cache, because librdkafka may reuse an address for another topic.

@@ -1,7 +1,7 @@
 //! Configures and creates the client that joins a consumer group.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use procession_core::{Error, ErrorKind, LogUuid};
 
@@ -17,8 +17,12 @@ pub(crate) struct JoinConfig {
     pub(crate) options: KafkaOptions,
     pub(crate) group: String,
     pub(crate) topics: Vec<String>,
-    /// The total over all topics, when their logs connected.
-    pub(crate) partitions: u32,
+    /// The partition count of each topic when its log connected.
+    pub(crate) partitions: Vec<u32>,
+    /// `max.poll.interval.ms`.
+    pub(crate) poll_interval: Duration,
+    /// The default of `fetch.wait.max.ms`.
+    pub(crate) fetch_wait: Duration,
     /// The identity of each topic when its log connected.
     pub(crate) uuids: Vec<LogUuid>,
     pub(crate) cluster: String,
@@ -29,7 +33,27 @@ pub(crate) struct JoinConfig {
 pub(super) const RECREATED_HINT: &str = "the topic was deleted and recreated after this log connected; connect again to read it \
      from its first record";
 
+/// The longest that the default of `fetch.wait.max.ms` grows.
+const FETCH_WAIT_MAX: Duration = Duration::from_secs(5);
+
 impl JoinConfig {
+    /// The first default of `fetch.wait.max.ms`. A newly started partition is not fetched until the
+    /// pending fetch returns, so librdkafka's 500 ms would dominate a handoff.
+    pub(crate) const FETCH_WAIT: Duration = Duration::from_millis(100);
+
+    /// The `fetch.wait.max.ms` of a client.
+    pub(crate) fn chosen_fetch_wait(&self) -> Duration {
+        self.options.settings.millis("fetch.wait.max.ms", self.fetch_wait.as_millis() as u64)
+    }
+
+    /// Lengthens the fetch wait of the next client, unless the user chose it or it is at its
+    /// maximum. Returns whether it did.
+    pub(crate) fn lengthen_fetch_wait(&mut self) -> bool {
+        let before = self.chosen_fetch_wait();
+        self.fetch_wait = FETCH_WAIT_MAX.min(10 * self.fetch_wait);
+        self.chosen_fetch_wait() > before
+    }
+
     /// Whether `id` belongs to the topic that the log connected to.
     pub(crate) fn is_same(&self, topic: &str, id: TopicId) -> bool {
         let at = self.topics.iter().position(|known| known == topic);
@@ -63,7 +87,13 @@ impl JoinConfig {
     /// Creates a client that joins the group.
     pub(crate) fn join(&self) -> Result<(GroupClient, Feed), Error> {
         let Self { options, group, topics, .. } = self;
+        let [poll_interval, fetch_wait] =
+            [self.poll_interval, self.fetch_wait].map(|time| time.as_millis().to_string());
+        let strategy = "partition.assignment.strategy";
+        let eager = options.settings.get_reserved(strategy).unwrap_or("range,roundrobin");
+        let eager = eager.to_ascii_lowercase();
         let mut fixed = vec![
+            ("max.poll.interval.ms", poll_interval.as_str()),
             ("group.id", group.as_str()),
             ("enable.auto.commit", "false"),
             ("enable.auto.offset.store", "false"),
@@ -72,11 +102,12 @@ impl JoinConfig {
             ("enable.partition.eof", "true"),
         ];
         fixed.push(match options.protocol {
-            Protocol::Cooperative => ("partition.assignment.strategy", "cooperative-sticky"),
-            Protocol::Eager => ("partition.assignment.strategy", "range"),
+            Protocol::Cooperative => (strategy, "cooperative-sticky"),
+            Protocol::Eager => (strategy, eager.as_str()),
             Protocol::Consumer => ("group.protocol", "consumer"),
         });
-        let [fetch_bytes, partition_bytes] = fetch_limits(self.partitions).map(|n| n.to_string());
+        let [fetch_bytes, partition_bytes] =
+            fetch_limits(self.partitions.iter().sum()).map(|n| n.to_string());
         let mut defaults = vec![
             // A commit is retried after a connection loss. If that happens before the coordinator
             // is rediscovered, about 500 ms later, librdkafka sees another loss and loops until the
@@ -86,9 +117,7 @@ impl JoinConfig {
             // idle.
             ("fetch.queue.backoff.ms", "10"),
             ("queued.max.messages.kbytes", "16384"),
-            // A newly started partition is not fetched until the pending fetch returns. The default
-            // of 500 ms would dominate a handoff.
-            ("fetch.wait.max.ms", "100"),
+            ("fetch.wait.max.ms", fetch_wait.as_str()),
         ];
         let chosen = |name| options.settings.get(name);
         // Both name the limit for one partition. With any chosen limit, the others keep librdkafka's defaults.

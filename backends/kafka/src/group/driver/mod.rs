@@ -4,6 +4,7 @@ mod consumer_task;
 mod handoff;
 mod intake;
 mod join;
+mod loop_config;
 mod poll_loop;
 mod progress;
 #[cfg(test)]
@@ -11,4 +12,5 @@ pub(super) mod testing;
 
 pub(crate) use consumer_task::{Jobs, job_channel};
 pub(crate) use join::JoinConfig;
-pub(crate) use poll_loop::{LoopConfig, PollLoop};
+pub(crate) use loop_config::LoopConfig;
+pub(crate) use poll_loop::PollLoop;

@@ -12,8 +12,10 @@ mod claims;
 mod failures;
 mod lookups;
 mod rebalance;
+mod session;
+mod unread;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::task::Context;
@@ -30,22 +32,23 @@ use super::consumer_task::ConsumerTask;
 use super::handoff::Handoff;
 use super::intake::RecordIntake;
 use super::join::JoinConfig;
-use crate::config::KafkaOptions;
+use super::loop_config::LoopConfig;
+use crate::config::Protocol;
 use crate::group::commands::{Commands, LookupResult, Mailbox};
 use crate::group::state::{
-    AssignmentState, CommitTracker, FetchBuffers, FlowControl, Idle, MissingTopics, SessionLease,
-    UnansweredCommits,
+    AssignmentState, CommitTracker, Connectivity, Coverage, EpochBound, FetchBuffers, FlowControl,
+    Idle, LeaderEpochs, MissingTopics, SessionLease, Starvation, UnansweredCommits,
 };
 use crate::native::{EventKind, Feed, GroupClient, PartitionOffset};
 use crate::support::errors::from_code;
 use crate::support::{clock, number, partition_id, time_left};
 
-/// The upper limit for draining revoked partitions.
-const DRAIN_WITHIN: Duration = Duration::from_secs(30);
-
 /// How long leaving waits for a pending join: two default heartbeat intervals, since the other
 /// members learn of the rebalance with their next heartbeat.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// How often requests are checked for a timeout while the brokers are down.
+const EXPIRE_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) struct PollLoop {
     /// Declared first, so that it is dropped before the client.
@@ -70,6 +73,10 @@ pub(crate) struct PollLoop {
     is_waking: bool,
     tracker: CommitTracker,
     unanswered: UnansweredCommits,
+    /// What the commit that each partition was claimed from says about its leader epochs.
+    bounds: HashMap<PartitionId, EpochBound>,
+    /// The brokers accept commits with the leader epoch of an earlier leader, as Kafka does.
+    commits_leader_epochs: bool,
     /// Partitions that librdkafka reported as out of range, and when to check their watermarks.
     stalled: Vec<(Instant, PartitionId)>,
     missing: MissingTopics,
@@ -80,23 +87,14 @@ pub(crate) struct PollLoop {
     lease: SessionLease,
     /// `Event::Waits` has been sent for the expired lease.
     reported_waiting: bool,
+    /// When a member with its own store next probes the coordinator; `None` while a probe is in flight.
+    probe_at: Option<Instant>,
+    connectivity: Connectivity,
+    coverage: Coverage,
+    /// The group has assigned partitions of topics that this member does not subscribe to.
+    has_foreign: bool,
+    starvation: Starvation,
     leave: Option<oneshot::Sender<()>>,
-}
-
-/// The settings of a [`PollLoop`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LoopConfig {
-    out_of_range: OutOfRange,
-    session: Duration,
-    drain_within: Duration,
-}
-
-impl LoopConfig {
-    pub(crate) fn new(options: &KafkaOptions, out_of_range: OutOfRange) -> Self {
-        let poll_interval = options.settings.millis("max.poll.interval.ms", 300_000);
-        let drain_within = DRAIN_WITHIN.min(poll_interval / 3);
-        Self { out_of_range, session: options.settings.session(), drain_within }
-    }
 }
 
 /// Leaves the group, which blocks on the coordinator. Also runs after a panic, which can come from
@@ -133,7 +131,15 @@ impl PollLoop {
         config: LoopConfig,
     ) -> Self {
         let protocol = join_config.options.protocol;
+        let drain_within = config.limit.drain_within;
+        // Under KIP-848 the coordinator notices a changed subscription by itself.
+        let may_rebalance = client.is_static() && protocol != Protocol::Consumer;
         Self {
+            connectivity: Connectivity::new(join_config.options.settings.reconnect_backoff_max()),
+            coverage: Coverage::new(drain_within + config.session / 2, may_rebalance),
+            has_foreign: false,
+            starvation: Starvation::new(join_config.chosen_fetch_wait(), Instant::now()),
+            probe_at: Some(Instant::now()),
             feed,
             client: Arc::new(client),
             lookups: Vec::new(),
@@ -142,7 +148,7 @@ impl PollLoop {
             task,
             join_config,
             out_of_range: config.out_of_range,
-            drain_within: config.drain_within,
+            drain_within,
             idle: Idle::joining(Instant::now()),
             assignment: AssignmentState::new(protocol),
             buffers: FetchBuffers::default(),
@@ -152,6 +158,8 @@ impl PollLoop {
             is_waking: false,
             tracker: CommitTracker::default(),
             unanswered: UnansweredCommits::default(),
+            bounds: HashMap::new(),
+            commits_leader_epochs: true,
             stalled: Vec::new(),
             missing: MissingTopics::default(),
             check_ids_at: Instant::now() + lookups::CHECK_IDS_EVERY,
@@ -183,39 +191,14 @@ impl PollLoop {
         self.replace_client();
         self.poll_stalled();
         self.poll_missing();
-        self.check_topic_ids(Instant::now());
+        let now = Instant::now();
+        self.check_topic_ids(now);
+        self.check_unread(now);
+        self.probe_coordinator(now);
+        self.resend(now);
         self.claim();
         self.serve_events();
         ControlFlow::Continue(())
-    }
-
-    fn update_lease(&mut self) {
-        // If the lease expired since the last iteration, waiting turns need `Event::Live`.
-        let was_live = self.mailbox.is_live();
-        self.lease.tick(clock::now(), self.tracker.last_sent());
-        self.mailbox.set_live_until(self.lease.live_until());
-        let is_live = self.mailbox.is_live();
-        if is_live && !was_live {
-            self.inlet.event(Event::Live);
-        }
-        if !is_live && !self.reported_waiting {
-            self.inlet.event(Event::Waits(
-                "no commit has succeeded for half of `session.timeout.ms`: the brokers are \
-                 unreachable, a rebalance is waiting for a killed member, or this process was \
-                 suspended; no turn starts until a commit succeeds or the membership is \
-                 confirmed"
-                    .to_owned(),
-            ));
-        }
-        self.reported_waiting = !is_live;
-        if self.tracker.is_waiting() {
-            self.tracker.expire(Instant::now());
-        }
-        if let Some(event) =
-            self.idle.event(Instant::now(), self.lease.session(), self.drain_within)
-        {
-            self.inlet.event(event);
-        }
     }
 
     /// Waits for a pending JoinGroup before leaving. It blocks the coordinator connection, so
@@ -244,9 +227,12 @@ impl PollLoop {
         let lookups = self.stalled_at().into_iter().chain(self.missing.request_at());
         let lookups = lookups.filter(|_| handoff.is_none());
         let next = handoff.into_iter().chain(self.tracker.claims_at()).chain(lookups);
-        let next = next.chain(self.buffers.resumes_at()).min();
+        let next = next.chain(self.tracker.resend_at()).chain(self.coverage.check_at());
+        let next = next.chain([self.starvation.sample_at()]).chain(self.buffers.resumes_at()).min();
         let left = next.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
-        left.min(self.lease.wait_max())
+        // Requests time out sooner while the brokers are down.
+        let is_failing = self.tracker.is_waiting() && self.connectivity.is_down(now);
+        left.min(self.lease.wait_max()).min(if is_failing { EXPIRE_EVERY } else { Duration::MAX })
     }
 
     // ---- Commands --------------------------------------------------------------------------
@@ -280,11 +266,14 @@ impl PollLoop {
                 LookupResult::Topics(known) => self.on_topics(known),
                 LookupResult::Woken => self.is_waking = false,
                 LookupResult::Recreated(topic) => self.recreated(&topic),
+                LookupResult::Assigned(assigned) => self.on_described(assigned),
+                LookupResult::Ends(ends) => self.on_ends(ends),
+                LookupResult::Probed(is_reachable) => self.on_probed(is_reachable),
             }
         }
         for commit in commits {
             if let Some((id, entries)) = self.tracker.commit(commit, now) {
-                self.send(id, entries);
+                self.send_progress(id, entries);
             }
         }
         self.leave = leave;
@@ -303,6 +292,11 @@ impl PollLoop {
             let is_ours = self.assignment.owned().contains(&claim.partition);
             if !is_ours || !self.buffers.start(claim, from) {
                 continue;
+            }
+            let epochs = LeaderEpochs::new(self.bounds.get(&claim.partition).copied());
+            let from = epochs.fetch_from(from);
+            if let Some(started) = self.buffers.epochs(claim.partition) {
+                *started = epochs;
             }
             // An earlier claim's start can arrive after the partition was reassigned here. Do not
             // restart during a handoff: librdkafka would take the unassign as the answer to the
@@ -357,13 +351,19 @@ impl PollLoop {
             (wait, served) = (Duration::ZERO, served + 1);
             match kind {
                 EventKind::Message(message) => {
-                    self.intake.take(message, &self.join_config.topics, &mut self.buffers);
+                    let topics = &self.join_config.topics;
+                    if let Some((partition, offset)) =
+                        self.intake.take(message, topics, &mut self.buffers)
+                    {
+                        self.log_rewritten(partition, offset);
+                    }
                 }
                 EventKind::End(location) => {
                     if let (Some(partition), Ok(next)) =
                         (self.partition(&location), u64::try_from(location.offset))
                     {
                         self.buffers.advance(partition, Offset::new(next));
+                        self.starvation.reached_end(partition, Offset::new(next));
                     }
                 }
                 EventKind::Assign(partitions) => return self.on_assign(&partitions),
@@ -399,7 +399,10 @@ impl PollLoop {
         let (mut pause, mut resume) = (TopicPartitionList::new(), TopicPartitionList::new());
         for step in std::mem::take(&mut self.flow_control) {
             let (list, partition) = match step {
-                FlowControl::Pause(partition) => (&mut pause, partition),
+                FlowControl::Pause(partition) => {
+                    self.starvation.interrupted(partition);
+                    (&mut pause, partition)
+                }
                 FlowControl::Resume(partition) => {
                     self.resumed.insert(partition);
                     (&mut resume, partition)

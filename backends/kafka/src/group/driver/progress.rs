@@ -65,9 +65,15 @@ pub(super) fn fetch_commits(
         Ok(found)
     };
     let mut looked = Vec::new();
-    for (at, text, result) in committed(&list) {
+    let epochs = GroupClient::committed_leader_epochs(&list);
+    for ((at, text, result), epoch) in committed(&list).into_iter().zip(epochs) {
         let found = read(&at, &text, result);
-        looked.push((at, found));
+        // The end of what was committed, without the uncommitted progress.
+        let DecodedCommit { metadata, .. } =
+            DecodedCommit::new(Offset::new(at.offset.unsigned_abs()), &text);
+        let progress = metadata.progress.filter(|_| metadata.epoch.is_some() && epoch >= 0);
+        let leader_epoch = progress.map(|progress| (progress.end(), epoch));
+        looked.push(FetchedCommit { at, found, leader_epoch });
     }
     // A hung broker uses up the timeout of the partitions after it, so vary the order.
     let first = id % looked.len().max(1);
@@ -81,14 +87,14 @@ pub(super) fn fetch_commits(
 fn check_ends(client: &GroupClient, looked: &mut [FetchedCommit]) {
     let has_ranges = |found: &&DecodedCommit| found.metadata.has_finished_ranges();
     let mut list = TopicPartitionList::new();
-    for (at, found) in &*looked {
+    for FetchedCommit { at, found, .. } in &*looked {
         if found.as_ref().is_ok_and(|found| has_ranges(&found)) {
             list.add_partition(&at.topic, at.partition);
         }
     }
     let ends = if list.count() > 1 { client.ends(list, REQUEST_TIMEOUT) } else { HashMap::new() };
     let deadline = Instant::now() + REQUEST_TIMEOUT;
-    for (at, found) in looked {
+    for FetchedCommit { at, found, .. } in looked {
         let Some(mut claimed) = found.as_ref().ok().filter(has_ranges).cloned() else { continue };
         let left = time_left(deadline);
         let end = match ends.get(&(at.topic.clone(), at.partition)) {

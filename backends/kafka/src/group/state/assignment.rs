@@ -53,6 +53,8 @@ pub(crate) struct AssignmentState {
     is_stuck: bool,
     /// The partitions that the group revoked while a stuck client drains all of them.
     revoked_while_stuck: Vec<PartitionId>,
+    /// The client is leaving the group to join it again, so its next assignment has a new generation.
+    is_resubscribing: bool,
     /// A join or rejoin is pending.
     is_joining: bool,
     /// The member is leaving and ignores further assignments.
@@ -107,7 +109,9 @@ impl AssignmentState {
             // The client is draining everything and will be replaced, so do not claim these.
             return vec![Action::Accept];
         }
+        let has_resubscribed = std::mem::take(&mut self.is_resubscribing);
         if let Some(revoked_in) = self.revoked_in.take()
+            && !has_resubscribed
             && self.protocol == Protocol::Cooperative
         {
             // The assignment that follows a revocation has the same generation. librdkafka then
@@ -249,6 +253,21 @@ impl AssignmentState {
         }
         *self = Self::new(self.protocol);
         Some(Action::Replace)
+    }
+
+    /// Whether no rebalance, handoff or replacement of the client is under way.
+    pub(crate) const fn is_steady(&self) -> bool {
+        !self.is_joining && !self.is_stuck && !self.is_resubscribing && self.handoff.is_none()
+    }
+
+    /// The client will revoke everything, leave the group and join it again.
+    pub(crate) const fn resubscribe(&mut self) {
+        self.is_resubscribing = true;
+    }
+
+    /// The client needs other settings, so [`Self::replace_if_stuck`] drains and replaces it.
+    pub(crate) const fn retire_client(&mut self) {
+        self.is_stuck = true;
     }
 
     /// The client is unusable. Drops all partitions, after which [`Self::replace_if_stuck`] replaces it.

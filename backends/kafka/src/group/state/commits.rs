@@ -17,6 +17,10 @@ use crate::support::errors::kind_of;
 
 /// A request without a response after this long has an unknown outcome.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same while all brokers are down.
+const RESPONSE_TIMEOUT_WHILE_DOWN: Duration = Duration::from_secs(2);
+/// The backoff after a commit that a rebalance made the coordinator refuse.
+const RESEND_BACKOFF: Duration = Duration::from_millis(100);
 /// The backoff after a failed claim.
 const CLAIM_BACKOFF: Duration = Duration::from_millis(100);
 /// A claim that keeps failing for this long returns a transient error, which the consumer reports
@@ -38,6 +42,8 @@ pub(crate) struct CommitTracker {
     /// When the latest claim of each partition was requested.
     requested_at: HashMap<PartitionId, Instant>,
     in_flight: HashMap<usize, InFlight>,
+    /// Commits in flight that must be sent again, and when.
+    resends: Vec<(Instant, usize)>,
     ids: usize,
     /// A claim has been requested.
     is_used: bool,
@@ -71,6 +77,7 @@ pub(crate) struct PendingClaim {
 #[derive(Debug)]
 struct PendingCommit {
     claims: Vec<Claim>,
+    entries: Vec<CommitEntry>,
     results: Vec<Option<Committed>>,
     reply: oneshot::Sender<Vec<Committed>>,
 }
@@ -166,8 +173,8 @@ impl CommitTracker {
         now: Instant,
     ) -> Option<(usize, Vec<CommitEntry>)> {
         let CommitRequest { commits, reply } = request;
-        let mut entries = Vec::new();
-        let mut pending = PendingCommit { claims: Vec::new(), results: Vec::new(), reply };
+        let (claims, entries, results) = Default::default();
+        let mut pending = PendingCommit { claims, entries, results, reply };
         for (claim, progress) in commits {
             let owned = self.owned.get(&claim.partition).copied();
             let known = owned.map(|(epoch, _)| epoch);
@@ -180,14 +187,49 @@ impl CommitTracker {
             if let Some((epoch, topic)) = owned.filter(|(epoch, _)| *epoch == claim.epoch) {
                 let next = progress.next;
                 let metadata = CommitMetadata::new(epoch, progress, topic);
-                entries.push((claim.partition, next, metadata));
+                pending.entries.push((claim.partition, next, metadata));
             }
         }
+        let entries = pending.entries.clone();
         if entries.is_empty() {
             pending.finish();
             return None;
         }
         Some((self.send(RequestKind::Progress(pending), now), entries))
+    }
+
+    /// Schedules progress commit `id` again if `code` only means that the group is rebalancing, and
+    /// returns whether it did. A shutdown may have no time left to retry it.
+    pub(crate) fn postpone(&mut self, id: usize, code: Code, now: Instant) -> bool {
+        let is_rebalancing = code == Code::RebalanceInProgress
+            || kind_of(code) == ErrorKind::Fenced && code != Code::FencedInstanceId;
+        let is_postponed = is_rebalancing && self.entries(id).is_some();
+        if is_postponed {
+            self.resends.push((now + RESEND_BACKOFF, id));
+        }
+        is_postponed
+    }
+
+    pub(crate) fn resend_at(&self) -> Option<Instant> {
+        self.resends.iter().map(|(at, _)| *at).min()
+    }
+
+    /// A postponed commit that is due, unless it has timed out or its partitions were lost.
+    pub(crate) fn take_resend(&mut self, now: Instant) -> Option<(usize, Vec<CommitEntry>)> {
+        let due = self.resends.iter().position(|(at, _)| *at <= now)?;
+        let (_, id) = self.resends.swap_remove(due);
+        // A partition may have been lost and claimed again meanwhile.
+        let is_current = |(partition, _, metadata): &&CommitEntry| {
+            self.owned.get(partition).is_some_and(|(epoch, _)| metadata.epoch == Some(*epoch))
+        };
+        Some((id, self.entries(id)?.iter().filter(is_current).cloned().collect()))
+    }
+
+    fn entries(&self, id: usize) -> Option<&[CommitEntry]> {
+        match &self.in_flight.get(&id)?.kind {
+            RequestKind::Progress(pending) => Some(&pending.entries),
+            RequestKind::Fetch(_) | RequestKind::EpochCommit(_) => None,
+        }
     }
 
     // ---- Responses -------------------------------------------------------------------------
@@ -299,14 +341,23 @@ impl CommitTracker {
 
     /// Times out overdue requests.
     pub(crate) fn expire(&mut self, now: Instant) {
+        self.fail_older(RESPONSE_TIMEOUT, Code::OperationTimedOut, now);
+    }
+
+    /// Times out requests early, because no broker is reachable.
+    pub(crate) fn expire_while_down(&mut self, now: Instant) {
+        self.fail_older(RESPONSE_TIMEOUT_WHILE_DOWN, Code::AllBrokersDown, now);
+    }
+
+    fn fail_older(&mut self, age: Duration, code: Code, now: Instant) {
         let overdue: Vec<usize> = self
             .in_flight
             .iter()
-            .filter(|(_, in_flight)| now.duration_since(in_flight.since) > RESPONSE_TIMEOUT)
+            .filter(|(_, in_flight)| now.duration_since(in_flight.since) > age)
             .map(|(id, _)| *id)
             .collect();
         for id in overdue {
-            self.on_response(id, |_| Err(Code::OperationTimedOut), now);
+            self.on_response(id, |_| Err(code), now);
         }
     }
 
@@ -346,10 +397,15 @@ fn is_retryable(code: Code) -> bool {
 fn refused(partition: PartitionId, code: Code, retryable: bool) -> Error {
     let kind = if retryable { ErrorKind::Unavailable } else { kind_of(code) };
     let error = Error::new(kind, "commit to Kafka").in_partition(partition);
-    error.with_hint(match kind {
-        ErrorKind::TooLarge => {
+    error.with_hint(match code {
+        Code::InvalidCommitOffsetSize => {
+            "the commit of all partitions exceeds the `max.message.bytes` of `__consumer_offsets`; \
+             raise that, or lower `KafkaOptions::progress_bytes_max`"
+                .to_owned()
+        }
+        Code::OffsetMetadataTooLarge => {
             "the commit metadata exceeds the broker's `offset.metadata.max.bytes`; set \
-             `KafkaOptions::progress_bytes_max` to that limit"
+             `KafkaOptions::progress_bytes_max` to that limit (1024 on Azure Event Hubs)"
                 .to_owned()
         }
         _ => code.to_string(),

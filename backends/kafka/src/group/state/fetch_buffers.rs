@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 use procession_core::{Budget, Chunk, Claim, Offset, PartitionId, Stored};
 
+use super::leader_epochs::LeaderEpochs;
+
 /// The normal size of one buffer, on top of the consumer's budget. It always fits one record. A
 /// larger buffer would only cause cache misses.
 const BUFFER: Budget = Budget::new(1024, 256 << 10);
@@ -88,6 +90,7 @@ pub(crate) struct PartitionBuffer {
     next: Offset,
     /// The offset and leader epoch of the last fetched record.
     last: Option<(Offset, i32)>,
+    epochs: LeaderEpochs,
     /// The cumulative credit, and how much of it has been used.
     window: Budget,
     used: Budget,
@@ -128,6 +131,7 @@ impl FetchBuffers {
             claim,
             next: from,
             last: None,
+            epochs: LeaderEpochs::default(),
             window: Budget::ZERO,
             used: Budget::ZERO,
             step: 0,
@@ -199,6 +203,11 @@ impl FetchBuffers {
     /// Whether the partition is started and `offset` is not below its position.
     pub(crate) fn wants(&self, partition: PartitionId, offset: Offset) -> bool {
         self.get(partition).is_some_and(|buffer| offset >= buffer.next)
+    }
+
+    /// The leader epochs of a started partition.
+    pub(crate) fn epochs(&mut self, partition: PartitionId) -> Option<&mut LeaderEpochs> {
+        self.get_mut(partition).map(|buffer| &mut buffer.epochs)
     }
 
     /// Buffers a [wanted](Self::wants) record.
@@ -306,9 +315,14 @@ impl FetchBuffers {
         self.full_until
     }
 
-    /// The fetch position of each partition.
+    /// Where each partition is fetched from, if its fetcher starts now.
     pub(crate) fn positions(&self) -> impl Iterator<Item = (PartitionId, Offset)> + '_ {
-        self.all().map(|buffer| (buffer.claim.partition, buffer.next))
+        self.all().map(|buffer| (buffer.claim.partition, buffer.epochs.fetch_from(buffer.next)))
+    }
+
+    /// The fetch position of each partition that is not paused.
+    pub(crate) fn unpaused(&self) -> impl Iterator<Item = (PartitionId, Offset)> + '_ {
+        self.all().filter(|buffer| !buffer.paused).map(|it| (it.claim.partition, it.next))
     }
 
     pub(crate) fn position(&self, partition: PartitionId) -> Option<(Claim, Offset)> {

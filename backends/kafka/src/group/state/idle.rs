@@ -6,7 +6,11 @@ use procession_core::Event;
 
 /// Tracks how long a member has had no partitions.
 #[derive(Debug)]
-pub(crate) struct Idle(Phase);
+pub(crate) struct Idle {
+    phase: Phase,
+    /// Why joining last failed.
+    error: Option<String>,
+}
 
 #[derive(Debug)]
 enum Phase {
@@ -21,17 +25,24 @@ enum Phase {
 
 impl Idle {
     pub(crate) const fn joining(now: Instant) -> Self {
-        Self(Phase::Joining(now))
+        Self { phase: Phase::Joining(now), error: None }
+    }
+
+    /// librdkafka has reported an error that it retries.
+    pub(crate) fn failed(&mut self, reason: &str) {
+        if matches!(self.phase, Phase::Joining(_)) {
+            self.error = Some(reason.to_owned());
+        }
     }
 
     /// An assignment has arrived.
     pub(crate) const fn assigned(&mut self) {
-        self.0 = Phase::Quiet;
+        self.phase = Phase::Quiet;
     }
 
     /// The assignment has left the member without partitions.
     pub(crate) const fn empty(&mut self, now: Instant) {
-        self.0 = Phase::Empty(now);
+        self.phase = Phase::Empty(now);
     }
 
     /// Returns the event to report, once, if the member has been idle for long. Other members may
@@ -42,12 +53,14 @@ impl Idle {
         session: Duration,
         drain: Duration,
     ) -> Option<Event> {
-        let event = match self.0 {
+        let event = match self.phase {
             Phase::Joining(since) if now.duration_since(since) >= session / 8 => {
+                let error = self.error.take().map(|error| format!("; the last error: {error}"));
                 Event::Waits(format!(
                     "no partitions are assigned yet; other members are still draining, a \
                      killed member's session (`session.timeout.ms`, {session:?}) has not \
-                     expired, or the group coordinator is not responding"
+                     expired, or the group coordinator is not responding{}",
+                    error.unwrap_or_default()
                 ))
             }
             Phase::Empty(since) if now.duration_since(since) >= drain + session / 4 => {
@@ -55,7 +68,7 @@ impl Idle {
             }
             _ => return None,
         };
-        self.0 = Phase::Quiet;
+        self.phase = Phase::Quiet;
         Some(event)
     }
 }

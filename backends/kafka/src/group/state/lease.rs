@@ -14,7 +14,7 @@ use procession_core::PartitionId;
 ///
 /// librdkafka also ignores the session timeout during a rebalance. A member that reaches the
 /// partition leaders but not the coordinator would run forever, so failing commits also end the
-/// lease.
+/// lease. A member with its own store commits nothing to Kafka, and fetches its offsets instead.
 #[derive(Debug)]
 pub(crate) struct SessionLease {
     /// `session.timeout.ms`.
@@ -71,6 +71,12 @@ impl SessionLease {
     /// The commit with this id succeeded.
     pub(crate) fn committed(&mut self, commit: usize, now: Duration) {
         self.suspension = self.suspension.filter(|suspension| commit <= suspension.commit);
+        self.reached(now);
+    }
+
+    /// The coordinator has answered a request. Unless it was a commit, that does not prove the
+    /// membership after a suspension, but heartbeats and joins reach the coordinator too.
+    pub(crate) fn reached(&mut self, now: Duration) {
         self.acknowledged = now;
         self.pending.clear();
         self.pending_since = None;

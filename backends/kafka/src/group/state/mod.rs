@@ -2,16 +2,26 @@
 
 mod assignment;
 mod commits;
+mod connectivity;
+mod coverage;
+mod drain_limit;
 mod fetch_buffers;
 mod idle;
+mod leader_epochs;
 mod lease;
 mod missing;
+mod starvation;
 mod unanswered;
 
 pub(super) use assignment::{Action, AssignmentState};
 pub(super) use commits::{CommitEntry, CommitTracker, PendingClaim};
+pub(super) use connectivity::Connectivity;
+pub(super) use coverage::{Coverage, Remedy};
+pub(super) use drain_limit::{DRAIN_DEFAULT, DrainLimit};
 pub(super) use fetch_buffers::{FetchBuffers, FlowControl};
 pub(super) use idle::Idle;
+pub(super) use leader_epochs::{EpochBound, LeaderEpochs};
 pub(super) use lease::SessionLease;
 pub(super) use missing::MissingTopics;
+pub(super) use starvation::{Stalled, Starvation};
 pub(super) use unanswered::UnansweredCommits;

@@ -27,6 +27,10 @@ impl UnansweredCommits {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether a commit was made in an earlier session.
     pub(crate) fn has_stale(&self, member: &MemberInfo) -> bool {
         self.0.values().any(|member_id| *member_id != member.member_id)

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use futures::task::waker_ref;
-use procession_core::ErrorKind;
+use procession_core::{ErrorKind, Offset, PartitionId};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
@@ -12,9 +12,9 @@ use super::PollLoop;
 use crate::group::commands::{ClaimRequest, FetchedCommit};
 use crate::group::driver::join::RECREATED_HINT;
 use crate::group::driver::progress::UncommittedByPartition;
-use crate::group::state::{CommitEntry, PendingClaim};
-use crate::native::PartitionOffset;
-use crate::offsets::{DecodedCommit, next_claim};
+use crate::group::state::{CommitEntry, EpochBound, PendingClaim};
+use crate::native::{GroupClient, PartitionOffset};
+use crate::offsets::{DecodedCommit, Ignored, next_claim};
 use crate::support::errors::from_code;
 use crate::support::{clock, number};
 
@@ -56,11 +56,12 @@ impl PollLoop {
                 return requests.into_iter().for_each(|request| self.cannot_claim(request, code));
             }
         };
-        let by_partition = |(at, found): FetchedCommit| Some((self.partition(&at)?, found));
+        let by_partition = |commit: FetchedCommit| Some((self.partition(&commit.at)?, commit));
         let found: HashMap<_, _> = found.into_iter().filter_map(by_partition).collect();
         let mut claims = Vec::new();
         for request in requests {
-            let DecodedCommit { metadata, ignored, .. } = match found.get(&request.partition) {
+            let commit = found.get(&request.partition);
+            let DecodedCommit { metadata, ignored, .. } = match commit.map(|commit| &commit.found) {
                 Some(Err(code)) => {
                     self.cannot_claim(request, *code);
                     continue;
@@ -69,6 +70,14 @@ impl PollLoop {
                 None => DecodedCommit::default(),
             };
             let topic = metadata.topic;
+            // A moved or copied commit says nothing about this log.
+            let is_own = matches!(ignored, None | Some(Ignored::Truncated));
+            match commit.and_then(|commit| commit.leader_epoch).filter(|_| is_own) {
+                Some((end, epoch)) => {
+                    self.bounds.insert(request.partition, EpochBound { end, epoch })
+                }
+                None => self.bounds.remove(&request.partition),
+            };
             match next_claim(metadata, request.floor, request.start) {
                 Ok(Some((epoch, progress))) => {
                     if let Some(ignored) = ignored {
@@ -102,12 +111,41 @@ impl PollLoop {
         let _ = request.reply.send(Err(error));
     }
 
-    pub(super) fn send(&mut self, id: usize, mut entries: Vec<CommitEntry>) {
+    /// Fails at once if the brokers are down and librdkafka still holds a commit. The response to that one shows
+    /// when they are back.
+    pub(super) fn send_progress(&mut self, id: usize, entries: Vec<CommitEntry>) {
+        let now = Instant::now();
+        if self.connectivity.is_down(now) && !self.unanswered.is_empty() {
+            return self.tracker.on_response(id, |_| Err(Code::AllBrokersDown), now);
+        }
+        self.send(id, entries);
+    }
+
+    /// Sends a postponed commit again, if one is due.
+    pub(super) fn resend(&mut self, now: Instant) {
+        if let Some((id, entries)) = self.tracker.take_resend(now) {
+            self.send_progress(id, entries);
+        }
+    }
+
+    /// Passes a failure of the whole commit to the tracker.
+    fn commit_failed(&mut self, id: usize, code: Code) {
+        if !self.postpone(id, code) {
+            self.tracker.on_response(id, |_| Err(code), Instant::now());
+        }
+    }
+
+    /// A handoff retries by itself, for a limited time: the group may be waiting for it.
+    fn postpone(&mut self, id: usize, code: Code) -> bool {
+        self.handoff.is_none() && self.tracker.postpone(id, code, Instant::now())
+    }
+
+    fn send(&mut self, id: usize, mut entries: Vec<CommitEntry>) {
         // Another member may own the partitions now. The broker would not refuse the commit: it
         // checks only the generation, and librdkafka sends the current one.
         let member = self.client.member_info();
         if self.assignment.is_lost(&member) {
-            return self.tracker.on_response(id, |_| Err(Code::AssignmentLost), Instant::now());
+            return self.commit_failed(id, Code::AssignmentLost);
         }
         let actions = self.assignment.check_generation(&member);
         self.perform(actions);
@@ -126,11 +164,24 @@ impl PollLoop {
             let origin = self.join_config.uuids[partition.log.get() as usize].into();
             let characters_max = self.join_config.options.progress_bytes_max;
             element.set_metadata(metadata.encode(offset, origin, characters_max));
+            let end = metadata.progress.map(|progress| progress.end());
+            if let Some(epoch) = end.and_then(|end| self.leader_epoch_below(partition, end)) {
+                GroupClient::set_last_leader_epoch(&list, epoch);
+            }
         }
         match self.client.commit(&list, id, &waker_ref(&self.mailbox)) {
             Ok(()) => self.unanswered.sent(id, member),
-            Err(code) => self.tracker.on_response(id, |_| Err(code), Instant::now()),
+            Err(code) => self.commit_failed(id, code),
         }
+    }
+
+    /// The leader epoch to commit with progress that ends at `end`.
+    fn leader_epoch_below(&mut self, partition: PartitionId, end: Offset) -> Option<i32> {
+        let epoch = match self.buffers.position(partition) {
+            Some((_, position)) => self.buffers.epochs(partition)?.below(end, position),
+            None => self.bounds.get(&partition)?.below(end),
+        };
+        epoch.filter(|_| self.commits_leader_epochs)
     }
 
     pub(super) fn on_committed(
@@ -150,6 +201,17 @@ impl PollLoop {
             .collect();
         if answers.values().any(Result::is_ok) {
             self.lease.committed(id, clock::now());
+        }
+        // Unlike Kafka, librdkafka's mock cluster accepts only the current leader's epoch.
+        if answers.values().any(|answer| *answer == Err(Code::FencedLeaderEpoch)) {
+            self.commits_leader_epochs = false;
+        }
+        // Negative codes are librdkafka's own.
+        if !result.is_err_and(|code| (code as i32) < 0) {
+            self.connectivity.responded();
+        }
+        if result.is_err_and(|code| self.postpone(id, code)) {
+            return;
         }
         let result_of = |partition| answers.get(&partition).copied().unwrap_or(result);
         self.tracker.on_response(id, result_of, Instant::now());

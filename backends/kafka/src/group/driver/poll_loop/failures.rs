@@ -10,11 +10,15 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use super::PollLoop;
 use crate::group::driver::join::RECREATED_HINT;
 use crate::native::PartitionOffset;
-use crate::support::errors::{from_code, is_transient_auth_error, kind_of};
+use crate::support::errors::{from_code, is_auth_failure, is_transient_auth_error, kind_of};
 use crate::support::logging::log_transient;
 
 /// The backoff after a failed watermark lookup.
 const LOOKUP_BACKOFF: Duration = Duration::from_millis(200);
+
+/// How to continue after truncation.
+const SEEK_HINT: &str = "use `procession seek` to move the subscription to a time before the \
+     election, or to an offset from which it may continue";
 
 impl PollLoop {
     pub(super) fn on_error(
@@ -30,6 +34,18 @@ impl PollLoop {
         // `Code::Fatal` stands for an underlying error, which the client reports separately.
         let fatal = self.client.fatal_error();
         let code = fatal.filter(|_| code == Code::Fatal).unwrap_or(code);
+        let now = Instant::now();
+        if code == Code::AllBrokersDown {
+            self.connectivity.all_down(now);
+            return log_transient(Some(code), reason);
+        }
+        let is_permanent = if is_auth_failure(code, reason) {
+            // A response of the coordinator shows that only some logins fail.
+            self.coverage.check_again(now);
+            self.connectivity.refused(now)
+        } else {
+            is_permanent(code) && !is_transient_auth_error(code, reason)
+        };
         match (code, partition) {
             (Code::AutoOffsetReset | Code::OffsetOutOfRange, Some(partition)) => {
                 // librdkafka reports the offset if it is out of range, and a negative one after
@@ -56,9 +72,7 @@ impl PollLoop {
                 tracing::warn!(target: "procession::kafka", "subscribed topic not found; retrying: {code}: {reason}");
                 self.missing.add(log.get() as usize, Instant::now());
             }
-            _ if fatal.is_some()
-                || is_permanent(code) && !is_transient_auth_error(code, reason) =>
-            {
+            _ if fatal.is_some() || is_permanent => {
                 let error = match partition {
                     Some(partition) => self.error(kind_of(code), partition),
                     None => Error::new(
@@ -76,7 +90,10 @@ impl PollLoop {
                 }
             }
             // librdkafka retries by itself.
-            _ => log_transient(Some(code), reason),
+            _ => {
+                self.idle.failed(reason);
+                log_transient(Some(code), reason);
+            }
         }
     }
 
@@ -106,10 +123,21 @@ impl PollLoop {
         let error =
             self.error(ErrorKind::NotYetWritten, partition).at_offset(from).with_hint(format!(
                 "the log was truncated by an unclean leader election, and new records may \
-                 reuse offsets that were already processed; a restart resumes at the committed \
-                 offset and skips those records ({reason})"
+                 reuse offsets that were already processed; {SEEK_HINT} ({reason})"
             ));
         self.inlet.event(Event::Failed(error));
+    }
+
+    /// Ends the run at a record that took the offset of a finished one.
+    pub(super) fn log_rewritten(&mut self, partition: PartitionId, offset: Offset) {
+        let error = self.error(ErrorKind::NotYetWritten, partition).at_offset(offset);
+        self.inlet.event(Event::Failed(error.with_hint(format!(
+            "the log was truncated by an unclean leader election after the last commit, and new \
+             records have offsets that count as finished; {SEEK_HINT}"
+        ))));
+        // Do not commit: the next run must find the same contradiction.
+        let action = self.assignment.lose(vec![partition]);
+        self.perform([action]);
     }
 
     /// Looks up the watermarks of stalled partitions. Not during a handoff: librdkafka would take a
@@ -208,6 +236,9 @@ impl PollLoop {
                 return self.inlet.event(Event::Failed(error));
             }
         };
+        if let Some(epochs) = self.buffers.epochs(partition) {
+            epochs.restart(to > position);
+        }
         if to > position {
             self.inlet.event(Event::Skipped { claim, from: position, to });
             self.buffers.advance(partition, to);
@@ -227,15 +258,25 @@ impl PollLoop {
     }
 }
 
-/// Whether an error is permanent.
-fn is_permanent(code: Code) -> bool {
-    matches!(kind_of(code), ErrorKind::NotFound | ErrorKind::Denied | ErrorKind::Config)
+/// Whether an error lasts until somebody changes a setting. librdkafka repeats joins and fetches after any error,
+/// so all others are waited out, such as a full group during a rolling deploy.
+const fn is_permanent(code: Code) -> bool {
+    matches!(kind_of(code), ErrorKind::NotFound | ErrorKind::Denied | ErrorKind::Unsupported)
+        || matches!(
+            code,
+            Code::InconsistentGroupProtocol
+                | Code::InvalidSessionTimeout
+                | Code::InvalidGroupId
+                | Code::InvalidTopic
+                | Code::InvalidRequest
+                | Code::InvalidArgument
+        )
 }
 
 /// Whether a batch can never be decoded. librdkafka skips some such batches and refetches others
 /// forever.
 const fn is_unreadable(code: Code) -> bool {
-    matches!(kind_of(code), ErrorKind::Corrupt | ErrorKind::Unsupported)
+    matches!(kind_of(code), ErrorKind::Corrupt | ErrorKind::Unsupported | ErrorKind::TooLarge)
 }
 
 /// The hint for an error that ends the run.
@@ -243,7 +284,8 @@ fn hint(code: Code, reason: &str) -> String {
     match code {
         Code::InconsistentGroupProtocol => {
             "other members of the consumer group use a different assignment strategy; select \
-             theirs with `KafkaOptions::protocol`"
+             theirs with `KafkaOptions::protocol`, or stop them first if it is none of \
+             `cooperative-sticky`, `range` and `roundrobin`"
                 .to_owned()
         }
         Code::InvalidSessionTimeout => {
@@ -258,6 +300,14 @@ fn hint(code: Code, reason: &str) -> String {
             "another member joined with the same `group.instance.id` and took over the \
              partitions; give each instance a unique id"
                 .to_owned()
+        }
+        Code::UnreleasedInstanceId => {
+            "a member with the same `group.instance.id` is still in the group; if it was killed, \
+             start again when its session has expired"
+                .to_owned()
+        }
+        Code::MessageSizeTooLarge => {
+            format!("{reason}; raise `fetch.max.bytes` and `receive.message.max.bytes`")
         }
         Code::UnknownPartition => format!(
             "{reason}; if the topic was deleted or recreated with fewer partitions, connect \

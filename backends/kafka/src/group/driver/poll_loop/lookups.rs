@@ -88,6 +88,34 @@ impl PollLoop {
         })
     }
 
+    /// Asks which partitions the group's members own. Returns whether the request is in flight.
+    pub(super) fn request_assignments(&mut self) -> bool {
+        let (group, within) = (self.join_config.group.clone(), self.timeout_behind_fetch());
+        self.spawn_lookup(move |client| LookupResult::Assigned(client.assigned_in(&group, within)))
+    }
+
+    /// Looks up the ends of these partitions. If that fails, the next sample asks again.
+    pub(super) fn request_ends(&mut self, partitions: &[PartitionId]) {
+        let (mut list, within) = (TopicPartitionList::new(), self.timeout_behind_fetch());
+        for partition in partitions {
+            list.add_partition(self.topic(*partition), number(*partition));
+        }
+        self.spawn_lookup(move |client| LookupResult::Ends(client.ends(list, within)));
+    }
+
+    /// Sends a request over the connection that heartbeats use. Returns whether it is in flight.
+    pub(super) fn request_probe(&mut self, partition: PartitionId) -> bool {
+        let list = self.one(partition);
+        self.spawn_lookup(move |client| {
+            LookupResult::Probed(client.committed(&list, REQUEST_TIMEOUT).is_ok())
+        })
+    }
+
+    /// The timeout of a request that may be queued behind a fetch.
+    fn timeout_behind_fetch(&self) -> Duration {
+        REQUEST_TIMEOUT + self.join_config.chosen_fetch_wait()
+    }
+
     fn spawn_lookup(
         &mut self,
         request: impl FnOnce(&GroupClient) -> LookupResult + Send + 'static,

@@ -9,15 +9,18 @@ use rdkafka::TopicPartitionList;
 
 use super::PollLoop;
 use crate::group::driver::handoff::Handoff;
-use crate::group::state::{Action, UnansweredCommits};
+use crate::group::state::{Action, Starvation, UnansweredCommits};
 use crate::native::PartitionOffset;
 use crate::offsets::UncommittedProgress;
 
 impl PollLoop {
     pub(super) fn on_assign(&mut self, partitions: &[PartitionOffset]) {
         self.idle.assigned();
-        let actions =
-            self.assignment.on_assign(&self.client.member_info(), self.partitions(partitions));
+        self.connectivity.responded();
+        self.coverage.assigned(partitions.is_empty(), Instant::now());
+        let known = self.partitions(partitions);
+        self.has_foreign = known.len() < partitions.len() && self.coverage.may_rebalance();
+        let actions = self.assignment.on_assign(&self.client.member_info(), known);
         self.perform(actions);
     }
 
@@ -118,6 +121,8 @@ impl PollLoop {
                 let old = std::mem::replace(&mut self.client, Arc::new(client));
                 self.intake.forget_topic_ids();
                 self.unanswered = UnansweredCommits::default();
+                self.starvation =
+                    Starvation::new(self.join_config.chosen_fetch_wait(), Instant::now());
                 // Dropping it leaves the group, which blocks.
                 self.spawn_joined(move || drop(old));
             }
@@ -146,6 +151,7 @@ impl PollLoop {
                 self.tracker.keep_uncommitted(*partition, finished);
             }
             self.lease.lost(*partition);
+            self.starvation.interrupted(*partition);
             if let Some((_, position)) = self.buffers.position(*partition) {
                 self.pending_unassign.push((*partition, position));
             }

@@ -3,14 +3,18 @@
 use procession_core::{
     Epoch, ErrorKind, Headers, LogId, Partition, Record, RoutingEpoch, Stored, Timestamp,
 };
+use rdkafka::ClientConfig;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::mocking::MockCluster;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::types::RDKafkaRespErr;
 
 use super::*;
 use crate::cluster::{MetadataClient, log_uuid};
+use crate::config::KafkaOptions;
 use crate::group::driver::consumer_task::job_channel;
 use crate::group::driver::testing::RecordingInlet;
+use crate::group::state::DrainLimit;
 
 const P: PartitionId = PartitionId::new(LogId::new(0), Partition::new(0));
 
@@ -22,12 +26,22 @@ fn driver(
     let (group, topics) = ("group".to_owned(), vec!["topic".to_owned()]);
     let metadata_client = Arc::new(MetadataClient::new(options.settings.client(&[], &[])).unwrap());
     let (uuids, cluster) = (vec![log_uuid("", "topic", None)], String::new());
-    let join_config =
-        JoinConfig { options, group, topics, partitions: 1, uuids, cluster, metadata_client };
+    let join_config = JoinConfig {
+        options,
+        group,
+        topics,
+        partitions: vec![1],
+        poll_interval: Duration::from_secs(300),
+        fetch_wait: JoinConfig::FETCH_WAIT,
+        uuids,
+        cluster,
+        metadata_client,
+    };
     let (client, feed) = join_config.join().unwrap();
     let second = Duration::from_secs(1);
     let out_of_range = OutOfRange::Fail;
-    let config = LoopConfig { out_of_range, session: second, drain_within: second };
+    let limit = DrainLimit::new(Some(second), join_config.poll_interval);
+    let config = LoopConfig { out_of_range, session: second, limit };
     let recorder = Arc::new(RecordingInlet::default());
     let inlet = (Arc::clone(&recorder) as _, job_channel().0);
     let mut driver = PollLoop::new(client, feed, join_config, inlet, Arc::default(), config);
@@ -113,4 +127,37 @@ fn a_commit_response_is_served_while_polling_has_stopped_for_a_full_buffer() {
         driver.serve_events();
         assert!(Instant::now() < deadline, "the response did not end the wait");
     }
+}
+
+/// The mock cluster stores no leader epoch with a commit, so the test supplies one.
+#[test]
+fn a_record_of_a_newer_leader_below_the_committed_offset_ends_the_run() {
+    let cluster = MockCluster::new(2).unwrap();
+    cluster.create_topic("topic", 1, 2).unwrap();
+    for leader in [1, 2] {
+        cluster.partition_leader("topic", 0, Some(leader)).unwrap();
+    }
+    let mut config = ClientConfig::new();
+    let producer: BaseProducer =
+        config.set("bootstrap.servers", cluster.bootstrap_servers()).create().unwrap();
+    for _ in 0..3 {
+        producer.send(BaseRecord::to("topic").key("a").payload("1")).unwrap();
+    }
+    producer.flush(Duration::from_secs(60)).unwrap();
+    let (mut driver, recorder, claim) = driver(&cluster);
+    driver.buffers.stop(P);
+    driver.mailbox.open(driver.client.queue());
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let run_while = |driver: &mut PollLoop, is_owned| {
+        while driver.assignment.owned().contains(&P) == is_owned {
+            assert!(Instant::now() < deadline && driver.iterate().is_continue());
+        }
+    };
+    run_while(&mut driver, false);
+    assert!(matches!(recorder.next_event(), Event::Assigned(_)));
+    driver.bounds.insert(P, EpochBound { end: Offset::new(3), epoch: 0 });
+    driver.start(vec![(claim, Offset::new(3))]);
+    run_while(&mut driver, true);
+    let Event::Failed(error) = recorder.next_event() else { panic!("it reads on") };
+    assert_eq!((error.kind(), error.offset()), (ErrorKind::NotYetWritten, Some(Offset::new(2))));
 }

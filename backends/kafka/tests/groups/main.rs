@@ -2,6 +2,11 @@
 //! Method: members that are slow, forgotten, fenced or of another kind, beside others that go on.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+mod assignments;
+mod brokers;
+mod proxy;
+mod shutdown;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::collections::HashMap;

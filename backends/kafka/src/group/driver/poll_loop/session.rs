@@ -1,0 +1,70 @@
+//! Keeps the session lease current, and reports why a member waits.
+
+use std::time::Instant;
+
+use procession_core::Event;
+
+use super::PollLoop;
+use crate::group::state::DRAIN_DEFAULT;
+use crate::support::clock;
+
+impl PollLoop {
+    pub(super) fn update_lease(&mut self) {
+        // If the lease expired since the last iteration, waiting turns need `Event::Live`.
+        let was_live = self.mailbox.is_live();
+        self.lease.tick(clock::now(), self.tracker.last_sent());
+        self.mailbox.set_live_until(self.lease.live_until());
+        let is_live = self.mailbox.is_live();
+        if is_live && !was_live {
+            self.inlet.event(Event::Live);
+        }
+        if !is_live && !self.reported_waiting {
+            let request = if self.tracker.is_used() { "commit" } else { "request" };
+            self.inlet.event(Event::Waits(format!(
+                "no {request} has succeeded for half of `session.timeout.ms`: the brokers are \
+                 unreachable, a rebalance is waiting for another member, or this process was \
+                 suspended; no turn starts until a {request} succeeds or the membership is \
+                 confirmed"
+            )));
+        }
+        self.reported_waiting = !is_live;
+        let now = Instant::now();
+        let is_down = self.connectivity.is_down(now);
+        self.mailbox.set_is_down(is_down);
+        match (self.tracker.is_waiting(), is_down) {
+            (true, true) => self.tracker.expire_while_down(now),
+            (true, false) => self.tracker.expire(now),
+            (false, _) => {}
+        }
+        // Without a partition on its way, a long drain must not delay the readiness of a standby.
+        let drain = match self.coverage.has_unowned() {
+            true => self.drain_within,
+            false => self.drain_within.min(DRAIN_DEFAULT),
+        };
+        if let Some(event) = self.idle.event(now, self.lease.session(), drain) {
+            self.inlet.event(event);
+        }
+    }
+
+    /// Probes the coordinator if that is due. With a user's store, no commit would reveal its loss.
+    pub(super) fn probe_coordinator(&mut self, now: Instant) {
+        if self.tracker.is_used() || self.probe_at.is_none_or(|at| at > now) {
+            return;
+        }
+        let Some((partition, _)) = self.buffers.positions().next() else { return };
+        self.probe_at = None;
+        self.lease.sent(partition, clock::now());
+        if !self.request_probe(partition) {
+            self.on_probed(false);
+        }
+    }
+
+    pub(super) fn on_probed(&mut self, is_reachable: bool) {
+        self.probe_at = Some(Instant::now() + self.lease.session() / 16);
+        if is_reachable {
+            self.lease.reached(clock::now());
+            self.connectivity.responded();
+            self.update_lease();
+        }
+    }
+}

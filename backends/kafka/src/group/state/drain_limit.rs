@@ -1,0 +1,51 @@
+//! Fits `drain_within` and `max.poll.interval.ms` to each other.
+//!
+//! A member's poll interval is also its rebalance timeout: a group evicts a member that drains for
+//! longer, and runs its records elsewhere.
+
+use std::time::Duration;
+
+/// The consumer's default `drain_within`.
+pub(crate) const DRAIN_DEFAULT: Duration = Duration::from_secs(30);
+/// The time that a long handoff needs besides its drain: for a heartbeat, a commit and a join.
+const MARGIN: Duration = Duration::from_secs(60);
+/// librdkafka's maximum.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(86_400);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DrainLimit {
+    /// How long a handoff waits for running turns.
+    pub(crate) drain_within: Duration,
+    pub(crate) poll_interval: Duration,
+}
+
+impl DrainLimit {
+    /// A chosen `drain_within` raises the poll interval. The default one is lowered to fit it.
+    pub(crate) fn new(drain_within: Option<Duration>, poll_interval: Duration) -> Self {
+        let Some(drain_within) = drain_within else {
+            return Self { drain_within: DRAIN_DEFAULT.min(poll_interval / 3), poll_interval };
+        };
+        let drain_within = drain_within.min(POLL_INTERVAL_MAX - MARGIN);
+        let needed = (3 * drain_within).min(drain_within + MARGIN);
+        Self { drain_within, poll_interval: poll_interval.max(needed) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chosen_drain_fits_the_poll_interval_up_to_a_day() {
+        let fit = |drain: Option<u64>, poll| {
+            let limit = DrainLimit::new(drain.map(Duration::from_secs), Duration::from_secs(poll));
+            (limit.drain_within.as_secs(), limit.poll_interval.as_secs())
+        };
+        assert_eq!(fit(None, 300), (30, 300));
+        assert_eq!(fit(None, 45), (15, 45));
+        assert_eq!(fit(Some(120), 300), (120, 300));
+        assert_eq!(fit(Some(600), 300), (600, 660));
+        assert_eq!(fit(Some(10), 6), (10, 30));
+        assert_eq!(fit(Some(u64::MAX), 300), (86_340, 86_400));
+    }
+}
