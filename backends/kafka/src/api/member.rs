@@ -12,19 +12,23 @@ use procession_core::{
     Claim, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Inlet, Key, LogId,
     LogInfo, Membership, Offset, OffsetStore, PartitionId, Progress, Seat, Subscription,
 };
+use rdkafka::TopicPartitionList;
 
 use super::log::KafkaLog;
-use super::offset_client::{OffsetClient, adopt_copies, keys_of, progress_of};
+use super::offset_client::{OffsetClient, adopt_copies, decode_commits, keys_of, progress_of};
 use super::seat::KafkaSeat;
 use crate::group::{
     ClaimRequest, CommitRequest, JoinConfig, LoopConfig, Mailbox, PollLoop, job_channel,
 };
+use crate::native::committed_by;
 use crate::offsets::progress_bytes_max;
 use crate::support::errors::spawn_failed;
 use crate::support::{spawn, spawn_blocking};
 
 /// A commit costs a round trip to the group's coordinator.
 const COMMIT_EVERY: Duration = Duration::from_millis(250);
+/// How long listing the progress may take before a new client is tried.
+const LIST_WITHIN: Duration = Duration::from_secs(3);
 
 impl KafkaLog {
     /// Returns a builder for one member of the subscription `name`, which is the Kafka consumer
@@ -225,13 +229,41 @@ impl OffsetStore for Member {
     /// May be called before joining. Skips logs of other clusters, which `join` refuses.
     async fn list_of(&self, subscription: &str, logs: &[Arc<LogInfo>]) -> Result<Vec<Key>, Error> {
         let log = &self.0.log;
-        let topics = logs.iter().filter(|info| log.is_in_cluster(info)).cloned().collect();
-        keys_of(log, subscription, topics).await
+        let topics: Vec<_> = logs.iter().filter(|info| log.is_in_cluster(info)).cloned().collect();
+        let (own, name, own_topics) = (log.clone(), Arc::from(subscription), topics.clone());
+        let ask = move || Ok(keys_without_login(&own, &name, &own_topics));
+        match spawn_blocking("look up the progress", ask).await? {
+            Some(keys) => Ok(keys),
+            // A new client recovers from more, and says why it fails.
+            None => keys_of(log, subscription, topics).await,
+        }
     }
 
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         self.0.log.store().forget(key).await
     }
+}
+
+/// Like [`keys_of`], over the connection that the log already has: managed brokers limit the rate of logins.
+fn keys_without_login(
+    log: &KafkaLog,
+    name: &Arc<str>,
+    topics: &[Arc<LogInfo>],
+) -> Option<Vec<Key>> {
+    let (client, mut keys) = (log.metadata_client().client(), Vec::new());
+    for topic in topics {
+        let mut list = TopicPartitionList::new();
+        list.add_partition_range(&topic.name, 0, topic.partitions.get().cast_signed() - 1);
+        for commit in
+            decode_commits(committed_by(&client, &[name], &list, LIST_WITHIN).ok()?.pop()?)
+        {
+            let (partition, found) = commit.ok()?;
+            if found.metadata.progress.is_some() {
+                keys.push(Key { subscription: Arc::clone(name), log: topic.uuid, partition });
+            }
+        }
+    }
+    Some(keys)
 }
 
 impl fmt::Debug for Member {

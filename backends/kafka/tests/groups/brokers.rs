@@ -25,6 +25,13 @@ fn proxied(purpose: &str) -> (Cluster, Arc<Proxy>, Site) {
     (cluster, proxy, site)
 }
 
+fn with_login(site: Site) -> Site {
+    site.set("security.protocol", "SASL_PLAINTEXT")
+        .set("sasl.mechanism", "PLAIN")
+        .set("sasl.username", "somebody")
+        .set("sasl.password", "secret")
+}
+
 fn with_warnings(builder: ConsumerBuilder) -> (ConsumerBuilder, Receiver<String>) {
     let (warn, warnings) = channel();
     (builder.on_warning(move |warning| drop(warn.send(warning.to_string()))), warnings)
@@ -41,11 +48,7 @@ fn warning(warnings: &Receiver<String>, part: &str) -> String {
 #[test]
 fn refused_logins_are_retried_after_earlier_ones_succeeded() {
     let (cluster, proxy, site) = proxied("logins");
-    let site = site
-        .set("security.protocol", "SASL_PLAINTEXT")
-        .set("sasl.mechanism", "PLAIN")
-        .set("sasl.username", "somebody")
-        .set("sasl.password", "secret");
+    let site = with_login(site);
     let member = site.join("m1", QUICK);
     site.story.wait_for(site.fill(2, 5));
     proxy.refusals.store(8, Ordering::SeqCst);
@@ -55,6 +58,23 @@ fn refused_logins_are_retried_after_earlier_ones_succeeded() {
     site.fill(2, 5);
     member.wait("records", |_| site.story.done().len() == 20);
     member.leave();
+}
+
+#[test]
+fn a_restart_needs_few_logins() {
+    let (cluster, proxy, site) = proxied("few");
+    let mut direct = Site::at(cluster.brokers(), "few").set("session.timeout.ms", 3000);
+    (direct.topic, direct.subscription) = (site.topic.clone(), site.subscription.clone());
+    direct.fill(1, 1);
+    assert_eq!(direct.finish("m1"), 1);
+    let site = with_login(site);
+    let member = site.join("m2", QUICK);
+    site.story.wait_for(direct.fill(1, 1));
+    member.leave();
+    // Five without a retry: two for the log and three for the member.
+    let logins = proxy.logins.load(Ordering::SeqCst);
+    println!("{logins} logins");
+    assert!(logins <= 7, "{logins} logins");
 }
 
 #[test]

@@ -1,4 +1,6 @@
 //! A proxy that adds what the mock cluster lacks: SASL logins and slow remote storage.
+//!
+//! Unlike `support::proxy`, it answers requests itself: the mock closes the connection at an unknown one.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -17,6 +19,8 @@ const SASL_AUTHENTICATION_FAILED: i16 = 58;
 pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
     broker: SocketAddr,
+    /// How many logins were attempted.
+    pub(crate) logins: AtomicU32,
     /// How many of the next logins are refused.
     pub(crate) refusals: AtomicU32,
     /// A fetch that waits for less than this returns nothing. Needs Fetch version 4.
@@ -27,8 +31,8 @@ impl Proxy {
     pub(crate) fn before(broker: &str) -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (address, broker) = (listener.local_addr().unwrap(), broker.parse().unwrap());
-        let (refusals, storage_latency_ms) = Default::default();
-        let proxy = Arc::new(Self { address, broker, refusals, storage_latency_ms });
+        let (logins, refusals, storage_latency_ms) = Default::default();
+        let proxy = Arc::new(Self { address, broker, logins, refusals, storage_latency_ms });
         let shared = Arc::clone(&proxy);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -61,6 +65,7 @@ impl Proxy {
             SASL_HANDSHAKE => Some([&[0, 0, 0, 0, 0, 1, 0, 5], &b"PLAIN"[..]].concat()),
             SASL_AUTHENTICATE => {
                 let order = Ordering::SeqCst;
+                self.logins.fetch_add(1, order);
                 let refuses = self.refusals.fetch_update(order, order, |n| n.checked_sub(1));
                 let code = if refuses.is_ok() { SASL_AUTHENTICATION_FAILED } else { 0 };
                 Some([&code.to_be_bytes()[..], &[0, 7], b"refused", &[0; 4]].concat())
