@@ -134,3 +134,14 @@ fn dead_letters_come_back_when_a_seek_abandons_their_replay() {
         }
     }
 }
+
+#[test]
+fn a_record_before_a_parked_one_is_not_repeated_after_its_redrive() {
+    let (mut shop, log) = shop(&["a:1"]);
+    crash_after_parking(&mut shop, &log);
+    shop.mend();
+    block_on(Letters::new(log.clone()).redrive("a")).unwrap();
+    shop.run(Policy::park(log)).unwrap();
+    assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
+    assert_eq!(shop.done_of("b"), ["0", "1", "2", "0", "1", "2"]);
+}

@@ -63,6 +63,7 @@ impl Loader {
         last: Option<HeldGroups>,
     ) -> Result<Option<HeldGroups>, Error> {
         let info = self.log.info();
+        let progress = &progress.with_renamed_log(self.log.former_uuid(), info.uuid);
         if !Marks::from_bytes(&progress.marks)?.letters.contains(&info.uuid.into()) {
             return Ok(None);
         }
@@ -163,7 +164,7 @@ pub(crate) async fn read_offsets<T>(
 }
 
 /// Retention can move the start of the log during a scan. The next scan starts there.
-fn retry_if_trimmed(error: Error) -> Error {
+pub(crate) fn retry_if_trimmed(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Trimmed => {
             let hint = format!("retention deleted records during the scan; retry ({error})");
@@ -193,7 +194,7 @@ pub(crate) struct LoadedIndex {
     pub(crate) index: PartitionIndex,
     /// Its partition in the dead-letter log.
     pub(crate) partition: Partition,
-    /// Once the claim has resolved them, only the absorbed ones.
+    /// Once the claim has resolved them, only the absorbed ones, and the finished records before them in held groups.
     pub(crate) uncovered: Vec<Uncovered>,
     /// The claim must be repeated above this epoch, which another owner has used.
     pub(crate) conflict: Option<Epoch>,

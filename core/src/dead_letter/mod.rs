@@ -36,6 +36,7 @@ pub(crate) use index::{Earlier, Group, Offer, PartitionIndex, RedriveScan, finis
 pub(crate) use letter::Cause;
 pub(crate) use load::{
     HeldGroup, HeldGroups, LoadRequest, LoadedIndex, Loader, read_offsets, resolve,
+    retry_if_trimmed,
 };
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use replay::{restore_skipped, retire};

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::progress::{put_varint, take_varint};
-use super::{Checkpoint, LogName, Offset, Progress};
+use super::{Checkpoint, LogName, LogUuid, Offset, Progress};
 use crate::{Error, ErrorKind};
 
 const OPEN: u8 = 1;
@@ -138,6 +138,22 @@ impl Progress {
     #[must_use]
     pub fn crashes(&self, offset: Offset) -> u32 {
         Marks::read(&self.marks).and_then(|marks| marks.suspects.get(&offset).copied()).unwrap_or(0)
+    }
+
+    /// A copy that names a dead-letter log by its `current` identity instead of its `former` one.
+    pub(crate) fn with_renamed_log(&self, former: Option<LogUuid>, current: LogUuid) -> Self {
+        let mut renamed = self.clone();
+        let Some(former) = former.map(LogName::from) else { return renamed };
+        let Some(mut marks) = Marks::read(&self.marks) else { return renamed };
+        let mut is_named = marks.letters.remove(&former);
+        marks.letters.extend(is_named.then(|| LogName::from(current)));
+        for checkpoint in marks.checkpoints.iter_mut().flatten().filter(|it| it.log == former) {
+            (checkpoint.log, is_named) = (current.into(), true);
+        }
+        if is_named {
+            renamed.marks = marks.to_bytes();
+        }
+        renamed
     }
 
     /// Whether a dead-letter log holds parked or cascaded groups of this partition. Their records count as finished.

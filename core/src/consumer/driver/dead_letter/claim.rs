@@ -1,5 +1,6 @@
 //! The dead-letter side of a claim: fences earlier owners, loads held groups, and handles resets and losses.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -11,9 +12,10 @@ use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution,
-    append_one, finished_records, resolve, restore_skipped, retire,
+    Uncovered, append_one, end_of, finished_records, read_next, resolve, restore_skipped, retire,
+    retry_if_trimmed,
 };
-use crate::log::{Batch, CleanupPolicy};
+use crate::log::{Batch, CleanupPolicy, Position};
 use crate::store::Key;
 use crate::types::{Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Replay};
 use crate::{Error, ErrorKind};
@@ -48,9 +50,10 @@ pub(crate) fn check_held_logs(config: &Config, progress: &Progress) -> Result<()
     if config.options.abandons_letters {
         return Ok(());
     }
-    let is_used =
-        |name: &LogName| config.dead_letter_logs.iter().any(|log| *name == log.info().uuid.into());
-    match Marks::from_bytes(&progress.marks)?.letters.into_iter().find(|name| !is_used(name)) {
+    let logs = config.dead_letter_logs.iter();
+    let uuids = logs.flat_map(|log| log.former_uuid().into_iter().chain([log.info().uuid]));
+    let used: Vec<_> = uuids.map(LogName::from).collect();
+    match Marks::from_bytes(&progress.marks)?.letters.into_iter().find(|name| !used.contains(name)) {
         None => Ok(()),
         Some(name) => Err(config.error(ErrorKind::Config).with_hint(format!(
             "groups are held in dead-letter log {name}, which no configured policy uses; continuing would \
@@ -87,6 +90,7 @@ async fn load_index(
 ) -> Result<LoadedIndex, Error> {
     let (log, source) = (loader.log(), engine.log(partition));
     let info = log.info();
+    let progress = &progress.with_renamed_log(log.former_uuid(), info.uuid);
     let wanted = || engine.locked(|state| state.assignment().wants(partition));
     let refused = |error| Warning::LettersRefused { log: info.name.clone(), error };
     let waits = |error| Warning::ClaimWaits { partition, error };
@@ -166,7 +170,9 @@ async fn load_index(
                 // Only shortens the next claim's scan, so its outcome does not matter.
                 drop(log.append(Batch::one(target, loaded.index.snapshot(claimed).write(key))));
             }
-            return Ok(LoadedIndex { uncovered: absorbed, ..loaded });
+            let complete = || with_predecessors(engine, partition, progress, &absorbed).boxed();
+            let uncovered = retry(engine, wanted, waits, complete).await?;
+            return Ok(LoadedIndex { uncovered, ..loaded });
         }
         report_displaced(engine, &info.name, displaced.len())?;
         let again: Vec<_> = retired.iter().filter(|letter| !letter.is_skipped).collect();
@@ -185,6 +191,45 @@ async fn load_index(
             engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
         }
     }
+}
+
+/// Adds the uncovered records that precede the `absorbed` parked and cascaded ones in their groups. They were finished
+/// before those were written, and repeating them after a redrive would reorder the group.
+async fn with_predecessors(
+    engine: &Engine,
+    partition: PartitionId,
+    progress: &Progress,
+    absorbed: &[Uncovered],
+) -> Result<Vec<Uncovered>, Error> {
+    let mut all = absorbed.to_vec();
+    let held = absorbed.iter().filter(|letter| letter.kind.holds() && !letter.is_foreign);
+    // The last letter of a group has its highest source offset.
+    let last: HashMap<_, _> = held.map(|letter| (letter.stored.key().cloned(), letter)).collect();
+    let Some(to) = last.values().map(|letter| letter.stored.offset).max() else { return Ok(all) };
+    let known: HashSet<_> = absorbed.iter().map(|letter| letter.stored.offset).collect();
+    // The cursor of an isolated group passes its predecessors anyway.
+    let from = progress.isolated().map_or(progress.next, |isolated| isolated.others.next);
+    let (source, number) = (engine.log(partition), partition.partition);
+    let from = from.max(end_of(source, number, Position::Earliest).await?);
+    let mut spans = [(number, from..to)].into();
+    while let Some(chunks) = read_next(source, &mut spans).await.map_err(retry_if_trimmed)? {
+        for mut chunk in chunks {
+            engine.config.rekey(&mut chunk.records);
+            for stored in &chunk.records {
+                if let Some(&letter) = last.get(&stored.key().cloned())
+                    && stored.offset < letter.stored.offset
+                    && !known.contains(&stored.offset)
+                    && !progress.covers(stored.offset)
+                {
+                    let mut predecessor = letter.clone();
+                    (predecessor.stored.offset, predecessor.waits) = (stored.offset, false);
+                    all.push(predecessor);
+                }
+            }
+        }
+    }
+    all.sort_by_key(|record| record.stored.offset);
+    Ok(all)
 }
 
 /// The part of an unfinished replay that a seek has skipped, and the part that is still to come.
