@@ -1,0 +1,51 @@
+//! Counts the runs in which each feature had an effect.
+
+use std::collections::BTreeMap;
+
+use crate::driver::Outcome;
+use crate::history::{Event, Reply};
+use crate::scenario::{Feature, OnFailure, Scenario};
+
+/// Each feature's name, and whether it had an effect in this run.
+pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static str, bool> {
+    macro_rules! saw {
+        ($($pattern:tt)+) => {
+            outcome.events.iter().any(|event| matches!(event, $($pattern)+))
+        };
+    }
+    let ran = saw!(Event::Began { .. });
+    let ran_with = |feature| ran && scenario.has(feature);
+    let applied =
+        |policy| scenario.policy == policy && saw!(Event::Ended { rejected: Some(_), .. });
+    let noted = ["breaker", "isolation", "retired letters", "takeover"];
+    let seen = [
+        ("extractor", ran && scenario.has_extractor()),
+        ("slots", ran_with(Feature::Slots)),
+        ("stream", ran_with(Feature::Stream)),
+        ("leases", ran_with(Feature::Leases)),
+        ("sharing", ran_with(Feature::Sharing)),
+        ("batches", saw!(Event::Began { records, .. } if records.len() > 1)),
+        ("policy stop", applied(OnFailure::Stop)),
+        ("policy skip", applied(OnFailure::Skip)),
+        ("policy block", applied(OnFailure::Block)),
+        ("policy dead letter", applied(OnFailure::DeadLetter)),
+        ("policy cascade", applied(OnFailure::Cascade)),
+        ("policy park", applied(OnFailure::Park)),
+        ("park when full", saw!(Event::ParkedWhenFull(_))),
+        ("crash", saw!(Event::Crashed(_))),
+        ("pause", saw!(Event::Paused(..))),
+        ("discard", saw!(Event::Returned(Reply::Discarded { .. }))),
+        ("redrive", saw!(Event::Returned(Reply::Redriven(_)))),
+        ("release", saw!(Event::Returned(Reply::Released(..)))),
+        ("unblock", saw!(Event::Returned(Reply::Unblocked(_)))),
+        ("skip letter", saw!(Event::Returned(Reply::LetterSkipped(_)))),
+        ("supersede", saw!(Event::Began { records, .. } if records[0].1 > 0)),
+        ("skip", saw!(Event::Returned(Reply::Skipped { was_finished: false, .. }))),
+        ("seek", saw!(Event::Returned(Reply::Moved { .. }))),
+        ("resize", saw!(Event::Returned(Reply::Resized))),
+        ("retention", saw!(Event::Returned(Reply::Trimmed))),
+        ("refused command", saw!(Event::Returned(Reply::Refused(why)) if !why.is_empty())),
+        ("refused combination", saw!(Event::Stopped(_, Err((procession::ErrorKind::Config, _))))),
+    ];
+    noted.map(|name| (name, outcome.fired.contains(name))).into_iter().chain(seen).collect()
+}

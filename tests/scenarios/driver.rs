@@ -1,0 +1,287 @@
+//! Plays a scenario, then removes every obstacle and waits for what is owed.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{self, Either, RemoteHandle};
+use procession::{Error, Failure, HealthProblem, SeekTo};
+use procession_sim::Machine;
+use procession_tokio::Tokio;
+
+use crate::history::{Event, Fault, Listed, Member};
+use crate::logs::Logs;
+use crate::member::{self, Running};
+use crate::operator::Operator;
+use crate::oracle::Model;
+use crate::scenario::{Command, Feature, Handling, Id, Key, Scenario, Step};
+use crate::world::World;
+
+/// A step or a wait that takes this long is a stall. It exceeds every timeout of the library.
+const PATIENCE_MS: u64 = 120_000;
+const MEMBERS_MAX: usize = 3;
+
+pub(crate) struct Outcome {
+    pub(crate) events: Vec<Event>,
+    pub(crate) fired: BTreeSet<&'static str>,
+    pub(crate) fault: Option<Fault>,
+}
+
+pub(crate) fn run(scenario: &Scenario) -> Outcome {
+    let (world, result) =
+        if scenario.is_simulated() { simulate(scenario) } else { on_threads(scenario) };
+    let mut state = world.state();
+    let (events, fired) = (state.events.clone(), std::mem::take(&mut state.fired));
+    // The first broken rule is usually the cause of a stall.
+    let fault = Model::replay(scenario, &events).err().or_else(|| result.err());
+    Outcome { events, fired, fault }
+}
+
+fn simulate(scenario: &Scenario) -> (Arc<World>, Result<(), Fault>) {
+    let mut machine = Machine::new(scenario.seed);
+    let world = World::new(scenario, machine.runtime());
+    let logs = Logs::simulated(scenario, &mut machine).expect("valid options");
+    let driver = Driver::new(&world, logs, PathBuf::new(), None);
+    let result = match catch_unwind(AssertUnwindSafe(|| machine.run(Box::pin(driver.play())))) {
+        Ok(result) => result.unwrap_or_else(|| Err(Fault::new("busy loop", "no end"))),
+        Err(panic) => Err(Fault::new("panic", Failure::panic(&*panic).to_string())),
+    };
+    (world, result)
+}
+
+fn on_threads(scenario: &Scenario) -> (Arc<World>, Result<(), Fault>) {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut tokio = tokio::runtime::Builder::new_multi_thread();
+    let tokio = tokio.worker_threads(2).enable_time().build().expect("a runtime");
+    let world = tokio.block_on(async { World::new(scenario, Arc::new(Tokio::current())) });
+    let result = tokio.block_on(Box::pin(async {
+        let open = || Logs::open(scenario, folder.path());
+        let primary = if scenario.has(Feature::Sharing) { Some(open().await?) } else { None };
+        Box::pin(Driver::new(&world, open().await?, folder.path().into(), primary).play()).await
+    }));
+    (world, result)
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Self {
+        Self::new("call failed", format!("{error:?}"))
+    }
+}
+
+struct Driver {
+    world: Arc<World>,
+    logs: Logs,
+    folder: PathBuf,
+    /// The handles that hold the locks of shared logs, until a takeover.
+    primary: Option<Logs>,
+    members: VecDeque<Running>,
+    started: Member,
+    sends: Vec<RemoteHandle<()>>,
+    command: Option<RemoteHandle<()>>,
+}
+
+impl Driver {
+    fn new(world: &Arc<World>, logs: Logs, folder: PathBuf, primary: Option<Logs>) -> Self {
+        let (world, members, sends) = (Arc::clone(world), VecDeque::new(), Vec::new());
+        Self { world, logs, folder, primary, members, started: 0, sends, command: None }
+    }
+
+    async fn play(mut self) -> Result<(), Fault> {
+        let world = Arc::clone(&self.world);
+        if world.scenario.has(Feature::Retention) {
+            // Retention keeps records only for subscriptions that exist.
+            self.logs.offsets.seek(SeekTo::Earliest).execute().await?;
+        }
+        for step in &world.scenario.steps {
+            patiently(&world, step, self.step(*step)).await?;
+        }
+        patiently(&world, "the last calls", self.heal()).await?;
+        self.wait_until(|model, letters| model.is_settled(letters), false).await?;
+        self.wait_until(|model, letters| model.is_drained(letters), true).await?;
+        // Another run must find nothing to do.
+        let (wait, trim) = (Step::WaitMs(200), Step::Run(Command::Trim));
+        for step in [wait, Step::StopAll, trim, Step::Start, wait, Step::StopAll] {
+            patiently(&world, step, self.step(step)).await?;
+        }
+        Ok(())
+    }
+
+    async fn step(&mut self, step: Step) -> Result<(), Fault> {
+        self.forget_stopped();
+        match step {
+            Step::Send(id, key, handling) => self.send(id, key, handling),
+            Step::WaitMs(ms) => self.world.sleep_ms(ms).await,
+            Step::OutageMs(ms) => {
+                let until = self.world.runtime.now() + Duration::from_millis(ms);
+                self.world.state().outage_until = Some(until);
+            }
+            Step::Start => self.start().await?,
+            Step::Stop => self.stop(1).await,
+            Step::StopAll => self.stop(MEMBERS_MAX).await,
+            Step::Crash => {
+                if let Some(Running { member, .. }) = self.members.front() {
+                    self.world.record_of(*member, Event::Crashed(*member));
+                }
+                self.members.pop_front();
+            }
+            Step::Takeover => {
+                if self.primary.take().is_some() {
+                    self.world.fire("takeover");
+                }
+            }
+            Step::Pause(key) => self.pause(key),
+            Step::Resume(key) => self.resume(key),
+            Step::Race(command) => self.issue(command).await,
+            Step::Run(command) => {
+                self.issue(command).await;
+                self.join_command().await;
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, id: Id, key: Key, handling: Handling) {
+        let world = Arc::clone(&self.world);
+        world.state().handling.insert(id, handling);
+        world.record(Event::Sent(id, key));
+        let sending = self.logs.producer.send(world.new_record(id, key));
+        self.sends.push(self.spawn(sending.map(move |result| {
+            world.record(match result {
+                Ok(receipt) => Event::Receipt(id, (receipt.partition, receipt.offset)),
+                Err(error) => Event::Failed(format!("{error:?}")),
+            });
+        })));
+    }
+
+    async fn start(&mut self) -> Result<(), Fault> {
+        self.join_command().await;
+        if self.members.len() < MEMBERS_MAX {
+            let logs = if self.world.scenario.has(Feature::Sharing) {
+                Box::pin(Logs::open(&self.world.scenario, &self.folder)).await?
+            } else {
+                self.logs.clone()
+            };
+            self.started += 1;
+            let folder = self.folder.join(format!("leases-{}", self.started));
+            self.members.extend(member::start(&self.world, &logs, self.started, folder));
+        }
+        Ok(())
+    }
+
+    async fn stop(&mut self, count: usize) {
+        let leaving: Vec<_> = self.members.drain(..count.min(self.members.len())).collect();
+        leaving.iter().for_each(|running| running.handle.request_shutdown());
+        future::join_all(leaving.into_iter().map(|running| running.ended)).await;
+    }
+
+    fn forget_stopped(&mut self) {
+        self.members.retain_mut(|running| (&mut running.ended).now_or_never().is_none());
+    }
+
+    fn pause(&self, key: Option<Key>) {
+        for Running { member, handle, .. } in &self.members {
+            if key.map_or_else(|| handle.pause(), |key| handle.pause_group(key.to_string())) {
+                self.world.record(Event::Paused(*member, key));
+            }
+        }
+    }
+
+    fn resume(&self, key: Option<Key>) {
+        for Running { member, handle, .. } in &self.members {
+            self.world.record(Event::Resumed(*member, key));
+            key.map_or_else(|| handle.resume(), |key| handle.resume_group(key.to_string()));
+        }
+    }
+
+    async fn issue(&mut self, command: Command) {
+        use Command::{SeekBackMs, SeekEarliest, SeekLatest, Skip};
+        self.join_command().await;
+        // A member that joins during a seek may leave it half done, as its errors say.
+        let is_joining =
+            |it: &Running| it.handle.health().problems.contains(&HealthProblem::Joining);
+        while matches!(command, SeekBackMs(_) | SeekEarliest | SeekLatest | Skip(_))
+            && self.members.iter().any(is_joining)
+        {
+            self.world.sleep_ms(5).await;
+        }
+        self.command = Some(self.spawn(self.operator().run(command)));
+    }
+
+    async fn join_command(&mut self) {
+        if let Some(command) = self.command.take() {
+            command.await;
+        }
+    }
+
+    /// Ends the calls in flight, the failures and the pauses.
+    async fn heal(&mut self) -> Result<(), Fault> {
+        self.join_command().await;
+        future::join_all(std::mem::take(&mut self.sends)).await;
+        self.world.state().handling.clear();
+        for step in &self.world.scenario.steps {
+            if let Step::Pause(key) = step {
+                self.resume(*key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps a member running and retries blocked keys until `goal` holds.
+    async fn wait_until(
+        &mut self,
+        goal: fn(&Model<'_>, &[Listed]) -> Result<(), Fault>,
+        redrives: bool,
+    ) -> Result<(), Fault> {
+        let world = Arc::clone(&self.world);
+        let mut waited_ms = 0;
+        loop {
+            let operator = self.operator();
+            let letters = patiently(&world, "listing", operator.list(None).map(Ok)).await?;
+            let model = Model::replay(&world.scenario, &world.state().events)?;
+            match goal(&model, &letters) {
+                Err(_) if !model.is_refused() && waited_ms < PATIENCE_MS => {}
+                result => return if model.is_refused() { Ok(()) } else { result },
+            }
+            for key in model.failed_keys() {
+                operator.handles.iter().for_each(|handle| _ = handle.release(key.to_string()));
+            }
+            if redrives {
+                // It may be refused while an earlier command is carried out.
+                _ = operator.letters().redrive_all().await;
+            }
+            self.forget_stopped();
+            if self.members.is_empty() {
+                self.start().await?;
+            }
+            let ms = 50 + waited_ms / 3;
+            world.sleep_ms(ms).await;
+            waited_ms += ms;
+        }
+    }
+
+    fn operator(&self) -> Operator {
+        let handles = self.members.iter().map(|running| running.handle.clone()).collect();
+        Operator { world: Arc::clone(&self.world), logs: self.logs.clone(), handles }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> RemoteHandle<()> {
+        let (task, handle) = task.remote_handle();
+        self.world.runtime.spawn(Box::pin(task));
+        handle
+    }
+}
+
+async fn patiently<T>(
+    world: &World,
+    what: impl std::fmt::Debug + Send,
+    work: impl Future<Output = Result<T, Fault>> + Send,
+) -> Result<T, Fault> {
+    match future::select(Box::pin(work), pin!(world.sleep_ms(PATIENCE_MS))).await {
+        Either::Left((result, _)) => result,
+        Either::Right(_) => Err(Fault::new("call hangs", format!("{what:?}"))),
+    }
+}

@@ -1,0 +1,96 @@
+//! Opens the source log and the dead-letter log on each backend.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use procession::{
+    ConsumerBuilder, Error, FileLog, Log, OpenOptions, Producer, SubscriptionOffsets,
+};
+use procession_sim::Machine;
+
+use crate::scenario::{Feature, Scenario};
+
+const SUBSCRIPTION: &str = "billing";
+
+/// One process's handles.
+#[derive(Clone)]
+pub(crate) struct Logs {
+    pub(crate) source: Arc<dyn Log>,
+    pub(crate) letters: Arc<dyn Log>,
+    pub(crate) producer: Producer,
+    pub(crate) offsets: SubscriptionOffsets,
+    pub(crate) subscribe: Arc<dyn Fn() -> ConsumerBuilder + Send + Sync>,
+    /// The source, if it is a file log.
+    pub(crate) file: Option<FileLog>,
+}
+
+impl Logs {
+    pub(crate) fn simulated(scenario: &Scenario, machine: &mut Machine) -> Result<Self, Error> {
+        let [source, letters] = file_options(scenario, Path::new("/"));
+        Ok(Self::of_files(machine.open(source)?, machine.open(letters)?))
+    }
+
+    pub(crate) async fn open(scenario: &Scenario, folder: &Path) -> Result<Self, Error> {
+        #[cfg(feature = "kafka")]
+        if scenario.has(Feature::Kafka) {
+            return Self::on_kafka(scenario).await;
+        }
+        let [source, letters] = file_options(scenario, folder);
+        Ok(if scenario.has(Feature::Sharing) {
+            // No lease ends, however slow the machine is.
+            let long = std::time::Duration::from_secs(600);
+            let shared = |options: OpenOptions| options.shared().lease(long).timeout(long);
+            Self::of_files(shared(source).await?, shared(letters).await?)
+        } else {
+            Self::of_files(source.await?, letters.await?)
+        })
+    }
+
+    fn of_files(source: FileLog, letters: FileLog) -> Self {
+        Self {
+            source: Arc::new(source.clone()),
+            letters: Arc::new(letters),
+            producer: source.producer(),
+            offsets: source.offsets(SUBSCRIPTION),
+            file: Some(source.clone()),
+            subscribe: Arc::new(move || source.subscribe(SUBSCRIPTION)),
+        }
+    }
+
+    #[cfg(feature = "kafka")]
+    async fn on_kafka(scenario: &Scenario) -> Result<Self, Error> {
+        let brokers = std::env::var("PROCESSION_KAFKA").expect("run under scripts/kafka");
+        let name = format!("scenario-{}-{:x}", scenario.seed, fastrand::u64(..));
+        let topic = |name: String, partitions: u32| {
+            procession::KafkaLog::connect(&brokers, name)
+                .create(partitions.try_into().expect("at least one partition"), 1)
+                .topic_config("retention.ms", "-1")
+                .set("heartbeat.interval.ms", "100")
+                .set("topic.metadata.refresh.interval.ms", "500")
+        };
+        let partitions = scenario.partitions;
+        let source = topic(name.clone(), partitions).growth_barrier(partitions).await?;
+        Ok(Self {
+            source: Arc::new(source.clone()),
+            letters: Arc::new(topic(format!("{name}-letters"), 2).await?),
+            producer: source.producer(),
+            offsets: source.offsets(name.as_str()),
+            file: None,
+            subscribe: Arc::new(move || source.subscribe(name.as_str())),
+        })
+    }
+}
+
+fn file_options(scenario: &Scenario, folder: &Path) -> [OpenOptions; 2] {
+    // A shared log keeps the receipts for a takeover in a part of each segment.
+    let segment_bytes = if scenario.has(Feature::Sharing) { 2 << 20 } else { 32 << 10 };
+    let open = |name| {
+        let options = FileLog::open(folder.join(name)).progress_bytes(16 << 10);
+        options.segment_bytes(segment_bytes).record_bytes_max(4 << 10)
+    };
+    let mut source = open("source").partitions(scenario.partitions);
+    if scenario.has(Feature::Retention) {
+        source = source.segment_bytes(8 << 10).record_bytes_max(1 << 10).retain_bytes(8 << 10);
+    }
+    [source, open("letters").partitions(2)]
+}

@@ -1,0 +1,108 @@
+//! Random features, traffic and operator commands, judged by what the callers were told.
+//!
+//! A seed yields a `scenario`. The `driver` plays it through the public API and records a
+//! `history`, which the `oracle` judges. See docs/verification/README.md.
+
+#![cfg(unix)]
+
+mod coverage;
+mod driver;
+mod history;
+mod logs;
+mod member;
+mod operator;
+mod oracle;
+mod scenario;
+mod shrink;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Mutex;
+
+use self::driver::{Outcome, run};
+use self::scenario::Scenario;
+
+#[test]
+fn every_receipt_and_command_is_honoured() {
+    let fixed = 100..200;
+    let seeds = seeds(fixed.clone());
+    // Another hundred seeds may miss a rare feature.
+    let is_sample = seeds == fixed || seeds.end - seeds.start >= 1000;
+    for (feature, runs) in check(seeds, false) {
+        assert!(runs > 0 || !is_sample, "no run exercised: {feature}");
+    }
+}
+
+#[cfg(feature = "kafka")]
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn every_receipt_and_command_is_honoured_on_kafka() {
+    check(seeds(0..4), true);
+}
+
+#[test]
+fn a_simulated_seed_replays_exactly() {
+    let scenarios = (0..).map(|seed| Scenario::draw(seed, false));
+    for scenario in scenarios.filter(Scenario::is_simulated).take(5) {
+        let history = || format!("{:?}", run(&scenario).events);
+        assert!(history() == history(), "seed {} has two histories", scenario.seed);
+    }
+}
+
+/// `PROCESSION_SEED` is the first seed, and `PROCESSION_SEEDS` their number.
+fn seeds(default: Range<u64>) -> Range<u64> {
+    match (setting("PROCESSION_SEED"), setting("PROCESSION_SEEDS")) {
+        (None, None) => default,
+        (first, count) => first.unwrap_or(0)..first.unwrap_or(0) + count.unwrap_or(1),
+    }
+}
+
+fn setting(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|value| value.parse().expect("a number"))
+}
+
+/// Runs the seeds, and returns in how many each feature had an effect.
+fn check(seeds: Range<u64>, kafka: bool) -> BTreeMap<&'static str, u64> {
+    let queue = Mutex::new(seeds.clone());
+    let totals = Mutex::new((BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<u64>>::new()));
+    let next = || queue.lock().expect("not poisoned").next();
+    let work = || {
+        while let Some(seed) = next() {
+            let scenario = Scenario::draw(seed, kafka);
+            let outcome = run(&scenario);
+            let mut totals = totals.lock().expect("not poisoned");
+            for (feature, fired) in coverage::fired(&scenario, &outcome) {
+                *totals.0.entry(feature).or_default() += u64::from(fired);
+            }
+            let Some(fault) = &outcome.fault else { continue };
+            let failed = totals.1.entry(fault.rule).or_default();
+            failed.push(seed);
+            let is_first = failed.len() == 1;
+            drop(totals);
+            println!("seed {seed}: {}: {}", fault.rule, fault.detail);
+            if is_first {
+                report(scenario, outcome, seeds.end - seeds.start == 1);
+            }
+        }
+    };
+    // Scenarios on real threads mostly wait.
+    std::thread::scope(|scope| {
+        for _ in 0..setting("PROCESSION_THREADS").unwrap_or(4) {
+            scope.spawn(work);
+        }
+    });
+    let (coverage, failed) = totals.into_inner().expect("not poisoned");
+    println!("seeds={seeds:?} failed={} {coverage:?}", failed.values().flatten().count());
+    assert!(failed.is_empty(), "failing seeds: {failed:?}; repeat one with PROCESSION_SEED");
+    coverage
+}
+
+fn report(scenario: Scenario, outcome: Outcome, with_history: bool) {
+    let seed = scenario.seed;
+    let (scenario, Outcome { events, fault, .. }) = shrink::shrink(scenario, outcome);
+    println!("seed {seed} shrinks to {scenario}\n  {fault:?}");
+    for (index, event) in events.iter().enumerate().filter(|_| with_history) {
+        println!("{index:5} {event:?}");
+    }
+}

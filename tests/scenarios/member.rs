@@ -1,0 +1,221 @@
+//! Configures and runs one consumer, with a handler that records its turns.
+
+use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{self, Either, RemoteHandle};
+use futures::{FutureExt, TryStreamExt};
+use procession::leases::{LeaseServer, LeaseWorker};
+use procession::{
+    Budget, CircuitBreaker, Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Handle, Policy,
+    Retry, Turn, Warning,
+};
+use procession_slots::{Slots, SlotsOptions};
+
+use crate::history::{Event, Member};
+use crate::logs::Logs;
+use crate::scenario::{Feature, Handling, Id, Key, OnFailure};
+use crate::world::{KEY_HEADER, World, decode};
+
+/// Longer than any run, so that no turn is cancelled because the machine is slow.
+const LONG: Duration = Duration::from_secs(600);
+
+/// A consumer that runs. Dropping this drops its future.
+pub(crate) struct Running {
+    pub(crate) member: Member,
+    pub(crate) handle: Handle,
+    pub(crate) ended: RemoteHandle<()>,
+}
+
+/// Starts a consumer, unless it is refused. Leases are served in `folder`.
+pub(crate) fn start(
+    world: &Arc<World>,
+    logs: &Logs,
+    member: Member,
+    folder: PathBuf,
+) -> Option<Running> {
+    world.record(Event::Started(member));
+    let describe = |error: Error| (error.kind(), format!("{error:?}"));
+    let consumer = match configure(world, logs, member).build() {
+        Ok(consumer) => consumer,
+        Err(error) => {
+            world.record(Event::Stopped(member, Err(describe(error))));
+            return None;
+        }
+    };
+    let (handle, owned) = (consumer.handle(), Arc::clone(world));
+    let (task, ended) = async move {
+        let run = Box::pin(run(Arc::clone(&owned), consumer, member, folder));
+        let result = match AssertUnwindSafe(run).catch_unwind().await {
+            Ok(result) => result.map_err(describe),
+            Err(panic) => Err((ErrorKind::Unknown, Failure::panic(&*panic).to_string())),
+        };
+        owned.record_of(member, Event::Stopped(member, result));
+    }
+    .remote_handle();
+    world.runtime.spawn(Box::pin(task));
+    Some(Running { member, handle, ended })
+}
+
+fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder {
+    let (scenario, letters, warned) =
+        (&world.scenario, Arc::clone(&logs.letters), Arc::clone(world));
+    let ms = Duration::from_millis;
+    let budget = if scenario.has(Feature::SmallBudget) { 16 } else { 10_000 };
+    let budget = Budget::new(budget, 64 << 20);
+    let mut builder = (logs.subscribe)()
+        .runtime(Arc::clone(&world.runtime))
+        .workers(2)
+        .seed(scenario.seed)
+        .drain_within(LONG)
+        .retry(Retry::unlimited().initial(ms(10)).max(ms(100)))
+        .on_warning(move |warning| note(&warned, warning))
+        .on_exhausted(match scenario.policy {
+            OnFailure::Stop => Policy::Stop,
+            OnFailure::Skip => Policy::Skip,
+            OnFailure::Block => Policy::Block,
+            OnFailure::DeadLetter => Policy::dead_letter(letters),
+            OnFailure::Cascade => Policy::cascade(letters),
+            OnFailure::Park => Policy::park(letters),
+        });
+    for feature in &scenario.features {
+        builder = match feature {
+            Feature::Extractor | Feature::EventIds => builder.ordering_header(KEY_HEADER),
+            Feature::Batches => builder.batch(4, ms(3)),
+            Feature::Breaker => builder.circuit_breaker(CircuitBreaker::default()),
+            Feature::SmallBudget => builder.budget(budget),
+            Feature::LowConcurrency => builder.concurrency(2),
+            Feature::ParkWhenFull => builder.park_when_full(Arc::clone(&logs.letters)),
+            Feature::Slots => {
+                let options = SlotsOptions::new().slots(3).budget(budget);
+                builder.executor(Slots::new(options.seed((scenario.seed, member as u64))))
+            }
+            _ => builder,
+        };
+    }
+    builder
+}
+
+fn note(world: &World, warning: &Warning) {
+    match warning {
+        Warning::CircuitOpened { .. } => world.fire("breaker"),
+        Warning::GroupIsolated { .. } => world.fire("isolation"),
+        Warning::DeadLettersRetired { .. } => world.fire("retired letters"),
+        Warning::GroupParked { partition, offset, .. } => {
+            world.record(Event::ParkedWhenFull((partition.partition, *offset)));
+        }
+        _ => {}
+    }
+}
+
+async fn run(
+    world: Arc<World>,
+    consumer: Consumer,
+    member: Member,
+    folder: PathBuf,
+) -> Result<(), Error> {
+    let (leases, stream) =
+        (world.scenario.has(Feature::Leases), world.scenario.has(Feature::Stream));
+    let handler = move |turn: &Turn| handle(Arc::clone(&world), member, turn);
+    if leases {
+        let server = LeaseServer::bind(&folder, consumer.stream())?.lease_duration(LONG).run();
+        let worker = LeaseWorker::new(folder).concurrency(4).run(move |turn| handler(&turn));
+        match future::select(Box::pin(server), Box::pin(worker)).await {
+            Either::Left((result, _)) => result.map(drop),
+            Either::Right((result, _)) => result.map(drop),
+        }
+    } else if stream {
+        let deliveries = consumer.stream().try_for_each_concurrent(None, |delivery| {
+            handler(delivery.turn()).map(|result| delivery.finish(result))
+        });
+        deliveries.await
+    } else {
+        consumer.run(move |turn| handler(&turn)).await.map(drop)
+    }
+}
+
+/// A member that has crashed neither starts nor finishes a turn, as if its process were gone.
+fn handle(
+    world: Arc<World>,
+    member: Member,
+    turn: &Turn,
+) -> impl Future<Output = Result<(), Failure>> + Send + use<> {
+    let records = turn.records().iter().map(|stored| decode(stored.payload()));
+    let records: Vec<_> = records.map(|(id, _, version)| (id, version)).collect();
+    let began = Event::Began { member, records: records.clone(), redriven: turn.is_redriven() };
+    world.record_of(member, began);
+    let key = decode(turn.payload()).1;
+    let mut open = OpenTurn { world, member, key, done: Vec::new(), rejected: None, ended: false };
+    async move {
+        let mut result = Ok(());
+        for (id, version) in records {
+            result = open.process(id, version > 0).await;
+            if result.is_err() {
+                break;
+            }
+        }
+        let done = open.done.len() as u32;
+        if !open.end() {
+            pending::<()>().await;
+        }
+        result.map_err(|failure| failure.after_first(done))
+    }
+}
+
+struct OpenTurn {
+    world: Arc<World>,
+    member: Member,
+    key: Key,
+    done: Vec<Id>,
+    rejected: Option<Id>,
+    ended: bool,
+}
+
+impl OpenTurn {
+    async fn process(&mut self, id: Id, is_superseded: bool) -> Result<(), Failure> {
+        let handling = {
+            let mut state = self.world.state();
+            if state.outage_until.is_some_and(|until| self.world.runtime.now() < until) {
+                return Err(Failure::unavailable("the database is down"));
+            }
+            let handling = state.handling.get(&id).copied().filter(|_| !is_superseded);
+            if let Some(Handling::Fails(left) | Handling::Rejects(left)) =
+                state.handling.get_mut(&id)
+            {
+                *left = left.saturating_sub(1);
+            }
+            handling
+        };
+        match handling {
+            Some(Handling::TakesMs(ms)) => self.world.sleep_ms(ms).await,
+            Some(Handling::Fails(1..)) => return Err(Failure::transient("try again")),
+            Some(Handling::Rejects(1..)) => {
+                self.rejected = Some(id);
+                return Err(Failure::permanent("rejected"));
+            }
+            _ => {}
+        }
+        self.done.push(id);
+        Ok(())
+    }
+
+    fn end(&mut self) -> bool {
+        self.ended = true;
+        let Self { member, key, rejected, .. } = *self;
+        let done = std::mem::take(&mut self.done);
+        self.world.record_of(member, Event::Ended { key, done, rejected })
+    }
+}
+
+impl Drop for OpenTurn {
+    fn drop(&mut self) {
+        if !self.ended {
+            // No record of a cancelled turn counts as done.
+            self.done.clear();
+            self.end();
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Runs operator commands, and records what they answered.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use procession::{Budget, Error, Handle, Letters, PartitionSeek, SeekTo, Want};
+
+use crate::history::{Event, Listed, Reply};
+use crate::logs::Logs;
+use crate::scenario::{Command, Feature, Id, Key};
+use crate::world::{World, decode, encode};
+
+pub(crate) struct Operator {
+    pub(crate) world: Arc<World>,
+    pub(crate) logs: Logs,
+    pub(crate) handles: Vec<Handle>,
+}
+
+impl Operator {
+    pub(crate) async fn run(self, command: Command) {
+        self.world.record(Event::Called(command));
+        let reply = Box::pin(self.execute(command)).await;
+        let reply = reply.unwrap_or_else(|error| Reply::Refused(format!("{error:?}")));
+        self.world.record(Event::Returned(reply));
+    }
+
+    /// The unfinished letters of a key, or all of them.
+    pub(crate) async fn list(&self, only: Option<Key>) -> Vec<Listed> {
+        let groups = self.or_report(self.letters().list().await);
+        let placed = self.or_report(self.letters().show_all().await);
+        let listed = placed.into_iter().map(|(place, letter)| {
+            let (id, key, version) = decode(letter.stored.payload());
+            let redriving =
+                groups.iter().any(|it| it.ordered && it.group.as_ref() == letter.stored.key());
+            Listed { id, key, version, skipped: letter.skipped, redriving, place }
+        });
+        listed.filter(|letter| only.is_none_or(|key| letter.key == key)).collect()
+    }
+
+    pub(crate) fn letters(&self) -> Letters {
+        Letters::new(Arc::clone(&self.logs.letters))
+    }
+
+    async fn execute(&self, command: Command) -> Result<Reply, Error> {
+        let (api, nothing) = (self.letters(), Reply::Refused(String::new()));
+        Ok(match command {
+            Command::Discard(key) => {
+                let letters = self.list(key).await;
+                let count = match key {
+                    Some(key) => api.discard(key.to_string()).await?,
+                    None => api.discard_all().await?,
+                };
+                if count == 0 { nothing } else { Reply::Discarded { key, letters, count } }
+            }
+            Command::Redrive(key) => {
+                let letters = self.list(key).await;
+                let count = match key {
+                    Some(key) => api.redrive(key.to_string()).await?,
+                    None => api.redrive_all().await?,
+                };
+                if count == 0 { nothing } else { Reply::Redriven(letters) }
+            }
+            Command::Release(key) => {
+                let letters = self.list(Some(key)).await;
+                api.release(key.to_string()).await?;
+                Reply::Released(key, letters)
+            }
+            Command::SkipLetter(key, nth) => {
+                let Some(letter) = self.letter(key, nth).await else { return Ok(nothing) };
+                api.skip(letter.place).await?;
+                Reply::LetterSkipped(letter)
+            }
+            Command::Supersede(key, nth) => {
+                let Some(letter) = self.letter(key, nth).await else { return Ok(nothing) };
+                let version = letter.version + 1;
+                api.supersede(letter.place, Some(encode(letter.id, key, version).into())).await?;
+                Reply::Superseded(letter, version)
+            }
+            Command::Unblock(key) => {
+                let released = self.handles.iter().filter(|it| it.release(key.to_string())).count();
+                if released == 0 { nothing } else { Reply::Unblocked(key) }
+            }
+            Command::Skip(id) => {
+                let place = self.world.state().events.iter().find_map(|event| match event {
+                    Event::Receipt(of, place) if *of == id => Some(*place),
+                    _ => None,
+                });
+                let Some((partition, offset)) = place else { return Ok(nothing) };
+                let skipped = self.logs.offsets.skip(partition, offset).execute().await?;
+                Reply::Skipped { id, was_finished: skipped.was_finished }
+            }
+            Command::SeekEarliest => self.seek(SeekTo::Earliest).await?,
+            Command::SeekLatest => self.seek(SeekTo::Latest).await?,
+            Command::SeekBackMs(ms) => {
+                let time = self.world.runtime.wall() - Duration::from_millis(ms);
+                self.seek(SeekTo::Time(time.into())).await?
+            }
+            Command::Resize(partitions) => {
+                self.logs.source.resize(partitions).await?;
+                Reply::Resized
+            }
+            Command::Trim => {
+                let Some(log) = &self.logs.file else { return Ok(nothing) };
+                let is_trimmed = log.trim().await?.earliest.iter().any(|offset| offset.get() > 0);
+                if is_trimmed { Reply::Trimmed } else { nothing }
+            }
+        })
+    }
+
+    async fn letter(&self, key: Key, nth: usize) -> Option<Listed> {
+        self.list(Some(key)).await.into_iter().cycle().nth(nth)
+    }
+
+    async fn seek(&self, to: SeekTo) -> Result<Reply, Error> {
+        let moved = self.logs.offsets.seek(to).execute().await?;
+        let mut kept = None;
+        if self.world.scenario.has(Feature::Retention) {
+            kept = Some(self.or_report(self.read_from(&moved).await));
+        }
+        let to = moved.iter().map(|seek| (seek.partition, seek.to..seek.end)).collect();
+        Ok(Reply::Moved { to, letters: self.list(None).await, kept })
+    }
+
+    /// The records from the new positions on. Retention may have left gaps between them.
+    async fn read_from(&self, moved: &[PartitionSeek]) -> Result<BTreeSet<Id>, Error> {
+        let mut ids = BTreeSet::new();
+        for &PartitionSeek { partition, to: mut from, end, .. } in moved {
+            while from < end {
+                let want = [Want { partition, from, max: Budget::MAX }];
+                for chunk in self.logs.source.read(&want, Budget::MAX).await? {
+                    ids.extend(chunk.records.iter().map(|stored| decode(stored.payload()).0));
+                    from = chunk.next;
+                }
+            }
+        }
+        Ok(ids)
+    }
+
+    fn or_report<T: Default>(&self, result: Result<T, Error>) -> T {
+        result.unwrap_or_else(|error| {
+            self.world.record(Event::Failed(format!("{error:?}")));
+            T::default()
+        })
+    }
+}

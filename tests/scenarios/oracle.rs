@@ -1,0 +1,437 @@
+//! Judges a history by what the callers were told. It does no I/O and knows no internals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use procession::{ErrorKind, Offset};
+
+use crate::history::{Event, Fault, Listed, Member, Place, Replays, Reply, Version};
+use crate::scenario::{Feature, Id, Key, OnFailure, Scenario};
+
+const LETTER_SKIPPED: Need = Need::Never("ran after its letter was skipped");
+
+/// What is still owed to the callers after a history.
+pub(crate) struct Model<'a> {
+    scenario: &'a Scenario,
+    places: BTreeMap<Id, Place>,
+    records: BTreeMap<Id, Record>,
+    members: BTreeSet<Member>,
+    running: BTreeMap<Key, Member>,
+    /// Each pause, with the keys that have started a turn since.
+    pauses: BTreeMap<(Member, Option<Key>), BTreeSet<Key>>,
+    released: BTreeSet<Key>,
+    resized: bool,
+    refused: bool,
+}
+
+#[derive(Default)]
+struct Record {
+    key: Key,
+    need: Need,
+    /// The handler has succeeded since the last seek.
+    succeeded: bool,
+    /// It failed permanently, and no operator has asked for it since.
+    failed: bool,
+    /// It is a plain or released dead letter, so its key continues without it.
+    detached: bool,
+    /// A skip reported it as finished, so only a redrive may run it.
+    finished: bool,
+    version: Version,
+    /// Also allowed, while a supersede is in flight.
+    other_version: Option<Version>,
+    /// A command changed it while a consumer was redriving it. This only selects the rule's name.
+    raced: bool,
+    /// A letter from before a seek. Commands on it do not affect the replay.
+    stale_letter: Option<Listed>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Need {
+    #[default]
+    Must,
+    /// A crash or a race leaves it open, until a later record of its key starts.
+    May,
+    /// It may run again only after a crash.
+    Done,
+    /// Running it would break this rule. Only a seek changes that.
+    Never(&'static str),
+}
+
+impl<'a> Model<'a> {
+    /// Checks every event against those before it.
+    pub(crate) fn replay(scenario: &'a Scenario, events: &[Event]) -> Result<Self, Fault> {
+        let receipts = events.iter().filter_map(|event| match event {
+            Event::Receipt(id, place) => Some((*id, *place)),
+            _ => None,
+        });
+        let mut model = Self {
+            scenario,
+            places: receipts.collect(),
+            records: BTreeMap::new(),
+            members: BTreeSet::new(),
+            running: BTreeMap::new(),
+            pauses: BTreeMap::new(),
+            released: BTreeSet::new(),
+            resized: false,
+            refused: false,
+        };
+        let mut in_flight = None;
+        for (index, event) in events.iter().enumerate() {
+            if let Event::Called(_) = event {
+                in_flight = events[index..].iter().find_map(|event| match event {
+                    Event::Returned(reply) => Some(reply),
+                    _ => None,
+                });
+                // Without its reply, the rest cannot be judged.
+                let Some(reply) = in_flight else { break };
+                model.called(reply);
+            }
+            if let Some(reply) = in_flight {
+                model.in_flight(reply);
+            }
+            in_flight.take_if(|_| matches!(event, Event::Returned(_)));
+            model.apply(event).map_err(|Fault { rule, detail }| {
+                Fault::new(rule, format!("{detail} (event {index})"))
+            })?;
+        }
+        Ok(model)
+    }
+
+    /// Whether the consumer has refused the combination of features. Nothing is owed then.
+    pub(crate) const fn is_refused(&self) -> bool {
+        self.refused
+    }
+
+    /// The keys that wait for an operator.
+    pub(crate) fn failed_keys(&self) -> BTreeSet<Key> {
+        self.records.values().filter(|it| it.failed).map(|it| it.key).collect()
+    }
+
+    /// Holds once the consumer needs an operator to continue: every record that is owed is listed,
+    /// behind one that has failed since the last command for it.
+    pub(crate) fn is_settled(&self, letters: &[Listed]) -> Result<(), Fault> {
+        let mut heads = BTreeMap::new();
+        for letter in letters {
+            let head = heads.entry(letter.key).or_insert(letter.id);
+            *head = letter.id.min(*head);
+        }
+        // After a resize, successors wait in the source log. Isolation cannot always pass them.
+        let limits = [Feature::Slots, Feature::SmallBudget, Feature::Kafka];
+        let all_wait =
+            self.scenario.has_extractor() || limits.iter().any(|it| self.scenario.has(*it));
+        if self.resized && all_wait && !letters.is_empty() {
+            return Ok(());
+        }
+        self.none_owed(|id, key| {
+            letters.iter().any(|letter| letter.id == id) || self.resized && heads.contains_key(&key)
+        })?;
+        // On real threads, a redrive can be heard between a handler's failure and its verdict.
+        match heads.values().find(|id| !self.records[*id].failed && self.scenario.is_simulated()) {
+            Some(id) => Err(Fault::new("parked without a failure", format!("record {id}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Holds once everything has been redriven.
+    pub(crate) fn is_drained(&self, letters: &[Listed]) -> Result<(), Fault> {
+        self.none_owed(|_, _| false)?;
+        letters.first().map_or(Ok(()), |it| Err(Fault::new("letter stays", format!("{it:?}"))))
+    }
+
+    fn none_owed(&self, waits: impl Fn(Id, Key) -> bool) -> Result<(), Fault> {
+        let owed =
+            self.records.iter().filter(|(id, it)| it.need == Need::Must && !waits(**id, it.key));
+        let owed: Vec<_> = owed.map(|(id, _)| id).collect();
+        if owed.is_empty() {
+            Ok(())
+        } else {
+            Err(Fault::new("never ran", format!("records {owed:?}")))
+        }
+    }
+
+    fn apply(&mut self, event: &Event) -> Result<(), Fault> {
+        match event {
+            Event::Sent(id, key) => {
+                self.records.insert(*id, Record { key: *key, ..Record::default() });
+            }
+            Event::Began { member, records, redriven } => {
+                self.turn_began(*member, records[0].0)?;
+                for (id, version) in records {
+                    self.check_allowed(*id, *version, *redriven)?;
+                    self.check_order(*id, records, *redriven)?;
+                }
+            }
+            Event::Ended { key, done, rejected } => self.turn_ended(*key, done, *rejected),
+            Event::ParkedWhenFull(place) => {
+                if let Some((&id, _)) = self.places.iter().find(|(_, it)| *it == place) {
+                    self.record(id).failed = true;
+                }
+            }
+            Event::Started(member) => _ = self.members.insert(*member),
+            Event::Crashed(member) => {
+                self.members.remove(member);
+                self.running.retain(|_, owner| owner != member);
+                self.change_all(Need::Done, Need::May);
+            }
+            Event::Stopped(member, result) => self.stopped(*member, result.as_ref().err())?,
+            Event::Paused(member, key) => _ = self.pauses.entry((*member, *key)).or_default(),
+            Event::Resumed(member, key) => _ = self.pauses.remove(&(*member, *key)),
+            Event::Returned(reply) => self.returned(reply),
+            Event::Failed(error) => return Err(Fault::new("call failed", error)),
+            Event::Receipt(..) | Event::Called(_) => {}
+        }
+        Ok(())
+    }
+
+    fn turn_began(&mut self, member: Member, first: Id) -> Result<(), Fault> {
+        let key = self.record(first).key;
+        if self.running.insert(key, member).is_some() {
+            return Err(Fault::new("overlap", format!("record {first} of key {key}")));
+        }
+        for target in [None, Some(key)] {
+            let Some(started) = self.pauses.get_mut(&(member, target)) else { continue };
+            // Another thread may have taken one turn before the pause.
+            if !started.insert(key) || self.scenario.is_simulated() {
+                return Err(Fault::new("ran while paused", format!("record {first} of key {key}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_allowed(&mut self, id: Id, version: Version, redriven: bool) -> Result<(), Fault> {
+        let record = self.record(id);
+        record.failed = false;
+        record.detached &= redriven;
+        let rule = match record.need {
+            Need::Never(rule) => rule,
+            Need::Done => "ran again or late without a crash",
+            _ if record.finished && !redriven => "ran after a skip called it finished",
+            _ if version != record.version && Some(version) != record.other_version => {
+                "wrong payload"
+            }
+            Need::Must | Need::May => return Ok(()),
+        };
+        let rule = if record.raced { "a redrive outran a later command" } else { rule };
+        Err(Fault::new(rule, format!("record {id}")))
+    }
+
+    fn check_order(&mut self, id: Id, turn: &[(Id, Version)], redriven: bool) -> Result<(), Fault> {
+        let Record { key, detached, .. } = *self.record(id);
+        // After a release, parked successors run as redriven turns while the letters stay.
+        let in_letter_order = redriven && self.scenario.policy == OnFailure::DeadLetter;
+        let partition = |id| self.places.get(&id).map(|(partition, _)| *partition);
+        for (&other, record) in self.records.iter_mut().filter(|(_, it)| it.key == key) {
+            let is_before = turn.iter().take_while(|it| it.0 != id).any(|it| it.0 == other);
+            let is_ordered = match (record.detached, detached) {
+                (false, false) => true,
+                (true, _) => in_letter_order && other < id && partition(other) == partition(id),
+                (false, true) => false,
+            };
+            match record.need {
+                _ if is_before || !is_ordered => {}
+                Need::Must if other < id => {
+                    return Err(Fault::new("overtaken", format!("record {other} by {id}")));
+                }
+                Need::May if other < id => record.need = Need::Done,
+                // A repeat must be followed by its successors, or the key ends in an older state.
+                Need::May if other > id && record.succeeded => record.need = Need::Must,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn turn_ended(&mut self, key: Key, done: &[Id], rejected: Option<Id>) {
+        self.running.remove(&key);
+        for id in done {
+            let record = self.record(*id);
+            record.succeeded = true;
+            if !matches!(record.need, Need::Never(_)) {
+                record.need = Need::Done;
+            }
+        }
+        let policy = self.scenario.policy;
+        let Some(record) = rejected.map(|id| self.record(id)) else { return };
+        (record.failed, record.succeeded) = (true, false);
+        record.detached |= policy == OnFailure::DeadLetter;
+        if policy == OnFailure::Skip && record.need == Need::Must {
+            record.need = Need::May;
+        }
+    }
+
+    fn stopped(
+        &mut self,
+        member: Member,
+        error: Option<&(ErrorKind, String)>,
+    ) -> Result<(), Fault> {
+        let scenario = self.scenario;
+        let may_refuse = scenario.has(Feature::Slots) && scenario.has(Feature::Batches)
+            || scenario.has_extractor() && self.resized;
+        match error {
+            None => {}
+            Some((ErrorKind::Exhausted, _)) if scenario.policy == OnFailure::Stop => {}
+            Some((ErrorKind::Config, _)) if may_refuse => self.refused = true,
+            Some((_, error)) => return Err(Fault::new("consumer failed", error)),
+        }
+        self.members.remove(&member);
+        if self.members.is_empty() {
+            self.change_all(Need::Done, Need::Never("ran again after a clean stop"));
+        }
+        Ok(())
+    }
+
+    /// A command that will succeed has been called.
+    fn called(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Redriven(letters) => self.update(letters, |it| it.failed = false),
+            Reply::LetterSkipped(letter) => self.update(&[*letter], Record::make_optional),
+            Reply::Superseded(letter, version) => {
+                self.update(&[*letter], |it| it.other_version = Some(*version));
+            }
+            Reply::Unblocked(key) if !self.resized => {
+                self.records
+                    .values_mut()
+                    .filter(|it| it.key == *key)
+                    .for_each(|it| it.failed = false);
+            }
+            Reply::Resized => self.resized = true,
+            _ => {}
+        }
+    }
+
+    /// Until it returns, a command for a key can cover any record that may have become a letter.
+    fn in_flight(&mut self, reply: &Reply) {
+        let (key, letters, cover): (_, _, fn(&mut Record)) = match reply {
+            Reply::Discarded { letters, count, .. } if self.is_complete(letters, *count) => {
+                return self.update(letters, Record::make_optional);
+            }
+            Reply::Discarded { key, letters, .. } => (*key, letters, Record::make_optional),
+            Reply::Released(key, letters) => {
+                self.released.insert(*key);
+                (Some(*key), letters, |it| it.detached |= matches!(it.need, Need::Must | Need::May))
+            }
+            _ => return,
+        };
+        let mut held = BTreeSet::new();
+        for (id, record) in
+            self.records.iter_mut().filter(|it| key.is_none_or(|key| it.1.key == key))
+        {
+            let is_listed = letters.iter().any(|it| it.id == *id && record.has(it));
+            let is_letter =
+                is_listed || record.failed && matches!(record.need, Need::Must | Need::May);
+            if is_letter && self.scenario.policy != OnFailure::DeadLetter {
+                held.insert(record.key);
+            }
+            if is_letter || held.contains(&record.key) {
+                cover(record);
+            }
+        }
+    }
+
+    /// Whether a command that counted `count` letters covered exactly those that were listed.
+    fn is_complete(&self, letters: &[Listed], count: u64) -> bool {
+        let stays = |letter: &Listed| {
+            !letter.redriving && self.records.get(&letter.id).is_none_or(|it| it.has(letter))
+        };
+        letters.len() as u64 == count && letters.iter().all(stays)
+    }
+
+    fn returned(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Discarded { letters, .. } => self.change(letters, |it| {
+                (it.need, it.failed) = (Need::Never("ran after a discard"), false);
+            }),
+            Reply::LetterSkipped(letter) => self.change(&[*letter], |it| it.need = LETTER_SKIPPED),
+            Reply::Superseded(letter, version) => {
+                self.change(&[*letter], |it| it.version = *version)
+            }
+            Reply::Skipped { id, was_finished: true } => self.record(*id).finished = true,
+            Reply::Skipped { id, .. } => self.record(*id).need = Need::Never("ran after a skip"),
+            Reply::Moved { to, letters, kept } => self.moved(to, letters, kept.as_ref()),
+            _ => {}
+        }
+    }
+
+    fn moved(&mut self, to: &Replays, letters: &[Listed], kept: Option<&BTreeSet<Id>>) {
+        let is_below = |id: &Id, bound: fn(&Range<Offset>) -> Offset| {
+            let place = self.places.get(id);
+            place.is_some_and(|(at, offset)| to.get(at).is_some_and(|to| *offset < bound(to)))
+        };
+        let is_gone = |id: &Id| {
+            let was_read = is_below(id, |to| to.end) && !is_below(id, |to| to.start);
+            was_read && kept.is_some_and(|kept| !kept.contains(id))
+        };
+        for (id, record) in &mut self.records {
+            let (key, letter) = (record.key, letters.iter().find(|letter| letter.id == *id));
+            let is_passed = is_below(id, |to| to.start);
+            // A letter whose source is gone stays, and so do the earlier ones of its key.
+            let is_only_copy =
+                letters.iter().any(|it| it.key == key && it.id >= *id && is_gone(&it.id));
+            let detached =
+                self.scenario.policy == OnFailure::DeadLetter || self.released.contains(&key);
+            let parked = Record { key, failed: true, detached, ..Record::default() };
+            let unfinished = matches!(record.need, Need::Must | Need::May);
+            match (letter, record.stale_letter.filter(|_| unfinished)) {
+                (Some(letter), _) if is_passed || is_only_copy => {
+                    let need = if letter.skipped { LETTER_SKIPPED } else { Need::Must };
+                    *record = Record { need, version: letter.version, ..parked };
+                }
+                // The replay that retired its letter is abandoned, so the letter may come back.
+                (None, Some(stale)) if is_passed => {
+                    let (other_version, stale_letter) = (Some(stale.version), Some(stale));
+                    *record = Record { need: Need::May, other_version, stale_letter, ..parked };
+                }
+                _ if is_passed => record.need = Need::Never("ran after a seek passed it"),
+                (_, stale) if !is_gone(id) => {
+                    *record = Record {
+                        key,
+                        stale_letter: letter.copied().or(stale),
+                        ..Record::default()
+                    };
+                }
+                _ => record.succeeded = false,
+            }
+        }
+    }
+
+    /// Applies a command that has returned.
+    fn change(&mut self, letters: &[Listed], change: impl Fn(&mut Record)) {
+        let is_running = !self.members.is_empty();
+        for letter in letters {
+            let raced = is_running && letter.redriving;
+            self.update(&[*letter], |it| {
+                it.raced |= raced;
+                change(it);
+            });
+        }
+    }
+
+    fn update(&mut self, letters: &[Listed], change: impl Fn(&mut Record)) {
+        for letter in letters {
+            // A letter may have been sent after its command was called.
+            if let Some(record) = self.records.get_mut(&letter.id).filter(|it| it.has(letter)) {
+                change(record);
+            }
+        }
+    }
+
+    fn change_all(&mut self, from: Need, to: Need) {
+        self.records.values_mut().filter(|it| it.need == from).for_each(|it| it.need = to);
+    }
+
+    fn record(&mut self, id: Id) -> &mut Record {
+        self.records.get_mut(&id).expect("only records that were sent can appear")
+    }
+}
+
+impl Record {
+    fn has(&self, letter: &Listed) -> bool {
+        self.stale_letter.is_none_or(|stale| stale.place != letter.place)
+    }
+
+    fn make_optional(&mut self) {
+        if self.need == Need::Must {
+            (self.need, self.succeeded) = (Need::May, false);
+        }
+    }
+}

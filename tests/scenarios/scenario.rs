@@ -1,0 +1,282 @@
+//! A scenario as data, drawn from a seed. Any subset of its steps and features is a scenario too.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use fastrand::Rng;
+
+/// Identifies a record. The records of a key are sent in ascending order.
+pub(crate) type Id = u16;
+/// An ordering key.
+pub(crate) type Key = u8;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Scenario {
+    pub(crate) seed: u64,
+    pub(crate) partitions: u32,
+    pub(crate) policy: OnFailure,
+    pub(crate) features: BTreeSet<Feature>,
+    pub(crate) steps: Vec<Step>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnFailure {
+    Stop,
+    Skip,
+    Block,
+    DeadLetter,
+    Cascade,
+    Park,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Feature {
+    /// The ordering key is a header, and two ordering keys share each record key.
+    Extractor,
+    /// The ordering key is a header, and record keys are unique. The log starts with one partition.
+    EventIds,
+    Batches,
+    Breaker,
+    SmallBudget,
+    LowConcurrency,
+    ParkWhenFull,
+    Retention,
+    Slots,
+    Stream,
+    Leases,
+    Sharing,
+    Kafka,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Does not wait for the receipt.
+    Send(Id, Key, Handling),
+    WaitMs(u64),
+    /// Every turn fails as unavailable for this long.
+    OutageMs(u64),
+    /// Adds a member.
+    Start,
+    /// Shuts the oldest member down.
+    Stop,
+    StopAll,
+    /// Drops the oldest member.
+    Crash,
+    /// Closes the primary handle of a shared log.
+    Takeover,
+    /// Pauses a key, or everything, in the current members.
+    Pause(Option<Key>),
+    Resume(Option<Key>),
+    /// Runs a command to its end.
+    Run(Command),
+    /// Runs a command beside the next steps. Commands do not overlap each other.
+    Race(Command),
+}
+
+/// What the handler does with a record. It succeeds once the payload is superseded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Handling {
+    Works,
+    TakesMs(u64),
+    /// Fails transiently this many times.
+    Fails(u8),
+    /// Fails permanently this many times.
+    Rejects(u8),
+}
+
+/// An operator's command. `None` selects all keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Command {
+    Discard(Option<Key>),
+    Redrive(Option<Key>),
+    Release(Key),
+    /// Skips the key's nth dead letter, modulo their number.
+    SkipLetter(Key, usize),
+    Supersede(Key, usize),
+    /// Retries a blocked key.
+    Unblock(Key),
+    /// Skips a record in the subscription's progress.
+    Skip(Id),
+    SeekEarliest,
+    SeekLatest,
+    SeekBackMs(u64),
+    Resize(u32),
+    Trim,
+}
+
+impl Scenario {
+    pub(crate) fn draw(seed: u64, kafka: bool) -> Self {
+        use Feature::*;
+        use OnFailure::*;
+        let mut random = Rng::with_seed(seed);
+        let one_in = [
+            (Extractor, 4),
+            (EventIds, 10),
+            (Batches, 4),
+            (Breaker, 4),
+            (SmallBudget, 3),
+            (LowConcurrency, 4),
+            (ParkWhenFull, 6),
+            (Retention, 4),
+            (Slots, 8),
+            (Stream, 4),
+            (Leases, 24),
+            (Sharing, 24),
+        ];
+        let drawn = one_in.into_iter().filter(|(_, n)| random.u8(..*n) == 0);
+        let mut features: BTreeSet<_> = drawn.map(|(feature, _)| feature).collect();
+        let policy =
+            pick(&mut random, &[Stop, Skip, Block, DeadLetter, Cascade, Park, Park, Park, Park]);
+        if !matches!(policy, Block | Park) {
+            features.remove(&ParkWhenFull);
+        }
+        if kafka {
+            features.retain(|feature| !matches!(feature, Retention | Sharing));
+            features.insert(Kafka);
+        }
+        let partitions = if features.contains(&EventIds) { 1 } else { random.u32(1..4) };
+        let mut scenario = Self { seed, partitions, policy, features, steps: vec![Step::Start] };
+        let keys = pick(&mut random, &[1, 2, 3, 5, 12]);
+        let resizes = random.u8(..3) == 0;
+        let mut author = Author { random, keys, resizes, sent: Vec::new(), count: partitions };
+        for _ in 0..author.random.u8(10..50) {
+            let steps = author.steps(&scenario);
+            scenario.steps.extend(steps);
+        }
+        scenario
+    }
+
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    pub(crate) fn has_extractor(&self) -> bool {
+        self.has(Feature::Extractor) || self.has(Feature::EventIds)
+    }
+
+    /// Whether it runs on one thread in virtual time, and therefore replays exactly.
+    pub(crate) fn is_simulated(&self) -> bool {
+        ![Feature::Leases, Feature::Sharing, Feature::Kafka].iter().any(|it| self.has(*it))
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { partitions, policy, features, steps, .. } = self;
+        write!(f, "{partitions} partitions, policy {policy:?}, {features:?}: {steps:?}")
+    }
+}
+
+/// Draws steps. It prefers targets that are likely to have dead letters.
+struct Author {
+    random: Rng,
+    keys: Key,
+    resizes: bool,
+    sent: Vec<(Id, Key, Handling)>,
+    /// The current partition count.
+    count: u32,
+}
+
+impl Author {
+    fn steps(&mut self, scenario: &Scenario) -> Vec<Step> {
+        let key = self.key();
+        let some = (self.random.u8(..4) > 0).then_some(key);
+        match self.random.u8(..32) {
+            0..8 => (0..self.random.u8(1..5)).map(|_| self.send(None)).collect(),
+            8..10 => (0..self.random.u8(5..40)).map(|_| self.send(some)).collect(),
+            10..17 => vec![self.wait()],
+            17..21 => vec![Step::Run(self.command(scenario, false)), self.send(Some(key))],
+            21..24 => {
+                let command = Step::Race(self.command(scenario, false));
+                vec![self.send(Some(key)), command, self.send(Some(key)), self.send(None)]
+            }
+            24..26 => {
+                let mut steps = vec![Step::StopAll];
+                for _ in 0..self.random.u8(1..4) {
+                    let command = self.command(scenario, true);
+                    let races = self.random.u8(..3) == 0;
+                    steps.push(if races { Step::Race(command) } else { Step::Run(command) });
+                    steps.extend(self.random.bool().then(|| self.send(None)));
+                }
+                steps.push(Step::Start);
+                steps
+            }
+            26 => vec![Step::Start],
+            27 => vec![Step::Start, self.wait(), Step::Stop],
+            28 => vec![Step::Crash, Step::Start],
+            29 => vec![Step::Pause(some), self.send(Some(key)), self.wait()],
+            30 => vec![Step::Resume(None), Step::Resume(Some(key))],
+            // Small segments keep too few receipts for the sends that a takeover repeats.
+            _ if scenario.has(Feature::Sharing) && !scenario.has(Feature::Retention) => {
+                vec![self.send(None), Step::Takeover]
+            }
+            _ => vec![Step::OutageMs(self.random.u64(10..400))],
+        }
+    }
+
+    fn command(&mut self, scenario: &Scenario, stopped: bool) -> Command {
+        let (key, nth) = (self.key(), self.random.usize(..3));
+        let some = (self.random.u8(..4) > 0).then_some(key);
+        if self.resizes && self.random.u8(..5) == 0 {
+            // Kafka keeps order only if the count is multiplied.
+            let doubled = (self.count * 2).min(scenario.partitions * 4);
+            self.count = if scenario.has(Feature::Kafka) { doubled } else { self.random.u32(1..6) };
+            return Command::Resize(self.count);
+        }
+        if scenario.has(Feature::Retention) && self.random.u8(..5) == 0 {
+            return Command::Trim;
+        }
+        // These are refused while members run.
+        if self.random.u8(..12) < if stopped { 9 } else { 1 } {
+            return match self.random.u8(..8) {
+                0..2 => Command::SeekEarliest,
+                2 => Command::SeekLatest,
+                3 => Command::SeekBackMs(self.random.u64(..500)),
+                _ => Command::Skip(self.record().map_or(0, |(id, _)| id)),
+            };
+        }
+        match self.random.u8(..10) {
+            0..6 if scenario.policy == OnFailure::Block => Command::Unblock(key),
+            0..3 => Command::Discard(some),
+            3..7 => Command::Redrive(some),
+            7 => Command::Release(key),
+            8 => Command::SkipLetter(key, nth),
+            _ => Command::Supersede(key, nth),
+        }
+    }
+
+    fn send(&mut self, key: Option<Key>) -> Step {
+        let (id, key) = (self.sent.len() as Id, key.unwrap_or_else(|| self.random.u8(..self.keys)));
+        let handling = match self.random.u8(..40) {
+            0..4 => Handling::Rejects(pick(&mut self.random, &[1, 1, 2, 99])),
+            4..6 => Handling::Fails(self.random.u8(1..4)),
+            6 => Handling::TakesMs(self.random.u64(100..700)),
+            7..16 => Handling::TakesMs(self.random.u64(1..20)),
+            _ => Handling::Works,
+        };
+        self.sent.push((id, key, handling));
+        Step::Send(id, key, handling)
+    }
+
+    fn wait(&mut self) -> Step {
+        Step::WaitMs(pick(&mut self.random, &[1, 2, 5, 10, 30, 100, 300]))
+    }
+
+    fn key(&mut self) -> Key {
+        self.record().map_or(0, |(_, key)| key)
+    }
+
+    /// A recent record; half of the time, one that fails permanently.
+    fn record(&mut self) -> Option<(Id, Key)> {
+        let any = self.random.bool();
+        let newest = self.sent.iter().rev();
+        let fitting =
+            newest.filter(|(.., handling)| any || matches!(handling, Handling::Rejects(_)));
+        let recent: Vec<_> = fitting.take(if any { 20 } else { 3 }).collect();
+        self.random.choice(recent).map(|(id, key, _)| (*id, *key))
+    }
+}
+
+fn pick<T: Copy>(random: &mut Rng, choices: &[T]) -> T {
+    choices[random.usize(..choices.len())]
+}
