@@ -129,8 +129,7 @@ impl MemoryLog {
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let builder = ConsumerBuilder::new(name, self.clone(), self.store());
         builder.membership(self.membership()).own_stores(|log| {
-            let log: &Self =
-                log.downcast_ref().or_else(|| log.downcast_ref::<Arc<Self>>().map(|it| &**it))?;
+            let log: &Self = log.downcast_ref()?;
             Some((Arc::new(log.store()), Some(log.membership())))
         })
     }
@@ -324,6 +323,10 @@ impl Log for MemoryLog {
         drop(state);
         waiters.into_iter().for_each(std::task::Waker::wake);
         Ok(())
+    }
+
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        Some(self)
     }
 
     fn readable_partitions(&self) -> NonZeroU32 {

@@ -169,8 +169,11 @@ impl SeekRequest {
 
     /// The offset of `position` in each selected partition.
     async fn offsets(&self, position: Position) -> Result<Vec<Offset>, Error> {
-        let Some(partition) = self.partition else { return self.access.log.ends(position).await };
-        let offset = self.access.log.end(partition, position).await?;
+        // A seek to the end must also pass the acknowledged records behind an open transaction.
+        let view = self.access.log.uncommitted();
+        let log = view.as_ref().unwrap_or(&self.access.log);
+        let Some(partition) = self.partition else { return log.ends(position).await };
+        let offset = log.end(partition, position).await?;
         Ok(vec![offset.ok_or_else(|| self.access.no_partition(ACTION, partition))?])
     }
 

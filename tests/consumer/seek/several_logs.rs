@@ -70,7 +70,7 @@ fn a_seek_of_the_second_log_is_refused_while_the_subscription_runs() {
     let (world, orders, payments) =
         (Virtual::new(), MemoryLog::new(1), log_of(1, round_robin(3, 10)));
     let seek = payments.offsets("test").seek(SeekTo::Earliest);
-    let both = || builder(&world, &orders).log(Arc::new(payments.clone()));
+    let both = || builder(&world, &orders).log(Arc::new(payments.clone()) as Arc<dyn Log>);
     let script = async |_: &Handle| {
         world.sleep(ms(1_000)).await;
         assert_eq!(seek.execute().await.unwrap_err().kind(), ErrorKind::Locked);

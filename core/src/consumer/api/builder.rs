@@ -99,7 +99,7 @@ impl ConsumerBuilder {
     /// Progress is kept in the first log's store. If both are file logs or memory logs, the added log's own store has
     /// a copy, so its retention, status, seeks and skips work as for a subscription of its own.
     pub fn log(mut self, log: impl Log + 'static) -> Self {
-        let own = self.find_own.and_then(|find| find(&log));
+        let own = self.find_own.and_then(|find| find(log.as_any().unwrap_or(&log)));
         self.own_stores.extend(own.map(|own| (log.info().uuid, own)));
         self.subscription.logs.push(Arc::new(log));
         self

@@ -92,8 +92,11 @@ async fn claim(
         // `until_end` would read nothing here, and so miss that the log is too short. Other members may have
         // committed beyond the end that this one saw at its start, so the log is asked again.
         let stops_at = engine.locked(|state| state.assignment().end_of(partition));
+        // A seek may have passed an open transaction, and so the readable end.
+        let view = log.uncommitted();
+        let appended = || view.as_deref().unwrap_or(log).end(partition.partition, Position::End);
         if stops_at.is_some_and(|end| end < progress.next)
-            && let Some(end) = offset_at(Position::End).await?
+            && let Some(end) = retry(&engine, wanted, waits, appended).await?
             && end < progress.next
         {
             return Err(error(ErrorKind::NotYetWritten).at_offset(progress.next).with_hint(format!(
