@@ -521,6 +521,14 @@ fn a_dead_letter_of_an_earlier_extractor_is_not_compared_with_a_cursor_of_the_sa
 }
 
 #[test]
+fn retention_up_to_the_committed_offset_keeps_the_cursors() {
+    let it = isolated();
+    let next = it.world.block_on(crate::common::progress_of(&it.log, &it.store, 0)).next;
+    it.log.trim(Partition::new(0), next).unwrap();
+    assert_eq!(finish(&it, it.builder()), (vec![], 0));
+}
+
+#[test]
 fn a_deleted_witness_keeps_the_cursors() {
     let it = isolated();
     it.log.trim(Partition::new(0), Offset::new(1500)).unwrap();

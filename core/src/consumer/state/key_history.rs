@@ -9,8 +9,9 @@ use siphasher::sip::SipHasher13;
 
 use crate::types::{KeyDigest, Offset, Stored};
 
-/// Beyond this many points, every second one is dropped.
-const POINTS_MAX: usize = 1024;
+/// There is a point after each record, because retention may delete everything below the committed offset. Beyond
+/// this many points, every second one is dropped.
+const POINTS_MAX: usize = 4096;
 
 /// Running sums over consecutive records.
 #[derive(Clone, Debug)]
@@ -30,18 +31,24 @@ impl KeyHistory {
 
     /// Adds the records that it does not have yet. They have their ordering keys, and no other is below `next`.
     pub(crate) fn add(&mut self, records: &[Stored], next: Offset) {
-        for stored in records.iter().filter(|it| self.end <= it.offset) {
+        let known = records.partition_point(|it| it.offset < self.end);
+        for stored in &records[known..] {
             let key = stored.key();
             let hasher = SipHasher13::new_with_keys(stored.offset.get(), key.is_none().into());
             self.sum = self.sum.wrapping_add(hasher.hash(key.map_or(&[], AsRef::as_ref)) as u32);
+            self.advance(stored.offset.after());
         }
-        self.end = self.end.max(next);
+        self.advance(next);
+    }
+
+    fn advance(&mut self, end: Offset) {
+        self.end = self.end.max(end);
         if self.points.back().is_none_or(|(at, _)| self.end.get() - at.get() >= self.spacing) {
             self.points.push_back((self.end, self.sum));
         }
         if self.points.len() > POINTS_MAX {
             self.points = self.points.iter().copied().step_by(2).collect();
-            self.spacing = (self.end.get() - self.points[0].0.get()) / POINTS_MAX as u64;
+            self.update_spacing();
         }
     }
 
@@ -54,9 +61,11 @@ impl KeyHistory {
     /// No later digest starts below `next`.
     pub(super) fn forget_below(&mut self, next: Offset) {
         self.points.drain(..self.point_at(next));
-        if self.points.len() == 1 {
-            self.spacing = 1;
-        }
+        self.update_spacing();
+    }
+
+    fn update_spacing(&mut self) {
+        self.spacing = ((self.end.get() - self.points[0].0.get()) / POINTS_MAX as u64).max(1);
     }
 
     fn point_at(&self, offset: Offset) -> usize {
