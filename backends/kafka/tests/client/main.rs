@@ -7,6 +7,7 @@ mod readers;
 #[path = "../support/mod.rs"]
 mod support;
 mod topics;
+mod upgrade;
 
 use futures::executor::block_on;
 use procession_core::{

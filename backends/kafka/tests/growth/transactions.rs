@@ -1,7 +1,7 @@
 //! Acknowledged records that an open transaction keeps from readers.
 
 use futures::executor::block_on;
-use procession_core::{Log, Record, SeekTo};
+use procession_core::{Log, Offset, Record, SeekTo, Timestamp};
 use rdkafka::producer::{BaseProducer, Producer};
 
 use crate::Topic;
@@ -46,4 +46,22 @@ fn resize_refuses_an_open_transaction_and_unfinished_records() {
     assert!(refusal().contains("has a lag of 5 in partition 0"));
     topic.finish(topic.builder());
     block_on(log.resize(2)).unwrap();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_seek_passes_the_records_behind_an_open_transaction() {
+    let (topic, producer) = behind_a_transaction();
+    let offsets = topic.log().offsets(&*topic.site.subscription);
+    let future = SeekTo::Time(Timestamp::from_millis(i64::MAX / 2));
+    for to in [SeekTo::Latest, future, SeekTo::Offset(Offset::new(4))] {
+        assert_eq!(block_on(offsets.seek(to).execute()).unwrap()[0].to.get(), 4, "{to:?}");
+    }
+    topic.finish(topic.builder());
+    producer.commit_transaction(PATIENCE).unwrap();
+    topic.site.append(0, [Record::new("late", "4")]);
+    let member = topic.start(topic.builder());
+    crate::wait("the later record", || topic.done("late").contains(&4));
+    member.leave();
+    assert_eq!(topic.done("late"), [4]);
 }
