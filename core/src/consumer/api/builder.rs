@@ -36,7 +36,7 @@ type OwnStore = (Arc<dyn OffsetStore>, Option<LocalMembership>);
 /// | Setting | Default | At the limit |
 /// |---|---|---|
 /// | [`start`](Self::start) | [`Start::Earliest`] | |
-/// | [`concurrency`](Self::concurrency) | 256 turns | Ready groups wait; the longest backlog goes first |
+/// | [`concurrency`](Self::concurrency) | 256 turns | Ready groups wait, and run in rotation |
 /// | [`budget`](Self::budget) | 100,000 records, 64 MiB | Lagging groups are isolated; otherwise the partition is not read, and others continue |
 /// | [`isolated_groups_max`](Self::isolated_groups_max) | 128 per partition | A warning; further lagging groups can stall their partition |
 /// | [`progress_bytes_max`](Self::progress_bytes_max) | No limit | Records that would enlarge the progress wait |

@@ -104,9 +104,9 @@ pub(super) async fn retry<'a, T>(
     warning: impl Fn(String) -> Warning,
     request: impl Fn() -> BoxFuture<'a, Result<T, Error>>,
 ) -> Result<T, Error> {
-    let mut warned = false;
-    let mut warn = |error| {
-        if !std::mem::replace(&mut warned, true) {
+    let mut unreported = Some(warning);
+    let mut warn = move |error| {
+        if let Some(warning) = unreported.take() {
             engine.warn(&warning(error));
         }
     };
