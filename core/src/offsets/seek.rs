@@ -100,7 +100,7 @@ impl SeekRequest {
     /// # Errors
     /// - [`Locked`](ErrorKind::Locked): the subscription has members
     /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten): the offset is outside one of
-    ///   the partitions; none has moved
+    ///   the partitions, or retention removed it during the call; none has moved
     /// - [`NotFound`](ErrorKind::NotFound): the partition does not exist
     /// - [`Unsupported`](ErrorKind::Unsupported): the new positions could reorder a group that a resize has moved;
     ///   none has moved

@@ -86,7 +86,8 @@ impl ProgressWriter {
         while let Some(request) = requests.pop_front() {
             match request {
                 ProgressRequest::WithoutMembers(request) => {
-                    match self.context.check_no_members(&request.keys()) {
+                    let checked = self.context.check_no_members(&request.keys());
+                    match checked.and_then(|()| self.check_retained(&staged, &request)) {
                         Ok(()) => requests.push_front(*request),
                         Err(error) => request.fail(&error),
                     }
@@ -176,6 +177,24 @@ impl ProgressWriter {
                 }
             }
         }
+    }
+
+    /// Refuses a commit that moves back to records which retention has removed since the operator looked them up.
+    fn check_retained(&self, staged: &Staged, request: &ProgressRequest) -> Result<(), Error> {
+        let ProgressRequest::Commit(items, _) = request else { return Ok(()) };
+        let earliest = staged.earliest.as_deref().unwrap_or(&self.context.earliest);
+        for (key, _, new) in items {
+            let next = Progress::from_bytes(new)?.next;
+            let old = self.entry(staged, key).and_then(|entry| entry.progress.as_deref());
+            if self.context.raise(key, next, earliest) > next
+                && old.map(Progress::from_bytes).transpose()?.is_some_and(|old| next < old.next)
+            {
+                let error = Error::new(ErrorKind::Trimmed, format!("move the progress of {key}"));
+                let hint = "retention has just removed this record, and nothing was moved; repeat the seek";
+                return Err(error.at_offset(next).with_hint(hint));
+            }
+        }
+        Ok(())
     }
 
     fn accept(&mut self, staged: Staged) {

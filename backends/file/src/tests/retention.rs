@@ -48,6 +48,26 @@ fn the_oldest_segments_go_and_the_newest_bytes_stay() {
     assert_eq!((trimmed.segments, trimmed.earliest[0].get()), (0, low));
 }
 
+/// A seek looks up its offset, and commits it later.
+#[test]
+fn an_operator_cannot_move_back_to_a_record_that_retention_has_just_removed() {
+    let disk = MemoryDisk::new();
+    let log = keeping(&disk, 2).open_blocking().unwrap();
+    let (key, store) = (key(&log, "billing", 0), log.operator_store());
+    finish(&log, &key, 0, &[]);
+    let end = fill(&log, 0, "a", 5).len() as u64;
+    finish(&log, &key, end, &[]);
+    trim(&log);
+    let (epoch, _) = block_on(store.claim(&key, Epoch::FIRST, None)).unwrap().unwrap();
+    let move_to = |offset| {
+        let progress = &Progress::at(Offset::new(offset));
+        block_on(store.commit(&[Commit { key: &key, epoch, progress }]))
+    };
+    assert_eq!(move_to(0).unwrap_err().kind(), ErrorKind::Trimmed);
+    assert_eq!(block_on(store.read(&key)).unwrap().unwrap().next.get(), end);
+    assert!(matches!(move_to(earliest(&log, 0)).unwrap()[..], [Committed::Done]));
+}
+
 #[test]
 fn retention_runs_by_itself_after_a_roll_and_after_progress_moved() {
     let disk = MemoryDisk::new();
