@@ -343,7 +343,7 @@ impl<'a> Model<'a> {
             }),
             Reply::LetterSkipped(letter) => self.change(&[*letter], |it| it.need = LETTER_SKIPPED),
             Reply::Superseded(letter, version) => {
-                self.change(&[*letter], |it| it.version = *version)
+                self.change(&[*letter], |it| it.version = *version);
             }
             Reply::Skipped { id, was_finished: true } => self.record(*id).finished = true,
             Reply::Skipped { id, .. } => self.record(*id).need = Need::Never("ran after a skip"),
