@@ -28,7 +28,7 @@ use crate::requests::maintenance::{Job, MaintenanceQueue};
 use crate::requests::read::ReadClient;
 use crate::segment::checkpoint::Extent;
 use crate::segment::folder::{
-    Folder, LOCK, META, SPARE, UNFINISHED_BACKUP, create_folder, is_system_entry,
+    Folder, LOCK, META, UNFINISHED_BACKUP, create_folder, is_system_entry,
 };
 use crate::segment::shutdown::CLEAN_SHUTDOWN;
 use crate::segment::stream::SegmentStream;
@@ -54,7 +54,7 @@ impl OpenOptions {
         ids.sort_unstable();
         let has_progress = NAMES.iter().any(|name| names.iter().any(|n| n == name));
         let partitions = meta.width().get() as usize;
-        folder.wipe_spare().map_err(|e| system("open the log", &folder.at(SPARE), e))?;
+        folder.wipe_spare().map_err(|e| system("open the log", &folder.path, e))?;
         let files = Inspector {
             folder: &folder,
             log: meta.log,
@@ -275,7 +275,6 @@ impl OpenOptions {
         }
         self.refuse_foreign_folder()?;
         let path = self.path.join(LOCK);
-        let fail = |e| system("open the log", &path, e);
         let lock = self.disk.open(&path, true).map_err(fail)?;
         if !lock.try_lock().map_err(fail)? {
             let holder = read_whole(&*lock).map_err(fail)?;
