@@ -1,13 +1,16 @@
 //! The file log and its progress store pass the whole public suite.
 
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
 
 use futures::executor::block_on;
 use procession_conformance::{LogFactory, LogSetup, StoreFactory, log, log_suite, store_suite};
 use procession_core::{
     Batch, BoxFuture, Epoch, Error, Key, Log, Offset, OffsetStore, Outcome, Partition, Record,
+    Timestamp,
 };
 use procession_file::FileLog;
+use procession_file::disk::Clock;
 use tempfile::TempDir;
 
 struct Folder {
@@ -70,6 +73,20 @@ impl StoreFactory for Folder {
 log_suite!(Folder::new());
 store_suite!(Folder::new());
 
+/// A log that is idle for 200 ms writes a mark, which takes room in its segment. With this clock it never does.
+#[derive(Debug)]
+struct NeverIdle;
+
+impl Clock for NeverIdle {
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn wall(&self) -> Timestamp {
+        SystemTime::now().into()
+    }
+}
+
 /// Logs of tiny segments, the first of which is nearly full: the check's records begin in it and go
 /// on in the next.
 #[derive(Default)]
@@ -90,8 +107,9 @@ impl LogFactory for Small {
                 .round_bytes_max(400)
                 .segment_bytes(8 << 10)
                 .retain_bytes(0)
+                .clock(Arc::new(NeverIdle))
                 .await?;
-            // 3,612 of 4,096 bytes: four or five records of the check, and a mark, find room.
+            // 3,612 of 4,096 bytes: the check's first write and the closing mark fit, but no other mark.
             let filler = (usize::from(self.is_shared)..12)
                 .map(|_| (Partition::new(2), Record::new("f", vec![b'x'; 164])));
             let outcomes = log.append(Batch::many(filler)).await;
