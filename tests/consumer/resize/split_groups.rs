@@ -172,3 +172,31 @@ fn global_order_stops_when_a_log_without_barriers_grows() {
     }));
     assert_eq!((result.unwrap_err().kind(), ran.take()), (ErrorKind::Config, 0));
 }
+
+#[test]
+fn a_group_that_is_split_between_members_long_after_the_resize_is_noticed() {
+    let site = Site::new(1);
+    let ran = RefCell::new(0);
+    let member = || async {
+        let run = by_account(&site).run_local(async |_| {
+            *ran.borrow_mut() += 1;
+            Ok::<_, Failure>(())
+        });
+        match futures::future::select(Box::pin(run), Box::pin(site.world.sleep(ms(5_000)))).await {
+            futures::future::Either::Left((result, _)) => result,
+            futures::future::Either::Right(_) => Ok(Summary::default()),
+        }
+    };
+    let script = async {
+        site.log.resize(2).await.unwrap();
+        site.world.sleep(ms(1_000)).await;
+        let whole = |n: u32| Record::new(format!("g{n}"), "").with_header("account", n.to_string());
+        let records = (0..70_000).map(|n| (Partition::new(n % 2), whole(n % 100)));
+        site.log.append(Batch::many(records)).await;
+        site.world.sleep(ms(1_000)).await;
+        send(&site.log, 0..2, |n| n).await;
+    };
+    let (results, ()) = site.world.block_on(join(join_all([member(), member()]), script));
+    assert_eq!(ran.take(), 70_000);
+    assert_stopped_in_order(&site, results.into_iter().find(Result::is_err).unwrap());
+}

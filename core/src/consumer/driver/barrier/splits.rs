@@ -1,7 +1,7 @@
 //! Stops the consumer before it runs a group of a key extractor that a resize has split.
 //!
-//! The other partitions may belong to other members, so this member reads them itself. That ends after a fixed amount
-//! in each routing epoch: how producers choose their keys shows early. Afterwards it compares only its own records.
+//! The other partitions may belong to other members, so this member reads them itself: before it admits a chunk, it
+//! reads all partitions up to that chunk's log time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use crate::log::{Chunk, Log, Position};
 use crate::resize::Growth;
 use crate::store::Key;
 use crate::types::{
-    Budget, LogId, Offset, Partition, PartitionId, RoutingEpoch, Stored, UNKEYED_GROUP,
+    Budget, LogId, Offset, Partition, PartitionId, RoutingEpoch, Stored, Timestamp, UNKEYED_GROUP,
 };
 use crate::{Error, ErrorKind};
 
-/// What a member reads for one routing epoch, in equal parts for the partitions.
+/// What a member reads for one chunk, in equal parts for the partitions. The next chunks catch up with the rest.
 const SURVEY_MAX: Budget = Budget::new(1 << 16, 256 << 20);
 
 /// The check of one log.
 pub(super) struct SplitCheck {
     id: LogId,
     splits: Splits,
-    /// Where each partition is read next, and how much is left to read in it.
-    surveys: BTreeMap<RoutingEpoch, BTreeMap<Partition, (Offset, Budget)>>,
+    /// Where each partition is read next, and the log time of the last record that was read in it.
+    surveys: BTreeMap<RoutingEpoch, BTreeMap<Partition, (Offset, Option<Timestamp>)>>,
     /// It is kept, because the survey does not read the record again.
     failure: Option<Error>,
 }
@@ -46,38 +46,29 @@ impl SplitCheck {
         for run in chunk.records.chunk_by(|a, b| a.routing == b.routing) {
             if !has_epochs || run[0].routing > RoutingEpoch::FIRST {
                 self.see(engine, chunk.partition, run);
-                self.survey(engine, log, run[0].routing).await.map_err(retry_if_trimmed)?;
+                self.survey(engine, log, &run[run.len() - 1]).await.map_err(retry_if_trimmed)?;
             }
         }
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Reads the epoch's new records in all partitions.
-    async fn survey(
-        &mut self,
-        engine: &Engine,
-        log: &dyn Log,
-        routing: RoutingEpoch,
-    ) -> Result<(), Error> {
-        let is_done = |it: &BTreeMap<_, (_, Budget)>| {
-            // Retired and idle partitions never use their parts.
-            it.values().filter(|(_, left)| left.is_spent()).count()
-                > log.info().partitions.get() as usize / 2
-        };
-        if self.surveys.get(&routing).is_some_and(is_done) {
-            return Ok(());
-        }
-        let mut spans = self.unread(engine, log, routing).await?;
+    /// Reads the new records of the epoch of `last` in all partitions, until they are later than it.
+    async fn survey(&mut self, engine: &Engine, log: &dyn Log, last: &Stored) -> Result<(), Error> {
+        let mut spans = self.unread(engine, log, last).await?;
+        let count = spans.len().max(1) as u64;
+        let share = Budget::new(SURVEY_MAX.records / count, SURVEY_MAX.bytes / count);
+        let mut left = BTreeMap::new();
         while self.failure.is_none()
             && let Some(chunks) = read_next(log, &mut spans).await?
         {
             for Chunk { partition, records, next } in chunks {
                 self.see(engine, partition, &records);
-                let survey = self.surveys.entry(routing).or_default();
-                let Some((from, left)) = survey.get_mut(&partition) else { continue };
+                let time = records.last().map(|it| it.log_time);
+                self.surveys.entry(last.routing).or_default().insert(partition, (next, time));
                 let bytes = records.iter().map(|it| it.record.size_bytes() as u64).sum();
-                (*from, *left) = (next, left.minus(Budget::new(records.len() as u64, bytes)));
-                if left.is_spent() {
+                let left = left.entry(partition).or_insert(share);
+                *left = left.minus(Budget::new(records.len() as u64, bytes));
+                if left.is_spent() || time > Some(last.log_time) {
                     spans.remove(&partition);
                 }
             }
@@ -89,8 +80,9 @@ impl SplitCheck {
         &mut self,
         engine: &Engine,
         log: &dyn Log,
-        routing: RoutingEpoch,
+        last: &Stored,
     ) -> Result<Spans, Error> {
+        let routing = last.routing;
         let (earliest, ends) =
             (log.ends(Position::Earliest).await?, log.ends(Position::End).await?);
         // After the ends, so that it has every epoch that begins below them.
@@ -99,21 +91,22 @@ impl SplitCheck {
             resizes.iter().rfind(|it| it.routing <= routing),
             resizes.iter().find(|it| it.routing > routing),
         );
-        let count = ends.len().max(1) as u64;
-        let share = Budget::new(SURVEY_MAX.records / count, SURVEY_MAX.bytes / count);
         let (survey, mut spans) = (self.surveys.entry(routing).or_default(), Spans::new());
         for (number, (earliest, end)) in earliest.into_iter().zip(ends).enumerate() {
             let partition = Partition::new(number as u32);
             let at = |ends: &[Offset]| ends.get(number).copied().unwrap_or_default();
-            let (from, left) = if let Some(known) = survey.get(&partition) {
+            let (from, time) = if let Some(known) = survey.get(&partition) {
                 *known
             } else {
                 let committed = committed(engine, PartitionId::new(self.id, partition)).await?;
-                (first.map_or(committed, |it| at(&it.ends).max(committed)), share)
+                (first.map_or(committed, |it| at(&it.ends).max(committed)), None)
             };
-            survey.insert(partition, (from, left));
+            survey.insert(partition, (from, time));
             let end = following.map_or(end, |it| at(&it.ends).min(end));
-            spans.extend((!left.is_spent()).then(|| (partition, from.max(earliest)..end)));
+            let span = from.max(earliest)..end;
+            if !span.is_empty() && time <= Some(last.log_time) {
+                spans.insert(partition, span);
+            }
         }
         Ok(spans)
     }
