@@ -537,6 +537,21 @@ fn a_deleted_witness_keeps_the_cursors() {
 }
 
 #[test]
+fn an_extractor_that_changes_under_its_name_loses_nothing_of_a_backlog_that_retention_has_cut() {
+    let it = isolated();
+    it.log.trim(Partition::new(0), Offset::new(1500)).unwrap();
+    let finer = |record: &Record| match record.payload()? == "a:1777" {
+        true => Some("finer".into()),
+        false => prefix(record),
+    };
+    let builder = it.plain().ordering_key("prefix", finer).out_of_range(OutOfRange::Earliest);
+    let (reasons, _) = finish(&it, builder);
+    let done = it.done("a");
+    assert!((1500..2000).all(|n| done.contains(&format!("a:{n}"))));
+    assert!(reasons.len() == 1 && reasons[0].contains("retention"), "{reasons:?}");
+}
+
+#[test]
 fn the_name_must_not_be_empty() {
     let error = Fixture::new("").plain().ordering_key("", prefix).build().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Config);

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use siphasher::sip::SipHasher13;
 
-use crate::types::{KeyDigest, Offset, Stored};
+use crate::types::{GroupKey, KeyDigest, Offset, Stored};
 
 /// There is a point after each record, because retention may delete everything below the committed offset. Beyond
 /// this many points, every second one is dropped.
@@ -33,12 +33,21 @@ impl KeyHistory {
     pub(crate) fn add(&mut self, records: &[Stored], next: Offset) {
         let known = records.partition_point(|it| it.offset < self.end);
         for stored in &records[known..] {
-            let key = stored.key();
-            let hasher = SipHasher13::new_with_keys(stored.offset.get(), key.is_none().into());
-            self.sum = self.sum.wrapping_add(hasher.hash(key.map_or(&[], AsRef::as_ref)) as u32);
-            self.advance(stored.offset.after());
+            self.push(stored.offset, stored.key());
         }
         self.advance(next);
+    }
+
+    /// Adds a record with this key at every further offset below `next`.
+    pub(crate) fn assume(&mut self, key: Option<&GroupKey>, next: Offset) {
+        (self.end.get()..next.get()).for_each(|offset| self.push(Offset::new(offset), key));
+    }
+
+    #[inline]
+    fn push(&mut self, offset: Offset, key: Option<&GroupKey>) {
+        let hasher = SipHasher13::new_with_keys(offset.get(), key.is_none().into());
+        self.sum = self.sum.wrapping_add(hasher.hash(key.map_or(&[], AsRef::as_ref)) as u32);
+        self.advance(offset.after());
     }
 
     fn advance(&mut self, end: Offset) {

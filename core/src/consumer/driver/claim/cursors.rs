@@ -11,6 +11,7 @@ use crate::consumer::report::Warning;
 use crate::consumer::state::KeyHistory;
 use crate::dead_letter::{read_next, read_offsets};
 use crate::log::Position;
+use crate::membership::OutOfRange;
 use crate::runtime::yield_now;
 use crate::types::{
     GroupCursor, IsolatedProgress, KeyDigest, Offset, PartitionId, Progress, Stored,
@@ -19,7 +20,11 @@ use crate::{Error, ErrorKind};
 
 const CHANGED: &str =
     "the `ordering_key` function has changed but kept its name, or compaction has removed records";
+const CUT: &str = "retention has removed records that the checksum of their ordering keys covers";
 const UNVERIFIED: &str = "they lack a checksum of the ordering keys that covers their records";
+
+/// The keys of at most this many removed records are assumed, to complete a checksum.
+const ASSUMED_MAX: u64 = 1 << 20;
 
 /// Returns the progress with which the claim continues, and the history of its keys if they were verified.
 pub(super) async fn check(
@@ -98,16 +103,27 @@ async fn verify(
     let (log, number) = (engine.log(partition), partition.partition);
     let earliest = log.end(number, Position::Earliest).await?.unwrap_or_default();
     let end = log.end(number, Position::End).await?.unwrap_or_default();
-    // `out_of_range` decides about a backlog that retention has cut. Discarding the cursors would not bring it back.
-    let is_cut = progress.next < earliest;
-    let is_readable =
-        |it: &KeyDigest| it.to <= end && (is_cut || (earliest..=progress.next).contains(&it.from));
-    let Some(digest) = digest.filter(is_readable) else { return Ok(Err(UNVERIFIED)) };
+    let Some(digest) = digest.filter(|it| it.to <= end && it.from <= progress.next.max(earliest))
+    else {
+        return Ok(Err(UNVERIFIED));
+    };
+    // No record that is left counts as finished, or `out_of_range` would skip all of them without the cursors.
+    let is_harmless = digest.to <= earliest
+        || progress.next < earliest && engine.options().out_of_range == OutOfRange::Latest;
     let from = digest.from.max(earliest);
-    let mut keys = KeyHistory::new(from);
+    let mut keys = KeyHistory::new(if is_harmless { from } else { digest.from });
+    if !is_harmless && digest.from < from {
+        if from.get() - digest.from.get() > ASSUMED_MAX {
+            return Ok(Err(CUT));
+        }
+        // A backlog often begins with a burst of one group. If the removed records were others, the sums differ.
+        let key = |stored: &Stored| engine.config.rekeyed(&stored.record).key().cloned();
+        let (first, _) = read_offsets(log, number, &[from].into(), key).await?;
+        keys.assume(first.get(&from).and_then(Option::as_ref), from);
+    }
     read_keys(engine, partition, from..digest.to, &mut keys, wanted).await?;
-    if from == digest.from && keys.digest(from) != digest {
-        return Ok(Err(CHANGED));
+    if !is_harmless && keys.digest(digest.from) != digest {
+        return Ok(Err(if digest.from < from { CUT } else { CHANGED }));
     }
     // A skip may have moved the start of the claim's reader.
     let rest = digest.to.max(from)..isolated.others.next.min(end);
