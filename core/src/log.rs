@@ -346,8 +346,9 @@ impl LogInfo {
     /// `readable` is [`Log::readable_partitions`]. For backends, which call it at the point that orders appends
     /// and resizes.
     ///
-    /// After a resize, a record with a key goes where the router puts it, and one without a key leaves a partition
-    /// that is no longer written. Dead letters stay in the partition that was asked for.
+    /// After a resize, a record with a key goes where the router puts it, and so does one that a producer sends under
+    /// [`AbsentKey::Serial`](crate::AbsentKey::Serial). Any other without a key leaves a partition that is no longer written.
+    /// Dead letters stay in the partition that was asked for.
     #[must_use]
     #[inline]
     pub fn reroute(
@@ -363,7 +364,7 @@ impl LogInfo {
             return partition;
         }
         match record.key() {
-            None if partition.get() < self.partitions.get() => partition,
+            None if !record.is_serial() && partition.get() < self.partitions.get() => partition,
             key => {
                 Partition::new(self.router.route(key.map_or(&[], AsRef::as_ref), self.partitions))
             }

@@ -97,8 +97,8 @@ pub enum Predecessor {
     Record(Offset),
     /// Every record below this offset.
     Below(Offset),
-    /// Records of the key that retention may have removed. They were committed, so the record waits only while its
-    /// group is parked or cascading there.
+    /// Records of the key that retention may have removed. The record waits while its group is parked or cascading
+    /// there, or while removed records are unfinished.
     Removed {
         /// The key's earlier records were below this offset, and its later ones are not.
         end: Offset,

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use super::queue::Caller;
 use super::tracking::Tracking;
-use super::{Producer, SendingMany, bytes_in_flight, or_timestamp};
+use super::{Producer, SendingMany, bytes_in_flight};
 use crate::log::Batch;
 use crate::types::{OneOrMany, Partition, Record, Timestamp};
 
@@ -52,7 +52,7 @@ impl Producer {
                 batch.records.reserve(expected.min(BATCH_RECORDS_MAX) + 1);
             }
             let now = || *batch.time.get_or_insert_with(|| SystemTime::now().into());
-            let record = or_timestamp(record, now);
+            let record = self.prepare(record, now);
             batch.records.push((Partition::new(0), record));
             batch.tracking.push(tracking);
             batch.bytes += bytes;

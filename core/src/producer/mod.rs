@@ -336,7 +336,7 @@ impl Producer {
     }
 
     fn route_and_append(&self, record: Record, base: Option<u64>, caller: Caller) -> Sending {
-        let record = or_timestamp(record, || SystemTime::now().into());
+        let record = self.prepare(record, || SystemTime::now().into());
         let info = self.shared.log.info();
         if self.is_refused(&record) {
             let error = Error::new(
@@ -412,6 +412,11 @@ impl Producer {
 
     fn is_refused(&self, record: &Record) -> bool {
         record.key().is_none() && self.shared.absent_key == AbsentKey::Reject
+    }
+
+    /// Sets a missing timestamp, and tells the log how to route the record again if a resize comes first.
+    fn prepare(&self, record: Record, now: impl FnOnce() -> Timestamp) -> Record {
+        or_timestamp(record, now).with_serial(self.shared.absent_key == AbsentKey::Serial)
     }
 
     fn route(&self, info: &LogInfo, record: &Record) -> Partition {

@@ -120,8 +120,8 @@ impl SendQueue {
         }
     }
 
-    /// The log may have been resized while the send waited. It reroutes records that have a key, but it cannot
-    /// know that those without one are a group.
+    /// The log may have been resized while the send waited. One that does not use `LogInfo::reroute` cannot
+    /// know that the records without a key are a group.
     fn reroute(&self, mut batch: Batch) -> Batch {
         if self.absent_key == AbsentKey::Serial {
             let records = match &mut batch.records {

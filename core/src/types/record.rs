@@ -34,12 +34,16 @@ pub const LETTER_HEADER: &str = "procession-letter";
 /// assert_eq!(record.key().unwrap().as_ref(), b"case-7");
 /// assert_eq!(record.headers().get("traceparent"), Some(&b"00-1-1-01"[..]));
 /// ```
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Eq)]
 pub struct Record {
     key: Option<GroupKey>,
     payload: Option<Bytes>,
     headers: Headers,
-    timestamp: Option<Timestamp>,
+    /// Not an `Option`, whose padding could not hold `is_serial`.
+    timestamp: Timestamp,
+    has_timestamp: bool,
+    /// How it is routed, which is neither stored nor compared.
+    is_serial: bool,
 }
 
 impl Record {
@@ -59,7 +63,11 @@ impl Record {
         headers: Headers,
         timestamp: Option<Timestamp>,
     ) -> Self {
-        Self { key, payload, headers, timestamp }
+        let (timestamp, has_timestamp) = match timestamp {
+            Some(timestamp) => (timestamp, true),
+            None => (Timestamp::from_millis(0), false),
+        };
+        Self { key, payload, headers, timestamp, has_timestamp, is_serial: false }
     }
 
     /// Takes the key and the payload. Cheaper than moving the whole record.
@@ -92,7 +100,7 @@ impl Record {
     /// Sets the timestamp, which otherwise is the time of sending.
     #[must_use]
     pub fn with_timestamp(mut self, at: impl Into<Timestamp>) -> Self {
-        self.timestamp = Some(at.into());
+        (self.timestamp, self.has_timestamp) = (at.into(), true);
         self
     }
 
@@ -124,7 +132,22 @@ impl Record {
     /// The producer's timestamp. A record that was read from a log always has one.
     #[must_use]
     pub const fn timestamp(&self) -> Option<Timestamp> {
-        self.timestamp
+        if self.has_timestamp { Some(self.timestamp) } else { None }
+    }
+
+    /// Says whether it is sent under [`AbsentKey::Serial`](crate::AbsentKey::Serial). For backends.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_serial(mut self, is_serial: bool) -> Self {
+        self.is_serial = is_serial;
+        self
+    }
+
+    /// Whether it has no key and belongs in the partition of the empty key, also after a resize. For backends.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_serial(&self) -> bool {
+        self.is_serial && self.key.is_none()
     }
 
     /// The size of the key, payload and headers in bytes, as limits and budgets count it.
@@ -136,13 +159,20 @@ impl Record {
     }
 }
 
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.key, &self.payload, &self.headers, self.timestamp())
+            == (&other.key, &other.payload, &other.headers, other.timestamp())
+    }
+}
+
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Record")
             .field("key", &self.key)
             .field("payload_bytes", &self.payload.as_ref().map(Bytes::len))
             .field("headers", &self.headers)
-            .field("timestamp", &self.timestamp)
+            .field("timestamp", &self.timestamp())
             .finish()
     }
 }

@@ -1,5 +1,6 @@
 //! Order per group across changes of the partition count.
 
+mod keyless;
 mod operators;
 mod parking;
 mod random;
@@ -172,6 +173,33 @@ fn a_predecessor_before_the_start_or_deleted_is_no_reason_to_wait() {
     site.log.trim(Partition::new(1), Offset::new(3)).unwrap();
     site.run_to_end(site.member().out_of_range(OutOfRange::Earliest), false);
     assert_eq!(site.done("g1"), [3, 6]);
+}
+
+#[test]
+fn a_deleted_predecessor_does_not_let_a_record_overtake_an_earlier_one_that_still_runs() {
+    for is_sent_first in [true, false] {
+        let site = Site::new(1);
+        let handler = async |turn: Turn| {
+            site.world.sleep(ms(if turn.payload() == b"0" { 5_000 } else { 0 })).await;
+            site.slowly(turn).await
+        };
+        let script = async |_: &procession::Handle| {
+            site.send(1..2, 0..1).await;
+            site.world.sleep(ms(100)).await;
+            // The consumer does not run before the next sleep, so it never reads number 1.
+            site.send(1..2, 1..2).await;
+            site.log.resize(2).await.unwrap();
+            site.send(1..2, 2..2 + u32::from(is_sent_first)).await;
+            site.log.trim(Partition::new(0), Offset::new(2)).unwrap();
+            site.send(1..2, 2..2 + u32::from(!is_sent_first)).await;
+            // The progress passes the deleted record with the next one.
+            site.send(0..1, 0..1).await;
+            site.world.sleep(ms(10_000)).await;
+        };
+        let member = site.member().out_of_range(OutOfRange::Earliest);
+        run_during(&site.world, member, |turn| handler(turn), script);
+        assert_eq!(site.done("g1"), [0, 2]);
+    }
 }
 
 #[test]

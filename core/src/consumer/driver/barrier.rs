@@ -15,7 +15,7 @@ use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::consumer::state::{Applies, View};
 use crate::executor::Order;
-use crate::log::Chunk;
+use crate::log::{Chunk, Position};
 use crate::resize::{Barrier, Growth, Predecessor, Resize};
 use crate::types::{AbsentKey, Claim, LogId, Offset, Partition, PartitionId};
 use crate::{Error, ErrorKind};
@@ -146,7 +146,14 @@ async fn watch(engine: &Engine, source: PartitionId) {
     while let Some((generation, removals)) =
         engine.locked(|state| state.barriers().begin_view(source))
     {
-        let read = read_view(engine, source, &mut cache).map_err(|it| it.in_partition(source));
+        let read = read_view(engine, source, &mut cache).and_then(|view| async move {
+            // Only such logs name single predecessors.
+            let log = Some(engine.log(source)).filter(|it| it.growth() == Growth::Coordinated);
+            let Some(log) = log else { return Ok(view) };
+            let earliest = log.end(source.partition, Position::Earliest).await?;
+            Ok(view.starting_at(earliest.unwrap_or_default()))
+        });
+        let read = read.map_err(|it| it.in_partition(source));
         let apply = |view: View, now| {
             let view = (view.read_after(removals), generation);
             engine.update(|state, effects| state.set_view(source, view, now, effects))

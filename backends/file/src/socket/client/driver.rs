@@ -14,7 +14,7 @@ use super::primary::OPERATION;
 use crate::errors::spawn_failed;
 use crate::segment::checkpoint::Extent;
 use crate::socket::presence::Presence;
-use crate::socket::protocol::{AppendRequest, AppendResult, Frame, Request, Response};
+use crate::socket::protocol::{AppendRequest, AppendResult, Frame, Request, Response, SERIAL};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 31;
 /// The pause after the log could be neither reached nor opened.
@@ -163,8 +163,10 @@ impl Driver {
             self.last_id += 1;
             match next {
                 Next::Append(append) => {
-                    link.wire.send(self.last_id, &AppendRequest(append));
-                    self.sent.insert(self.last_id, Sent::Append);
+                    let is_serial = append.records.iter().any(|(_, record)| record.is_serial());
+                    let id = if is_serial { self.last_id | SERIAL } else { self.last_id };
+                    link.wire.send(id, &AppendRequest(append));
+                    self.sent.insert(id, Sent::Append);
                 }
                 Next::Enlist if self.sent.values().any(|sent| matches!(sent, Sent::Enlist)) => {
                     break;

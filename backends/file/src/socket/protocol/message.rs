@@ -17,6 +17,8 @@ use crate::socket::presence::ClientId;
 
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"PROCSOCK");
 pub(crate) const VERSION: u32 = 2;
+/// Set in the id of an append whose keyless records are sent under `AbsentKey::Serial`.
+pub(crate) const SERIAL: u64 = 1 << 63;
 /// A longer list is malformed. This bounds the memory of a decoded frame, and of its response.
 pub(crate) const APPEND_RECORDS_MAX: usize = 4096;
 

@@ -18,6 +18,8 @@ pub(crate) struct View {
     held: Vec<Arc<HashMap<Group, HeldGroup>>>,
     /// It was read after the log had reported this many [removals](Predecessor::Removed).
     removals: Option<u64>,
+    /// The partition's earliest offset, read after the progress.
+    earliest: Offset,
 }
 
 /// Why a record cannot pass a barrier.
@@ -43,11 +45,16 @@ impl View {
             skipped: progress.skipped(),
             held,
             removals: None,
+            earliest: Offset::ZERO,
         }
     }
 
     pub(crate) fn read_after(self, removals: Option<u64>) -> Self {
         Self { removals, ..self }
+    }
+
+    pub(crate) fn starting_at(self, earliest: Offset) -> Self {
+        Self { earliest, ..self }
     }
 
     pub(super) fn obstacle(&self, until: Predecessor, group: &Group) -> Option<Obstacle> {
@@ -81,6 +88,10 @@ impl View {
             Predecessor::Record(offset) if self.skipped.contains(&offset) => {
                 self.is_committed(Predecessor::Below(offset), group)
             }
+            // `out_of_range` may have passed it while a member still has earlier records of its group in memory.
+            Predecessor::Record(offset) if offset < self.earliest => {
+                self.is_committed(Predecessor::Below(offset.after()), group)
+            }
             Predecessor::Record(offset) => {
                 self.progress.covers(offset) || isolated.is_some_and(|it| it.covers(offset, key))
             }
@@ -89,7 +100,9 @@ impl View {
             }
             // An older view may be from before the group was parked.
             Predecessor::Removed { end, removals } => {
-                end <= self.progress.next || Some(removals) <= self.removals
+                let removed = Predecessor::Below(end.min(self.earliest));
+                end <= self.progress.next
+                    || Some(removals) <= self.removals && self.is_committed(removed, group)
             }
         }
     }
