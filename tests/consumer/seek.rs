@@ -1,5 +1,6 @@
 //! Seeking a subscription and skipping a record.
 
+mod custom_store;
 mod several_logs;
 
 use std::sync::Mutex;

@@ -130,7 +130,8 @@ impl MemoryLog {
         let builder = ConsumerBuilder::new(name, self.clone(), self.store());
         builder.membership(self.membership()).own_stores(|log| {
             let log: &Self = log.downcast_ref()?;
-            Some((Arc::new(log.store()), Some(log.membership())))
+            let membership = log.membership();
+            Some((Arc::new(log.store()), Some(Arc::new(move |name| membership.guest(name)))))
         })
     }
 
@@ -138,7 +139,8 @@ impl MemoryLog {
     /// skip. Changes are refused while a consumer from [`subscribe`](Self::subscribe) runs.
     #[must_use]
     pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
-        SubscriptionOffsets::new(name, self.clone(), self.store()).membership(self.membership())
+        let offsets = SubscriptionOffsets::new(name, self.clone(), self.store());
+        offsets.own_store().membership(self.membership())
     }
 
     /// The offset store that [`subscribe`](Self::subscribe) uses, shared by all clones of this log.
@@ -385,7 +387,7 @@ impl State {
     }
 
     fn store(&mut self, partition: Partition, record: Record) -> Receipt {
-        let log_time = self.log_time;
+        let (log_time, record) = (self.log_time, record.with_serial(false));
         let record = match record.timestamp() {
             Some(_) => record,
             None => record.with_timestamp(log_time),

@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::elsewhere::is_elsewhere;
 use crate::log::Log;
 use crate::membership::LocalMembership;
 use crate::store::{Commit, Committed, Key, OffsetStore};
@@ -16,6 +17,7 @@ pub(super) struct Access {
     pub(super) log: Arc<dyn Log>,
     pub(super) store: Arc<dyn OffsetStore>,
     pub(super) membership: Option<LocalMembership>,
+    pub(super) is_own_store: bool,
     pub(super) progress_bytes_max: usize,
 }
 
@@ -25,6 +27,19 @@ pub(super) type Change = (Partition, Epoch, Progress);
 impl Access {
     pub(super) async fn read(&self, partition: Partition) -> Result<Option<Progress>, Error> {
         self.store.read(&self.key(partition)).await
+    }
+
+    /// Refuses a change that the subscription would not see.
+    pub(super) async fn check_store(&self, action: &str) -> Result<(), Error> {
+        let partitions = (0..self.log.readable_partitions().get()).map(Partition::new);
+        let keys: Vec<_> = partitions.map(|partition| self.key(partition)).collect();
+        if self.is_own_store && is_elsewhere(&*self.store, &keys).await? {
+            return Err(self.error(ErrorKind::Unsupported, action).with_hint(
+                "it last ran with a custom store, and would not see a change of the log's own; call \
+                 `SubscriptionOffsets::new(name, log, store)` with the store that it will use",
+            ));
+        }
+        Ok(())
     }
 
     /// Raises the epoch, so that a member that was missed cannot overwrite the change.

@@ -2,10 +2,12 @@
 //!
 //! - `access`: the log and store of one subscription.
 //! - `barriers`: keeps a change from reordering a group that a resize has moved.
+//! - `elsewhere`: tells a log's own store that the progress is in another.
 //! - `seek`, `skip`: one request each, with its change to the progress as a pure function.
 
 mod access;
 mod barriers;
+mod elsewhere;
 mod seek;
 mod skip;
 
@@ -13,6 +15,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use self::access::Access;
+pub(crate) use self::elsewhere::note_elsewhere;
 pub use self::seek::{PartitionSeek, SeekRequest, SeekTo};
 pub use self::skip::{SkipRequest, SkippedRecord};
 use crate::Error;
@@ -25,6 +28,9 @@ use crate::types::{Offset, Partition, Progress};
 ///
 /// The file, Kafka and memory logs return one from `offsets(name)`. Changes are refused while the subscription has
 /// members, and apply when it next runs. Reads and dry runs work at any time.
+///
+/// The file and memory logs refuse seeks and skips if the subscription last ran with a [custom
+/// store](crate::ConsumerBuilder::store). Pass that store to [`new`](Self::new).
 ///
 /// ```
 /// # use procession_core::*;
@@ -54,6 +60,7 @@ impl SubscriptionOffsets {
             log: Arc::new(log),
             store: Arc::new(store),
             membership: None,
+            is_own_store: false,
             progress_bytes_max: usize::MAX,
         })
     }
@@ -62,6 +69,14 @@ impl SubscriptionOffsets {
     #[must_use]
     pub fn membership(mut self, membership: LocalMembership) -> Self {
         self.0.membership = Some(membership);
+        self
+    }
+
+    /// Declares that the store is the log's own, so that a subscription with a custom store is refused. For backends.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn own_store(mut self) -> Self {
+        self.0.is_own_store = true;
         self
     }
 

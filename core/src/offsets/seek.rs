@@ -102,8 +102,8 @@ impl SeekRequest {
     /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten): the offset is outside one of
     ///   the partitions, or retention removed it during the call; none has moved
     /// - [`NotFound`](ErrorKind::NotFound): the partition does not exist
-    /// - [`Unsupported`](ErrorKind::Unsupported): the new positions could reorder a group that a resize has moved;
-    ///   none has moved
+    /// - [`Unsupported`](ErrorKind::Unsupported): the new positions could reorder a group that a resize has moved,
+    ///   or the progress is in a custom store; none has moved
     /// - The errors of the log and the store
     pub async fn execute(&self) -> Result<Vec<PartitionSeek>, Error> {
         let (mut seeks, mut changes) = (self.resolve().await?, Vec::new());
@@ -123,6 +123,7 @@ impl SeekRequest {
     }
 
     async fn resolve(&self) -> Result<Vec<PartitionSeek>, Error> {
+        self.access.check_store(ACTION).await?;
         let starts = self.offsets(Position::Earliest).await?;
         let times = match self.to {
             SeekTo::Time(time) => self.offsets(Position::Time(time)).await?,

@@ -69,8 +69,8 @@ impl SkipRequest {
     /// - [`Locked`](ErrorKind::Locked): the subscription has members
     /// - [`Trimmed`](ErrorKind::Trimmed), [`NotYetWritten`](ErrorKind::NotYetWritten),
     ///   [`NotFound`](ErrorKind::NotFound): there is no such record, or the partition has no progress
-    /// - [`Unsupported`](ErrorKind::Unsupported): an earlier record of its isolated group is unfinished, or the
-    ///   record may still wait at the [barrier](crate::Barrier) of a resize
+    /// - [`Unsupported`](ErrorKind::Unsupported): an earlier record of its isolated group is unfinished, the
+    ///   record may still wait at the [barrier](crate::Barrier) of a resize, or the progress is in a custom store
     /// - [`TooLarge`](ErrorKind::TooLarge): the progress would exceed the store's size limit
     /// - The errors of the log and the store
     pub async fn execute(&self) -> Result<SkippedRecord, Error> {
@@ -92,6 +92,7 @@ impl SkipRequest {
 
     async fn record(&self) -> Result<Stored, Error> {
         let Self { access, partition, offset } = self;
+        access.check_store(ACTION).await?;
         let missing = || access.no_partition(ACTION, *partition);
         let start = access.log.end(*partition, Position::Earliest).await?.ok_or_else(missing)?;
         let end = access.log.end(*partition, Position::End).await?.ok_or_else(missing)?;

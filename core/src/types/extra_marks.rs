@@ -4,20 +4,24 @@
 //!   6 skipped   n x (gap: varint)                            records that an operator skipped, ascending
 //!   7 keys      from: varint | length: varint | sum: u32     see `KeyDigest`; only beside cursors
 //! 100 copied    (empty)                                      two stores have this progress
+//! 101 finished  offset: varint | hash: u64                    see `Fingerprint`; only in a custom store
 //! ```
 //!
 //! Earlier versions preserve them like any unknown tag, and a seek removes them.
 
 use std::collections::BTreeSet;
+use std::hash::Hasher;
 
 use bytes::Bytes;
+use siphasher::sip::SipHasher13;
 
 use super::progress::{put_varint, take_varint};
-use super::{Marks, Offset, Progress};
+use super::{Marks, Offset, Progress, Stored};
 
 const SKIPPED: u8 = 6;
 const KEYS: u8 = 7;
 const COPIED: u8 = 100;
+const FINISHED: u8 = 101;
 
 /// A checksum of the ordering keys that a key extractor gave to the records at `from..to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +29,23 @@ pub(crate) struct KeyDigest {
     pub(crate) from: Offset,
     pub(crate) to: Offset,
     pub(crate) sum: u32,
+}
+
+/// Identifies a finished record, so that a claim notices a log that has given its offset to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    pub(crate) offset: Offset,
+    hash: u64,
+}
+
+impl Fingerprint {
+    pub(crate) fn of(stored: &Stored) -> Self {
+        let mut hasher = SipHasher13::new();
+        hasher.write(&stored.log_time.as_millis().to_be_bytes());
+        hasher.write(stored.key().map_or(&[], AsRef::as_ref));
+        hasher.write(stored.payload());
+        Self { offset: stored.offset, hash: hasher.finish() }
+    }
 }
 
 impl Progress {
@@ -78,6 +99,23 @@ impl Progress {
         self.with_mark(COPIED, is_copied.then(Bytes::new))
     }
 
+    pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
+        let value = self.mark(FINISHED)?;
+        let mut rest = &value[..];
+        let offset = Offset::new(take_varint(&mut rest)?);
+        Some(Fingerprint { offset, hash: u64::from_be_bytes(*rest.first_chunk()?) })
+    }
+
+    pub(crate) fn with_fingerprint(&self, fingerprint: Option<Fingerprint>) -> Self {
+        let encode = |Fingerprint { offset, hash }| {
+            let mut value = Vec::new();
+            put_varint(&mut value, offset.get());
+            value.extend(hash.to_be_bytes());
+            value.into()
+        };
+        self.with_mark(FINISHED, fingerprint.map(encode))
+    }
+
     fn mark(&self, tag: u8) -> Option<Bytes> {
         Marks::from_bytes(&self.other_marks()).ok()?.others.remove(&tag)
     }
@@ -97,6 +135,19 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{Record, RoutingEpoch, Timestamp};
+
+    #[test]
+    fn a_fingerprint_is_stable() {
+        let (offset, log_time) = (Offset::new(300), Timestamp::from_millis(7));
+        let (routing, record) = (RoutingEpoch::FIRST, Record::new("key", "payload"));
+        let found = Fingerprint::of(&Stored { offset, sequence: None, log_time, routing, record });
+        let marked = Progress::default().with_fingerprint(Some(found));
+        let hash = SipHasher13::new().hash(b"\0\0\0\0\0\0\0\x07keypayload");
+        assert_eq!(marked.marks, [&[101, 10, 0xac, 2][..], &hash.to_be_bytes()].concat());
+        assert_eq!(marked.fingerprint(), Some(found));
+        assert_eq!(marked.with_fingerprint(None), Progress::default());
+    }
 
     #[test]
     fn the_encoding_is_stable_and_each_mark_can_be_removed() {

@@ -16,7 +16,7 @@ mod record;
 
 pub use budget::{Budget, Credit, Permit};
 pub(crate) use checkpoint::{Checkpoint, LogName, Oldest, Replay};
-pub(crate) use extra_marks::KeyDigest;
+pub(crate) use extra_marks::{Fingerprint, KeyDigest};
 pub(crate) use extractor::KeyExtractor;
 pub use extractor::UNKEYED_GROUP;
 pub use isolated::{GroupCursor, IsolatedProgress};

@@ -81,3 +81,19 @@ fn a_seek_of_the_second_log_is_refused_while_the_subscription_runs() {
         run_during(&world, both(), async |_| Ok(()), async |_| world.sleep(ms(1_000)).await);
     assert_eq!(summary.records_done, 10);
 }
+
+#[cfg(unix)]
+#[test]
+fn a_seek_of_a_shared_second_log_is_refused_while_the_subscription_runs() {
+    let (_folder, orders, payments) = files(true);
+    let tool = FileLog::open(payments.path()).shared().open_blocking().unwrap();
+    let seek = tool.offsets("billing").seek(SeekTo::Earliest);
+    let both = || orders.subscribe("billing").log(payments.clone());
+    let running = both().until_end().run_local(async |_| {
+        assert_eq!(seek.execute().await.unwrap_err().kind(), ErrorKind::Locked);
+        Ok::<_, Failure>(())
+    });
+    assert_eq!(block_on(running).unwrap().records_done, 10);
+    block_on(seek.execute()).unwrap();
+    assert_eq!(run(both()), 10);
+}

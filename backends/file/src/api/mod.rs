@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod file_reader;
+mod guests;
 pub(crate) mod handles;
 pub(crate) mod history;
 pub(crate) mod log;

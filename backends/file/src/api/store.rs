@@ -9,6 +9,7 @@ use procession_core::{
     Commit, Committed, Epoch, Error, ErrorKind, Key, LogInfo, Offset, OffsetStore, Progress,
 };
 
+use super::guests::Guest;
 use super::log::{Backend, FileLog};
 use crate::requests::mailbox::Reply;
 use crate::requests::progress::ProgressRequest;
@@ -80,6 +81,11 @@ impl OffsetStore for FileStore {
         floor: Epoch,
         start: Option<Offset>,
     ) -> Result<Option<(Epoch, Progress)>, Error> {
+        if self.is_operator && Guest::exists(self.log.path(), &key.subscription) {
+            return Err(Error::new(ErrorKind::Locked, format!("change the progress of {key}")).with_hint(
+                "the subscription has active members, which would overwrite the change; stop them first",
+            ));
+        }
         self.request(|reply| ProgressRequest::Claim(key.clone(), floor, start, reply)).await
     }
 

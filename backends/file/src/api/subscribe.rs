@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 use procession_core::{
-    ConsumerBuilder, Error, ErrorKind, LocalMembership, OffsetStore, Producer, SubscriptionOffsets,
+    ConsumerBuilder, Error, ErrorKind, OffsetStore, Producer, SubscriptionOffsets,
 };
 
+use super::guests::Guest;
 use super::log::{Backend, FileLog};
 use crate::append::enlist;
 use crate::requests::progress::ProgressRequest;
@@ -108,10 +109,12 @@ impl FileLog {
     }
 
     /// Reads and changes the progress of the subscription `name` in the log's own store: seek or skip. Changes are
-    /// refused while a consumer from [`subscribe`](Self::subscribe) runs, and are synced when they return.
+    /// refused while a consumer from [`subscribe`](Self::subscribe) runs, and are synced when they return. They are
+    /// also refused if it last ran with a [custom store](ConsumerBuilder::store).
     #[must_use]
     pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
-        let offsets = SubscriptionOffsets::new(name, self.clone(), self.operator_store());
+        let offsets =
+            SubscriptionOffsets::new(name, self.clone(), self.operator_store()).own_store();
         match self.backend() {
             Backend::Local(log) => offsets.membership(log.handles.membership.clone()),
             Backend::Shared(_) => offsets,
@@ -224,13 +227,22 @@ impl FileLog {
     }
 }
 
-/// The store of a file log that was added to a subscription. A shared handle has no membership in this process.
-fn own_store(log: &dyn Any) -> Option<(Arc<dyn OffsetStore>, Option<LocalMembership>)> {
+/// Makes a subscription count as running in the log, until the result is dropped.
+type Announce = Arc<dyn Fn(&Arc<str>) -> Box<dyn Send + Sync> + Send + Sync>;
+
+/// The store of a file log that was added to a subscription.
+fn own_store(log: &dyn Any) -> Option<(Arc<dyn OffsetStore>, Option<Announce>)> {
     let log: &FileLog =
         log.downcast_ref().or_else(|| log.downcast_ref::<Arc<FileLog>>().map(|it| &**it))?;
-    let membership = match log.backend() {
-        Backend::Local(log) => Some(log.handles.membership.clone()),
-        Backend::Shared(_) => None,
+    let announce: Announce = match log.backend() {
+        Backend::Local(log) => {
+            let membership = log.handles.membership.clone();
+            Arc::new(move |name| membership.guest(name))
+        }
+        Backend::Shared(_) => {
+            let folder = log.path().to_owned();
+            Arc::new(move |name| Box::new(Guest::enter(&folder, name)))
+        }
     };
-    Some((Arc::new(log.store()), membership))
+    Some((Arc::new(log.store()), Some(announce)))
 }

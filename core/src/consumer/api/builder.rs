@@ -1,6 +1,7 @@
 //! Building a consumer.
 
 mod copies;
+mod external;
 mod pins;
 
 use std::any::Any;
@@ -11,11 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::copies::CopyingStore;
+use self::external::ExternalStore;
 use self::pins::PinningStore;
 use super::consumer::Consumer;
 use super::stream::Deliveries;
 use crate::consumer::config::limit_records;
-use crate::consumer::config::{CircuitBreaker, Options, Policy, Retry, Start};
+use crate::consumer::config::{Announce, CircuitBreaker, Options, Policy, Retry, Start};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::{Summary, Warning};
 use crate::consumer::state::Executor;
@@ -29,7 +31,7 @@ use crate::types::{Budget, Claim, GroupKey, KeyExtractor, LogUuid, Record};
 use crate::{AbsentKey, Error};
 
 /// A log's own store, and the membership that tells its operators whether a subscription runs.
-type OwnStore = (Arc<dyn OffsetStore>, Option<LocalMembership>);
+type OwnStore = (Arc<dyn OffsetStore>, Option<Announce>);
 
 /// Configures and runs a [`Consumer`]. Every setting has a default:
 ///
@@ -113,7 +115,12 @@ impl ConsumerBuilder {
     }
 
     /// Stores progress in `store` instead of the log's own store, for example in the database that
-    /// the handler writes to. The log's lag reports, seeks and skips then do not see this subscription.
+    /// the handler writes to. The log's lag reports then do not see this subscription. To seek or skip, pass `store` to
+    /// [`SubscriptionOffsets::new`](crate::SubscriptionOffsets::new); the `offsets` of a file or memory log refuses.
+    ///
+    /// If a file log is restored from a backup and `store` is ahead of it, the consumer stops with
+    /// [`Mismatch`](crate::ErrorKind::Mismatch) or [`NotYetWritten`](crate::ErrorKind::NotYetWritten). For that, each commit
+    /// reads its last finished record and stores a checksum of it.
     ///
     /// A file log with retention still keeps its unfinished records: each commit is copied to the log's own store, as
     /// the subscription `NAME (custom store)`. Remove that one when you retire the subscription.
@@ -683,7 +690,9 @@ impl ConsumerBuilder {
             self.store = Arc::new(CopyingStore::new(self.store, copies));
         } else {
             let own = std::mem::take(&mut self.own_stores);
-            self.store = PinningStore::wrap(self.store, &self.subscription.logs, own);
+            let (logs, bytes_max) = (&self.subscription.logs, self.options.progress_bytes_max);
+            let store = ExternalStore::wrap(self.store, logs, &own, bytes_max);
+            self.store = PinningStore::wrap(store, logs, own);
         }
         let Self { mut subscription, store, membership, options, .. } = self;
         subscription.out_of_range = options.out_of_range;

@@ -11,12 +11,15 @@ use super::policy::{Policies, Policy};
 use super::retry::Retry;
 use crate::executor::Order;
 use crate::failure::Classify;
-use crate::membership::{LocalMembership, OutOfRange, Subscription};
+use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::runtime::Runtime;
 use crate::store::Fence;
 use crate::types::{Budget, KeyExtractor, Progress, Timestamp};
 use crate::{AbsentKey, Error, ErrorKind};
+
+/// Makes a subscription count as running in a log, until the result is dropped.
+pub(crate) type Announce = Arc<dyn Fn(&Arc<str>) -> Box<dyn Send + Sync> + Send + Sync>;
 
 /// The highest value of `isolated_groups_max`.
 pub(crate) const ISOLATED_GROUPS_MAX: usize = 250;
@@ -65,8 +68,8 @@ pub(crate) struct Options {
     pub(crate) absent_key: AbsentKey,
     pub(crate) extractor: Option<KeyExtractor>,
     pub(crate) allows_split_groups: bool,
-    /// The memberships of the further logs whose stores have a copy of the progress.
-    pub(crate) guest_of: Vec<LocalMembership>,
+    /// One for each further log whose store has a copy of the progress.
+    pub(crate) guest_of: Vec<Announce>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
     pub(crate) hooks: Hooks,
     pub(crate) observing: Observing,

@@ -28,8 +28,8 @@ use crate::{Error, ErrorKind};
 const BATCH_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions>) {
-    let (name, memberships) = (&engine.config.subscription, &engine.options().guest_of);
-    let _guests: Vec<_> = memberships.iter().map(|it| it.guest(name)).collect();
+    let (name, logs) = (&engine.config.subscription, &engine.options().guest_of);
+    let _guests: Vec<_> = logs.iter().map(|announce| announce(name)).collect();
     run_jobs(engine, |jobs, _| {
         let start =
             |partition| claim(Arc::clone(engine), Arc::clone(known), partition).boxed().shared();

@@ -69,9 +69,12 @@ impl LocalMembership {
         Box::new(seat)
     }
 
-    /// Makes a consumer count as a member here, although another membership assigns its partitions.
-    pub(crate) fn guest(&self, subscription: &Arc<str>) -> Guest {
-        Guest::new(Arc::clone(&self.registry), Arc::clone(subscription))
+    /// Makes a consumer count as a member here, although another membership assigns its partitions, until the result
+    /// is dropped. For backends.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn guest(&self, subscription: &Arc<str>) -> Box<dyn Send + Sync> {
+        Box::new(Guest::new(Arc::clone(&self.registry), Arc::clone(subscription)))
     }
 
     /// The number of members of a subscription, including stopped ones that still have a running

@@ -1,0 +1,68 @@
+//! Notes in a log's own store that a subscription keeps its progress in another one.
+//!
+//! A note holds the progress that the own store had for the partition. A consumer that uses the own store again changes
+//! that, which makes the note void. Its key has another log id, so retention and status do not see it.
+
+use futures::future::try_join_all;
+
+use crate::Error;
+use crate::store::{Commit, Committed, Key, OffsetStore};
+use crate::types::{Epoch, LogUuid, Offset, Progress};
+
+/// The content of a note if the own store has no progress.
+const ABSENT: Offset = Offset::new(u64::MAX);
+
+/// Notes that a consumer has claimed `key` in another store, while `own` had the progress `unused`.
+pub(crate) async fn note_elsewhere(
+    own: &dyn OffsetStore,
+    key: &Key,
+    unused: Option<Progress>,
+) -> Result<(), Error> {
+    let (key, progress) = (&note_of(key), &content(unused));
+    if own.read(key).await?.as_ref() != Some(progress)
+        && let Some((epoch, stored)) = own.claim(key, Epoch::FIRST, Some(progress.next)).await?
+        && stored != *progress
+        && let Some(Committed::Unknown(error)) =
+            own.commit(&[Commit { key, epoch, progress }]).await?.pop()
+    {
+        return Err(error);
+    }
+    Ok(())
+}
+
+/// Whether the last consumer of these partitions used another store than `own`.
+pub(super) async fn is_elsewhere(own: &dyn OffsetStore, keys: &[Key]) -> Result<bool, Error> {
+    let is_valid = |key| async move {
+        let Some(note) = own.read(&note_of(key)).await? else { return Ok(None) };
+        Ok::<_, Error>(Some(note == content(own.read(key).await?)))
+    };
+    let notes = try_join_all(keys.iter().map(is_valid)).await?;
+    Ok(notes.contains(&Some(true)) && !notes.contains(&Some(false)))
+}
+
+fn note_of(key: &Key) -> Key {
+    let subscription = format!("{} (custom store)", key.subscription).into();
+    Key { subscription, log: LogUuid::from_u128(!key.log.as_u128()), partition: key.partition }
+}
+
+fn content(unused: Option<Progress>) -> Progress {
+    unused.unwrap_or_else(|| Progress::at(ABSENT))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Partition;
+
+    #[test]
+    fn the_key_and_the_content_of_a_note_are_stable() {
+        let key = |name: &str, log| Key {
+            subscription: name.into(),
+            log: LogUuid::from_u128(log),
+            partition: Partition::new(3),
+        };
+        assert_eq!(note_of(&key("s", 1)), key("s (custom store)", u128::MAX - 1));
+        let stored = Progress::from_bytes(&content(None).to_bytes()).unwrap();
+        assert_eq!(stored, Progress::at(Offset::new(u64::MAX)));
+    }
+}

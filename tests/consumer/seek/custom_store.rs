@@ -1,0 +1,88 @@
+//! A subscription whose progress is not in the store of its log.
+
+use std::path::Path;
+
+use procession::{FileLog, SubscriptionOffsets};
+use procession_memory::MemoryStore;
+
+use super::*;
+
+fn run(builder: ConsumerBuilder) -> Result<u64, Error> {
+    let run = builder.until_end().run_local(async |_| Ok::<_, Failure>(()));
+    block_on(run).map(|summary| summary.records_done)
+}
+
+fn file(path: &Path) -> FileLog {
+    FileLog::open(path).partitions(1).segment_bytes(4 << 20).open_blocking().unwrap()
+}
+
+#[track_caller]
+fn assert_refused(offsets: &SubscriptionOffsets) {
+    let seek = offsets.seek(SeekTo::Earliest);
+    let skip = offsets.skip(FIRST, Offset::ZERO);
+    let errors = [
+        block_on(seek.dry_run()).err(),
+        block_on(seek.execute()).err(),
+        block_on(skip.execute()).err(),
+    ];
+    for error in errors.map(Option::unwrap) {
+        assert_eq!(error.kind(), ErrorKind::Unsupported);
+        assert!(error.to_string().contains("SubscriptionOffsets::new"), "{error}");
+    }
+}
+
+#[test]
+fn the_log_refuses_a_seek_or_skip_until_the_subscription_uses_its_store_again() {
+    let (folder, store) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+    let log = file(folder.path());
+    block_on(fill(log.clone(), round_robin(3, 10)));
+    assert_eq!(run(log.subscribe("s").store(store.clone())).unwrap(), 10);
+    block_on(log.close()).unwrap();
+    let log = file(folder.path());
+    assert_refused(&log.offsets("s"));
+
+    let offsets = SubscriptionOffsets::new("s", log.clone(), store.clone());
+    block_on(offsets.seek(SeekTo::Offset(Offset::new(4))).execute()).unwrap();
+    assert_eq!(run(log.subscribe("s").store(store.clone())).unwrap(), 6);
+
+    assert_eq!(run(log.subscribe("s")).unwrap(), 10);
+    block_on(log.offsets("s").seek(SeekTo::Earliest).execute()).unwrap();
+    assert_eq!(run(log.subscribe("s").store(store)).unwrap(), 0);
+    assert_refused(&log.offsets("s"));
+}
+
+#[test]
+fn a_custom_store_with_the_same_progress_is_told_from_one_that_wraps_the_store_of_the_log() {
+    let log = log_of(1, round_robin(3, 10));
+    let seek = log.offsets("s").seek(SeekTo::Earliest);
+    assert_eq!(run(log.subscribe("s").store(log.store())).unwrap(), 10);
+    block_on(seek.execute()).unwrap();
+    assert_eq!(run(log.subscribe("s").store(MemoryStore::new())).unwrap(), 10);
+    assert_refused(&log.offsets("s"));
+}
+
+#[test]
+fn progress_that_is_ahead_of_a_restored_log_stops_the_consumer_until_a_seek() {
+    let (folder, store) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+    let consume = |log: &FileLog| run(log.subscribe("s").store(store.clone()));
+    let (log, backup) = (file(&folder.path().join("log")), folder.path().join("backup"));
+    block_on(fill(log.clone(), round_robin(3, 10)));
+    assert_eq!(consume(&log).unwrap(), 10);
+    block_on(log.backup(&backup)).unwrap();
+    let restored = file(&backup);
+    assert_eq!(consume(&restored).unwrap(), 0, "the backup has every finished record");
+
+    block_on(fill(log.clone(), round_robin(3, 5)));
+    assert_eq!(consume(&log).unwrap(), 5);
+    assert_eq!(consume(&restored).unwrap_err().kind(), ErrorKind::NotYetWritten);
+    block_on(fill(restored.clone(), round_robin(1, 8)));
+    let error = consume(&restored).unwrap_err();
+    assert!(
+        error.kind() == ErrorKind::Mismatch && error.to_string().contains("restored"),
+        "{error}"
+    );
+
+    let offsets = SubscriptionOffsets::new("s", restored.clone(), store.clone());
+    block_on(offsets.seek(SeekTo::Offset(Offset::new(10))).execute()).unwrap();
+    assert_eq!(consume(&restored).unwrap(), 8);
+}
