@@ -1,10 +1,15 @@
 //! Commands that race with new records, with redrives and with restarts.
 
 use std::pin::pin;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
+use async_trait::async_trait;
+use futures::FutureExt;
 use futures::future::select;
-use procession::{Failure, Letters, Policy, Retry, Turn};
+use procession::{
+    Appending, Batch, Budget, Chunk, Error, Failure, Letters, Log, LogInfo, Offset, Policy,
+    Position, Retry, Turn, Version, Want,
+};
 use procession_memory::MemoryLog;
 
 use crate::shop::{Shop, beside, ms};
@@ -364,4 +369,80 @@ fn a_turn_that_hangs_delays_the_redrive_of_no_other_group() {
     };
     shop.world.block_on(async { futures::join!(run, operator).0.unwrap() });
     assert_eq!(shop.done_of("a"), ["1", "0"]);
+}
+
+#[test]
+fn no_letter_starts_after_a_command_that_the_consumer_is_still_reading() {
+    // Reading a command takes the consumer 200 ms, and a record takes 50 ms.
+    for after in (0..800).step_by(35) {
+        let (shop, log, letters) = parked();
+        let (consumer, started) =
+            (shop.builder(Policy::park(slow(&shop, &log))).build().unwrap(), Mutex::new(0));
+        let handle = consumer.handle();
+        let handler = async |_: Turn| {
+            *started.lock().unwrap() += 1;
+            shop.world.sleep(ms(50)).await;
+            Ok::<_, Failure>(())
+        };
+        let operator = async {
+            shop.world.sleep(ms(5_000)).await;
+            letters.redrive("a").await.unwrap();
+            shop.world.sleep(ms(after)).await;
+            letters.discard_all().await.unwrap();
+            let before = *started.lock().unwrap();
+            shop.world.sleep(ms(5_000)).await;
+            assert_eq!(*started.lock().unwrap(), before, "discarded after {after} ms");
+            handle.request_shutdown();
+        };
+        shop.world
+            .block_on(futures::future::join(consumer.run_local(handler), operator))
+            .0
+            .unwrap();
+        assert_eq!(left(&shop, &letters), [""; 0]);
+    }
+}
+
+/// A log that announces new records a second late, like a remote one.
+struct Distant(SlowLog);
+
+#[async_trait]
+impl Log for Distant {
+    fn info(&self) -> Arc<LogInfo> {
+        self.0.info()
+    }
+    fn append(&self, batch: Batch) -> Appending {
+        self.0.append(batch)
+    }
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        self.0.read(wants, max).await
+    }
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        self.0.ends(at).await
+    }
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        loop {
+            self.0.0.sleep(ms(1_000)).await;
+            if let Some(version) = self.0.changed(seen).now_or_never() {
+                return version;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_discard_during_a_pause_applies_however_soon_the_consumer_resumes() {
+    let (shop, log, letters) = parked();
+    let builder = shop.builder(Policy::park(Distant(slow(&shop, &log))));
+    beside(&shop, builder, async |shop, handle| {
+        shop.world.sleep(ms(5_000)).await;
+        handle.pause();
+        letters.redrive("a").await.unwrap();
+        shop.world.sleep(ms(5_050)).await;
+        assert_eq!(letters.discard("a").await.unwrap(), 3);
+        send(&shop, 3..4).await;
+        handle.resume();
+        shop.world.sleep(ms(5_000)).await;
+        handle.shutdown().await;
+    });
+    assert_eq!(shop.done_of("a"), ["3"]);
 }

@@ -249,6 +249,11 @@ impl Driver {
             for key in model.failed_keys() {
                 operator.handles.iter().for_each(|handle| _ = handle.release(key.to_string()));
             }
+            let is_refusal = |event: &Event| matches!(event, Event::RedriveRefused(_));
+            if redrives && world.state().events.iter().any(is_refusal) {
+                // The warning asks for a single member.
+                self.stop(self.members.len().saturating_sub(1)).await;
+            }
             if redrives {
                 // It may be refused while an earlier command is carried out.
                 _ = operator.letters().redrive_all().await;

@@ -30,6 +30,8 @@ pub(crate) enum Event {
     },
     /// `park_when_full` reported that it parks this record and its successors.
     ParkedWhenFull(Place),
+    /// A warning said that this record was not redriven, because another member has its key.
+    RedriveRefused(Place),
     Started(Member),
     Crashed(Member),
     Stopped(Member, Result<(), (ErrorKind, String)>),

@@ -107,6 +107,9 @@ fn note(world: &World, warning: &Warning) {
         Warning::GroupParked { partition, offset, .. } => {
             world.record(Event::ParkedWhenFull((partition.partition, *offset)));
         }
+        Warning::Failed { partition, offset, error, .. } if error.contains("not redriven") => {
+            world.record(Event::RedriveRefused((partition.partition, *offset)));
+        }
         _ => {}
     }
 }

@@ -162,7 +162,7 @@ impl<'a> Model<'a> {
                 }
             }
             Event::Ended { key, done, rejected } => self.turn_ended(*key, done, *rejected),
-            Event::ParkedWhenFull(place) => {
+            Event::ParkedWhenFull(place) | Event::RedriveRefused(place) => {
                 if let Some((&id, _)) = self.places.iter().find(|(_, it)| *it == place) {
                     self.record(id).failed = true;
                 }

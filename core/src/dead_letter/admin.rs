@@ -27,7 +27,8 @@ use crate::{Error, ErrorKind};
 ///
 /// A command covers the letters that are in the log when it is called. Records that are parked behind
 /// them before the consumer reads the command are never dropped: they run, in order. During a redrive,
-/// a command applies to every attempt that starts after the consumer has read it.
+/// a command applies to every attempt that starts after the consumer's log handle has learned of it: at once
+/// in the process that writes a file log, a moment later elsewhere, and always when a pause ends.
 ///
 /// Reading takes up to four passes over the log. Clones share the log handle.
 ///

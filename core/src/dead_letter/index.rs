@@ -403,6 +403,12 @@ impl PartitionIndex {
         entry.is_some_and(|entry| entry.fate(at, letter.kind) == Fate::Run)
     }
 
+    /// Whether the letter's group has continued without it.
+    pub(crate) fn is_passed(&self, at: Offset, letter: &Letter) -> bool {
+        let entry = || self.groups.get(&letter.stored.key().cloned());
+        !letter.kind.holds() || entry().is_some_and(|entry| entry.is_released(at))
+    }
+
     /// Whether a redrive must finish this letter without running it.
     pub(crate) fn is_dropped(&self, at: Offset, group: &Group) -> bool {
         self.skips(at) || self.groups.get(group).is_some_and(|entry| entry.is_discarded(at))

@@ -64,10 +64,12 @@ impl Loader {
     ) -> Result<Option<HeldGroups>, Error> {
         let info = self.log.info();
         let progress = &progress.with_renamed_log(self.log.former_uuid(), info.uuid);
-        if !Marks::from_bytes(&progress.marks)?.letters.contains(&info.uuid.into()) {
+        let reconciler = Reconciler::new(progress, info.uuid.into())?;
+        if !reconciler.has_letters()
+            && !Marks::from_bytes(&progress.marks)?.letters.contains(&info.uuid.into())
+        {
             return Ok(None);
         }
-        let reconciler = Reconciler::new(progress, info.uuid.into())?;
         let partition =
             match reconciler.partition().or_else(|| last.as_ref().map(|it| it.read_to.0)) {
                 Some(partition) => partition,
@@ -96,7 +98,9 @@ impl Loader {
                     "parked or cascaded records are missing; check the log's retention",
                 ));
             }
-            let held = loaded.index.groups().filter(|(_, entry)| entry.kind().holds());
+            let groups_here = loaded.index.groups();
+            let held = groups_here
+                .filter(|(group, entry)| entry.kind().holds() || loaded.index.is_redriving(group));
             groups.extend(held.map(|(group, entry)| {
                 let is_redriving = loaded.index.is_redriving(group);
                 (
@@ -109,7 +113,7 @@ impl Loader {
     }
 }
 
-/// The parked and cascading groups of a source partition in one log.
+/// The parked, cascading and redriven groups of a source partition in one log.
 pub(crate) struct HeldGroups {
     pub(crate) groups: Arc<HashMap<Group, HeldGroup>>,
     read_to: (Partition, Offset),

@@ -147,6 +147,11 @@ impl Reconciler {
         })
     }
 
+    /// Whether the progress says that the log has unfinished dead letters.
+    pub(crate) fn has_letters(&self) -> bool {
+        self.checkpoint.is_some_and(|it| it.oldest.any.is_some())
+    }
+
     /// The partition of the dead-letter log, if the progress records it.
     pub(crate) fn partition(&self) -> Option<Partition> {
         self.checkpoint.map(|checkpoint| checkpoint.partition)

@@ -1,5 +1,6 @@
 //! Order per group across changes of the partition count.
 
+mod dead_letters;
 mod keyless;
 mod operators;
 mod parking;

@@ -96,6 +96,10 @@ impl Handle {
 
     fn set_paused(&self, target: &PauseTarget, paused: bool) -> bool {
         let Some(engine) = self.engine().filter(|engine| !engine.is_closed()) else { return false };
+        for log in (0..engine.loaders.len()).filter(|_| !paused) {
+            // Commands that were given during the pause apply to the first turn after it.
+            engine.locked(|state| state.dead_letters().unread(log)).request_read();
+        }
         let now = engine.runtime.now();
         let changed =
             engine.update(|state, effects| state.set_paused(target, paused, now, effects));

@@ -31,7 +31,7 @@ mod timings;
 pub(crate) use admission::{Blame, PauseTarget};
 pub(crate) use barriers::{Applies, EarlierLetters, Splits, View};
 pub(crate) use commit::CommitDue;
-pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, WriteResult};
+pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, Unread, WriteResult};
 pub(crate) use effects::{Effects, HookCall};
 pub(crate) use executor::Executor;
 pub(crate) use key_history::KeyHistory;

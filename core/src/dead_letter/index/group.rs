@@ -170,6 +170,10 @@ impl GroupEntry {
         at < self.discarded_below
     }
 
+    pub(super) fn is_released(&self, at: Offset) -> bool {
+        at < self.released_below
+    }
+
     pub(super) fn fate(&self, at: Offset, kind: LetterKind) -> Fate {
         let is_successor = kind.holds() && self.runs_from.is_some_and(|from| from <= at);
         match self.phase {

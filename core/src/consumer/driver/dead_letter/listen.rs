@@ -1,25 +1,37 @@
 //! Follows a dead-letter log for operator commands and the claims of other members.
 
-use std::pin::pin;
+use std::future::poll_fn;
+use std::sync::Arc;
 
+use futures::FutureExt;
 use futures::future::{Either, select};
 
 use super::report::back_off;
 use crate::consumer::engine::Engine;
+use crate::consumer::state::Unread;
 use crate::dead_letter::{Spans, end_of, read_next};
 use crate::log::{Log, Position, Version};
 use crate::signal::Seen;
 use crate::types::Partition;
 use crate::{Error, ErrorKind};
 
+/// After this many reads in a row that have not caught up with the writers, redrives stop waiting for the listener.
+const READS_BEHIND_MAX: u32 = 8;
+
 pub(super) async fn listen_loop(engine: &Engine, number: usize) {
     let log = &*engine.config.dead_letter_logs[number];
     let (version, seen, spans) = (Version::NEVER, Seen::default(), Spans::new());
-    let mut listener = Listener { engine, number, log, version, seen, spans };
+    let unread = engine.locked(|state| state.dead_letters().unread(number));
+    let mut listener =
+        Listener { engine, number, log, version, seen, spans, unread, reads_behind: 0 };
     loop {
         match listener.read_and_wait().await {
             Ok(()) => {}
-            Err(error) if error.is_transient() => back_off(engine, number, &error).await,
+            Err(error) if error.is_transient() => {
+                // An unavailable partition must not delay the redrives of the others.
+                listener.ignore_unread();
+                back_off(engine, number, &error).await;
+            }
             Err(error) => return engine.fail(error),
         }
     }
@@ -33,6 +45,8 @@ struct Listener<'a> {
     seen: Seen,
     /// What is left to read in each partition.
     spans: Spans,
+    unread: Arc<Unread>,
+    reads_behind: u32,
 }
 
 impl Listener<'_> {
@@ -49,11 +63,32 @@ impl Listener<'_> {
             return if error.kind() == ErrorKind::Trimmed { Ok(()) } else { Err(error) };
         }
         // A new claim may start before the present position.
-        let claimed = pin!(self.engine.claimed.changed(&mut self.seen));
-        if let Either::Left((version, _)) = select(self.log.changed(self.version), claimed).await {
+        let claimed = Box::pin(self.engine.claimed.changed(&mut self.seen));
+        let mut changed = self.log.changed(self.version);
+        self.reads_behind = self.reads_behind.saturating_add(1);
+        let changed = poll_fn(|cx| {
+            let (was_behind, polled) = self.unread.poll(cx, |cx| changed.poll_unpin(cx));
+            if polled.is_pending() {
+                self.reads_behind = 0;
+                if was_behind {
+                    self.engine.update(|state, effects| state.commands_applied(effects));
+                }
+            }
+            polled
+        });
+        if let Either::Left((Some(version), _)) = select(changed, claimed).await {
             self.version = version?;
         }
+        self.unread.begin_read();
+        if self.reads_behind >= READS_BEHIND_MAX {
+            self.ignore_unread();
+        }
         Ok(())
+    }
+
+    fn ignore_unread(&self) {
+        self.unread.ignore();
+        self.engine.update(|state, effects| state.commands_applied(effects));
     }
 
     fn follow_claims(&mut self) {

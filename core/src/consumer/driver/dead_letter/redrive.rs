@@ -1,6 +1,7 @@
 //! Reads the dead letters of redriven groups, and stores their results as control records.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::num::NonZeroU32;
 
 use futures::future::join_all;
 
@@ -11,8 +12,9 @@ use crate::consumer::engine::Engine;
 use crate::consumer::state::{ControlWrite, RedriveJob};
 use crate::dead_letter::{Letter, end_of};
 use crate::log::{Batch, Outcome, Position, Want};
+use crate::resize::Growth;
 use crate::signal::Seen;
-use crate::types::{Budget, Offset, Record};
+use crate::types::{AbsentKey, Budget, Offset, Partition, Record};
 use crate::{Error, ErrorKind};
 
 /// The most scans that run at a time.
@@ -53,7 +55,7 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
                     letters
                         .extend(Letter::read_of(&stored, &job.key).map(|it| (stored.offset, it)));
                 }
-                if let Err(error) = look_up_earlier(engine, &mut job, &letters).await {
+                if let Err(error) = look_up_resizes(engine, &mut job, &letters).await {
                     if !error.is_transient() {
                         return engine.fail(error);
                     }
@@ -89,6 +91,40 @@ async fn scan(engine: &Engine, mut job: RedriveJob) {
         state.dead_letters().end_scan(&job);
         effects.wake_driver = true;
     });
+}
+
+/// Reads what the resizes of the source log mean for `letters`.
+async fn look_up_resizes(
+    engine: &Engine,
+    job: &mut RedriveJob,
+    letters: &[(Offset, Letter)],
+) -> Result<(), Error> {
+    let (source, own) = (engine.log(job.claim.partition), job.claim.partition.partition);
+    let (resizes, info) = (source.resizes().await?, source.info());
+    // Such a log lists no resizes. Each count that it has had divides the present one, and keys only move up.
+    let multiples: Vec<_> = match source.growth() {
+        Growth::Multiples { original } => (original..=info.partitions.get())
+            .step_by(original.max(1) as usize)
+            .filter_map(NonZeroU32::new)
+            .filter(|count| info.partitions.get() % *count == 0)
+            .collect(),
+        _ => Vec::new(),
+    };
+    job.moved.clear();
+    for (at, letter) in letters.iter().filter(|_| !resizes.is_empty() || multiples.len() > 1) {
+        let record = letter.original();
+        if record.key().is_none() && engine.options().absent_key == AbsentKey::Spread {
+            continue;
+        }
+        let key = record.key().map_or(&[][..], AsRef::as_ref);
+        let route = |count| Partition::new(info.router.route(key, count));
+        let later = resizes.iter().filter(|it| it.routing > letter.stored.routing);
+        let moved = later.map(|it| route(it.to)).filter(|it| *it != own);
+        let moved = moved.chain(multiples.iter().copied().map(route).filter(|it| *it > own));
+        let moved: BTreeSet<_> = moved.collect();
+        job.moved.extend((!moved.is_empty()).then(|| (*at, moved.into_iter().collect())));
+    }
+    look_up_earlier(engine, job, letters).await
 }
 
 /// Reads what `letters` may have to wait for after a resize, unless the job knows it.

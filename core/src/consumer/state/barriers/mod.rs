@@ -24,7 +24,7 @@ use crate::executor::{Scope, Turn};
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
 use crate::runtime::later;
-use crate::types::{Claim, LetterKind, Offset, Partition, PartitionId};
+use crate::types::{Claim, LetterKind, LogId, Offset, Partition, PartitionId, RoutingEpoch};
 
 /// A wait of this length is reported, and again each time it has doubled.
 const LONG_WAIT: Duration = Duration::from_secs(30);
@@ -42,6 +42,8 @@ pub(crate) struct Barriers {
     generation: u64,
     /// The most [removals](Predecessor::Removed) that a barrier has named, by the partition that it refers to.
     removals: BTreeMap<PartitionId, u64>,
+    /// The newest routing epoch that a queued record has had.
+    routing: BTreeMap<LogId, RoutingEpoch>,
     /// The view of a partition that has not been read.
     unknown: View,
 }
@@ -93,6 +95,16 @@ impl Barriers {
     }
 
     pub(super) fn queue(&mut self, claim: Claim, mut chunk: Chunk) {
+        let log = claim.partition.log;
+        if let Some(newest) = chunk.records.last().map(|it| it.routing)
+            && self.routing.get(&log).is_none_or(|known| *known < newest)
+        {
+            // A view from before this resize may lack a redrive that does not know of it.
+            self.routing.insert(log, newest);
+            for (_, source) in self.sources.iter_mut().filter(|(id, _)| id.log == log) {
+                (source.view, source.generation) = (View::default(), None);
+            }
+        }
         let claimed = self.claimed(claim);
         let first = chunk.records.first().map_or(chunk.next, |it| it.offset);
         claimed.queued_from.get_or_insert(first);

@@ -1,9 +1,10 @@
 //! Keeps the indexes of owned partitions in step with their claims and with the dead-letter logs.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{DeadLetterState, Origin, OwnedIndex, index_id, log_of, scopes};
+use super::{DeadLetterState, Origin, OwnedIndex, Unread, index_id, log_of, scopes};
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
@@ -62,7 +63,6 @@ impl DeadLetterState {
         groups.extend(failed.map(|(_, failed)| failed.group));
         let in_doubt = self.in_doubt.extract_if(|scope, _| scope.partition == partition);
         groups.extend(in_doubt.map(|(scope, _)| scope.key));
-        groups.extend(self.release_regrouped(partition).into_iter().map(|scope| scope.key));
         for id in (0..self.logs.len()).map(|log| index_id(log, partition)) {
             let Some(owned) = self.indexes.remove(&id) else { continue };
             let mut indexed: Vec<_> = owned.index.groups().map(|(group, _)| group).collect();
@@ -84,6 +84,10 @@ impl DeadLetterState {
             Some(Checkpoint { log, epoch, partition, oldest, newest, replay: owned.index.replay })
         });
         checkpoints.collect()
+    }
+
+    pub(crate) fn unread(&self, log: usize) -> Arc<Unread> {
+        Arc::clone(&self.unread[log])
     }
 
     /// Where to continue reading in each partition of a dead-letter log that has an index of this member.

@@ -6,7 +6,7 @@
 //!  redrive.rs  command ─> scan ─> redrive executor ─> handler ─> control record; the group resumes
 //! ```
 //!
-//! `regrouped.rs` extends redrives to records whose ordering key has changed.
+//! `regrouped.rs` extends redrives to records whose key has another group now, and `unread.rs` keeps them behind commands.
 
 mod divert;
 mod indexes;
@@ -15,13 +15,17 @@ mod redrive;
 mod regrouped;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 pub(crate) use divert::{DivertWrite, WriteEnd, WriteResult, Written};
 pub(crate) use redrive::{ControlWrite, RedriveJob};
+pub(crate) use unread::Unread;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Instant;
 
+use self::regrouped::Moved;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
 use crate::types::{
@@ -42,6 +46,8 @@ pub(crate) struct DeadLetterState {
     loaded: HashMap<Claim, Vec<LoadedIndex>>,
     /// How far each partition of each dead-letter log has been read.
     read_to: HashMap<(usize, Partition), Offset>,
+    /// One for each log.
+    unread: Vec<Arc<Unread>>,
 
     /// Failed records whose dead letter has not been stored yet.
     failed: HashMap<(PartitionId, Offset), FailedRecord>,
@@ -60,8 +66,8 @@ pub(crate) struct DeadLetterState {
     /// Schedules redriven records. Its partitions are index ids, and its offsets are redrive numbers.
     redrive: Chains,
     redrive_turns: HashMap<TurnId, RedriveTurn>,
-    /// The new groups that redriven records have reserved, by index id and redrive number.
-    regrouped: HashMap<(PartitionId, Offset), Scope>,
+    /// The groups that redriven records have reserved, by index id and redrive number.
+    regrouped: HashMap<(PartitionId, Offset), Vec<Scope>>,
     /// A redrive job waits for turns to end.
     awaits_turns: bool,
     /// One has ended since, and the driver has not been woken yet.
@@ -103,6 +109,7 @@ struct Origin {
     group: Group,
     /// Its ordering key, if that is no longer the key of its dead letter.
     new_group: Option<Group>,
+    moved: Option<Box<Moved>>,
 }
 
 struct RedriveTurn {
@@ -152,6 +159,7 @@ impl DeadLetterState {
             options = options.seed((!seed, seed.rotate_left(17)));
         }
         Self {
+            unread: logs.iter().map(|_| Arc::default()).collect(),
             logs,
             indexes: BTreeMap::new(),
             loaded: HashMap::new(),

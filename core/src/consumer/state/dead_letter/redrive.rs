@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::{
-    DeadLetterState, Origin, OwnedIndex, RedriveTurn, index_id, index_mut, log_of, scopes,
+    DeadLetterState, Moved, Origin, OwnedIndex, RedriveTurn, index_id, index_mut, log_of, scopes,
     source_of,
 };
 use crate::consumer::attempt::Ended;
@@ -37,6 +37,8 @@ pub(crate) struct RedriveJob {
     pub(crate) key: Arc<Key>,
     /// Read after the end of the scan was fixed, once a letter needs it.
     pub(crate) earlier: EarlierLetters,
+    /// The other partitions of the keys that resizes have moved, by the offset of a letter in the last read.
+    pub(crate) moved: HashMap<Offset, Vec<Partition>>,
     /// Its groups that had an open turn at the last check.
     busy: Vec<Scope>,
     groups: usize,
@@ -64,7 +66,7 @@ pub(crate) struct RedriveEnd {
     pub(crate) dropped: Option<(Claim, Offset, Group)>,
     /// The record failed again, and stays in its log as this kind.
     pub(crate) stays: Option<LetterKind>,
-    /// The old and the new group of a record whose ordering key has changed.
+    /// The record's own group and those that it had reserved, if any.
     pub(crate) regrouped: Vec<Scope>,
     /// The last redrive turn of this draining claim has ended.
     pub(crate) drained: Option<Claim>,
@@ -95,6 +97,7 @@ impl DeadLetterState {
                     scan,
                     key,
                     earlier: EarlierLetters::default(),
+                    moved: HashMap::new(),
                     groups: busy.len(),
                     busy,
                     sealed: false,
@@ -187,7 +190,11 @@ impl DeadLetterState {
                     // A record can be redriven several times, but an executor accepts each offset once.
                     let (number, Stored { offset, sequence, .. }) =
                         (owned.next_number, &letter.stored);
+                    // A barrier keeps a held group from running elsewhere.
+                    let moved = job.moved.get(&at).filter(|_| owned.index.is_passed(at, &letter));
                     let mut origin = Origin {
+                        moved: moved
+                            .map(|it| Box::new(Moved { partitions: it.clone(), since: now })),
                         offset: *offset,
                         sequence: *sequence,
                         letter: at,
@@ -272,6 +279,10 @@ impl DeadLetterState {
 
     /// The next redrive turn, with the record's original position.
     pub(crate) fn next(&mut self, now: Instant) -> Next {
+        if self.unread.iter().any(|it| it.is_any()) {
+            // The listener wakes the workers.
+            return Next::Idle { until: None };
+        }
         loop {
             let turn = match self.redrive.next(now) {
                 Next::Run(turn) => turn,
@@ -293,7 +304,7 @@ impl DeadLetterState {
             let owned = self.indexes.get(&index_id);
             let origin =
                 owned.and_then(|it| Some((it.redriving.get(&number)?.clone(), it.applied)));
-            let Some((Origin { offset, sequence, letter, group, new_group }, heard)) = origin
+            let Some((Origin { offset, sequence, letter, group, new_group, .. }, heard)) = origin
             else {
                 // The partition was released.
                 self.redrive.complete(turn.id(), Verdict::done(1), now);
@@ -303,8 +314,8 @@ impl DeadLetterState {
             let mut stored = Stored { offset, sequence, ..turn.record().clone() };
             if let Some(key) = new_group {
                 stored.record = stored.record.with_key(key.clone());
-                self.regrouped
-                    .insert((index_id, number), Scope { partition: source_of(index_id), key });
+                let scope = Scope { partition: source_of(index_id), key };
+                self.regrouped.entry((index_id, number)).or_insert_with(|| vec![scope]);
             }
             let id = TurnId { index: turn.id().index | Turn::REDRIVEN, ..turn.id() };
             self.redrive_turns.insert(
@@ -339,9 +350,10 @@ impl DeadLetterState {
             return Some(end);
         };
         if !self.regrouped.is_empty()
-            && let Some(new) = self.regrouped.remove(&(index_id, number))
+            && let Some(reserved) = self.regrouped.remove(&(index_id, number))
         {
-            end.regrouped = vec![Scope { partition: new.partition, key: group.clone() }, new];
+            end.regrouped = reserved;
+            end.regrouped.push(Scope { partition: source_of(index_id), key: group.clone() });
         }
         let is_done = ended.end == TurnEnd::Done;
         let is_finished = is_done || owned.index.is_dropped(letter, &group);
@@ -388,7 +400,13 @@ impl DeadLetterState {
     pub(crate) fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
         let ids = (0..self.logs.len()).map(|log| index_id(log, claim.partition));
         let owned = ids.filter(|id| self.indexes.contains_key(id));
-        owned.map(|partition| self.redrive.revoke(Claim { partition, ..claim }, how)).sum()
+        let open = owned.map(|partition| self.redrive.revoke(Claim { partition, ..claim }, how));
+        open.sum::<usize>() + self.turns_reserving(claim.partition)
+    }
+
+    /// Whether any record is scheduled.
+    pub(crate) fn has_scheduled(&self) -> bool {
+        self.redrive.load().held.records > 0
     }
 
     pub(crate) fn open_turns(&self) -> usize {

@@ -1,7 +1,8 @@
-//! Redrives dead letters whose ordering key has changed since they were written.
+//! Redrives dead letters whose key has another group since they were written: the ordering key has changed, or a resize
+//! has moved the key while it continued without them.
 //!
 //! Such a record stays in its old group in the index and in the redrive executor, which keeps the order of the
-//! dead letters. Only its turn has the new key. The new group is held from the first attempt to start that turn
+//! dead letters. Its turn *reserves* the key's other groups: they are held from the first attempt to start that turn
 //! until it ends.
 
 use std::collections::HashMap;
@@ -9,10 +10,18 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{DeadLetterState, RedriveJob, index_id, source_of};
+use super::{DeadLetterState, RedriveJob, RedriveTurn, index_id, source_of};
 use crate::dead_letter::Letter;
 use crate::executor::{GroupExecutor, GroupState, Scope, Turn, TurnId, Verdict};
-use crate::types::{Offset, PartitionId};
+use crate::types::{Offset, Partition, PartitionId};
+
+/// The other partitions that resizes have given the key of a dead letter.
+#[derive(Clone)]
+pub(crate) struct Moved {
+    pub(crate) partitions: Vec<Partition>,
+    /// When its redrive was scheduled.
+    pub(crate) since: Instant,
+}
 
 impl DeadLetterState {
     /// The payloads that supersede those of these dead letters, by offset.
@@ -26,40 +35,70 @@ impl DeadLetterState {
         letters.iter().filter_map(|(at, _)| payload(*at)).collect()
     }
 
-    pub(crate) fn has_regrouped(&self) -> bool {
-        !self.regrouped.is_empty()
+    /// Where else the key of a redrive turn can have turns.
+    pub(crate) fn moved(&self, turn: &Turn) -> Option<Moved> {
+        let RedriveTurn { index_id, number, .. } = self.redrive_turns.get(&turn.id())?;
+        self.indexes.get(index_id)?.redriving.get(number)?.moved.as_deref().cloned()
+    }
+
+    /// Reserves the groups of the turn's key in its own partition and in `others`.
+    pub(crate) fn reserve(&mut self, turn: &Turn, others: &[PartitionId]) {
+        let Some(open) = self.redrive_turns.get(&turn.id()) else { return };
+        let others = others.iter().map(|&partition| Scope { partition, ..turn.scope() });
+        self.regrouped.insert((open.index_id, open.number), others.chain([turn.scope()]).collect());
+    }
+
+    /// The groups in which no other turn may be open beside this redrive turn. Empty if nothing is reserved.
+    pub(crate) fn groups_to_check(&self, turn: &Turn) -> Vec<Scope> {
+        let open = self.redrive_turns.get(&turn.id()).filter(|_| !self.regrouped.is_empty());
+        open.map(|open| self.groups_of(open)).unwrap_or_default()
+    }
+
+    fn groups_of(&self, turn: &RedriveTurn) -> Vec<Scope> {
+        let own = || vec![Scope { partition: source_of(turn.index_id), key: turn.group.clone() }];
+        self.regrouped.get(&(turn.index_id, turn.number)).cloned().unwrap_or_else(own)
     }
 
     /// Whether a record from another group runs in this one, or waits to.
     pub(super) fn is_reserved(&self, scope: &Scope) -> bool {
-        self.regrouped.values().any(|reserved| reserved == scope)
+        self.regrouped.values().flatten().any(|reserved| reserved == scope)
     }
 
-    /// Whether the group of a redrive turn has another open turn, in either executor.
-    pub(crate) fn is_group_busy(&self, turn: &Turn, executor: &dyn GroupExecutor) -> bool {
-        let scope = turn.scope();
-        if !self.is_reserved(&scope) {
-            return false;
-        }
+    /// Whether a reserved group has an open turn other than `turn`, in either executor.
+    pub(crate) fn is_group_busy(
+        &self,
+        turn: TurnId,
+        scope: &Scope,
+        executor: &dyn GroupExecutor,
+    ) -> bool {
         let is_open = |state| matches!(state, GroupState::Running | GroupState::Shut);
-        let mut others = self.redrive_turns.iter().filter(|(id, _)| **id != turn.id());
-        executor.explain(&scope).is_some_and(|explain| is_open(explain.state))
-            || others.any(|(_, other)| match self.regrouped.get(&(other.index_id, other.number)) {
-                Some(reserved) => *reserved == scope,
-                None => source_of(other.index_id) == scope.partition && other.group == scope.key,
-            })
+        let mut others = self.redrive_turns.iter().filter(|(id, _)| **id != turn);
+        self.is_reserved(scope)
+            && (executor.explain(scope).is_some_and(|explain| is_open(explain.state))
+                || others.any(|(_, other)| self.groups_of(other).contains(scope)))
     }
 
-    /// Takes back a redrive turn until `at`. Its group stays held.
+    /// The open turns of other partitions that have reserved a group of this one.
+    pub(super) fn turns_reserving(&self, partition: PartitionId) -> usize {
+        let others = self.redrive_turns.values().filter(|it| source_of(it.index_id) != partition);
+        let reserved = others.filter_map(|it| self.regrouped.get(&(it.index_id, it.number)));
+        reserved.filter(|scopes| scopes.iter().any(|it| it.partition == partition)).count()
+    }
+
+    /// Takes back a redrive turn until `at`. Its groups stay held.
     pub(crate) fn postpone(&mut self, id: TurnId, at: Instant, now: Instant) {
         self.redrive_turns.remove(&id);
         let id = TurnId { index: id.index & !Turn::REDRIVEN, ..id };
         self.redrive.complete(id, Verdict::again(at, false), now);
     }
 
-    /// Ends the reservations in a partition, and returns their groups.
-    pub(super) fn release_regrouped(&mut self, partition: PartitionId) -> Vec<Scope> {
-        let released = self.regrouped.extract_if(|_, scope| scope.partition == partition);
-        released.map(|(_, scope)| scope).collect()
+    /// Ends the reservations that a partition has made, and those of its groups. Returns the groups.
+    pub(crate) fn release_reserved(&mut self, partition: PartitionId) -> Vec<Scope> {
+        let own = self.regrouped.extract_if(|(id, _), _| source_of(*id) == partition);
+        let mut released: Vec<_> = own.flat_map(|(_, scopes)| scopes).collect();
+        for scopes in self.regrouped.values_mut() {
+            released.extend(scopes.extract_if(.., |scope| scope.partition == partition));
+        }
+        released
     }
 }

@@ -11,6 +11,7 @@ mod ordering_keys;
 mod ownership;
 mod parking;
 mod redrives;
+mod regrouped;
 mod shutdown;
 mod status;
 #[cfg(test)]

@@ -1,17 +1,13 @@
-//! Fails records that have no ordering key, and serialises redriven records whose key has changed.
+//! Fails records that have no ordering key.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::State;
 use crate::consumer::config::Action;
 use crate::consumer::state::effects::Effects;
-use crate::executor::{GroupState, Turn};
+use crate::executor::Turn;
 use crate::failure::Failure;
-use crate::runtime::later;
 use crate::types::{KeyExtractor, LetterKind};
-
-/// How often a redriven record checks whether the open turn of its new group has ended.
-const GROUP_BUSY_RETRY: Duration = Duration::from_millis(20);
 
 impl State {
     /// Adds the turn to `started`, unless it fails for lack of a key. Returns false if that stops the consumer.
@@ -53,31 +49,5 @@ impl State {
         }
         self.end_turn(ended, now, effects);
         None
-    }
-
-    /// Postpones a redrive turn, and returns true, if another turn of its group is open. That is possible only
-    /// if a dead letter now has another key than the one it was written under.
-    pub(super) fn waits_for_group(
-        &mut self,
-        turn: &Turn,
-        now: Instant,
-        effects: &mut Effects,
-    ) -> bool {
-        if !self.dead_letters.has_regrouped() {
-            return false;
-        }
-        let scope = turn.scope();
-        self.update_holds(std::slice::from_ref(&scope));
-        if !self.dead_letters.is_group_busy(turn, &*self.executor) {
-            return false;
-        }
-        self.dead_letters.postpone(turn.id(), later(now, GROUP_BUSY_RETRY), now);
-        let state =
-            self.executor.explain(&scope).map(|it| self.admission.explain(&scope, it).state);
-        if matches!(state, Some(GroupState::Paused | GroupState::CircuitOpen)) {
-            // The open turn is a deferred one, which does not end by itself.
-            self.return_deferred(now, effects);
-        }
-        true
     }
 }

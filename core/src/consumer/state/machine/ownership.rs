@@ -224,9 +224,13 @@ impl State {
         let partition = claim.partition;
         self.cancel_writes(|of| of == partition, now, effects);
         let open = self.revoke(claim, Revoke::Fence);
-        let held =
-            self.holds.release(partition).into_iter().chain(self.dead_letters.release(partition));
-        let mut held: Vec<_> = held.chain(self.barriers.release(partition)).collect();
+        let reserved = self.dead_letters.release_reserved(partition).into_iter();
+        let (mut held, elsewhere): (Vec<_>, Vec<_>) =
+            reserved.partition(|scope| scope.partition == partition);
+        self.end_reservations(&elsewhere, effects);
+        held.extend(self.holds.release(partition));
+        held.extend(self.dead_letters.release(partition));
+        held.extend(self.barriers.release(partition));
         // The order decides which group slots are reused first, so a simulation needs it fixed.
         held.sort_unstable();
         for scope in &held {

@@ -31,6 +31,11 @@ impl State {
         effects.wake_all();
     }
 
+    /// The listener of a dead-letter log has caught up, so redrives may continue.
+    pub(crate) fn commands_applied(&self, effects: &mut Effects) {
+        effects.wake_workers |= self.dead_letters.has_scheduled();
+    }
+
     /// Starts the next requested redrive. Its groups start no new records from here on.
     pub(crate) fn begin_redrive(&mut self) -> Option<RedriveJob> {
         let (job, groups) = self.dead_letters.begin_redrive()?;
@@ -77,7 +82,7 @@ impl State {
     pub(super) fn end_redrive_turn(&mut self, ended: Ended, now: Instant, effects: &mut Effects) {
         let Some(end) = self.dead_letters.end_turn(&ended, now) else { return };
         self.summary.records_redriven += u64::from(end.done);
-        self.update_holds(&end.regrouped);
+        self.end_reservations(&end.regrouped, effects);
         if let Some((claim, offset, group)) = end.dropped {
             self.retries.forget((claim, offset));
             observe(&self.config, claim, |it| it.skipped(offset, group.as_ref(), "discarded"));
