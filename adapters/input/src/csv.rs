@@ -179,6 +179,10 @@ impl Table {
             && self.names.iter().zip(values).all(|(name, value)| names::spells(value, name))
     }
 
+    fn has_numeric_names(&self) -> bool {
+        self.names.iter().any(|name| name.parse::<f64>().is_ok())
+    }
+
     /// Refuses a row that is another header, or that may be the real one. Returns a note if it only resembles one.
     fn check_other_header(&self, values: &[String], line: &Line) -> Result<Option<Note>, Error> {
         let is_name = |value: &String, at: &usize| names::spells(value, &self.names[*at]);
@@ -197,12 +201,17 @@ impl Table {
             );
             return Err(Error::malformed(line.number, cause));
         }
-        if values.iter().any(|value| value.parse::<f64>().is_ok()) {
-            return Ok(None);
-        }
         let has_moved =
             self.required.iter().any(|at| !values.get(*at).is_some_and(|it| is_name(it, at)));
-        let rows_max = if has_moved { TITLE_ROWS_MAX } else { 1 };
+        if values.iter().any(|value| value.parse::<f64>().is_ok()) {
+            return Ok((has_moved && self.has_numeric_names()).then_some(Note::Header));
+        }
+        // A title such as `Sorted by,id` names the key after a label. In `user,role`, a later `bob,user` is data.
+        let rows_max = match has_moved {
+            true if self.required.contains(&0) => 0,
+            true => TITLE_ROWS_MAX,
+            false => 1,
+        };
         if self.names.len() > 1 && self.rows_since_guess.is_some_and(|rows| rows < rows_max) {
             let cause = format!(
                 "both {found} and line {header} could be the header; remove the lines above the header"

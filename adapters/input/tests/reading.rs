@@ -186,6 +186,8 @@ fn doubtful_input_is_noted_a_few_times_and_other_input_is_not() {
         ("id\nx\n\"\n\"\ny\n", "line 3: a quote joins"),
         ("a;id\nx;1\nGrand Total:;1\n", "line 3: \"Grand Total:;1\" looks like a total"),
         ("id,a\n1,x\nid,b\n", "line 3: \"id,b\" looks like a header"),
+        ("id,role\nann,admin\nbob,id\n", "line 3: \"bob,id\" looks like a header"),
+        ("id,2023,2024\na,1,2\n2025,2026,id\n", "line 3: \"2025,2026,id\" looks like a header"),
         ("id,a\n-,-\n", "line 2: \"-,-\" has only placeholders"),
         ("id,a\n===,===\n", "line 2: skipping"),
         ("id,a\n1\0\0,x\n", "line 2: found NUL"),
