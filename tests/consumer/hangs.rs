@@ -137,6 +137,7 @@ fn a_store_that_does_not_answer_is_reported() {
         let (world, log) = setup(5);
         let store = SlowStore { inner: MemoryStore::new(), world: world.clone(), delays_claims };
         let builder = ConsumerBuilder::new("test", log, store).runtime(world.clone());
+        let builder = builder.drain_within(ms(600_000));
         run_during(
             &world,
             builder,

@@ -418,7 +418,8 @@ fn records_that_are_read_again_from_a_file_log_keep_their_extracted_key() {
     // A group over its share of the bytes drops its bodies.
     let run =
         builder.budget(Budget::new(256, 100_000)).until_end().run_local(async |turn: Turn| {
-            if turn.offset().get() == 0 && turn.attempt() < 3 {
+            let is_read = extractions.load(Ordering::SeqCst) >= 100;
+            if turn.offset().get() == 0 && (turn.attempt() < 3 || !is_read) {
                 return Err(Failure::transient("not yet"));
             }
             seen.borrow_mut().push((turn.group().cloned(), turn.payload().to_vec()));
