@@ -157,6 +157,11 @@ impl Reconciler {
         self.checkpoint.map(|checkpoint| checkpoint.partition)
     }
 
+    /// Whether an operator has skipped the record at `source`.
+    pub(super) fn is_skipped(&self, source: Offset) -> bool {
+        self.skipped.contains(&source)
+    }
+
     /// The log has a dead letter of this source partition at `at`, valid or not.
     pub(super) fn note_present(&mut self, at: Offset) {
         if let Some(checkpoint) = &mut self.checkpoint {

@@ -44,6 +44,7 @@ pub(crate) async fn restore_skipped(
     let is_missing = |letter: &Letter| {
         let source = letter.stored.offset;
         (skipped.from..skipped.to).contains(&source)
+            && !request.reconciler.is_skipped(source)
             && !index.has_letter(&letter.stored.key().cloned(), source)
             && !is_foreign(letter)
     };
