@@ -271,6 +271,37 @@ fn a_record_without_a_key_stops_the_consumer_only_until_it_is_skipped() {
 }
 
 #[test]
+fn a_skipped_record_is_not_redriven_after_a_seek_that_abandons_its_replay() {
+    for has_begun in [false, true] {
+        let (log, letters) = (log_of(1, round_robin(1, 3)), MemoryLog::new(1));
+        let world = Virtual::new();
+        let member = || builder(&world, &log).on_exhausted(Policy::park(letters.clone()));
+        let fail = async |_| Err::<(), _>(Failure::permanent("broken"));
+        let seek = |to| block_on(log.offsets("test").seek(to).execute()).unwrap();
+        world.block_on(member().until_end().run_local(fail)).unwrap();
+        seek(SeekTo::Earliest);
+        if has_begun {
+            // The claim retires the letters, and the first turn does not end.
+            let run = member().run_local(|_| std::future::pending::<Result<(), Failure>>());
+            let crash = world.sleep(ms(1_000));
+            drop(world.block_on(futures::future::select(Box::pin(run), Box::pin(crash))));
+        }
+        assert!(!skip(&log, 0).unwrap().was_finished);
+        seek(SeekTo::Latest);
+        let done = Mutex::new(Vec::new());
+        for _ in 0..2 {
+            let run = member().until_end().run_local(async |turn: Turn| {
+                done.lock().unwrap().push(turn.offset().get());
+                Ok::<_, Failure>(())
+            });
+            world.block_on(run).unwrap();
+            block_on(Letters::new(letters.clone()).redrive_all()).unwrap();
+        }
+        assert_eq!(*done.lock().unwrap(), [1, 2], "the replay has begun: {has_begun}");
+    }
+}
+
+#[test]
 fn a_skipped_record_is_not_redriven_from_a_letter_that_a_seek_or_a_crash_left() {
     let policies = [Policy::park as fn(MemoryLog) -> Policy, Policy::cascade, Policy::dead_letter];
     for (policy, crashes) in policies.into_iter().flat_map(|it| [(it, false), (it, true)]) {

@@ -194,7 +194,7 @@ impl SeekRequest {
     }
 }
 
-/// The progress after a seek. It keeps only the marks that protect parked groups. It keeps them at any offset,
+/// The progress after a seek. It keeps only skips and the marks that protect parked groups, the latter at any offset,
 /// because another seek may follow before the next run.
 fn moved(progress: &Progress, to: Offset) -> Progress {
     // A seek is the remedy for malformed marks.
@@ -205,5 +205,8 @@ fn moved(progress: &Progress, to: Offset) -> Progress {
     let mut checkpoints = checkpoints.unwrap_or_default();
     checkpoints.iter_mut().for_each(|checkpoint| checkpoint.epoch = Epoch::LAST);
     let marks = Marks { letters, checkpoints: Some(checkpoints), ..Marks::default() };
-    Progress { marks: marks.to_bytes(), ..Progress::at(to) }
+    // A skipped record that stays finished may have a dead letter, which only the next claim retires.
+    let mut skipped = progress.skipped();
+    skipped.retain(|offset| *offset < to);
+    Progress { marks: marks.to_bytes(), ..Progress::at(to) }.with_skipped(&skipped)
 }

@@ -7,7 +7,7 @@
 //! 101 finished  offset: varint | hash: u64                    see `Fingerprint`; only in a custom store
 //! ```
 //!
-//! Earlier versions preserve them like any unknown tag, and a seek removes them.
+//! Earlier versions preserve them like any unknown tag, and a seek removes them, except the skips below its position.
 
 use std::collections::BTreeSet;
 use std::hash::Hasher;
