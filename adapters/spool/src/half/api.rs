@@ -8,13 +8,14 @@ use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::channel::oneshot;
 use futures::future::{Shared, select};
-use procession_core::{AbsentKey, Bare, Error, ErrorKind, Record, Runtime};
+use procession_core::{AbsentKey, Bare, Error, ErrorKind, GroupKey, Record, Runtime};
 
 use super::entry::OVERHEAD_BYTES;
 use super::message::{HalfId, HalfMessage};
-use super::recovered::Recovered;
+use super::report;
 use super::table::{Decision, Limits, Table, weight};
 use super::worker::{Change, Request, Worker};
 use crate::event_id::{EventIds, with_event_id};
@@ -38,8 +39,8 @@ use crate::sync::lock;
 /// spawn(half.check_back(|message| async move { look_up(&message.token).await }));
 ///
 /// let id = half.prepare(Record::new("order-7", "paid"), "payment-81").await?;
-/// // After an error the outcome may be unknown, so `?` leaves the decision to the check-back.
-/// match save_payment("payment-81").await? {
+/// // After an error the outcome may be unknown, so the decision is left to the check-back.
+/// match save_payment("payment-81").await.inspect_err(|_| half.outcome_unknown(id))? {
 ///     true => half.commit(id).await?,
 ///     false => half.rollback(id).await?,
 /// }
@@ -49,12 +50,13 @@ use crate::sync::lock;
 /// # Ordering
 /// The records of a key are sent in the order of the calls to `commit`, not to `prepare`.
 ///
-/// If a crash has left a message undecided, the next `prepare` of its key first asks the check-back, and commits that
-/// message if its transaction did. So call [`check_back`](Self::check_back) before the first `prepare`.
+/// A message is *in doubt* if an earlier run left it undecided, if its commit failed, if its check-backs have begun,
+/// or if you passed it to [`outcome_unknown`](Self::outcome_unknown). The next `prepare` of its key first asks the
+/// check-back, and commits that message if its transaction did. If the outcome is still unknown, `prepare` fails. So call
+/// [`check_back`](Self::check_back) before the first `prepare`.
 ///
-/// Otherwise an undecided message holds back no other, and one that is committed later follows those committed
-/// meanwhile. So if your transaction ends with an unknown outcome, look it up and decide the message before the key's
-/// next transaction, or put a version into the record.
+/// Any other undecided message may belong to an open transaction, and holds back no other.
+/// [`Spool::send`](crate::Spool::send) waits for no undecided message.
 ///
 /// The database's commit order is not known here: two concurrent transactions on one key may call `commit` in either
 /// order. Hold a lock per key from the transaction until the call, or use a version.
@@ -74,6 +76,9 @@ use crate::sync::lock;
 #[derive(Clone, Debug)]
 pub struct HalfMessages(Arc<Inner>);
 
+/// A key with messages in doubt, and a sender that is dropped once they have been checked.
+pub(super) type EarlyCheck = (GroupKey, oneshot::Sender<()>);
+
 /// What the spool accepts. It is checked at the prepare, because a commit must not be refused.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Admission {
@@ -87,7 +92,8 @@ struct Inner {
     limits: Limits,
     admission: Admission,
     table: Arc<Mutex<Table>>,
-    recovered: Mutex<Recovered>,
+    /// To the newest check-back.
+    early_checks: Mutex<Option<UnboundedSender<EarlyCheck>>>,
     ids: EventIds,
     /// `None` after `close`.
     worker: Mutex<Option<(Sender<Request>, JoinHandle<()>)>>,
@@ -132,13 +138,13 @@ impl HalfMessages {
                     .caused_by(cause)
             })?;
         let (worker, stopped) = (Mutex::new(Some((sender, thread))), stopped.shared());
-        let (ids, recovered) = (EventIds::new(), Mutex::new(Recovered::new(&lock(&table))));
+        let (ids, early_checks) = (EventIds::new(), Mutex::default());
         Ok(Self(Arc::new(Inner {
             name,
             limits,
             admission,
             table,
-            recovered,
+            early_checks,
             ids,
             worker,
             stopped,
@@ -151,7 +157,7 @@ impl HalfMessages {
     /// `token` is passed to the check-back. Choose something that the transaction writes and that no other attempt
     /// uses, such as a payment id. Several messages may share a token.
     ///
-    /// If an earlier run has left a message of this key undecided, this waits for [its check-back](Self#ordering), for
+    /// If a message of this key is [in doubt](Self#ordering), this waits for its check-back, for
     /// up to [`check_timeout`](crate::HalfOptions::check_timeout).
     ///
     /// # Cancel safety
@@ -160,6 +166,7 @@ impl HalfMessages {
     /// # Errors
     /// Do not commit the transaction after any of these:
     /// - [`Full`](ErrorKind::Full): [`bytes_max`](crate::HalfOptions::bytes_max) is reached, or the disk is full
+    /// - [`NotYetWritten`](ErrorKind::NotYetWritten): a message of this key is still in doubt; try again later
     /// - [`TooLarge`](ErrorKind::TooLarge): the record, the token and 64 bytes exceed
     ///   [`record_bytes_max`](crate::SpoolOptions::record_bytes_max)
     /// - [`Unsupported`](ErrorKind::Unsupported): the record has no key, and the spool requires one
@@ -174,21 +181,26 @@ impl HalfMessages {
         let record = with_event_id(record, id.0).with_timestamp(timestamp);
         let token = Bytes::copy_from_slice(token.as_ref());
         let message = HalfMessage { id, token, record, prepared_at, checks: 0 };
-        let earlier = message
-            .record
-            .key()
-            .and_then(|key| lock(&self.0.recovered).ask(&self.0.name, key, &lock(&self.0.table)));
-        let earlier =
-            earlier.map(|checked| (checked, Instant::now() + self.0.limits.check_timeout));
+        let in_doubt = |key: &&GroupKey| lock(&self.0.table).oldest_in_doubt(key).is_some();
+        let earlier = message.record.key().filter(in_doubt).map(|key| (self.clone(), key.clone()));
         let stored = self.admit(&message).map(|()| self.submit(Change::Prepare(message)));
         async move {
             stored?.await?;
-            if let Some((checked, deadline)) = earlier {
-                let mut timer = Bare.timer();
-                select(checked, poll_fn(|cx| timer.poll_at(deadline, cx))).await;
+            if let Some((half, key)) = earlier
+                && let Err(error) = half.resolve_doubts(key).await
+            {
+                // If this fails too, the check-back rolls it back.
+                let _ = half.rollback(id).await;
+                return Err(error);
             }
             Ok(id)
         }
+    }
+
+    /// Reports that a message's transaction has ended with an unknown outcome, as after a lost connection. The message
+    /// is then [in doubt](Self#ordering), so that no later one of its key overtakes it. Does nothing if it is decided.
+    pub fn outcome_unknown(&self, id: HalfId) {
+        lock(&self.0.table).set_in_doubt(id, true);
     }
 
     /// Commits a message. Its order is fixed by this call. Repeating a commit has no effect.
@@ -265,8 +277,10 @@ impl HalfMessages {
         &self.0.table
     }
 
-    pub(super) fn recovered(&self) -> &Mutex<Recovered> {
-        &self.0.recovered
+    pub(super) fn early_checks(&self) -> UnboundedReceiver<EarlyCheck> {
+        let (sender, receiver) = unbounded();
+        *lock(&self.0.early_checks) = Some(sender);
+        receiver
     }
 
     pub(super) fn submit(
@@ -279,6 +293,31 @@ impl HalfMessages {
             let _ = requests.send((change, reply));
         }
         result.map(move |result| result.unwrap_or_else(|_| Err(closed(&name))))
+    }
+
+    /// Asks the check-back about the key's messages in doubt, and fails if one remains.
+    async fn resolve_doubts(&self, key: GroupKey) -> Result<(), Error> {
+        let Inner { name, limits, table, early_checks, .. } = &*self.0;
+        let (done, checked) = oneshot::channel();
+        let request = (key.clone(), done);
+        let is_asked =
+            lock(early_checks).as_ref().is_some_and(|it| it.unbounded_send(request).is_ok());
+        if is_asked {
+            let (mut timer, deadline) = (Bare.timer(), Instant::now() + limits.check_timeout);
+            select(checked, poll_fn(|cx| timer.poll_at(deadline, cx))).await;
+        }
+        let Some(HalfMessage { id, .. }) = lock(table).oldest_in_doubt(&key) else { return Ok(()) };
+        if limits.allows_overtaking {
+            report::overtaken(name, id);
+            return Ok(());
+        }
+        let remedy = if is_asked { "try again later" } else { "run `check_back`" };
+        let hint = format!(
+            "it could overtake half message {id}, whose outcome is unknown; {remedy}, or commit or roll back that \
+             message"
+        );
+        let operation = format!("prepare a half message in \"{name}\"");
+        Err(Error::new(ErrorKind::NotYetWritten, operation).in_group(key).with_hint(hint))
     }
 
     fn admit(&self, message: &HalfMessage) -> Result<(), Error> {

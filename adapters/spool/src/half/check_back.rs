@@ -11,10 +11,9 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use procession_core::{Bare, Runtime};
 
-use super::api::HalfMessages;
+use super::api::{EarlyCheck, HalfMessages};
 use super::message::{HalfId, HalfMessage};
-use super::recovered::Request;
-use super::report;
+use super::table::Table;
 use super::worker::Change;
 use crate::sync::lock;
 
@@ -42,8 +41,9 @@ impl HalfMessages {
     /// [`Unknown`](CheckBack::Unknown) until [`prepared_at`](HalfMessage::prepared_at) is older than the longest possible
     /// transaction.
     ///
-    /// A message of an earlier run is also checked once when its key is [prepared again](Self#ordering). Only
-    /// [`Commit`](CheckBack::Commit) counts as an answer to that.
+    /// A message that is [in doubt](Self#ordering) is also checked whenever its key is prepared again. Only
+    /// [`Commit`](CheckBack::Commit) decides it then; `Rollback` lets the key continue. Messages with one key and token
+    /// are committed in the order in which they were prepared.
     ///
     /// Calls run concurrently, and at most 1,000 start per second. One that panics or exceeds
     /// [`check_timeout`](crate::HalfOptions::check_timeout) is logged, counts as `Unknown` and delays no other. `check` must
@@ -56,7 +56,7 @@ impl HalfMessages {
         C: Fn(HalfMessage) -> F + Send + Sync,
         F: Future<Output = CheckBack> + Send,
     {
-        let (half, mut requests) = (self.clone(), lock(self.recovered()).subscribe().fuse());
+        let (half, mut requests) = (self.clone(), self.early_checks().fuse());
         async move {
             let (mut running, mut timer) = (FuturesUnordered::new(), Bare.timer());
             let mut early = FuturesUnordered::new();
@@ -91,25 +91,47 @@ where
     C: Fn(HalfMessage) -> F + Sync,
     F: Future<Output = CheckBack> + Send,
 {
-    let id = message.id;
-    store(half, id, call(half, check, message).await).await;
+    let mut answer = call(half, check, message.clone()).await;
+    // The messages of one transaction and key keep their order, whichever answer arrives first.
+    if answer == CheckBack::Commit && !resolve(half, check, |it| it.predecessor(&message)).await {
+        answer = CheckBack::Unknown;
+    }
+    store(half, message.id, answer).await;
 }
 
-/// Checks messages before they are due, when a missing row does not yet prove a rollback.
-async fn ask_early<C, F>(half: &HalfMessages, check: &C, (messages, done): Request)
+async fn ask_early<C, F>(half: &HalfMessages, check: &C, (key, done): EarlyCheck)
 where
     C: Fn(HalfMessage) -> F + Sync,
     F: Future<Output = CheckBack> + Send,
 {
-    for message in messages {
+    resolve(half, check, |table| table.oldest_in_doubt(&key)).await;
+    drop(done);
+}
+
+/// Checks messages in doubt one at a time, and returns false at the first that stays in doubt. They may not be due, so
+/// a missing row does not yet prove a rollback.
+async fn resolve<C, F>(
+    half: &HalfMessages,
+    check: &C,
+    oldest: impl Fn(&Table) -> Option<HalfMessage> + Send,
+) -> bool
+where
+    C: Fn(HalfMessage) -> F + Sync,
+    F: Future<Output = CheckBack> + Send,
+{
+    let mut previous = None;
+    loop {
+        let Some(message) = oldest(&lock(half.table())) else { return true };
         let id = message.id;
+        if previous.replace(id) == Some(id) {
+            return false;
+        }
         match call(half, check, message).await {
             CheckBack::Commit => store(half, id, CheckBack::Commit).await,
-            CheckBack::Rollback => {}
-            CheckBack::Unknown => report::overtaken(half.name(), id, "its outcome is unknown"),
+            CheckBack::Rollback => lock(half.table()).set_in_doubt(id, false),
+            CheckBack::Unknown => {}
         }
     }
-    drop(done);
 }
 
 async fn call<C, F>(half: &HalfMessages, check: &C, message: HalfMessage) -> CheckBack

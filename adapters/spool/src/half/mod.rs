@@ -8,11 +8,11 @@
 
 mod api;
 mod check_back;
+mod doubts;
 mod entry;
 mod journal;
 mod message;
 mod options;
-mod recovered;
 mod report;
 mod table;
 mod worker;

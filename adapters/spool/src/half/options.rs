@@ -35,6 +35,7 @@ impl Spool {
             check_timeout: Duration::from_secs(30),
             checks_max: 15,
             bytes_max: 64 << 20,
+            allows_overtaking: false,
         };
         HalfOptions { spool: self.clone(), limits }
     }
@@ -72,6 +73,13 @@ impl HalfOptions {
         self
     }
 
+    /// Lets `prepare` succeed, with a warning, while a message of its key is [in doubt](HalfMessages#ordering). If that
+    /// message is committed later, it follows newer records, so use this only if the records have versions.
+    pub const fn allow_overtaking(mut self) -> Self {
+        self.limits.allows_overtaking = true;
+        self
+    }
+
     /// Rebuilds the state, and passes committed records that a crash interrupted to the spool. Blocks the current thread;
     /// do not call it from async code.
     ///
@@ -98,6 +106,7 @@ impl HalfOptions {
         let (mut table, now) = (Table::new(limits), Now::read());
         let apply = |entry| drop(table.apply(entry, now));
         let journal = block_on(Journal::replay(log, storage.segment_bytes, apply))?;
+        table.set_all_in_doubt();
         let admission = Admission {
             record_bytes_max: storage.record_bytes_max,
             absent_key: spool.absent_key(),

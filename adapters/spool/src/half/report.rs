@@ -13,13 +13,12 @@ pub(super) fn unresolved(spool: &str, message: &HalfMessage) {
     );
 }
 
-/// Logs a message of an earlier run that is undecided while its key gets a new one.
-pub(super) fn overtaken(spool: &str, id: HalfId, reason: &str) {
+/// Logs a message in doubt whose key gets a new one, as `allow_overtaking` permits.
+pub(super) fn overtaken(spool: &str, id: HalfId) {
     tracing::warn!(
         spool,
         %id,
-        "a half message of an earlier run is still undecided, because {reason}; if it is committed later, it follows \
-         newer records of its key"
+        "the outcome of a half message is unknown; if it is committed later, it follows newer records of its key"
     );
 }
 

@@ -3,8 +3,9 @@
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant, SystemTime};
 
-use procession_core::{Error, ErrorKind, Record, Timestamp};
+use procession_core::{Error, ErrorKind, GroupKey, Record, Timestamp};
 
+use super::doubts::Doubts;
 use super::entry::{Entry, OVERHEAD_BYTES};
 use super::message::{HalfId, HalfMessage};
 
@@ -19,6 +20,7 @@ pub(super) struct Limits {
     pub(super) check_timeout: Duration,
     pub(super) checks_max: u32,
     pub(super) bytes_max: u64,
+    pub(super) allows_overtaking: bool,
 }
 
 /// A reading of both clocks. The wall clock carries deadlines across restarts.
@@ -46,6 +48,7 @@ pub(super) struct Counts {
 pub(super) struct Table {
     limits: Limits,
     undecided: HashMap<HalfId, Live>,
+    doubts: Doubts,
     /// The next check-back of each undecided message that has one left.
     schedule: BTreeSet<(Instant, HalfId)>,
     /// Not yet in the spool, in commit order.
@@ -81,6 +84,7 @@ impl Table {
         Self {
             limits,
             undecided: HashMap::new(),
+            doubts: Doubts::default(),
             schedule: BTreeSet::new(),
             committed: VecDeque::new(),
             decisions: HashMap::new(),
@@ -104,6 +108,7 @@ impl Table {
             Entry::Checked(_, checks, checked_at) => {
                 let message = HalfMessage { checks, ..self.remove(id)?.message };
                 let unresolved = (checks == self.limits.checks_max).then(|| message.clone());
+                self.doubts.insert(&message);
                 self.insert(message, checked_at, now);
                 return unresolved;
             }
@@ -183,6 +188,7 @@ impl Table {
         {
             live.due = Some(again);
             self.schedule.insert((again, id));
+            self.doubts.insert(&live.message);
             messages.push(live.message.clone());
         }
         messages
@@ -220,8 +226,33 @@ impl Table {
         self.live_bytes + (self.finished.len() * 2 * OVERHEAD_BYTES) as u64
     }
 
-    pub(super) fn undecided(&self, id: HalfId) -> Option<HalfMessage> {
-        self.undecided.get(&id).map(|live| live.message.clone())
+    /// Sets whether a message holds back the new ones of its key. Does nothing if it is decided.
+    pub(super) fn set_in_doubt(&mut self, id: HalfId, is_in_doubt: bool) {
+        match self.undecided.get(&id) {
+            Some(live) if is_in_doubt => self.doubts.insert(&live.message),
+            Some(live) => self.doubts.remove(&live.message),
+            None => {}
+        }
+    }
+
+    /// Call it after reading the journal: the transactions of an earlier run have ended.
+    pub(super) fn set_all_in_doubt(&mut self) {
+        self.undecided.values().for_each(|live| self.doubts.insert(&live.message));
+    }
+
+    pub(super) fn oldest_in_doubt(&self, key: &GroupKey) -> Option<HalfMessage> {
+        self.in_doubt(key).next().cloned()
+    }
+
+    /// The oldest message in doubt with this one's key and token, unless that is this one.
+    pub(super) fn predecessor(&self, message: &HalfMessage) -> Option<HalfMessage> {
+        let oldest = self.in_doubt(message.record.key()?).find(|it| it.token == message.token)?;
+        ((oldest.prepared_at, oldest.id) < (message.prepared_at, message.id))
+            .then(|| oldest.clone())
+    }
+
+    fn in_doubt(&self, key: &GroupKey) -> impl Iterator<Item = &HalfMessage> {
+        self.doubts.of(key).filter_map(|id| Some(&self.undecided.get(&id)?.message))
     }
 
     /// The undecided messages with at least so many check-backs, oldest first.
@@ -254,6 +285,7 @@ impl Table {
 
     fn remove(&mut self, id: HalfId) -> Option<Live> {
         let live = self.undecided.remove(&id)?;
+        self.doubts.remove(&live.message);
         if let Some(due) = live.due {
             self.schedule.remove(&(due, id));
         }
@@ -281,8 +313,13 @@ mod tests {
     use super::*;
 
     const MINUTE: Duration = Duration::from_secs(60);
-    const LIMITS: Limits =
-        Limits { check_every: MINUTE, check_timeout: MINUTE, checks_max: 2, bytes_max: 2000 };
+    const LIMITS: Limits = Limits {
+        check_every: MINUTE,
+        check_timeout: MINUTE,
+        checks_max: 2,
+        bytes_max: 2000,
+        allows_overtaking: false,
+    };
 
     fn prepared(id: u128, key: &str, at: Timestamp) -> Entry {
         let (id, record) = (HalfId(id), Record::new(key, ""));

@@ -144,6 +144,9 @@ impl Worker {
         if let Entry::Prepared(message, _) = &entry {
             table.release(weight(message));
         }
+        if let (Entry::Committed(id), false) = (&entry, stored) {
+            table.set_in_doubt(*id, true);
+        }
         let unresolved = stored.then(|| table.apply(entry, Now::read())).flatten();
         drop(table);
         if let Some(message) = unresolved {

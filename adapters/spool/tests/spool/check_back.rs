@@ -76,6 +76,84 @@ fn a_new_message_does_not_overtake_one_that_a_crash_has_left_undecided() {
 }
 
 #[test]
+fn a_key_is_refused_while_the_outcome_of_its_last_transaction_is_unknown() {
+    for restarts in [true, false] {
+        let (spool, target) = (open(&MemoryDisk::new()), Target::new());
+        let open = || spool.half_messages().check_every(Duration::MAX).open_blocking().unwrap();
+        let mut half = open();
+        let first = block_on(half.prepare(Record::new("key", "first"), "")).unwrap();
+        if restarts {
+            drop(half);
+            half = open();
+        } else {
+            half.outcome_unknown(first);
+        }
+        let next = || half.prepare(Record::new("key", "next"), "");
+        let error = block_on(next()).unwrap_err();
+        assert!(error.to_string().contains("run `check_back`"), "{error}");
+
+        let calls = AtomicUsize::new(0);
+        let checking = half.check_back(|_| {
+            std::future::ready([CheckBack::Unknown, CheckBack::Commit][calls.fetch_add(1, SeqCst)])
+        });
+        let scenario = async {
+            let refused = next().await;
+            half.rollback(half.prepare(Record::new("other", ""), "").await?).await?;
+            half.commit(next().await?).await?;
+            refused
+        };
+        let scenario = async { (scenario.await, half.clone().close().await) };
+        let error = block_on(futures::future::join(scenario, checking)).0.0.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotYetWritten);
+        assert!(error.to_string().contains(&first.to_string()), "{error}");
+        target.drain(&spool);
+        assert_eq!(target.texts(), ["first", "next"]);
+        assert_eq!(half.undecided(), []);
+    }
+}
+
+#[test]
+fn a_check_back_without_a_decision_holds_the_key_unless_overtaking_is_allowed() {
+    let spool = open(&MemoryDisk::new());
+    let options = spool.half_messages().check_every(MILLI).checks_max(1);
+    for (key, options) in [("held", options.clone()), ("free", options.allow_overtaking())] {
+        let half = options.open_blocking().unwrap();
+        let prepare = || block_on(half.prepare(Record::new(key, ""), ""));
+        let (first, mut second) = (prepare().unwrap(), None);
+        check_until(
+            &half,
+            |_| async { CheckBack::Unknown },
+            || {
+                if second.is_none() && half.unresolved().iter().any(|it| it.id == first) {
+                    second = Some(prepare());
+                }
+                second.is_some()
+            },
+        );
+        assert_eq!(second.unwrap().is_ok(), key == "free");
+    }
+}
+
+#[test]
+fn the_messages_of_one_transaction_keep_their_order_if_the_last_is_answered_first() {
+    let (spool, target) = (open(&MemoryDisk::new()), Target::new());
+    let open = || spool.half_messages().check_every(MILLI).checks_max(u32::MAX).open_blocking();
+    let half = open().unwrap();
+    for text in ["first", "second"] {
+        block_on(half.prepare(Record::new("key", text), "token")).unwrap();
+    }
+    drop(half);
+    let half = open().unwrap();
+    let check = |message: HalfMessage| async move {
+        let is_known = text(&message.record) == "second" || message.checks >= 3;
+        if is_known { CheckBack::Commit } else { CheckBack::Unknown }
+    };
+    check_until(&half, check, || half.undecided().is_empty());
+    target.drain(&spool);
+    assert_eq!(target.texts(), ["first", "second"]);
+}
+
+#[test]
 fn after_the_last_check_back_a_message_is_kept_until_an_operator_decides() {
     let (spool, target, calls) = (open(&MemoryDisk::new()), Target::new(), AtomicUsize::new(0));
     let open = || spool.half_messages().check_every(MILLI).open_blocking().unwrap();
@@ -97,7 +175,7 @@ fn after_the_last_check_back_a_message_is_kept_until_an_operator_decides() {
     check_until(&half, count, || half.unresolved().len() == 1);
     // The check-backs of a later message show that the first one gets no more.
     let half = open();
-    prepare(&half, "later");
+    block_on(half.prepare(Record::new("other", "later"), "later")).unwrap();
     check_until(&half, count, || half.unresolved().len() == 2);
     assert_eq!(calls.load(SeqCst), 9 + 15);
     target.drain(&spool);

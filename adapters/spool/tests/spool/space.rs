@@ -127,7 +127,7 @@ fn an_old_undecided_message_does_not_make_the_store_grow() {
     let half = open();
     let committed = block_on(half.prepare(numbered(0, 0), "")).unwrap();
     block_on(half.commit(committed)).unwrap();
-    block_on(half.prepare(numbered(1, 0), "old")).unwrap();
+    block_on(half.prepare(Record::new("old", "1"), "old")).unwrap();
     let old = half.undecided();
     drop(half);
     for _ in 0..10 {
