@@ -13,7 +13,7 @@ use sqlx::Pool;
 
 use super::apply::{Applier, InboxHandler};
 use super::consumer::InboxConsumer;
-use super::identity::Identity;
+use super::identity::{Entry, Identity};
 use super::shared::Shared;
 use super::{prune, shares};
 use crate::database::Database;
@@ -57,7 +57,8 @@ use crate::schema;
 /// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`].
 /// If it fails or panics, it is rolled back and repeated with one transaction per record, up to the record that
 /// fails. The handler's [`after_first`](procession_core::Failure::after_first) is not needed, and is ignored.
-/// A [turn timeout](ConsumerBuilder::turn_timeout) is attributed to the first record.
+/// A [turn timeout](ConsumerBuilder::turn_timeout) is attributed to the first record. The wait for a connection, or for
+/// SQLite's write lock, does not count towards it, except in a worker process.
 ///
 /// # Failures
 /// | Failure | Result |
@@ -318,9 +319,9 @@ impl<DB: Database> Inbox<DB> {
         &self.shared.pool
     }
 
-    /// The id of the mark for a record in the partition `key`.
-    pub(crate) fn id_of(&self, key: &Key, stored: &Stored) -> Vec<u8> {
-        self.identity.of(key, stored)
+    /// What the mark for a record in the partition `key` would hold.
+    pub(crate) fn entry_of(&self, key: &Key, stored: &Stored) -> Entry {
+        self.identity.entry(key, stored)
     }
 }
 

@@ -12,6 +12,7 @@ use futures::future::OptionFuture;
 use procession_core::{BoxError, BoxFuture, ErrorKind, Failure, Handle, Key, Offset, Stored, Turn};
 use sqlx::Transaction;
 
+use super::clock::TurnClock;
 use super::identity::{Entry, Identity};
 use super::lease;
 use super::mark::{MARK, mark, outage};
@@ -50,6 +51,7 @@ impl<DB: Database, H> InboxHandler<DB> for H where
 pub(super) struct Applier<DB: Database> {
     /// `None` in a worker process. Before `shared`, which holds the pool.
     share: Option<Share>,
+    handle: Option<Handle>,
     shared: Arc<Shared<DB>>,
     identity: Identity,
     subscription: Arc<str>,
@@ -88,6 +90,7 @@ impl<DB: Database> Applier<DB> {
         let (subscription, idle_factor) = (subscription.into(), AtomicU32::new(1));
         let applier = Self {
             share: None,
+            handle: None,
             notices: Notices::default(),
             shared,
             identity,
@@ -102,7 +105,8 @@ impl<DB: Database> Applier<DB> {
     /// For a consumer in this process.
     pub(super) fn of_consumer(mut self, handle: Handle) -> Self {
         self.notices = Notices::of_consumer(handle.clone());
-        self.share = Some(Share::new(&self.shared.pool, handle));
+        self.share = Some(Share::new(&self.shared.pool, handle.clone()));
+        self.handle = Some(handle);
         self
     }
 
@@ -121,11 +125,16 @@ impl<DB: Database> Applier<DB> {
         turn: &Turn,
         handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
-        let _running = OptionFuture::from(self.share.as_ref().map(Share::start)).await;
+        let clock = &TurnClock::new(self.handle.as_ref(), turn);
+        let start = OptionFuture::from(self.share.as_ref().map(Share::start));
+        let _running = clock.excluding(start).await;
         lease::raise(&self.shared, &self.subscription, turn).await?;
         let records = turn.records();
         if records.len() > 1 {
-            match AssertUnwindSafe(self.transact(turn, records, handler)).catch_unwind().await {
+            match AssertUnwindSafe(self.transact(turn, clock, records, handler))
+                .catch_unwind()
+                .await
+            {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(failure)) if failure.is_unavailable() => return Err(failure.after_first(0)),
                 // The batch was rolled back. One transaction per record finds the one that fails.
@@ -133,7 +142,7 @@ impl<DB: Database> Applier<DB> {
             }
         }
         for (done, stored) in (0..).zip(records) {
-            let one = self.transact(turn, slice::from_ref(stored), handler);
+            let one = self.transact(turn, clock, slice::from_ref(stored), handler);
             let result = match AssertUnwindSafe(one).catch_unwind().await {
                 Ok(result) => result,
                 // The consumer attributes a panic to the first record of the turn.
@@ -149,6 +158,7 @@ impl<DB: Database> Applier<DB> {
     async fn transact(
         &self,
         turn: &Turn,
+        clock: &TurnClock<'_>,
         records: &[Stored],
         handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
@@ -156,12 +166,12 @@ impl<DB: Database> Applier<DB> {
         let subscription = Arc::clone(&self.subscription);
         let key = Key { subscription, log: id.log, partition: id.partition };
         let marks: Vec<_> = records.iter().map(|it| self.identity.entry(&key, it)).collect();
-        let _access = self.shared.write_access().await;
+        let _access = clock.excluding(self.shared.write_access()).await;
         let (mut retries, mut factor) =
             (0..CONFLICT_RETRIES, self.idle_factor.load(Ordering::Relaxed));
         loop {
             let idle_timeout = self.idle_timeout.saturating_mul(factor);
-            match self.attempt(turn, &key, &marks, handler, idle_timeout).await {
+            match self.attempt(turn, clock, &key, &marks, handler, idle_timeout).await {
                 Ok(()) => {
                     self.idle_factor.fetch_max(factor, Ordering::Relaxed);
                     return Ok(());
@@ -187,12 +197,13 @@ impl<DB: Database> Applier<DB> {
     async fn attempt(
         &self,
         turn: &Turn,
+        clock: &TurnClock<'_>,
         key: &Key,
         marks: &[Entry],
         handler: &dyn InboxHandler<DB>,
         idle_timeout: Duration,
     ) -> Result<(), Stop> {
-        let begun = TurnTransaction::begin(&self.shared.pool).await;
+        let begun = clock.excluding(TurnTransaction::begin(&self.shared.pool)).await;
         let mut open = begun.map_err(|error| outage("begin the inbox's transaction", error))?;
         let (tx, backend) = open.parts();
         let work = async {

@@ -11,11 +11,11 @@ const PLAIN_BYTES_MAX: usize = 64;
 type Extract = dyn Fn(&Record) -> Option<Vec<u8>> + Send + Sync;
 
 /// What the inbox stores about a record.
-pub(super) struct Entry {
-    pub(super) id: Vec<u8>,
+pub(crate) struct Entry {
+    pub(crate) id: Vec<u8>,
     pub(super) offset: Offset,
     /// Equal for every delivery of a record and every repeat of an event, so it tells apart two that share an id.
-    pub(super) digest: i64,
+    pub(crate) digest: i64,
 }
 
 #[derive(Clone, Default)]
@@ -39,7 +39,7 @@ impl Identity {
     }
 
     /// The id of a record in the partition `key`.
-    pub(super) fn of(&self, key: &Key, stored: &Stored) -> Vec<u8> {
+    fn of(&self, key: &Key, stored: &Stored) -> Vec<u8> {
         let own = self.0.as_ref().and_then(|extract| extract(&stored.original()));
         own.or_else(|| of_event(stored.headers().get(EVENT_ID_HEADER)?)).unwrap_or_else(|| {
             let (log, partition) = (key.log.as_u128(), key.partition.get());
@@ -51,7 +51,7 @@ impl Identity {
 }
 
 /// Whether records at other offsets can have the same id.
-pub(super) fn is_event(id: &[u8]) -> bool {
+pub(crate) fn is_event(id: &[u8]) -> bool {
     !id.starts_with(b"r")
 }
 

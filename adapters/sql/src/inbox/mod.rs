@@ -3,6 +3,7 @@
 mod api;
 mod apply;
 mod backend;
+mod clock;
 mod consumer;
 mod fence;
 mod identity;
@@ -19,4 +20,5 @@ mod transaction;
 pub use api::Inbox;
 pub use apply::InboxHandler;
 pub use consumer::{InboxConsumer, InboxDelivery};
+pub(crate) use identity::is_event;
 pub(crate) use tables::{Mark, find_marks, pruned_below};

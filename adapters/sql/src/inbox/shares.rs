@@ -1,6 +1,6 @@
 //! Divides a pool's connections among all inbox consumers that use it.
 //!
-//! Each consumer's concurrency is capped at its share, so that turns wait in the executor, where no timeout runs. A
+//! Each consumer's concurrency is capped at its share, so that turns wait in the executor, and not in the pool. A
 //! consumer can always start one turn. If that exceeds the capacity, the turn waits here.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -11,15 +11,25 @@ use procession_core::{
 };
 
 use super::keys::{Difference, DifferenceKind, Finding, Keys};
+use super::layout::{Layout, Select};
 use crate::database::Database;
 use crate::errors::failed;
-use crate::inbox::{Inbox, Mark, find_marks, pruned_below};
+use crate::inbox::{Inbox, Mark, find_marks, is_event, pruned_below};
 use crate::session::Session;
 use crate::{outbox, schema, versions};
 
 const PAGE: Budget = Budget::new(1000, 4 << 20);
 
 type Extract = dyn Fn(&Record) -> Option<GroupKey> + Send + Sync;
+/// A part of a partition.
+type Stretch = (Key, Range<Offset>);
+
+#[derive(Clone, Copy)]
+struct Sources<'a> {
+    log: &'a dyn Log,
+    store: &'a dyn OffsetStore,
+    checks_numbers: bool,
+}
 
 /// Compares a log with an [`Inbox`], and reports the first [`Difference`] of each key in each partition.
 ///
@@ -35,8 +45,9 @@ type Extract = dyn Fn(&Record) -> Option<GroupKey> + Send + Sync;
 /// It only reads, and consumers may keep running. It checks that each record's transaction was committed, not what the
 /// handler wrote, and it does not look for marks whose records are no longer in the log.
 ///
-/// On a [resized](Log::resize) file log it follows each key from partition to partition, and reports it once. On Kafka,
-/// it does not compare the order across partitions.
+/// On a [resized](Log::resize) file log it follows each key from partition to partition, and reports it once. If keys have
+/// moved in a Kafka topic, it reads the topic twice more, to compare their old partitions with their present ones. That
+/// needs the producers' router. Two old partitions of a key are compared only with a growth barrier.
 #[must_use]
 pub struct Reconcile<DB: Database> {
     inbox: Inbox<DB>,
@@ -126,47 +137,83 @@ impl<DB: Database> Reconcile<DB> {
         }
         // Without a resize, no key spans partitions.
         let together = if resizes.is_empty() { 1 } else { stretches.len() };
+        let (sources, mut has_moved) = (Sources { log, store, checks_numbers }, false);
         for stretches in stretches.chunks(together) {
-            self.compare(log, store, stretches, checks_numbers, &mut summary, &mut report).await?;
+            let stretches: Vec<_> = stretches.iter().map(|it| (it, Select::All)).collect();
+            has_moved |= self.compare(sources, &stretches, &mut summary, &mut report).await?;
+        }
+        if has_moved {
+            // A key's records in the partition that it has now are its newest.
+            let stretches: Vec<_> = [Select::Moved, Select::InPlace]
+                .into_iter()
+                .flat_map(|select| stretches.iter().map(move |it| (it, select)))
+                .collect();
+            let mut report_new = |difference: Difference| {
+                if let DifferenceKind::OutOfOrder { overtook } = difference.kind
+                    && overtook.partition != difference.record.partition
+                {
+                    summary.differences += 1;
+                    report(difference);
+                }
+            };
+            let mut repeated = ReconcileSummary::default();
+            self.compare(sources, &stretches, &mut repeated, &mut report_new).await?;
         }
         Ok(summary)
     }
 
-    /// Checks parts of partitions, which are in the order of their routing epochs.
+    /// Checks parts of partitions, which are in the order of their routing epochs. Returns whether a key has moved in a
+    /// log that has no routing epochs.
     async fn compare(
         &self,
-        log: &dyn Log,
-        store: &dyn OffsetStore,
-        stretches: &[(Key, Range<Offset>)],
-        checks_numbers: bool,
+        Sources { log, store, checks_numbers }: Sources<'_>,
+        stretches: &[(&Stretch, Select)],
         summary: &mut ReconcileSummary,
         report: &mut (dyn FnMut(Difference) + Send),
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
+        let (layout, mut has_moved) = (Layout::of(log), false);
         // Only the first pass counts, so only it looks up every record.
         let (mut pass, mut counts) = (Some(Keys::new(self.memory_bytes_max)), true);
         while let Some(mut keys) = pass {
-            for (key, offsets) in stretches.iter().filter(|(_, offsets)| !offsets.is_empty()) {
+            for &((key, offsets), select) in stretches {
+                if offsets.is_empty() {
+                    continue;
+                }
                 // Read before the marks: a record that it covers had committed its mark by then.
                 let progress = store.read(key).await?.unwrap_or_default();
                 let mut from = offsets.start;
                 while let Some(records) =
                     read_page(log, key.partition, &mut from, offsets.end).await?
                 {
+                    has_moved =
+                        has_moved || records.iter().any(|it| layout.has_moved(key.partition, it));
                     let records: Vec<_> = (records.iter())
-                        .map(|stored| (stored, (self.extract)(&stored.record)))
-                        .filter(|(_, group)| {
+                        .filter_map(|it| Some((it, layout.epoch(select, key.partition, it)?)))
+                        .map(|(stored, routing)| (stored, routing, (self.extract)(&stored.record)))
+                        .filter(|(.., group)| {
                             counts || group.as_ref().is_some_and(|it| keys.tracks(it))
                         })
-                        .map(|(stored, group)| (stored, group, self.inbox.id_of(key, stored)))
+                        .map(|(it, routing, group)| {
+                            (it, routing, group, self.inbox.entry_of(key, it))
+                        })
                         .collect();
-                    let ids: Vec<_> = records.iter().map(|(.., id)| Some(&id[..])).collect();
+                    let ids: Vec<_> = records.iter().map(|(.., it)| Some(&it.id[..])).collect();
                     let (marks, pruned_below) = self.look_up(key, &ids).await?;
-                    for (stored, group, id) in records {
-                        let &Stored { offset, routing, .. } = stored;
+                    for (stored, routing, group, entry) in records {
+                        let offset = stored.offset;
                         let number = outbox::number(&stored.record)
                             .filter(|_| checks_numbers && group.as_ref() == stored.record.key());
                         let record = RecordId::new(key.log, key.partition, offset);
-                        let (count, finding) = match marks.get(&id) {
+                        let mark = marks.get(&entry.id);
+                        let is_foreign =
+                            mark.and_then(|it| it.digest).is_some_and(|it| it != entry.digest);
+                        // The inbox replaces the mark of another record at a reused offset.
+                        let mark = mark.filter(|_| !is_foreign || is_event(&entry.id));
+                        let (count, finding) = match mark {
+                            Some(_) if is_foreign => (
+                                &mut summary.duplicates,
+                                Some(Finding::Differs(DifferenceKind::EventIdReused)),
+                            ),
                             Some(mark) if mark.applied == record => {
                                 (&mut summary.applied, Some(Finding::Applied(mark.serial)))
                             }
@@ -177,10 +224,13 @@ impl<DB: Database> Reconcile<DB> {
                                     Some(Finding::Duplicate { serial, in_same_log }),
                                 )
                             }
-                            None if offset < pruned_below => (&mut summary.pruned, None),
-                            None if progress.covers(offset) => {
-                                (&mut summary.missing, Some(Finding::Missing))
+                            None if offset < pruned_below && !is_foreign => {
+                                (&mut summary.pruned, None)
                             }
+                            None if progress.covers(offset) => (
+                                &mut summary.missing,
+                                Some(Finding::Differs(DifferenceKind::Missing)),
+                            ),
                             None => (&mut summary.pending, None),
                         };
                         *count += u64::from(counts);
@@ -188,13 +238,9 @@ impl<DB: Database> Reconcile<DB> {
                             (Some(group), Some(finding)) => {
                                 keys.add(&group, record, routing, number, finding);
                             }
-                            (None, Some(Finding::Missing)) => {
+                            (None, Some(Finding::Differs(kind))) => {
                                 summary.differences += 1;
-                                report(Difference {
-                                    key: None,
-                                    record,
-                                    kind: DifferenceKind::Missing,
-                                });
+                                report(Difference { key: None, record, kind });
                             }
                             _ => {}
                         }
@@ -205,7 +251,7 @@ impl<DB: Database> Reconcile<DB> {
             summary.differences += differences.map(&mut *report).count() as u64;
             (pass, counts) = (next, false);
         }
-        Ok(())
+        Ok(has_moved)
     }
 
     async fn look_up(

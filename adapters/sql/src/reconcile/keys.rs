@@ -46,6 +46,8 @@ pub enum DifferenceKind {
         /// The record's number.
         number: u64,
     },
+    /// An event with the record's id and another key was applied, so the inbox skips the record.
+    EventIdReused,
 }
 
 impl fmt::Display for Difference {
@@ -56,6 +58,9 @@ impl fmt::Display for Difference {
         write!(f, "partition {}, offset {}: ", self.record.partition, self.record.offset)?;
         match self.kind {
             DifferenceKind::Missing => f.write_str("not applied"),
+            DifferenceKind::EventIdReused => {
+                f.write_str("not applied, because an event of another key has its id")
+            }
             DifferenceKind::NumberReused { number } => write!(
                 f,
                 "its outbox number {number} was already used, so a version check may have dropped it"
@@ -80,7 +85,7 @@ pub(super) enum Finding {
         serial: i64,
         in_same_log: bool,
     },
-    Missing,
+    Differs(DifferenceKind),
 }
 
 enum State {
@@ -130,7 +135,7 @@ impl State {
             _ => (None, BTreeSet::new(), None),
         };
         let (record, routing, serial) = match (finding, last) {
-            (Finding::Missing, _) => return differs(DifferenceKind::Missing),
+            (Finding::Differs(kind), _) => return differs(kind),
             (Finding::Applied(serial), Some(last)) if early.remove(&serial) => last,
             (Finding::Applied(serial), Some((overtook, _, earlier))) if serial < earlier => {
                 return differs(DifferenceKind::OutOfOrder { overtook });
@@ -235,7 +240,7 @@ mod tests {
                     let finding = if offset < 50 {
                         Finding::Applied(offset as i64)
                     } else {
-                        Finding::Missing
+                        Finding::Differs(DifferenceKind::Missing)
                     };
                     keys.add(&key, record, RoutingEpoch::FIRST, None, finding);
                     assert!(keys.bytes <= bytes_max || keys.states.len() == 1);

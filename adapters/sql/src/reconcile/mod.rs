@@ -2,6 +2,7 @@
 
 mod api;
 mod keys;
+mod layout;
 
 pub use api::{Reconcile, ReconcileSummary};
 pub use keys::{Difference, DifferenceKind};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
-use procession_core::{Policy, Record};
+use procession_core::{Policy, Record, Retry};
 use procession_sql::Inbox;
 use sqlx::pool::PoolOptions;
 use sqlx::{Pool, Postgres, Sqlite};
@@ -226,4 +226,32 @@ async fn postgres_subscriptions_on_one_pool_leave_a_connection_free() {
         }
         assert_eq!(effects(&db.pool).await.len(), 12 * subscriptions);
     }
+}
+
+#[tokio::test]
+async fn sqlite_the_wait_for_another_subscription_does_not_count_towards_the_turn_timeout() {
+    const TIMEOUT: Duration = Duration::from_millis(400);
+    let db = support::sqlite().await;
+    let (inbox, log) = (setup(&db.pool).await, log_of([]).await);
+    let (assigned, mut claims) = mpsc::unbounded_channel();
+    let builder = log.subscribe("timed").retry(Retry::never()).turn_timeout(TIMEOUT);
+    let builder = builder.on_assigned(move |_| assigned.send(()).unwrap());
+    let consumer = inbox.build(builder).await.unwrap();
+    let handle = consumer.handle();
+    let timed = tokio::spawn(consumer.run(|_, _| Box::pin(std::future::pending())));
+    in_time(claims.recv()).await;
+
+    let (pause, other) = (Pause::default(), log_of([plain("a")]).await);
+    let (holder, paused) = (inbox.build(once(&other)).await.unwrap(), pause.clone());
+    let holder = tokio::spawn(holder.run(move |tx, turn| paused.insert(tx, turn)));
+    in_time(pause.reached.notified()).await;
+    send(&log, [plain("b")]).await;
+    tokio::time::sleep(3 * TIMEOUT).await;
+    assert_eq!(handle.counts().turns_failed, 0);
+
+    // The timeout continues once the turn has the connection.
+    pause.resume.notify_one();
+    in_time(holder).await.unwrap().unwrap();
+    in_time(timed).await.unwrap().unwrap_err();
+    assert_eq!(handle.counts().turns_timed_out, 1);
 }

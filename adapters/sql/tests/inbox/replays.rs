@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use procession_core::{ConsumerBuilder, ErrorKind, Offset, Record, SeekTo};
 use procession_file::FileLog;
+use procession_sql::{DifferenceKind, Reconcile};
 
 use crate::fixtures::*;
 
@@ -58,6 +59,30 @@ crate::on_each_database! {
             }
         }
 
+        async fn reconcile_does_not_take_a_record_at_a_reused_offset_for_applied() {
+            let db = test_db().await;
+            let (inbox, live, backup) = (setup(&db.pool).await, db.dir.path().join("live"), db.dir.path().join("backup"));
+            FileLog::open(&live).partitions(1).await.unwrap().close().await.unwrap();
+            copy_folder(&live, &backup);
+            let log = FileLog::open(&live).await.unwrap();
+            log.producer().send(Record::new("lost", "lost")).await.unwrap();
+            drain(&inbox, log.subscribe("s").until_end()).await;
+            log.close().await.unwrap();
+
+            let log = FileLog::open(&backup).await.unwrap();
+            log.producer().send(plain("new")).await.unwrap();
+            let counts = async || {
+                let it = Reconcile::new(&inbox, "s").run(&log, &log.store(), drop).await.unwrap();
+                (it.applied, it.pending, it.missing)
+            };
+            assert_eq!(counts().await, (0, 1, 0));
+            log.offsets("s").seek(SeekTo::Offset(Offset::new(1))).execute().await.unwrap();
+            assert_eq!(counts().await, (0, 0, 1));
+            log.offsets("s").seek(SeekTo::Earliest).execute().await.unwrap();
+            drain(&inbox, log.subscribe("s").until_end()).await;
+            assert_eq!(counts().await, (1, 0, 0));
+        }
+
         async fn a_mark_without_a_digest_still_counts() {
             let db = test_db().await;
             let (inbox, log) = (setup(&db.pool).await, log_of([plain("a"), event("1", "b")]).await);
@@ -79,6 +104,9 @@ crate::on_each_database! {
             let warnings = warnings(&inbox, once(&log)).await;
             assert!(matches!(&warnings[..], [one] if one.contains("another key")), "{warnings:?}");
             assert_eq!(effects(&db.pool).await, ["a"]);
+            let mut found = Vec::new();
+            Reconcile::new(&inbox, "s").run(&log, &log.store(), |it| found.push(it.kind)).await.unwrap();
+            assert_eq!(found, [DifferenceKind::EventIdReused; 2]);
         }
 
         async fn a_replay_that_is_skipped_is_reported_once_and_a_repeated_event_is_not() {

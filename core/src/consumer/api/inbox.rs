@@ -2,6 +2,7 @@
 
 use super::handle::Handle;
 use crate::consumer::report::Warning;
+use crate::executor::TurnId;
 use crate::types::{Offset, PartitionId};
 
 #[doc(hidden)]
@@ -17,6 +18,20 @@ impl Handle {
     #[must_use]
     pub fn uncapped_concurrency(&self) -> usize {
         self.engine().map_or(0, |it| it.locked(|state| state.admission().uncapped_concurrency()))
+    }
+
+    /// Stops or continues the turn's timeout. Call [`forget_turn_waits`](Self::forget_turn_waits) when the turn ends.
+    pub fn set_turn_waiting(&self, turn: TurnId, is_waiting: bool) {
+        if let Some(engine) = self.engine().filter(|it| it.options().turn_timeout.is_some()) {
+            engine.waits.set_waiting(turn, is_waiting, engine.runtime.now());
+        }
+    }
+
+    /// Frees what [`set_turn_waiting`](Self::set_turn_waiting) has stored.
+    pub fn forget_turn_waits(&self, turn: TurnId) {
+        if let Some(engine) = self.engine().filter(|it| it.options().turn_timeout.is_some()) {
+            engine.waits.forget(turn);
+        }
     }
 
     /// Reports [`Warning::ReplaySkipped`].

@@ -9,6 +9,7 @@ mod ownership;
 mod shutdown;
 mod status;
 mod turns;
+mod waits;
 mod watchdog;
 
 pub(crate) use shutdown::{CloseOnDrop, Completion};
@@ -20,6 +21,7 @@ use futures::task::AtomicWaker;
 
 use self::hooks::HookQueue;
 use self::log_limiter::LogLimiter;
+use self::waits::Waits;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
 use super::state::{Effects, Executor, KeySampler, Rates, State};
@@ -47,6 +49,7 @@ pub(crate) struct Engine {
     /// Notified when another consumer of this process releases the suspect lease.
     pub(crate) lease_released: Arc<Signal>,
     pub(crate) completion: Arc<Completion>,
+    pub(crate) waits: Waits,
     state: Mutex<State>,
     workers: OnceLock<Box<[WorkerWaker]>>,
     /// Wakes the membership when the byte budget allows more records.
@@ -114,6 +117,7 @@ impl Engine {
             log_limiters: Mutex::default(),
             key_sampler: Mutex::default(),
             rates: Mutex::new(Rates::new()),
+            waits: Waits::default(),
             watchdog: Watchdog::default(),
         }
     }

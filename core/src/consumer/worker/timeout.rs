@@ -1,7 +1,8 @@
 //! Drops turns at their await point when they exceed the turn timeout.
 //!
 //! All turns have the same timeout, so they expire in the order in which they began. The worker checks the
-//! oldest between polls, and sets one timer for it while idle.
+//! oldest between polls, and sets one timer for it while idle. A turn with waits that do not count is queued again, as
+//! if it had begun that much later.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -48,6 +49,19 @@ impl Timeouts {
             self.begun.retain(|begun| begun.runs(slab));
         }
         self.begun.push_back(begun);
+    }
+
+    /// Extends the oldest turn's deadline by its waits. Returns false if it has passed even so.
+    fn extend_first(&mut self, engine: &Engine) -> bool {
+        let (Some(&first), now) = (self.begun.front(), engine.runtime.now()) else { return false };
+        let at = later(first.at, engine.waits.take(first.id, now));
+        if later(at, self.limit) <= now {
+            return false;
+        }
+        self.begun.pop_front();
+        let index = self.begun.partition_point(|it| it.at <= at);
+        self.begun.insert(index, Begun { at, ..first });
+        true
     }
 
     /// The deadline and slot of the oldest running turn.
@@ -114,6 +128,9 @@ where
         while let Some((at, slot)) = self.first_timeout()
             && at <= self.engine.runtime.now()
         {
+            if self.timeouts.as_mut().is_some_and(|it| it.extend_first(&self.engine)) {
+                continue;
+            }
             self.poll_slot(slot);
             let Some(running) = self.slab.remove(slot) else { continue };
             let why = format!("the turn ran for longer than {limit:?} and was dropped");
