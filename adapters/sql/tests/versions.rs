@@ -4,6 +4,8 @@
 
 mod support;
 
+use std::fmt::Debug;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -15,6 +17,23 @@ use procession_sql::VersionCheck::{self, Applied, Duplicate, Gap, Stale};
 use procession_sql::{GapBuffer, Versions, classify, migrate};
 use sqlx::{AssertSqlSafe, Pool, Transaction};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tracing::field::Field;
+use tracing::instrument::WithSubscriber;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+
+/// Collects the messages that the crate logs.
+struct Messages(Arc<Mutex<Vec<String>>>);
+
+impl<S: Subscriber> Layer<S> for Messages {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if event.metadata().target().starts_with("procession") {
+            event.record(&mut |_: &Field, it: &dyn Debug| {
+                self.0.lock().unwrap().push(format!("{it:?}"))
+            });
+        }
+    }
+}
 
 fn buffered(buffer: GapBuffer) -> (Versions, UnboundedReceiver<Error>) {
     let (sender, warnings) = unbounded_channel();
@@ -46,6 +65,25 @@ on_each_database! {
             // Neither another key nor another name shares the version, even if their bytes join up equally.
             assert_eq!(check(&db.pool, &versions, "b", 1).await, Applied);
             assert_eq!(check(&db.pool, &Versions::new("order"), "sa", 1).await, Applied);
+        }
+
+        async fn a_gap_is_logged_at_once_unless_a_watch_runs() {
+            // Watches are known to the whole process by name.
+            let (db, name) = (migrated().await, format!("unwatched {}", std::any::type_name::<Db>()));
+            let (versions, messages) = (Versions::new(&name).buffer(GapBuffer::default()), Arc::default());
+            let scenario = async {
+                assert_eq!(check(&db.pool, &versions, "a", 5).await, Gap { current: 0 });
+                apply(&db.pool, &versions, "a", 2).await.unwrap();
+                let other = Versions::new(&name);
+                tokio::select! { biased; _ = other.watch(&db.pool) => {}, it = apply(&db.pool, &versions, "a", 3) => drop(it.unwrap()) }
+                apply(&db.pool, &versions, "a", 4).await.unwrap();
+            };
+            // With a single subscriber, a thread of another test that has none can disable a log statement for all.
+            let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+            scenario.with_subscriber(tracing_subscriber::registry().with(Messages(Arc::clone(&messages)))).await;
+            let messages = messages.lock().unwrap().clone();
+            let expected = ["pruned outbox", "version 2 is buffered until version 1", "version 4 is buffered"];
+            assert!(messages.len() == 3 && messages.iter().zip(expected).all(|(it, part)| it.contains(part)), "{messages:?}");
         }
 
         async fn a_rollback_undoes_the_version_and_the_release() {

@@ -101,7 +101,11 @@ impl<'a> Checker<'a> {
             );
             return Err(self.reporter.error(ErrorKind::NotYetWritten, self.key, hint));
         };
-        match (rows.buffer(version, record, records_max).await.map_err(self.failed())?, event) {
+        let buffered = rows.buffer(version, record, records_max).await.map_err(self.failed())?;
+        if buffered == Buffered::Now {
+            self.reporter.buffered(self.key, version, next);
+        }
+        match (buffered, event) {
             (Buffered::Now, Some(event)) => rows.remember(event, None).await.map_err(self.failed()),
             (Buffered::Now, None) => Ok(()),
             (Buffered::Earlier, _) => self.check_repeat(rows, event).await,

@@ -86,7 +86,8 @@ impl Versions {
 
     /// Makes [`apply`](Self::apply) and [`accept`](Self::accept) store early records in the database instead of rejecting them.
     ///
-    /// Run [`watch`](Self::watch) as well, or a gap that never fills is not reported.
+    /// Run [`watch`](Self::watch) as well, which reports the gaps that last. Unless it runs in this process, every
+    /// early record is logged as a warning.
     #[must_use]
     pub const fn buffer(mut self, buffer: GapBuffer) -> Self {
         self.buffer = Some(buffer);
@@ -107,7 +108,8 @@ impl Versions {
     /// Sets the key's version to `version` if that is the next one, in one round trip.
     ///
     /// It neither stores nor releases buffered records. With a buffer, use [`apply`](Self::apply). Use that for the
-    /// [numbers of an outbox](Self#numbers-of-an-outbox) too, because this method cannot tell a repeat from a new event.
+    /// [numbers of an outbox](Self#numbers-of-an-outbox) too, because this method cannot tell a repeat from a new event,
+    /// or the first number after a [prune](crate::Outbox::prune) from a gap. A gap is also logged as a warning.
     ///
     /// # Errors
     /// [`Config`](procession_core::ErrorKind::Config) unless `version` is from 1 to `i64::MAX`; any error of the database.
@@ -122,7 +124,11 @@ impl Versions {
             .checker(&key)
             .advance::<DB>(transaction, version.saturating_sub(1), version)
             .await?;
-        Ok(VersionCheck::of(version, before.version))
+        let check = VersionCheck::of(version, before.version);
+        if let VersionCheck::Gap { current } = check {
+            self.reporter.gap(&key, version, current);
+        }
+        Ok(check)
     }
 
     /// Checks the version of the record's key, and calls `handler` for each record that can be applied now, in order.
@@ -277,6 +283,7 @@ impl Versions {
     /// It reads the buffer four times per timeout, at intervals from 10 ms to 10 s, and continues after a database
     /// error. It never returns; drop the future to stop it.
     pub async fn watch<DB: Database>(&self, pool: &Pool<DB>) -> Infallible {
+        let _watching = self.reporter.watching();
         let timeout = self.buffer.unwrap_or_default().timeout;
         let interval = (timeout / 4).clamp(Duration::from_millis(10), Duration::from_secs(10));
         let (mut timer, mut reported) = (Bare.timer(), HashSet::new());

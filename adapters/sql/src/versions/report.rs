@@ -1,7 +1,7 @@
 //! The errors, warnings and metrics of version checks.
 
 use std::error::Error as StdError;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use procession_core::{Error, ErrorKind, GroupKey, Record};
 
@@ -11,12 +11,31 @@ use crate::errors::failed;
 const RESOLVE_HINT: &str =
     "fix the cause and call `Versions::resume`, or send a corrected record with that version";
 
+/// The name of each running `watch`. It is global, because an application may create a handle for every call.
+static WATCHED: Mutex<Vec<Arc<str>>> = Mutex::new(Vec::new());
+
 type WarningHook = dyn Fn(&Error) + Send + Sync;
 
 #[derive(Clone)]
 pub(super) struct Reporter {
     name: Arc<str>,
     on_warning: Option<Arc<WarningHook>>,
+}
+
+/// Lists a name in `WATCHED` until it is dropped.
+pub(super) struct Watching(Arc<str>);
+
+impl Drop for Watching {
+    fn drop(&mut self) {
+        let mut names = watched();
+        if let Some(index) = names.iter().position(|name| *name == self.0) {
+            names.swap_remove(index);
+        }
+    }
+}
+
+fn watched() -> MutexGuard<'static, Vec<Arc<str>>> {
+    WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Reporter {
@@ -44,6 +63,28 @@ impl Reporter {
         metered::count_failures(&self.name, 1);
         let hint = format!("buffered version {version} failed: {error}; {RESOLVE_HINT}");
         self.warn(&self.error(ErrorKind::Exhausted, key, hint));
+    }
+
+    pub(super) fn watching(&self) -> Watching {
+        watched().push(Arc::clone(&self.name));
+        Watching(Arc::clone(&self.name))
+    }
+
+    /// Without `watch`, this is the only chance to report the gap.
+    pub(super) fn buffered(&self, key: &GroupKey, version: u64, next: u64) {
+        if !watched().contains(&self.name) {
+            let hint = format!(
+                "version {version} is buffered until version {next} is applied; run `Versions::watch` to be warned only of gaps that last"
+            );
+            tracing::warn!("{}", self.error(ErrorKind::NotYetWritten, key, hint));
+        }
+    }
+
+    pub(super) fn gap(&self, key: &GroupKey, version: u64, current: u64) {
+        let hint = format!(
+            "version {version} is rejected, because the key has version {current}; deliver the missing versions first, or use `Versions::accept` if they are the numbers of a pruned outbox"
+        );
+        tracing::warn!("{}", self.error(ErrorKind::NotYetWritten, key, hint));
     }
 
     pub(super) fn overdue(&self, gap: &VersionGap) {
