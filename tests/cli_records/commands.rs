@@ -81,3 +81,28 @@ fn a_timeout_needs_a_command_and_a_positive_duration() {
         Folder::new().refuses(&format!("{TO_END} {rest}"), 2, "--timeout");
     }
 }
+
+#[test]
+fn a_command_that_outlasts_the_drain_is_terminated_and_runs_again() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1")]);
+    let script = "trap 'echo terminated; exit 0' TERM; sh -c 'echo started; exec sleep 60' & wait";
+    let mut consumer = folder.start(&format!("{TO_END} --drain-within 100ms --exec {script}"));
+    assert_eq!(consumer.line(), "started");
+    consumer.signal(Signal::TERM);
+    let ended = consumer.wait();
+    ended.fails(&["will run again: 1"]);
+    assert_eq!(ended.out, "terminated\n");
+    assert_eq!(folder.run(TO_END).ok(), "0:0\ta\t1\n");
+}
+
+#[test]
+fn parked_records_whose_log_is_gone_can_be_abandoned() {
+    let folder = Folder::new();
+    folder.send("log", &[("a", "1")]);
+    folder.ok(&format!("{TO_END} --park parked --exec exit 65"));
+    folder.send("log", &[("a", "2")]);
+    folder.run(TO_END).fails(&["pass --abandon-letters"]);
+    assert_eq!(folder.ok(&format!("{TO_END} --abandon-letters")), "0:1\ta\t2\n");
+    assert_eq!(folder.ok(TO_END), "");
+}

@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::num::NonZeroU32;
 
 use procession::KafkaLog;
+use rustix::process::Signal;
 use serde_json::json;
 
 use self::transaction::Transaction;
@@ -98,4 +99,28 @@ fn status_explain_and_resize_name_an_open_transaction() {
     while folder.ok(&explain).contains("open transaction") {}
     assert_eq!(folder.ok(&consume).lines().count(), 2);
     folder.ok(&resize);
+}
+
+/// The second member gets one partition in a rebalance, and the other when the first shuts down.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_command_that_ignores_sigterm_ends_before_its_successor_starts() {
+    let (folder, name) = (Folder::new(), topic("cli-overlap"));
+    let log = format!("kafka://{}/{name}", variable("PROCESSION_KAFKA"));
+    folder.pipe("k\na\nb\nc\nd\ne\nf\n", &format!("send {log} --key k")).ok();
+    let consume = format!(
+        "consume {log} --subscription {name} --drain-within 1s -X heartbeat.interval.ms=200 --exec"
+    );
+    // One command per partition stays, and holds its lock.
+    let stays = "trap '' TERM; mkdir first$PROCESSION_PARTITION || exit 0
+                 flock lock$PROCESSION_PARTITION sh -c 'echo started; exec sleep 200'";
+    let mut first = folder.start(&format!("{consume} {stays}"));
+    assert_eq!([first.line(), first.line()], ["started"; 2]);
+    let checks = "mkdir second$PROCESSION_PARTITION || exit 0
+                  flock -w 1 lock$PROCESSION_PARTITION echo alone || echo overlap";
+    let mut second = folder.start(&format!("{consume} {checks}"));
+    assert_eq!(second.line(), "alone");
+    first.signal(Signal::TERM);
+    assert_eq!(second.line(), "alone");
+    first.wait().fails(&["will run again: 1"]);
 }

@@ -1,15 +1,16 @@
 //! Runs the shell command of `--exec`.
 
 use std::process::{Command, ExitStatus};
-use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
 
+use procession::backend::Claim;
 use procession::{Failure, Turn};
 
 use super::admin::TOKEN_VARIABLE;
-use super::processes::{self, Processes, terminate};
+use super::processes::{self, Group, Processes, kill, terminate};
 use super::verdict::{Halt, Verdict};
 use crate::error::CliError;
 use crate::output::{names, note};
@@ -24,6 +25,15 @@ pub(super) struct Commands {
     script: String,
     timeout: Option<Duration>,
     processes: Arc<Processes>,
+    running: Mutex<Running>,
+}
+
+#[derive(Debug, Default)]
+struct Running {
+    groups: Vec<(Claim, Group)>,
+    is_shutting_down: bool,
+    /// The commands that the shutdown has ended.
+    interrupted: usize,
 }
 
 enum Ended {
@@ -36,7 +46,7 @@ impl Commands {
     pub(super) fn new(script: &str, timeout: Option<Duration>) -> Result<Self, CliError> {
         let processes =
             Processes::new().map_err(|e| format!("cannot run `{script}`: cannot start sh: {e}"))?;
-        Ok(Self { script: script.to_owned(), timeout, processes })
+        Ok(Self { script: script.to_owned(), timeout, processes, running: Mutex::default() })
     }
 
     /// Blocks until the command has exited.
@@ -80,12 +90,41 @@ impl Commands {
         self.processes.stop();
     }
 
+    pub(super) fn begin_shutdown(&self) {
+        self.running().is_shutting_down = true;
+    }
+
+    /// Ends the commands of partitions that another member is about to get. The consumer ignores their verdicts.
+    pub(super) fn revoke(&self, claims: &[Claim]) {
+        let mut running = self.running();
+        let revoked = running.groups.iter().filter(|(claim, _)| claims.contains(claim));
+        let groups: Vec<_> = revoked.map(|(_, group)| *group).collect();
+        if running.is_shutting_down {
+            running.interrupted += groups.len();
+            drop(running);
+            terminate(&groups);
+        } else {
+            // A grace period could outlast the rebalance, and a lost partition may have a new owner already.
+            kill(&groups);
+        }
+    }
+
+    /// How many commands a shutdown has ended.
+    pub(super) fn interrupted(&self) -> usize {
+        self.running().interrupted
+    }
+
+    fn running(&self) -> MutexGuard<'_, Running> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// `None` after [`stop`](Self::stop).
     fn wait_for(&self, turn: &Turn) -> io::Result<Option<Ended>> {
         let Some(mut process) = self.processes.start(&mut self.command(turn))? else {
             return Ok(None);
         };
         let (group, (exited, has_exited)) = (process.group(), mpsc::channel::<()>());
+        self.running().groups.push((turn.claim(), group));
         let end_after = move |limit: Duration| {
             let is_late = has_exited.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
             is_late.then(|| {
@@ -107,7 +146,9 @@ impl Commands {
             Ok(timeout.map_or(Ended::Exited(status), Ended::TimedOut))
         });
         let succeeded = matches!(&ended, Ok(Ended::Exited(status)) if status.success());
-        if self.processes.finish(&process, succeeded) { ended.map(Some) } else { Ok(None) }
+        let is_judged = self.processes.finish(&process, succeeded);
+        self.running().groups.retain(|(_, it)| *it != group);
+        if is_judged { ended.map(Some) } else { Ok(None) }
     }
 
     fn command(&self, turn: &Turn) -> Command {

@@ -25,6 +25,8 @@ use crate::stop;
 
 /// The default number of commands that run at once.
 const COMMANDS: u16 = 16;
+/// How the library's errors name `--abandon-letters`.
+const ABANDON_CALL: &str = "`abandon_letters()`";
 
 /// Print a subscription's records or run a command for each, in order per key
 ///
@@ -59,12 +61,18 @@ pub(crate) struct Args {
     /// End a command that has run for this long, such as 30s, 500ms or 5m; it counts as failed [default: no limit]
     #[arg(long, value_name = "TIME", requires = "exec", value_parser = duration)]
     timeout: Option<Duration>,
+    /// How long a shutdown or a handoff of partitions waits for running commands [default: 30s]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    drain_within: Option<Duration>,
     /// How often a failing command is run for one record
     #[arg(long, value_name = "N", default_value = "8")]
     attempts: NonZeroU32,
     /// Move a failed record and the later ones of its key to this log, instead of stopping
     #[arg(long, value_name = "LOG", value_parser = Location::parser())]
     park: Option<Location>,
+    /// Accept the loss of parked records that are gone or unreachable, so that their keys continue; use it for one run
+    #[arg(long)]
+    abandon_letters: bool,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -130,18 +138,29 @@ async fn consume(
     if args.until_end {
         builder = builder.until_end();
     }
+    if args.abandon_letters {
+        builder = builder.abandon_letters();
+    }
+    if let Some(limit) = args.drain_within {
+        builder = builder.drain_within(limit);
+    }
+    let commands = args.exec.as_deref().map(|script| Commands::new(script, args.timeout));
+    let (commands, printer) = (commands.transpose()?.map(Arc::new), Printer::new(out));
+    if let Some(commands) = commands.clone() {
+        // A command that outlived the drain would overlap the next run of its record.
+        builder = builder.on_revoked(move |claims| commands.revoke(claims));
+    }
     let consumer = builder.build()?;
     let _server = args.admin.serve(consumer.handle())?;
 
-    let commands = args.exec.as_deref().map(|script| Commands::new(script, args.timeout));
-    let (commands, printer) = (commands.transpose()?.map(Arc::new), Printer::new(out));
     let (handle, running) = (consumer.handle(), commands.clone());
-    stop::on_signal(
-        move || handle.request_shutdown(),
-        move || running.iter().for_each(|all| all.stop()),
-    )?;
-    let handle = consumer.handle();
-    stop::on_stdout_closed(move || handle.request_shutdown())?;
+    let shut_down = move || {
+        running.iter().for_each(|all| all.begin_shutdown());
+        handle.request_shutdown();
+    };
+    let running = commands.clone();
+    stop::on_signal(shut_down.clone(), move || running.iter().for_each(|all| all.stop()))?;
+    stop::on_stdout_closed(shut_down)?;
 
     let default = if commands.is_some() { COMMANDS } else { 1 };
     let threads = args.concurrency.map_or(default, u16::from);
@@ -158,9 +177,13 @@ async fn consume(
         }
     };
     let result = consumer.run_blocking(threads.into(), handler).await;
-    // A command that outlived the drain would overlap the next run of its record.
-    commands.inspect(|all| all.stop());
+    let interrupted = commands.inspect(|all| all.stop()).map_or(0, |all| all.interrupted());
     match (result, halt.get()) {
+        (Err(e), _) if e.to_string().contains(ABANDON_CALL) => {
+            let text =
+                e.to_string().replace(&format!("call {ABANDON_CALL}"), "pass --abandon-letters");
+            Err(text.replace(ABANDON_CALL, "--abandon-letters").into())
+        }
         (Err(e), _) if e.kind() != ErrorKind::Exhausted => Err(e.into()),
         (_, Some(Halt::Error(message))) => Err(message.as_str().into()),
         (_, Some(Halt::PipeClosed)) => Ok(()),
@@ -169,7 +192,7 @@ async fn consume(
             // The library's advice names its API.
             Err((e.to_string().replace("set `on_exhausted`", "pass --park") + &cause).into())
         }
-        (Ok(summary), None) => report(&summary, args),
+        (Ok(summary), None) => report(&summary, interrupted, args),
     }
 }
 
@@ -182,12 +205,12 @@ fn print(turn: &Turn, printer: &Printer) -> Verdict {
 }
 
 /// Reports records that were not handled.
-fn report(summary: &Summary, args: &Args) -> Result<(), CliError> {
+fn report(summary: &Summary, interrupted: usize, args: &Args) -> Result<(), CliError> {
     if let Some(park) = args.park.as_ref().filter(|_| summary.records_parked > 0) {
         let parked = summary.records_parked;
         note(&format!("records parked: {parked}; see `procession parked list --log {park}`"));
     }
-    match (summary.turns_open, summary.groups_blocked) {
+    match (summary.turns_open.max(interrupted), summary.groups_blocked) {
         (0, 0) => Ok(()),
         (0, blocked) => {
             let cause =

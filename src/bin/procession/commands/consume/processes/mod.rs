@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-pub(super) use self::signals::{Group, terminate};
+pub(super) use self::signals::{Group, kill, terminate};
 
 /// How often the groups that finished commands have left behind are checked.
 const FORGET_EVERY: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
 //! Ends process groups: SIGTERM, and SIGKILL after a grace period.
 
 #[cfg(not(unix))]
-pub(crate) use self::other::terminate;
+pub(crate) use self::other::{kill, terminate};
 #[cfg(unix)]
-pub(crate) use self::unix::terminate;
+pub(crate) use self::unix::{kill, terminate};
 
 /// A process group, by the process id of its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,12 @@ mod unix {
             thread::sleep(POLL_EVERY);
             left.retain(|group| group.exists());
         }
-        with_subgroups(&left).iter().for_each(|group| group.signal(&[Signal::KILL]));
+        kill(&left);
+    }
+
+    /// Like [`terminate`], without a grace period.
+    pub(crate) fn kill(groups: &[Group]) {
+        with_subgroups(groups).iter().for_each(|group| group.signal(&[Signal::KILL]));
     }
 
     /// Programs such as `timeout` start a group of their own. They are found where `/proc` lists children.
@@ -75,6 +80,8 @@ mod other {
     use super::Group;
 
     pub(crate) const fn terminate(_: &[Group]) {}
+
+    pub(crate) const fn kill(_: &[Group]) {}
 
     impl Group {
         pub(crate) const fn exists(self) -> bool {
