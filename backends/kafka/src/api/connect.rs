@@ -5,15 +5,13 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use procession_core::{
-    Budget, Durability, Error, ErrorKind, LETTER_HEADER, Log, LogInfo, Partition, Position,
-    RoutingEpoch, Stored, Want,
-};
+use procession_core::{Durability, Error, ErrorKind, LogInfo, RoutingEpoch};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use regex_lite::Regex;
 
 use super::growth::check_multiple;
 use super::log::{KafkaLog, Shared};
+use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
 use crate::cluster::{MetadataClient, count_partitions, create, describe, identify, log_uuid};
@@ -25,9 +23,6 @@ use crate::support::{spawn_blocking, time_left};
 
 /// How often connecting checks for an authentication failure.
 const AUTH_CHECK_EVERY: Duration = Duration::from_millis(250);
-
-/// How much of a topic is read to recognize a dead-letter topic.
-const SAMPLE_MAX: Budget = Budget::new(100, 1 << 20);
 
 impl KafkaOptions {
     /// Connects to the topic, blocking the current thread. In async code, await the options
@@ -69,7 +64,8 @@ impl KafkaOptions {
     /// its own connections, so avoid patterns that match thousands.
     ///
     /// Kafka's internal topics, whose names begin with two underscores, never match. Dead-letter and park
-    /// topics are left out with a warning, once they have a record.
+    /// topics are left out with a warning. An empty one cannot be recognized: a consumer of it stops with
+    /// [`Config`](ErrorKind::Config) at its first dead letter, and the next call leaves it out.
     /// [`create`](Self::create) has no effect here.
     ///
     /// # Cancel safety
@@ -84,7 +80,7 @@ impl KafkaOptions {
         let all = spawn_blocking("connect to the matching topics", move || connect_to_all(self));
         let mut sources = Vec::new();
         for log in all.await? {
-            if holds_dead_letters(&log).await? {
+            if log.0.source_check.holds_dead_letters(&log).await? {
                 tracing::warn!(
                     target: "procession::kafka",
                     "{operation}: leaving out \"{}\", which is a dead-letter or park topic",
@@ -194,7 +190,8 @@ fn open(options: KafkaOptions) -> Result<KafkaLog, Error> {
         }
     });
     let sender = Sender::new(Arc::clone(&state.producer));
-    Ok(KafkaLog(Arc::new(Shared { state, cluster, sender, cleanup })))
+    let source_check = SourceCheck::default();
+    Ok(KafkaLog(Arc::new(Shared { state, cluster, sender, cleanup, source_check })))
 }
 
 /// librdkafka's metadata refresh interval. A negative value disables refreshing.
@@ -255,27 +252,6 @@ fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
         options.clone().connect_blocking()
     };
     topics.into_iter().map(connect).collect()
-}
-
-/// Whether the topic's first records are all dead letters or control records. A source may have some dead letters
-/// that were sent back with their headers.
-async fn holds_dead_letters(log: &KafkaLog) -> Result<bool, Error> {
-    let is_marked = |stored: &Stored| stored.headers().get(LETTER_HEADER).is_some();
-    loop {
-        let starts = (0..).map(Partition::new).zip(log.ends(Position::Earliest).await?);
-        let want = |(partition, from)| Want { partition, from, max: SAMPLE_MAX };
-        match log.read(&starts.map(want).collect::<Vec<_>>(), SAMPLE_MAX).await {
-            Ok(chunks) => {
-                let mut records = chunks.iter().flat_map(|chunk| &chunk.records).peekable();
-                return Ok(records.peek().is_some() && records.all(is_marked));
-            }
-            // Retention has moved the start meanwhile.
-            Err(error) if error.kind() == ErrorKind::Trimmed => {}
-            Err(error) if error.is_retryable() => return Err(error),
-            // A consumer gets the same error, and a producer needs no permission to read.
-            Err(_) => return Ok(false),
-        }
-    }
 }
 
 /// The names of all topics that match, sorted.

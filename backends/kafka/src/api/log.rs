@@ -10,6 +10,7 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use super::uncommitted::Uncommitted;
 use super::{growth, origins};
@@ -55,6 +56,7 @@ pub(super) struct Shared {
     pub(super) sender: Sender,
     /// As of connecting, or why the topic's properties could not be read.
     pub(super) cleanup: Result<CleanupPolicy, Code>,
+    pub(super) source_check: SourceCheck,
 }
 
 impl KafkaLog {
@@ -171,9 +173,11 @@ impl Log for KafkaLog {
     fn has_barriers(&self, chunk: &Chunk) -> bool {
         let is_added = |original| chunk.partition.get() >= original;
         self.options().growth_barrier.is_some_and(is_added) && !chunk.records.is_empty()
+            || self.0.source_check.applies_to(chunk)
     }
 
     async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        self.0.source_check.check(self, chunk).await?;
         growth::barriers(&self.0.state, chunk).await
     }
 

@@ -9,6 +9,7 @@ mod member;
 mod offset_client;
 mod origins;
 mod seat;
+mod source_check;
 mod store;
 #[cfg(test)]
 mod tests;

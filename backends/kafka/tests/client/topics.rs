@@ -250,3 +250,26 @@ fn a_pattern_leaves_out_dead_letter_and_park_topics() {
     let error = matching("park.*").unwrap_err();
     assert!(error.to_string().contains("dead-letter or park"), "{error}");
 }
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_dead_letter_topic_that_matched_while_it_was_empty_stops_its_consumer() {
+    for is_source in [true, false] {
+        let name = topic_name("late");
+        let options = KafkaLog::connect(broker(), name.clone());
+        options.clone().create(NonZeroU32::MIN, 1).connect_blocking().unwrap();
+        let log = block_on(options.matching()).unwrap().remove(0);
+        store(&log, letter(Vec::new()));
+        if is_source {
+            store(&log, Record::new("a", "1"));
+        }
+        let consumer = log.subscribe(&*name).until_end();
+        let result = block_on(consumer.run(|_| async { Ok::<_, Failure>(()) }));
+        if is_source {
+            assert_eq!(result.unwrap().records_done, 2);
+        } else {
+            let error = result.unwrap_err();
+            assert!(error.to_string().contains("while it was empty"), "{error}");
+        }
+    }
+}

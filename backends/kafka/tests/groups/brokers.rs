@@ -28,7 +28,7 @@ fn proxied(purpose: &str) -> (Cluster, Arc<Proxy>, Site) {
 fn with_login(site: Site) -> Site {
     site.set("security.protocol", "SASL_PLAINTEXT")
         .set("sasl.mechanism", "PLAIN")
-        .set("sasl.username", "somebody")
+        .set("sasl.username", "user")
         .set("sasl.password", "secret")
 }
 

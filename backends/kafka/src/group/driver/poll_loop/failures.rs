@@ -258,7 +258,7 @@ impl PollLoop {
     }
 }
 
-/// Whether an error lasts until somebody changes a setting. librdkafka repeats joins and fetches after any error,
+/// Whether an error lasts until an operator changes a setting. librdkafka repeats joins and fetches after any error,
 /// so all others are waited out, such as a full group during a rolling deploy.
 const fn is_permanent(code: Code) -> bool {
     matches!(kind_of(code), ErrorKind::NotFound | ErrorKind::Denied | ErrorKind::Unsupported)

@@ -1,4 +1,4 @@
-//! Finds partitions that are not being read: nobody owns them, or their fetches return nothing.
+//! Finds partitions that are not being read: no member owns them, or their fetches return nothing.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Instant;
