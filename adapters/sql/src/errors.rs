@@ -65,6 +65,8 @@ pub(crate) fn damage(error: &sqlx::Error) -> Damage {
             }
             Code::Postgres(_) => Damage::None,
         },
+        // It was returned to the pool with an open transaction.
+        sqlx::Error::InvalidSavePointStatement => Damage::Connection,
         _ if kind_of(error) == ErrorKind::Unavailable => Damage::Connection,
         _ => Damage::None,
     }

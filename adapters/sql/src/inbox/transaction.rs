@@ -89,7 +89,8 @@ impl<DB: Database> Open<DB> {
         // The answer follows those to the running statement and to the queued ROLLBACK.
         let result = within::<DB, _>(limit, connection.ping()).await;
         self.interrupt.store(false, Ordering::Relaxed);
-        if result.is_err() {
+        // If the handler has leaked a savepoint, only that was rolled back.
+        if result.is_err() || connection.is_in_transaction() {
             damage = damage.max(Damage::Connection);
         }
         session::release(&self.backend.pool, connection, damage);

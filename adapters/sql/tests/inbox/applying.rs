@@ -22,6 +22,22 @@ crate::on_each_database! {
             assert_eq!((effects(&db.pool).await.len(), inbox.duplicates()), (4, 2));
         }
 
+        async fn a_handler_that_leaks_a_savepoint_fails_only_its_own_record() {
+            let db = test_db().await;
+            let (inbox, log) = (setup(&db.pool).await, log_of([plain("leak"), plain("a")]).await);
+            let (builder, mut outages) = with_outages(once(&log).on_exhausted(Policy::Skip));
+            let summary = inbox.run(builder, |tx, turn| Box::pin(async move {
+                insert(tx, turn.clone()).await?;
+                if turn.payload() == b"leak" {
+                    std::mem::forget(sqlx::Connection::begin(&mut **tx).await?);
+                    return Err("refused".into());
+                }
+                Ok(())
+            }));
+            assert_eq!(in_time(summary).await.unwrap().records_skipped, 1);
+            assert_eq!((effects(&db.pool).await, outages.try_recv().ok()), (vec!["a".to_owned()], None));
+        }
+
         async fn missing_and_newer_tables_fail_at_the_start() {
             let (db, log) = (test_db().await, MemoryLog::new(1));
             let error = Inbox::new(db.pool.clone()).run(once(&log), insert).await.unwrap_err();
