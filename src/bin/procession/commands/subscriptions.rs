@@ -106,7 +106,7 @@ impl Subscriptions {
     pub(super) fn offsets(&self, name: &str) -> SubscriptionOffsets {
         match &self.readable {
             Readable::File(log) => {
-                SubscriptionOffsets::new(name, log.clone(), Arc::clone(&self.store))
+                SubscriptionOffsets::new(name, log.clone(), Arc::clone(&self.store)).own_store()
             }
             #[cfg(feature = "kafka")]
             Readable::Kafka(log) => log.offsets(name),
