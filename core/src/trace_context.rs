@@ -18,6 +18,21 @@ impl Record {
     /// [`Producer::send`](crate::Producer::send) does this by itself. Call it for a record that is stored before it
     /// is sent, or that an [idempotent producer](crate::ProducerBuilder::id) sends: that producer adds no header,
     /// because a record that is sent again must have the same bytes.
+    ///
+    /// # Traces
+    /// The `traceparent` header adds 72 bytes, which count towards the record's size limit.
+    /// `tracestate` is added if there is one. A forwarded record keeps its header, and so stays in
+    /// its trace. The propagator is always W3C trace context, whatever the global one is, and
+    /// baggage is not sent.
+    ///
+    /// - A send has the producer span `send LOG`, which lasts until the receipt.
+    /// - A turn of one record has the consumer span `process LOG`, the child of that record's send.
+    ///   So has each retry and redrive.
+    /// - A batch starts a new trace, with a link to each record's send.
+    /// - A record with no header, or a malformed one, starts a new trace.
+    /// - A failed send or turn has the error status, with the message and `error.type`.
+    ///
+    /// Spans have OpenTelemetry's `messaging.*` attributes; `messaging.system` is `procession`.
     #[must_use]
     pub fn with_trace_context(self) -> Self {
         match self.headers().get(TRACE_PARENT) {

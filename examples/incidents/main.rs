@@ -12,6 +12,14 @@
 //! | `case-891` is parked | Its applicant is not registered | Create the file that the error names, then redrive |
 //! | `bulk-import` is a hot key and falls behind | An import runs while `DIR/bulk-import` exists | Delete the file |
 //! | The circuit breaker opens | The database is down while `DIR/outage` exists: for 10 s of each minute | Delete the file, or wait |
+//!
+//! It sends 200 events a second. Create `DIR/outage` to start another outage. `--hang` adds the key
+//! `case-hanging`, whose handler never returns; an application would set `turn_timeout`. For Kafka,
+//! use `--features admin,kafka` and `--log kafka://HOST:PORT/TOPIC`.
+//!
+//! At Ctrl-C, or after `--seconds N`, it prints how many records were skipped, duplicated or
+//! reordered. `scripts/check-page --screenshot docs/admin.png` uses the page in headless Chromium,
+//! and saves the picture for the manual.
 
 mod archive;
 mod causes;

@@ -25,6 +25,7 @@ use crate::server::AdminServer;
 ///
 /// Actions from another origin are refused, and so is any request whose `Host` is not an IP address,
 /// `localhost` or an [allowed name](Self::allow_host). There is no TLS: on an untrusted network, use a proxy.
+/// The token is compared in constant time, and no CORS headers are sent.
 #[derive(Clone)]
 #[must_use = "nothing is served until `serve` or `router` is called"]
 pub struct Admin {

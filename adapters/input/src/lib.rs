@@ -31,6 +31,21 @@
 //!   column names are converted to lower case.
 //! - A column without a name is called `column N`, and is omitted where it is empty.
 //! - A row with too few or too many fields, or with a misplaced quote, is an error.
+//! - Text after a closing quote, duplicate column names, and a second header with the columns in
+//!   another order, as in joined exports, are errors too.
+//!
+//! # Notes and limits
+//! - Ruled lines such as `--,--`, and NUL bytes at the start of a line or the end of the file, are
+//!   dropped with a note.
+//! - A total row, a row of dashes, a row that resembles a header, and ditto marks (`"`) that join
+//!   rows are kept, with a note.
+//! - A key such as `1000.0` or `1.2E+11` is kept as written, with a note. It is a different key
+//!   from `1000`.
+//! - There are at most ten notes of each kind. `procession send` prints them on standard error,
+//!   with their lines.
+//! - Compressed files, spreadsheets, Parquet and other binary formats are an error that names the
+//!   format.
+//! - A line above 16 MiB or 250,000 fields is an error.
 
 mod csv;
 mod error;

@@ -37,6 +37,28 @@ use crate::{Error, ErrorKind};
 /// # Durability
 /// Delivery is at least once. A record does not run again once its progress is committed. After a
 /// crash, records without committed progress run again.
+///
+/// # Metrics
+/// With the `metrics` feature, a consumer publishes every 2 s, and when it stops; `docs/metrics.md`
+/// in the repository lists the names. Without a recorder it sets no timer, so an idle consumer
+/// notices a recorder that is installed later only at its next record or rebalance.
+///
+/// - Every turn and record is measured, to within 3.2 %. Above 50,000 values a second, a histogram
+///   gets that many, with the same quantiles and always the slowest value. A quantile over a longer
+///   range therefore gives such periods less weight. Values are not weighted, because the
+///   Prometheus exporter spends as long on a weighted value as on all those that it replaces.
+/// - Above 20,000 sends a second, a producer times every n-th send, and at least one in 64.
+/// - A turn lasts from when a worker takes it until the worker returns its result. Turns that were
+///   taken together include each other's time until their first await, normally less than 2 ms.
+/// - Queue time, end-to-end time and ages compare the consumer's clock with the log time, which is
+///   in whole milliseconds.
+/// - Lag uses the last known end of the log, so during an outage it is a lower bound. One request
+///   for the ends is in flight at a time, and the next waits 20 times as long as it took, up to 5
+///   minutes. On Kafka, that request shares a queue with the reads for isolated groups and evicted
+///   records, which wait for it while a partition has no leader.
+/// - A shrinking backlog does not raise the stall time. With a custom executor, such as slots, the
+///   stall time follows the committed offset and stands in for the oldest age, and the states
+///   `ready` and `waiting` stay at 0.
 #[must_use = "a consumer does nothing until it is run"]
 pub struct Consumer {
     guard: CloseOnDrop,

@@ -10,6 +10,7 @@ use crate::types::{GroupKey, Offset, PartitionId};
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
 /// match on the variant. The event has the variant's name in snake case as its field `warning`, and `subscription`,
 /// `partition`, `offset`, `group` and `attempts` where they apply.
+/// It also has `log` if the subscription reads several logs.
 ///
 /// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `GroupIsolated`, `IsolationFull` and `TurnSlow` are each logged at
 /// `WARN` at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its
