@@ -1,6 +1,7 @@
 """Builds and runs the benchmarks, and regenerates their tables, CSV file and plot.
 
-Writes benches/results.csv, the tables in benches/README.md, and docs/benchmarks.svg.
+Writes benches/results.csv and the tables in benches/README.md.
+Prints each result against its target, and plots that in benches/target/targets.svg.
 Cases that are not selected keep their stored figures.
 """
 
@@ -106,7 +107,7 @@ class Output:
     def __init__(self, root: Path) -> None:
         self.data = root / "benches" / "results.csv"
         self.page = root / "benches" / "README.md"
-        self.plot = root / "docs" / "benchmarks.svg"
+        self.plot = root / "benches" / "target" / "targets.svg"
 
     def draw(self, samples: list[Sample]) -> None:
         page = tables.insert((BENCHES / "README.md").read_text(encoding="utf-8"), samples)

@@ -3,7 +3,7 @@
 import re
 from collections import Counter
 
-from .cases import CASES, HEADINGS, Case, KafkaCase
+from .cases import AT_BASELINE, CASES, HEADINGS, Case, KafkaCase
 from .results import BenchmarkError, Sample, Spread
 from .targets import TARGETS, Target
 
@@ -12,7 +12,9 @@ UNMEASURED = "Not measured"
 
 
 def insert(page: str, samples: list[Sample]) -> str:
-    contents = {"targets": targets(samples), "origin": origin(samples)}
+    # The page shows current figures. The baseline serves only the targets.
+    samples = [s for s in samples if not s.contender.endswith(AT_BASELINE)]
+    contents = {"origin": origin(samples)}
     for name in {case.table for case in CASES}:
         contents[name] = details([case for case in CASES if case.table == name], samples)
     if unmatched := contents.keys() ^ {match[2] for match in MARKED.finditer(page)}:
