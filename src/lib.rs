@@ -247,9 +247,21 @@ mod manual {
     #[doc = include_str!("../docs/consuming.md")]
     struct Consuming;
 
-    #[cfg(all(feature = "postgres", feature = "sqlite", feature = "spool", feature = "kafka"))]
-    #[doc = include_str!("../docs/databases.md")]
-    struct Databases;
+    #[cfg(feature = "postgres")]
+    #[doc = include_str!("../docs/inbox.md")]
+    struct Inbox;
+
+    #[cfg(feature = "sqlite")]
+    #[doc = include_str!("../docs/outbox.md")]
+    struct Outbox;
+
+    #[cfg(feature = "postgres")]
+    #[doc = include_str!("../docs/versions.md")]
+    struct Versions;
+
+    #[cfg(all(feature = "spool", feature = "kafka"))]
+    #[doc = include_str!("../docs/spool.md")]
+    struct Spool;
 
     #[doc = include_str!("../docs/failure.md")]
     struct Failures;

@@ -61,6 +61,8 @@ pub fn migrations<DB: Database>() -> Vec<Migration> {
 /// The versions are kept in `procession_migrations` and `procession_additions`, apart from those of the application.
 /// If the tables are up to date, nothing is written or locked. Migrations that only add do not disturb the processes of
 /// an older release, which can also restart.
+/// After an incompatible migration, their `enqueue`, version checks, inboxes and relays fail with
+/// `Version`.
 ///
 /// # Schemas
 /// On PostgreSQL the tables are in the first schema of the `search_path`, even if a later one has such tables too. The

@@ -53,6 +53,11 @@ use crate::schema;
 /// A record that failed has no mark, so a redrive applies it. After a seek, applied records are skipped, with a warning,
 /// unless you [`seek`](Self::seek) through the inbox or [`forget`](Self::forget) them. Marks stay until you [`prune`](Self::prune) them.
 ///
+/// The warning after a seek is `ReplaySkipped`. After a resize, events are recognised in any
+/// partition. A new record at an offset that a restored log reuses is applied with a warning. Marks
+/// from before migration 8 cannot show that it is new, so call `forget` from the restored log's
+/// end.
+///
 /// # Batches
 /// A [batch](ConsumerBuilder::batch) is one transaction, and the handler must process all of [`Turn::records`].
 /// If it fails or panics, it is rolled back and repeated with one transaction per record, up to the record that
@@ -90,6 +95,10 @@ use crate::schema;
 ///
 /// A cancelled turn's statement is stopped. On PostgreSQL the inbox opens a connection outside the pool, and terminates
 /// the session. On SQLite it sets the connection's progress handler, which replaces yours.
+///
+/// Cancellation also works through PgBouncer. An idle connection that has gone silent is replaced
+/// after 1 s. If a failover leaves the sessions read-only, the pool's idle connections are closed,
+/// so that the retry uses a new one.
 ///
 /// # Durability
 /// Progress is committed after the transaction. If the database loses a committed transaction, as it can with

@@ -122,6 +122,10 @@ impl Outbox {
     /// that enqueue the same keys in different orders can deadlock; [`enqueue_all`](Self::enqueue_all) avoids that.
     /// Above `READ COMMITTED`, PostgreSQL fails the waiting transaction with a serialization error.
     ///
+    /// A writer that waits for a key logs a warning every 10 s. A transaction that rolls back or
+    /// stays open does not delay the relay. If the connection is lost during `COMMIT`, the record
+    /// is published if the transaction committed, so check your own rows before you repeat it.
+    ///
     /// # Cancel safety
     /// If the future is dropped, the record may be part of the transaction. Roll it back.
     ///
@@ -213,6 +217,7 @@ impl Outbox {
     /// every number that the outbox had used, and no longer at 1. [`Versions::apply`](crate::Versions::apply) and
     /// [`accept`](crate::Versions::accept) recognise such a first record, and need no gap to be filled. Other checks
     /// for gaps, including [`compare_and_set`](crate::Versions::compare_and_set), report one.
+    /// Change the callers of `compare_and_set` to `accept` before you prune.
     ///
     /// # Cancel safety
     /// Cancel safe: some counters may be left for the next call.

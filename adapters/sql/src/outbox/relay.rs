@@ -42,6 +42,10 @@ use crate::database::Database;
 /// | The log is closed or poisoned; the pool is closed; a newer release has changed the tables incompatibly | Logs the error and returns it |
 /// | At the start, the tables are missing or the database denies access | The same |
 ///
+/// A connection counts as silent after 30 s. The warning about an old snapshot names its process.
+/// Each 10,000 blocks of rows that it keeps add up to 0.5 s of delay, and a transaction that
+/// commits after a later one can wait for up to 30 s.
+///
 /// # Metrics
 /// With the `metrics` feature, every relay reports the gauges `procession.outbox.backlog`, `.oldest_age` (seconds) and
 /// `.held_keys`, and the counter `procession.outbox.published`. Their labels are `procession.outbox.name` and

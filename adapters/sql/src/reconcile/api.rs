@@ -45,6 +45,10 @@ struct Sources<'a> {
 /// It only reads, and consumers may keep running. It checks that each record's transaction was committed, not what the
 /// handler wrote, and it does not look for marks whose records are no longer in the log.
 ///
+/// It also reports an event id that is used on two keys and, if the database has version checks, an
+/// outbox number that was used for two events. `Versions::compare_and_set` sees no event id, so it
+/// cannot report the latter itself.
+///
 /// On a [resized](Log::resize) file log it follows each key from partition to partition, and reports it once. If keys have
 /// moved in a Kafka topic, it reads the topic twice more, to compare their old partitions with their present ones. That
 /// needs the producers' router. Two old partitions of a key are compared only with a growth barrier.

@@ -59,6 +59,9 @@ use crate::session::Session;
 /// record is not taken for a duplicate, but refused with [`Mismatch`](procession_core::ErrorKind::Mismatch) until you
 /// call [`rewind`](Self::rewind).
 ///
+/// A record that arrives after the first one that followed a prune also fails with `Mismatch`, and
+/// a warning. Apply it yourself, or skip it.
+///
 /// # Metrics
 /// With the `metrics` feature, the counter `procession.versions.failures` counts the failures of buffered records, and
 /// [`watch`](Self::watch) sets the gauges `procession.versions.buffered` and `.failed_keys`. Their label is
@@ -134,9 +137,10 @@ impl Versions {
     /// Checks the version of the record's key, and calls `handler` for each record that can be applied now, in order.
     /// Those are the records that [`accept`](Self::accept) would return.
     ///
-    /// A buffered record is applied in a savepoint. If it fails, only its own writes are undone: it stays in the
-    /// buffer with its successors, a [warning](Self::on_warning) names it and its error, and this call succeeds. It is
-    /// tried again by each later call for its key and by [`resume`](Self::resume). A record with the same version replaces it.
+    /// A buffered record is applied in a savepoint. If it fails or panics, only its own writes are
+    /// undone: it stays in the buffer with its successors, a [warning](Self::on_warning) names it
+    /// and its error, and this call succeeds. It is tried again by each later call for its key and
+    /// by [`resume`](Self::resume). A record with the same version replaces it.
     ///
     /// # Errors
     /// As for [`accept`](Self::accept), and the handler's error for `record`. For a buffered record, only an outage
