@@ -96,6 +96,7 @@ impl SqliteStore {
 
     /// A consumer of these logs with its progress here, and what its handler needs to mark records.
     /// Both come from one call because a turn names its log by its number in the consumer's list.
+    /// Its members must be in one process. On Kafka, use `log.subscribe(name).store(store)`.
     ///
     /// # Errors
     /// [`Config`](ErrorKind::Config) if there is no log.

@@ -17,6 +17,9 @@ impl KafkaLog {
     /// them, call this and then [`add_partitions`](Self::add_partitions). Neither sees idle producers, or progress in
     /// another store.
     ///
+    /// `resize` skips the check if the log has a barrier or no subscription. If ACLs may hide
+    /// subscriptions, it warns; name them here instead.
+    ///
     /// # Cancel safety
     /// Cancel safe: it only reads.
     ///

@@ -35,6 +35,7 @@ use crate::config::KafkaOptions;
 ///
 /// # Reading
 /// Records of open and aborted transactions are not read, unless you change `isolation.level`.
+/// `Handle::explain_group` names an open transaction that holds back a record.
 ///
 /// A read that starts where an earlier one ended continues its fetch. The log keeps up to 32 MiB of
 /// records that were fetched ahead, for about ten seconds.
@@ -42,6 +43,43 @@ use crate::config::KafkaOptions;
 /// [`Stored::log_time`](procession_core::Stored::log_time) and [`Position::Time`] use the Kafka
 /// timestamp. The broker sets it on topics with `message.timestamp.type=LogAppendTime`. Otherwise
 /// the producer sets it, and it can decrease within a partition if producers' clocks differ.
+///
+/// Checksums are verified (`check.crcs` defaults to `true`). A damaged batch ends a run or a read
+/// with `Corrupt` and its offset, and progress does not pass it.
+///
+/// # Record size
+/// The topic's `max.message.bytes` limits a record, up to librdkafka's maximum of 10⁹ bytes. The
+/// client property `message.max.bytes` can lower the limit. With `compression.type` set, or without
+/// the DescribeConfigs permission, records of up to 90 MiB (or `message.max.bytes`) are sent, and
+/// the broker decides.
+///
+/// If the broker refuses a batch of several records as too large, the producer halves its batch
+/// size. Those records are sent again, or handed back with a retryable error if later ones were
+/// already sent.
+///
+/// # Failed sends
+/// A send that times out is `Refused` if the producer has sent no records since accepting it.
+/// Otherwise it is `Unknown`, because a replaced leader may have stored it. An error code that this
+/// build does not know is logged with its number, and treated as transient.
+///
+/// | The broker refuses | Kind | Outbox and spool | Dead-letter write |
+/// |---|---|---|---|
+/// | The record's size | `TooLarge` | Its key waits for an operator | Its group is blocked |
+/// | Its content or timestamp | `Config`, `Corrupt` | The same | The consumer stops |
+/// | The permissions, request, format or codec | `Denied` | Retried | The consumer stops |
+/// | Anything else, such as the rate | `Unavailable` | Retried | Retried |
+///
+/// Throttling includes `POLICY_VIOLATION` on Event Hubs.
+///
+/// # As a dead-letter or park log
+/// A consumer warns at its start about finite retention, and refuses a compacted topic. The topic's
+/// properties are read once, when connecting. Without DescribeConfigs, a warning says that they
+/// could not be checked; a compacted topic then fails at the first write, with an error that names
+/// compaction.
+///
+/// A source record may fit its topic only because its producer compressed it. From the first dead
+/// letter that exceeds the limit uncompressed, the producer compresses with gzip, or with zstd if
+/// that is not enough and the broker accepts it. The order is kept.
 ///
 /// # Dropping
 /// Dropping the last handle blocks until every appended record has an outcome, for about ten

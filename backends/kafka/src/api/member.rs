@@ -54,6 +54,79 @@ impl KafkaLog {
     /// Records are ordered per key *within a partition*. A key that producers have spread over
     /// several partitions forms several independent groups; see
     /// [`growth_barrier`](crate::KafkaOptions::growth_barrier) for added partitions.
+    ///
+    /// # Starting
+    /// If only some partitions have committed offsets, the others count as newly added, and start
+    /// at their first record. If none has, as after they have expired, `start` decides the
+    /// position, which is logged.
+    ///
+    /// # Rebalances and outages
+    /// - Setting `drain_within` raises `max.poll.interval.ms` as needed, up to a day. The default
+    ///   drain is lowered to a third of a short interval, with a warning.
+    /// - At a shutdown, the drain and the last commit share `drain_within`. The commit always gets
+    ///   6 s, and leaving the consumer group 12 s, or 1 s during an outage.
+    /// - After half a session without a successful commit, a member starts no more turns, and logs
+    ///   why. This happens when brokers are unreachable, or a rebalance waits for a killed member.
+    ///   Its uncommitted work is repeated only if it crashes, or another member claims the
+    ///   partitions. With your own `store`, the member probes the coordinator instead.
+    /// - A member that was frozen starts nothing until a commit succeeds or a session has passed.
+    /// - After an outage that outlasts the session, librdkafka may log that a member with a
+    ///   `group.instance.id` was fenced. It then joins again by itself.
+    /// - Such a static member forces a rebalance if it restarts with other topics. If partitions
+    ///   stay without an owner, or their fetches return nothing, `Warning::PartitionsUnread` says
+    ///   why, and the member is not ready.
+    ///
+    /// # Isolated groups
+    /// The backlog of an isolated group stays in the topic while the other keys continue.
+    ///
+    /// - The committed offset is the first unfinished record of any group. The cursors and the
+    ///   progress of the other keys are in the commit metadata. Kafka's tools and `lag` count every
+    ///   offset from there; `Handle::explain_partition` lists the isolated groups.
+    /// - The default 4,096 characters of metadata hold 87 isolated groups per partition, or about
+    ///   70 with a policy other than `Stop`. For more, raise `offset.metadata.max.bytes` on the
+    ///   brokers and `KafkaOptions::progress_bytes_max`; above 128, also `isolated_groups_max`.
+    /// - A second client per topic fetches the backlog again. It joins no consumer group, needs no
+    ///   further ACL, and closes after 10 idle seconds. It keeps up to 32 MiB of records, beside
+    ///   librdkafka's 4 MiB and one response per broker.
+    /// - With several topics, the member uses the properties of the first log, and each second
+    ///   client those of its own log. Give them all the same `isolation.level`.
+    /// - Retention can delete the backlog. `Warning::RetentionNear` reports the last quarter of the
+    ///   retention, if the user has DescribeConfigs. `out_of_range` applies once records are gone.
+    /// - A reset, a mirror or a truncation drops the cursors, and every record from the committed
+    ///   offset runs again.
+    /// - Older versions and other clients ignore the cursors. They repeat every record from the
+    ///   committed offset, in order, and lose nothing. To avoid the repeats, set
+    ///   `isolated_groups_max(0)` until all members are upgraded.
+    ///
+    /// # Added partitions
+    /// Members and producers notice added partitions within `topic.metadata.refresh.interval.ms`
+    /// (five minutes). The first member that claims one reports `Warning::PartitionsChanged`, with
+    /// any `store`, even if the topic grew while the subscription was stopped. The warning names
+    /// both counts, and says whether the barrier covers the change. It is not repeated after a
+    /// restart, and a new subscription gets none.
+    ///
+    /// The old count is inferred from the partitions that have progress. So a consumer group whose
+    /// highest partitions have no committed offsets for another reason, such as one taken over from
+    /// another client, is also warned once.
+    ///
+    /// With `ordering_key`, each ordering key must have one record key. Otherwise growth splits its
+    /// group, and only the barrier detects that.
+    ///
+    /// # Mirrored, recreated and truncated topics
+    /// - A commit copied by MirrorMaker 2 resumes at its offset, and records finished above it run
+    ///   again. If it has parked groups, the consumer refuses to start: redrive them at the source
+    ///   first, or call `abandon_letters()` (`consume --abandon-letters` in the CLI).
+    /// - Stop the members before you recreate a topic. Otherwise they stop at once if it is shorter
+    ///   than their position, or within about 15 s, and may break the order until then. The next
+    ///   run starts at the first record (Kafka 2.8 or later). Old dead letters remain but do not
+    ///   apply.
+    /// - Some brokers, such as Redpanda, give ids to existing topics in an upgrade, which changes a
+    ///   log's identity. Commits and park topics carry over; restart all members afterwards.
+    ///   Progress in your own `store` does not carry over, and a consumer with parked groups in a
+    ///   file log refuses to start.
+    /// - Truncation by an unclean leader election stops the member, even after a restart, until you
+    ///   seek. A restart can miss it if the last commit came from a seek, a skip or another client,
+    ///   or if the record before the committed offset is compacted or is a transaction marker.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let member = Member::new(self.clone());
         ConsumerBuilder::new(name, self.clone(), member.clone())

@@ -19,6 +19,26 @@ use crate::router::Murmur2;
 ///
 /// Await the options or call [`connect_blocking`](Self::connect_blocking), which lists the errors.
 /// Invalid settings are reported then, not by the setters.
+///
+/// # ACLs
+/// | To | Resource | Operation |
+/// |---|---|---|
+/// | Consume | Topic, and the subscription's consumer group | Read |
+/// | Read with `Log::read` | Topic | Read |
+/// | Produce | Topic | Write |
+/// | Produce, before Kafka 2.8 | Also the cluster | IdempotentWrite |
+/// | Dead-letter, park or redrive | The dead-letter or park topic | Read and Write |
+/// | Query `lag` | Topic and consumer group | Describe, which Read implies |
+/// | `create` a missing topic | Topic | Create |
+/// | `resize` | Topic | Alter |
+/// | | Its consumer groups; to list them all, the cluster | Describe |
+/// | Check retention, compaction and the size limit (optional) | Topic | DescribeConfigs |
+///
+/// # Rejected credentials
+/// When a broker rejects the credentials, sends and reads fail with `Denied` within seconds. A
+/// record that may already have been sent ends as `Unknown`, with the same reason. A running member
+/// retries refused logins, and fails with `Denied` after 30 s of them without a response from its
+/// coordinator.
 #[derive(Clone)]
 #[must_use = "nothing is connected until the options are awaited"]
 pub struct KafkaOptions {
@@ -59,6 +79,13 @@ impl KafkaOptions {
     /// Properties that this crate sets itself are accepted only with the same value (`acks=all`,
     /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused with the
     /// reason when connecting.
+    ///
+    /// `enable.idempotence` is always `true`. Compression needs no crate feature.
+    ///
+    /// Unless you set `fetch.wait.max.ms`, a member raises it from 100 ms to 1 s and then 5 s if
+    /// fetches return nothing; each step costs a rebalance. Reads outside the consumer group wait
+    /// 10 ms. If existing records do not arrive, as from slow tiered storage, they wait 500 ms and
+    /// then 5 s, or your value if it is higher.
     pub fn set(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         if let Err(error) = self.settings.set(name.into(), value.into()) {
             self.refused.get_or_insert(error);
@@ -143,6 +170,7 @@ impl KafkaOptions {
     ///
     /// The metadata records the finished ranges above the committed offset; 4096 bytes hold about
     /// 1,000 gaps. When it is full, the partition runs only records that add no gap.
+    /// The consumer warns when it is half full.
     pub const fn progress_bytes_max(mut self, bytes: usize) -> Self {
         self.progress_bytes_max = bytes;
         self
@@ -172,6 +200,38 @@ impl KafkaOptions {
     ///
     /// If the count is not a multiple of `original_partitions`, connecting fails with [`Config`](ErrorKind::Config),
     /// and so does a running member at its first record of an added partition.
+    ///
+    /// Repeats and zombies remain possible. Keep the setting for as long as you may replay the
+    /// older records: it also covers restarts, replays and new subscriptions.
+    ///
+    /// # Waiting
+    /// Partition `q % original_partitions` is the *parent* of `q`, and never waits for it.
+    ///
+    /// - A record of an added partition waits for its parent's backlog, and for up to one more
+    ///   `commit_every` and a poll of the parent's progress (100 to 500 ms). Each fetch costs one
+    ///   more request per parent.
+    /// - A stuck record stalls all partitions that descend from its own, until it is finished or
+    ///   its group is parked or isolated. So does an open transaction. `Handle::status` shows the
+    ///   barrier, and `Warning::BarrierWaits` reports it after 30 s.
+    /// - The new records of a key that is parked in the parent stay in the topic until it is
+    ///   redriven, discarded or released.
+    /// - With `until_end`, while producers write, a barrier can lie beyond the end at which the
+    ///   parent stops. The run then ends after 30 s with `Warning::BarrierWaits`, counts those
+    ///   groups in `Summary::groups_blocked`, and leaves their records for the next run.
+    ///
+    /// # Partition counts
+    /// - After repeated growth, keep the original count. After 4, 8 and 16, partition 13 waits for
+    ///   1 and 5. Kafka keeps no history of counts, so it also does after growth directly from 4 to
+    ///   16.
+    /// - With a count that is not a multiple of the original one, such as 4 to 6, keys that move
+    ///   between old partitions may be reordered before a running member warns and stops.
+    /// - `Log::resize` refuses a count that is not a multiple of the previous one, such as 8 to 12.
+    ///   If another tool makes that change, the members warn that order is not kept, and continue.
+    ///
+    /// # Other settings
+    /// - Your own `store` must implement `OffsetStore::read`.
+    /// - If growth spreads an `ordering_key` over several partitions, the consumer stops.
+    /// - The setting belongs to each log. `matching` applies it to all topics.
     pub const fn growth_barrier(mut self, original_partitions: u32) -> Self {
         self.growth_barrier = Some(original_partitions);
         self
