@@ -30,6 +30,15 @@ use crate::{Error, ErrorKind};
 /// a command applies to every attempt that starts after the consumer's log handle has learned of it: at once
 /// in the process that writes a file log, a moment later elsewhere, and always when a pause ends.
 ///
+/// A record that fails after a command stays in the log. A redrive that follows a discard does not
+/// run the discarded records. Newer records of a group wait until the command's completion is
+/// durable.
+///
+/// After a resize, a group may be listed once for each partition. A redrive or discard of its key
+/// covers all of them, in the original order. A command for only a later partition waits until the
+/// earlier records are finished, and is reported as `Warning::BarrierWaits`. Releasing the later
+/// part lets the key's newer records pass both.
+///
 /// Reading takes up to four passes over the log. Clones share the log handle.
 ///
 /// # Cancel safety

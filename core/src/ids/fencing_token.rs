@@ -10,6 +10,10 @@ use super::numbers::Epoch;
 /// A later lease of a group has a greater token, also after a restart or a handoff. Like an epoch, it is comparable
 /// only within one subscription and partition. A sink stores the greatest token of each group, and refuses a write
 /// with a lesser one.
+///
+/// A resize moves a key only after its earlier records have finished. So a newer lease in the old
+/// partition still fences an expired worker, unless the failure policy ended that record before a
+/// newer lease reached the sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct FencingToken {

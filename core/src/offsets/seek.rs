@@ -35,6 +35,24 @@ pub enum SeekTo {
 /// The next run retires the dead letters of records that it delivers again. The others stay, and their groups stay
 /// parked. A run without the park log, or with one that has lost parked records,
 /// still fails unless [`abandon_letters`](crate::ConsumerBuilder::abandon_letters) is set.
+///
+/// Retiring is reported as `Warning::DeadLettersRetired`. An earlier `skip` or `supersede` no
+/// longer applies to such a record. A dead letter whose source record was deleted or compacted is
+/// not retired, nor are the earlier ones of its group. If a later seek passes records that the
+/// replay has not reached, their dead letters come back, and their groups are parked again.
+///
+/// # Other resets
+/// Dead letters are also retired when a subscription is removed, its offsets expire, or a tool such
+/// as `kafka-consumer-groups` sets them. Such a reset also removes the check for a missing park
+/// log. To reset your own `OffsetStore`, call `forget` or commit `Progress::at(offset)`. Progress
+/// from a backup of a running consumer looks like a crash instead, so restore the dead-letter logs
+/// from the same moment.
+///
+/// # Several logs and resized logs
+/// If the subscription reads several logs, seek each on its own. After a resize, a seek is refused
+/// if it replays only one partition from before the resize, or passes a record whose predecessor is
+/// unfinished or may be parked. Seeks and skips do not read the park log, so any parked group in
+/// the predecessor's partition counts.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until `dry_run` or `execute` is awaited"]
 pub struct SeekRequest {

@@ -19,6 +19,14 @@ const READ_MAX: Budget = Budget::new(4096, 2 << 20);
 /// Use it for a record that stops the consumer or crashes its process. The record is never delivered, and
 /// its group continues after it. No other record is skipped or repeated. The record stays in the log, and
 /// gets no dead letter. If a crash or a seek has left it one, the next run retires that.
+///
+/// A skip does not change a parked record: use `Letters::skip` for that. A record without a key is
+/// skipped like any other.
+///
+/// In an isolated group, skip the first unfinished record first. Under an `ordering_key`, a skip
+/// cannot compute the record's group, so it is refused if the record may be either finished or in
+/// an isolated group's backlog. If the progress would exceed its size limit, skip or finish the
+/// earlier records first.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until `dry_run` or `execute` is awaited"]
 pub struct SkipRequest {

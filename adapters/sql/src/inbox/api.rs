@@ -209,6 +209,11 @@ impl<DB: Database> Inbox<DB> {
     /// older one commits. That takes two more statements per turn, and a row per group, which
     /// [`prune`](Self::prune) deletes once the group has been idle for its `keep` and for at least a day.
     ///
+    /// Until a newer lease arrives, an expired worker can still apply its own record, once and in
+    /// order. On PostgreSQL, the newer lease waits one second for an open transaction of an older
+    /// one, and then terminates its connection. Under `Order::PerPartition`, a turn is fenced by
+    /// the key of its first record.
+    ///
     /// # Cancel safety
     /// Cancel safe: it only reads.
     ///

@@ -68,7 +68,50 @@ use crate::worker::join_others;
 ///   [`groups_max`](crate::OpenOptions::groups_max) groups. Appending to a group that is not in
 ///   memory reads the index files during the call.
 /// - Reads copy records into shared slabs that total at most half of a consumer's byte budget (512
-///   KiB to 32 MiB). Beyond that, each record gets its own allocation.
+///   KiB to 256 MiB). Beyond that, each record gets its own allocation.
+///
+/// # Files
+/// | File | Contents |
+/// |---|---|
+/// | `meta` | Identity, router and partition count. Only a resize changes it, by way of `meta.new` |
+/// | `00000000000000000001.seg`, … | Records of all partitions, preallocated to `segment_bytes` |
+/// | `00000000000000000001.idx`, … | Offsets and keys of a sealed segment |
+/// | `spare.seg` | The next segment, preallocated |
+/// | `progress.a`, `progress.b` | Progress of subscriptions, and the segments that retention removed. One is in use at a time |
+/// | `checkpoint` | How far the newest segment and the progress file are known to reach |
+/// | `clean-shutdown` | The state of the newest segment, from a clean close until the next open. Safe to delete |
+/// | `lock` | Locked by the writing process |
+/// | `.socket` | The socket of the writing process. A crash leaves it behind, and the next open replaces it |
+/// | `.client-…`, `.leases` | The lock file of each shared handle, with its retention, and the partitions of all members. The primary removes stale lock files |
+/// | `.guests-…` | Locked while a subscription runs that has added a shared handle as a further log, so that seeks are refused |
+/// | `quarantine/` | Damaged bytes that `skip_corruption(true)` set aside |
+///
+/// A new log or a backup needs an empty folder. Names that start with a dot, `lost+found`,
+/// `System Volume Information` and similar system entries are ignored.
+///
+/// On Unix, a new log gets the owner of its folder, a new folder that of its parent, and a new file
+/// the owner, group and mode of `meta`. The same holds for backups, spools and the folders of lease
+/// servers. Only root can change an owner. If a file cannot be opened, the error names its owner
+/// and mode.
+///
+/// # Memory
+/// | What | Size |
+/// |---|---|
+/// | Read cache | 2 MiB, plus 2 MiB of decompressed batches (or one batch, if that is larger) |
+/// | Offset indexes | 4 MiB, plus those of the active segment and the two used last: up to 16 KiB per partition and segment |
+/// | Key table | `groups_max` keys, or the keys of the segments without an index if those are more |
+/// | Key filters | 1.25 bytes per distinct key and sealed segment, and up to 3 more if new keys keep arriving. Only retention bounds them |
+/// | Links of recently read records, after a resize | About 3 MiB |
+/// | Opening and backup | One segment, temporarily |
+///
+/// # Log events
+/// The log emits `tracing` events under the target `procession_file`.
+///
+/// | Level | Events |
+/// |---|---|
+/// | `ERROR` | A write or sync failed and the log must be reopened; a read-only log stopped following |
+/// | `WARN` | Skipped damage or segments; progress ahead of the log; an expired subscription; unfinished records removed; a full or too small volume; a socket that cannot be bound; a disconnected client; failures of retention, indexes, the spare or the checkpoint |
+/// | `INFO` | Recovery after an unclean shutdown; a resize; a read that crosses removed offsets |
 #[derive(Clone)]
 pub struct FileLog(Backend);
 
@@ -290,6 +333,29 @@ impl Log for FileLog {
         }
     }
 
+    /// Changes the partition count, up or down, and returns when the change is synced. It does
+    /// nothing if the log already has this count. Another resize may follow at once.
+    ///
+    /// - No send is refused or reordered. One that was routed under the old count is routed again,
+    ///   and its receipt may wait for up to three more syncs.
+    /// - From then on, a record with a key goes where the router puts it, even if `Log::append`
+    ///   names another partition. Its receipt names the actual one. Dead letters are exempt.
+    /// - Sequences, `history` and producer deduplication continue. A repeated record gets its
+    ///   original receipt.
+    /// - A stopped subscription reads added partitions from the beginning, and retention keeps
+    ///   their records for it.
+    /// - Retired partitions stay readable and assigned, and a later resize may use them again. Code
+    ///   that calls `Log::read` itself must cover `Log::readable_partitions` and respect
+    ///   `Log::barriers`.
+    /// - After a crash or power cut, the log has the old count or the new one, and every synced
+    ///   record.
+    ///
+    /// # Errors
+    /// - `Config`: 0 partitions, more than 4,096, or too many for `segment_bytes`
+    /// - `Exhausted`: the list of resizes would exceed 1 MiB; each takes 8 bytes per partition
+    /// - `Full`, `Denied`: the new `meta` file cannot be created; sends continue
+    /// - `Poisoned`: a write or sync failed. The log must be reopened, and then has either count.
+    ///   The other errors leave it unchanged
     async fn resize(&self, partitions: u32) -> Result<(), Error> {
         match &self.0 {
             Backend::Local(log) => log.handles.appender.resize(partitions).await,

@@ -10,6 +10,10 @@ use procession_core::{Offset, Partition};
 const DAMAGE_MAX: usize = 10_000;
 
 /// The result of [`ReadOnlyOptions::verify`](crate::ReadOnlyOptions::verify).
+///
+/// In an index or a progress file, only the first damaged place is listed. A missing index is not
+/// damage. Damage in the last records of a partition has no offsets, because they come from the
+/// intact records around it. After a crash, damage in the last write looks like a torn write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VerifyReport {

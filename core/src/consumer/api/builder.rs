@@ -124,6 +124,10 @@ impl ConsumerBuilder {
     ///
     /// A file log with retention still keeps its unfinished records: each commit is copied to the log's own store, as
     /// the subscription `NAME (custom store)`. Remove that one when you retire the subscription.
+    ///
+    /// Progress has no checksum between a seek and the next commit, or if it comes from an earlier
+    /// version or from `ConsumerBuilder::new`. Retention does not see a consumer from
+    /// `ConsumerBuilder::new` either, unless it uses the log's own store.
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
         let replaced = std::mem::replace(&mut self.store, Arc::new(store));
         if std::mem::take(&mut self.has_own_store) {
@@ -188,6 +192,11 @@ impl ConsumerBuilder {
     /// A suspect that runs for more than ten seconds is no longer isolated, so other records may
     /// share the blame for a crash. A kill from outside cannot be distinguished from a crash that a
     /// record caused.
+    ///
+    /// Crashes during a redrive are counted for the partition. If no dead letter is finished in as
+    /// many restarts as a record has attempts, the redrives of that partition end. Their groups
+    /// stay in the log, and each is reported with `Warning::Failed`. Redrive them one at a time to
+    /// find the record, then skip or supersede it.
     pub fn on_exhausted(mut self, policy: Policy) -> Self {
         self.options.policies.all = policy;
         self
@@ -221,6 +230,10 @@ impl ConsumerBuilder {
     ///   example by retention. Groups that still have records there stay held;
     /// - with [`Mismatch`](crate::ErrorKind::Mismatch) if a restored or truncated source log reuses the offsets
     ///   of unfinished dead letters. This option discards those.
+    ///
+    /// Save the dead letters that you need first. To replay lost records from the source log, seek
+    /// to before them, and then run with this option. A plain dead-letter log holds no groups, so a
+    /// run may omit it without this option.
     pub const fn abandon_letters(mut self) -> Self {
         self.options.abandons_letters = true;
         self
@@ -281,6 +294,9 @@ impl ConsumerBuilder {
     /// If records are larger than a share, partitions alternate: reading pauses while such records fill the
     /// budget. Records that are blocked, back off for 10 s or more, or have failed 8 times do not pause it,
     /// so each partition may hold one of those above its share.
+    ///
+    /// Isolated groups share half of the budget, with at most 8,192 records or 4 MiB each (more
+    /// with batches). Credit that partitions were given earlier can briefly add to that.
     pub const fn budget(mut self, budget: Budget) -> Self {
         self.options.budget = budget;
         self
@@ -303,6 +319,13 @@ impl ConsumerBuilder {
     /// Kafka. A member isolates at most one group per 8 records, or 8 batches, of its budget. Beyond these limits it
     /// reports [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the
     /// default executor.
+    ///
+    /// If more groups lag than can be isolated, only those with at least four times the backlog of
+    /// the rest are.
+    ///
+    /// A store that drops `Progress::marks` loses the cursors, so all records above the committed
+    /// offset repeat, in order. If your store has a size limit and relies on `Progress::done` never
+    /// shrinking, set this to 0.
     pub const fn isolated_groups_max(mut self, groups: usize) -> Self {
         self.options.isolated_groups_max = groups;
         self
@@ -386,11 +409,29 @@ impl ConsumerBuilder {
     /// do not wait for it; [`Policy::Park`] and [`Policy::Cascade`] store it as a plain dead letter. A redrive
     /// calls `extract` again.
     ///
+    /// Under `Policy::Block`, the partition's later records without a key wait too, until a restart
+    /// with a fixed extractor. Under `Order::PerPartition`, the whole partition waits. If the
+    /// record became a dead letter, fix the extractor or supersede the payload, and redrive the
+    /// group `procession-unkeyed`. A redriven record whose key has changed never overlaps a turn of
+    /// its new group, but has no order relative to that group's records.
+    ///
     /// # Changing the extractor
     /// `name` (1 to 255 bytes) identifies the function in stored state. Use the same one in all members, and
     /// **change it whenever the function returns another result for any record**. While groups are parked or
     /// cascading under another name, or under none, the consumer stops with
     /// [`Config`](crate::ErrorKind::Config): redrive or discard them first.
+    ///
+    /// Adding or removing an extractor is a change too. Version 0.1.0 does not check parked groups,
+    /// so upgrade all members before you set one. After a change:
+    ///
+    /// - Plain dead letters stay under their old keys, and are redriven with the new ones.
+    /// - The cursors of isolated groups are discarded with `Warning::IsolationDiscarded`. Records
+    ///   from the lowest cursor on repeat, in order.
+    /// - Finished records stay finished, so one may follow an unfinished record of its new group.
+    ///   To avoid that, let the old extractor reach the end of the log first.
+    ///
+    /// A function that changed but kept its name is treated the same way, if it gives another key
+    /// to a parked or cascaded record, or to a record in the backlog of an isolated group.
     pub fn ordering_key(
         mut self,
         name: impl Into<Arc<str>>,

@@ -20,7 +20,8 @@ use std::time::Duration;
 /// `Failure::unavailable`. That is also needed if fewer than `min_groups` groups are active.
 ///
 /// While the breaker is open, the consumer still reads up to its budget, commits, hands over partitions
-/// and shuts down. Each member has its own breaker.
+/// and shuts down. Each member has its own breaker. Its opening is reported as
+/// `Warning::CircuitOpened`, and `park_when_full` parks nothing until it closes.
 ///
 /// ```
 /// use procession_core::{CircuitBreaker, ConsumerBuilder};

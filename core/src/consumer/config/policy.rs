@@ -22,6 +22,35 @@ use crate::types::LetterKind;
 /// # Durability
 /// A record reaches the [delivery level](crate::LogInfo::delivers) of its dead-letter log before
 /// progress passes it. After a crash it may be written there twice; the duplicate is ignored.
+///
+/// | A crash | Result |
+/// |---|---|
+/// | Before the dead letter is durable | The record runs again, with all its attempts |
+/// | After that, before the commit | The record is neither run nor moved again. If it holds its group, the records before it are not repeated either |
+/// | With the write's outcome unknown | The log is checked first; a duplicate counts once |
+/// | Before or during a redrive | It resumes in order, and repeats records whose completion was not yet durable |
+/// | During a handoff | Late dead letters from the old owner are ignored; the new owner handles the records |
+///
+/// # Dead-letter and park logs
+/// The log must not be a source of the subscription. Another subscription may read it, and gets the
+/// dead letters but no control records. `Cascade` and `Park` require `Order::PerGroup`. A keyless
+/// record under `AbsentKey::Spread` is dead-lettered, never parked.
+///
+/// A dead letter holds the whole record, so the source may be trimmed. It adds the error (up to
+/// 4 KiB) and about 250 bytes. If the log refuses that size, the group counts in
+/// `Summary::groups_blocked` until `Handle::release` retries it. Errors and records stay in memory
+/// until they are written. At 2,048 pending writes, new turns wait for up to a second.
+///
+/// # Retention
+/// Give the log unlimited retention. Retention counts from when a record was moved, although the
+/// handler still sees the original timestamp.
+///
+/// | Situation | Result |
+/// |---|---|
+/// | The log has a time or size limit | `Warning::DeadLetterRetention` at start |
+/// | The topic is compacted | A `Config` error at start |
+/// | Dead letters were deleted | `Warning::DeadLettersLost` at the next claim or redrive |
+/// | Parked or cascaded records were deleted, or the log was restored from an older backup | The group stays held. The next claim or redrive stops the consumer with `Trimmed`; see `ConsumerBuilder::abandon_letters` |
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum Policy {

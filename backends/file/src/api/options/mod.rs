@@ -133,6 +133,8 @@ impl OpenOptions {
     /// Sets the maximum record size in bytes, counting key, payload and headers. Default: 1 MiB.
     /// Larger records are refused. A dead letter may be up to 16 KiB larger, for the headers that a
     /// consumer adds.
+    ///
+    /// A dead letter must still fit into three quarters of a segment.
     pub const fn record_bytes_max(mut self, bytes: usize) -> Self {
         self.record_bytes_max = bytes;
         self
@@ -172,6 +174,18 @@ impl OpenOptions {
     /// [`FileLog::recovery`], as are segments that are missing but were not removed by retention.
     /// Damaged bytes in older segments stay in place, and reads skip them. With this option,
     /// opening always scans the last segment, even after a clean close.
+    ///
+    /// | Loss | With this option |
+    /// |---|---|
+    /// | A sealed segment is missing | Its offsets become a gap. The option is needed once |
+    /// | A sealed segment is truncated | Reads skip the lost records. The option is needed while the segment exists |
+    /// | The newest segment is missing or truncated | The log continues from what is left. **Lost offsets are assigned again**, unless the log's own progress store names them |
+    /// | All segments, or all after one that retention removed | Still refused. Restore them, or move the folder away to start a new log |
+    /// | `meta` is missing, or older than the last resize | Still refused. Any copy from after the last resize will do |
+    /// | The progress file in use is missing or truncated | Subscriptions continue from what is left, and records are delivered again |
+    ///
+    /// Indexes, the spare segment, the checkpoint and the unused progress file are recreated
+    /// without this option. A read-only open makes the same checks of `meta` and the segments.
     pub const fn skip_corruption(mut self, skip: bool) -> Self {
         self.skip_corruption = skip;
         self
@@ -193,6 +207,8 @@ impl OpenOptions {
     /// Only users who may write the log can connect. The socket costs one sleeping thread and three file
     /// descriptors. If it cannot be bound, the log opens without it and logs a warning. There is none on other
     /// operating systems, or on a simulated [`disk`](Self::disk).
+    ///
+    /// Without the socket, opening also fails while another process has a member of a subscription.
     pub const fn socket(mut self, serve: bool) -> Self {
         self.socket = serve;
         self
@@ -211,6 +227,24 @@ impl OpenOptions {
     }
 
     /// Opens the log, blocking the current thread during recovery.
+    ///
+    /// # What is checked
+    /// Opening reads the header and the index of each sealed segment. It scans the newest segment
+    /// after a crash, in a new backup, if `clean-shutdown` is damaged or stale, and if the segment
+    /// has up to 1 MiB of data. Damaged records elsewhere are reported by the read that reaches
+    /// them, by `backup` and by `verify`.
+    ///
+    /// After a crash, two losses look like unfinished writes, and are only logged as a warning:
+    ///
+    /// - Truncation of the last 1 MiB of the newest segment, unless the log was idle for 200 ms
+    ///   before. After a power cut this may be more, because the checkpoint is synced only when a
+    ///   segment begins and at close.
+    /// - Truncation of the commits since the log was opened.
+    ///
+    /// A log from a version without the checkpoint gets one when it is opened for writing. Until
+    /// then, a truncated progress file is only a warning, and a missing newest segment is detected
+    /// by the index of its predecessor. That fails if the index is lost too, or the predecessor
+    /// ends with a clean close.
     ///
     /// # Errors
     /// - [`Config`](procession_core::ErrorKind::Config): an option is invalid

@@ -36,6 +36,16 @@ impl OpenOptions {
     ///
     /// # Durability
     /// The removal of a segment is synced before its file is deleted.
+    ///
+    /// # Disk space
+    /// The next segment must fit before an old one is removed. So the volume needs two segments,
+    /// plus `bytes` if that is more than one segment. With `retain_for`, it needs two segments plus
+    /// what is appended in that time.
+    ///
+    /// A new log that does not fit is refused with `Full` and the space needed. An existing log, or
+    /// one whose `bytes` exceed the whole volume, opens with a warning. The check counts neither
+    /// indexes nor segments with unfinished records. On systems other than Linux, it checks only
+    /// that two segments of a new log fit.
     pub const fn retain_bytes(mut self, bytes: u64) -> Self {
         self.rules.bytes = Some(bytes);
         self

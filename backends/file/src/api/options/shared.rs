@@ -65,6 +65,30 @@ impl OpenOptions {
     /// # Cost
     /// Three threads, one more for each consumer, and five more in the primary. A handle that sends counts as one of
     /// the log's [producers](FileLog::producer_names) while it is open.
+    ///
+    /// At most 1,024 records or 2 MiB of a handle are at the primary at a time; further ones wait
+    /// in the sending process. For each handle, the primary may buffer 4 MiB of waiting appends,
+    /// 4 MiB being written, one frame (`record_bytes_max` plus 4 MiB) and about 1 MiB of responses.
+    ///
+    /// # Options of other handles
+    /// A handle whose own retention or size limits do not apply logs a warning that names the
+    /// primary. A handle that sets neither `record_bytes_max` nor `segment_bytes`, such as the CLI,
+    /// keeps those of the previous primary when it takes over.
+    ///
+    /// # Takeover
+    /// - Claims, commits and reads are repeated, and turns keep running.
+    /// - `remove_subscription` and `forget_producer` are repeated too, so they may report that the
+    ///   name is unknown.
+    /// - The log keeps receipts for repeated sends in a sixteenth of a segment. It needs 24 KiB for
+    ///   each handle or producer with 1,024 sends in flight. With less, a repeated send may end as
+    ///   unknown with `Repeated`. It is then stored once.
+    /// - The file `.leases` reserves 4 KiB from the first member on. If the primary needs more and
+    ///   the disk is full, it logs a warning, and a takeover moves partitions without a drain.
+    ///
+    /// # Access
+    /// The socket gets the owner and group of the file `lock`. Its group and other users can
+    /// connect only if their mode bits let them write both `lock` and the folder when the primary
+    /// opens the log. Access control lists are not evaluated.
     pub const fn shared(self) -> SharedOptions {
         SharedOptions {
             options: self,
@@ -80,6 +104,11 @@ impl SharedOptions {
     ///
     /// A thread renews the lease after a quarter of this time, on the monotonic clock, so it does not limit a turn.
     /// Without a renewal, no turn starts in its last fifth.
+    ///
+    /// A handoff from a stopped process waits until its lease ends. If it resumes after that, it
+    /// starts no turn in the lost partitions, its claims and commits are refused, and it joins
+    /// again with `Warning::MemberWaits`. A member that cannot reach a primary keeps its
+    /// partitions, and time in which the primary is suspended does not count.
     pub const fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease;
         self
@@ -90,6 +119,9 @@ impl SharedOptions {
     /// Requests then fail with [`Timeout`](ErrorKind::Timeout) and its process id, and appends in flight have an
     /// unknown outcome. Reads and consumers wait, and continue when it answers again. The primary sends heartbeats
     /// during slow writes, so this does not limit an append. It does limit the wait for another process's recovery.
+    ///
+    /// While they wait, consumers report `Warning::MemberWaits` and `HealthProblem::SessionLost`.
+    /// No record is reordered.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

@@ -44,6 +44,20 @@ const LEASE_RANGE: RangeInclusive<Duration> =
 /// worker, so a record that kills workers spends only its own attempts. Other groups continue.
 ///
 /// At most 512 workers can be connected.
+///
+/// # When a lease ends early
+/// | Event | The turn | The worker |
+/// |---|---|---|
+/// | The worker exits or is killed | Fails at once | |
+/// | The worker is suspended for the lease duration, or stops reading | Fails | Cancels the handler when it resumes, and connects again |
+/// | The consumer's `turn_timeout` passes | Fails, always as an attempt | Cancels the handler |
+/// | The partition moves, or the consumer shuts down | Gets `drain_within` to finish. It then runs again, which is not an attempt | Cancels the handler after that time |
+/// | The consumer is killed | Runs again after the restart | Cancels the handler, and connects again |
+/// | The consumer is suspended for the lease duration | Fails when it resumes | Cancels the handler, and connects again |
+///
+/// After a timeout, the consumer waits one lease duration for a handler that cannot be cancelled,
+/// and then continues its group. A lost lease never opens the circuit breaker. If it is an attempt,
+/// it is counted in `turns_panicked`.
 #[derive(Debug)]
 #[must_use = "a server does nothing until it is run"]
 pub struct LeaseServer {
