@@ -338,8 +338,9 @@ impl Log for FileLog {
     ///
     /// - No send is refused or reordered. One that was routed under the old count is routed again,
     ///   and its receipt may wait for up to three more syncs.
-    /// - From then on, a record with a key goes where the router puts it, even if `Log::append`
-    ///   names another partition. Its receipt names the actual one. Dead letters are exempt.
+    /// - From then on, a record with a key, or one sent under `AbsentKey::Serial`, goes where the
+    ///   router puts it, even if `Log::append` names another partition. Its receipt names the
+    ///   actual one. Dead letters are exempt.
     /// - Sequences, `history` and producer deduplication continue. A repeated record gets its
     ///   original receipt.
     /// - A stopped subscription reads added partitions from the beginning, and retention keeps

@@ -456,7 +456,8 @@ impl ConsumerBuilder {
     /// from before the resize still run first.
     ///
     /// By default the consumer stops with [`Config`](crate::ErrorKind::Config). To find such a key before it runs, each
-    /// member also reads about 65,000 records of all partitions after its start and after each resize.
+    /// member of a resized log also reads all partitions, for as long as it runs. This option saves
+    /// those reads.
     pub const fn allow_split_groups(mut self) -> Self {
         self.options.allows_split_groups = true;
         self
