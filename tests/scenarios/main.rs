@@ -34,6 +34,14 @@ fn every_receipt_and_command_is_honoured() {
     }
 }
 
+#[test]
+fn seeds_that_found_rare_faults_pass() {
+    // Redrives after a resize, abandoned replays, and a claim that commits nothing.
+    for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4816] {
+        check(seed..seed + 1, false);
+    }
+}
+
 #[cfg(feature = "kafka")]
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]

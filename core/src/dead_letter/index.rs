@@ -432,9 +432,9 @@ impl PartitionIndex {
         self.payloads.get(&at)
     }
 
-    /// A record that tells later owners where to start reading.
-    pub(crate) fn snapshot(&self, end: Offset) -> ControlRecord {
-        let from = self.groups.values().map(|entry| entry.first).min().unwrap_or(end);
+    /// A record that tells later owners where to start reading: at the first unfinished letter, or at `latest`.
+    pub(crate) fn snapshot(&self, latest: Offset) -> ControlRecord {
+        let from = self.groups.values().map(|entry| entry.first).fold(latest, Offset::min);
         let epoch = self.claims.epoch_below(from).unwrap_or(Epoch::FIRST);
         ControlRecord::Snapshot { from, epoch }
     }

@@ -8,7 +8,7 @@ use super::reconcile::Uncovered;
 use super::scan::{end_of, for_each, read_next};
 use crate::Error;
 use crate::log::{Batch, Log, Outcome, Position};
-use crate::types::{Offset, Replay};
+use crate::types::{Offset, Progress, Replay};
 
 /// What the checkpoints must remember about these letters, and the records to write before they are finished.
 pub(crate) fn retire(letters: &[&Uncovered]) -> (Option<Replay>, Vec<ControlRecord>) {
@@ -23,12 +23,13 @@ pub(crate) fn retire(letters: &[&Uncovered]) -> (Option<Replay>, Vec<ControlReco
 }
 
 /// Writes the retired letters of the `skipped` source records again, and returns their number. They count from the
-/// next claim on. Safe to repeat.
+/// next claim on. Safe to repeat. `left` covers the records whose replay had finished.
 pub(crate) async fn restore_skipped(
     log: &dyn Log,
     request: &LoadRequest,
     index: &PartitionIndex,
     skipped: Replay,
+    left: &Progress,
 ) -> Result<u64, Error> {
     let LoadRequest { key, epoch, partition, claimed, is_foreign, .. } = request;
     let from = skipped.letters_from.max(end_of(log, *partition, Position::Earliest).await?);
@@ -41,10 +42,13 @@ pub(crate) async fn restore_skipped(
         }
     })
     .await?;
+    let isolated = left.isolated();
     let is_missing = |letter: &Letter| {
         let source = letter.stored.offset;
         (skipped.from..skipped.to).contains(&source)
             && !request.reconciler.is_skipped(source)
+            && !left.covers(source)
+            && !isolated.as_ref().is_some_and(|it| it.covers(source, letter.stored.key()))
             && !index.has_letter(&letter.stored.key().cloned(), source)
             && !is_foreign(letter)
     };

@@ -221,10 +221,14 @@ fn moved(progress: &Progress, to: Offset) -> Progress {
     // A claim skips the source records of dead letters from the checkpoint's epoch on, or of all dead letters if
     // the list is absent. After a seek it must skip none, whatever epochs a restored store has issued.
     let mut checkpoints = checkpoints.unwrap_or_default();
+    let is_replaying = checkpoints.iter().any(|checkpoint| checkpoint.replay.is_some());
+    let has_finished_above = !progress.done.is_empty() || progress.isolated().is_some();
+    let left = progress.left_by_seek().or_else(|| has_finished_above.then(|| progress.clone()));
     checkpoints.iter_mut().for_each(|checkpoint| checkpoint.epoch = Epoch::LAST);
     let marks = Marks { letters, checkpoints: Some(checkpoints), ..Marks::default() };
     // A skipped record that stays finished may have a dead letter, which only the next claim retires.
     let mut skipped = progress.skipped();
     skipped.retain(|offset| *offset < to);
-    Progress { marks: marks.to_bytes(), ..Progress::at(to) }.with_skipped(&skipped)
+    let moved = Progress { marks: marks.to_bytes(), ..Progress::at(to) }.with_skipped(&skipped);
+    moved.with_left_by_seek(left.as_ref().filter(|_| is_replaying))
 }

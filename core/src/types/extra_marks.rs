@@ -5,6 +5,7 @@
 //!   7 keys      from: varint | length: varint | sum: u32     see `KeyDigest`; only beside cursors
 //! 100 copied    (empty)                                      two stores have this progress
 //! 101 finished  offset: varint | hash: u64                    see `Fingerprint`; only in a custom store
+//! 102 left      progress                                      what a seek replaced during a replay of dead letters
 //! ```
 //!
 //! Earlier versions preserve them like any unknown tag, and a seek removes them, except the skips below its position.
@@ -22,6 +23,7 @@ const SKIPPED: u8 = 6;
 const KEYS: u8 = 7;
 const COPIED: u8 = 100;
 const FINISHED: u8 = 101;
+const LEFT: u8 = 102;
 
 /// A checksum of the ordering keys that a key extractor gave to the records at `from..to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +118,15 @@ impl Progress {
         self.with_mark(FINISHED, fingerprint.map(encode))
     }
 
+    /// The progress that a seek replaced. Retired letters of the records that it covers must not be restored.
+    pub(crate) fn left_by_seek(&self) -> Option<Self> {
+        Self::from_bytes(&self.mark(LEFT)?).ok()
+    }
+
+    pub(crate) fn with_left_by_seek(&self, left: Option<&Self>) -> Self {
+        self.with_mark(LEFT, left.map(|it| it.with_other_marks(&Bytes::new()).to_bytes().into()))
+    }
+
     fn mark(&self, tag: u8) -> Option<Bytes> {
         Marks::from_bytes(&self.other_marks()).ok()?.others.remove(&tag)
     }
@@ -136,6 +147,16 @@ impl Progress {
 mod tests {
     use super::*;
     use crate::types::{Record, RoutingEpoch, Timestamp};
+
+    #[test]
+    fn the_progress_left_by_a_seek_is_stored_without_its_marks() {
+        let left = Progress::at(Offset::new(2)).and([Offset::new(4)]);
+        let marked = Progress::default().with_left_by_seek(Some(&left.with_copied(true)));
+        let bytes = left.to_bytes();
+        assert_eq!(marked.marks, [&[102, bytes.len() as u8][..], &bytes].concat());
+        assert_eq!(marked.left_by_seek(), Some(left));
+        assert_eq!(marked.with_left_by_seek(None), Progress::default());
+    }
 
     #[test]
     fn a_fingerprint_is_stable() {

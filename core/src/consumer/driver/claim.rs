@@ -134,7 +134,8 @@ async fn claim(
             let end = if crashed { offset_at(Position::End).await? } else { None };
             // Their dead letters are retired, and nothing before them is unfinished.
             let skipped = progress.skipped().split_off(&progress.next);
-            let progress = progress.with_skipped(&skipped).with_copied(false);
+            let progress =
+                progress.with_skipped(&skipped).with_copied(false).with_left_by_seek(None);
             return Ok(Accepted { claim, key, progress, end, keys, asked });
         };
         let hint = "a fence has recorded the highest possible epoch; use a new subscription name";

@@ -138,7 +138,9 @@ async fn load_index(
         if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, loaded.loss)?;
             if let Some(skipped) = skipped {
-                let restore = || restore_skipped(log, &request, &loaded.index, skipped).boxed();
+                let left = progress.left_by_seek().unwrap_or_default();
+                let restore =
+                    || restore_skipped(log, &request, &loaded.index, skipped, &left).boxed();
                 let count = retry(engine, wanted, refused, restore).await?;
                 if count > 0 {
                     tracing::warn!(
@@ -167,8 +169,10 @@ async fn load_index(
                 write(&ControlRecord::Resumed).await?;
             }
             if loaded.long_scan {
+                // The next claim must absorb the same letters if this one commits nothing.
+                let needed = absorbed.first().map_or(claimed, |letter| letter.at);
                 // Only shortens the next claim's scan, so its outcome does not matter.
-                drop(log.append(Batch::one(target, loaded.index.snapshot(claimed).write(key))));
+                drop(log.append(Batch::one(target, loaded.index.snapshot(needed).write(key))));
             }
             let complete = || with_predecessors(engine, partition, progress, &absorbed).boxed();
             let uncovered = retry(engine, wanted, waits, complete).await?;
@@ -176,7 +180,10 @@ async fn load_index(
         }
         report_displaced(engine, &info.name, displaced.len())?;
         let again: Vec<_> = retired.iter().filter(|letter| !letter.is_skipped).collect();
-        let (replayed, records) = retire(&again);
+        let is_kept = |it: &&Uncovered| !loaded.index.is_dropped(it.at, &it.stored.key().cloned());
+        // A discarded letter must not come back.
+        let (replayed, records) =
+            retire(&again.iter().copied().filter(is_kept).collect::<Vec<_>>());
         replay = replay.into_iter().chain(replayed).reduce(Replay::and);
         for control in records {
             write(&control).await?;
@@ -186,7 +193,7 @@ async fn load_index(
             write(&control).await?;
             request.control_records.push(control);
         }
-        if let Some(Replay { from: first, .. }) = replayed {
+        if let Some(first) = again.iter().map(|letter| letter.stored.offset).min() {
             let (log, next, records) = (info.name.clone(), progress.next, again.len() as u64);
             engine.warn(&Warning::DeadLettersRetired { partition, log, next, first, records });
         }

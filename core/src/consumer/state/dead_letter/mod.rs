@@ -25,7 +25,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use self::regrouped::Moved;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
 use crate::types::{
@@ -110,6 +109,14 @@ struct Origin {
     /// Its ordering key, if that is no longer the key of its dead letter.
     new_group: Option<Group>,
     moved: Option<Box<Moved>>,
+}
+
+/// The other partitions that resizes have given the key of a dead letter.
+#[derive(Clone)]
+pub(crate) struct Moved {
+    pub(crate) partitions: Vec<Partition>,
+    /// When its redrive was scheduled.
+    pub(crate) since: Instant,
 }
 
 struct RedriveTurn {

@@ -10,18 +10,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{DeadLetterState, RedriveJob, RedriveTurn, index_id, source_of};
+use super::{DeadLetterState, Moved, RedriveJob, RedriveTurn, index_id, source_of};
 use crate::dead_letter::Letter;
 use crate::executor::{GroupExecutor, GroupState, Scope, Turn, TurnId, Verdict};
-use crate::types::{Offset, Partition, PartitionId};
-
-/// The other partitions that resizes have given the key of a dead letter.
-#[derive(Clone)]
-pub(crate) struct Moved {
-    pub(crate) partitions: Vec<Partition>,
-    /// When its redrive was scheduled.
-    pub(crate) since: Instant,
-}
+use crate::types::{Offset, PartitionId};
 
 impl DeadLetterState {
     /// The payloads that supersede those of these dead letters, by offset.
