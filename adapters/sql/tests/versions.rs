@@ -29,7 +29,7 @@ impl<S: Subscriber> Layer<S> for Messages {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         if event.metadata().target().starts_with("procession") {
             event.record(&mut |_: &Field, it: &dyn Debug| {
-                self.0.lock().unwrap().push(format!("{it:?}"))
+                self.0.lock().unwrap().push(format!("{it:?}"));
             });
         }
     }

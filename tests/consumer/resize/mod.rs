@@ -198,7 +198,7 @@ fn a_deleted_predecessor_does_not_let_a_record_overtake_an_earlier_one_that_stil
             site.world.sleep(ms(10_000)).await;
         };
         let member = site.member().out_of_range(OutOfRange::Earliest);
-        run_during(&site.world, member, |turn| handler(turn), script);
+        run_during(&site.world, member, handler, script);
         assert_eq!(site.done("g1"), [0, 2]);
     }
 }
