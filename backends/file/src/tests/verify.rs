@@ -165,3 +165,13 @@ fn appends_commits_and_retention_are_not_mistaken_for_damage() {
     });
     assert!(earliest(&log, 0) > 0);
 }
+
+#[test]
+fn an_impossible_end_in_a_segment_header_is_damage() {
+    let (mut image, _) = sample(false);
+    let segment = file_of(&mut image, "3.seg");
+    let header = SegmentHeader::decode(segment, 4096).unwrap();
+    let header = SegmentHeader { previous_end: u64::MAX - 2, ..header }.encode();
+    segment[..header.len()].copy_from_slice(&header);
+    assert!(!verify(&disk_of(&image)).is_intact());
+}

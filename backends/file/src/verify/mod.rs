@@ -179,7 +179,9 @@ impl Verifier<'_> {
             }
         };
         self.load_resizes();
-        self.findings.report().bytes += end;
+        // `end` comes from a header, which may be damaged.
+        let report = self.findings.report();
+        report.bytes = report.bytes.saturating_add(end);
         segment::check((&*file, &path), header, end, &mut self.findings);
         Ok(())
     }
