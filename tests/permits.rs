@@ -41,6 +41,7 @@ impl Stage {
             .args(["--dir".into(), self.path("log")])
             .args(["--out".into(), self.path("out.csv")])
             .args(["--data".into(), self.path("data.csv")])
+            .env("PROCESSION_REPORT_COMMIT", "1")
             .args(args);
         command
     }

@@ -58,7 +58,7 @@ pub(crate) async fn run(
         work: args.work(),
         out: out.writer()?,
         busy: Arc::clone(&busy),
-        announced: AtomicBool::new(false),
+        announced: AtomicBool::new(std::env::var_os("PROCESSION_REPORT_COMMIT").is_none()),
         handles,
         bar: bar.clone(),
     });
@@ -156,7 +156,7 @@ impl Work {
         Ok(())
     }
 
-    /// Prints once when progress is first durable, for scripts that kill the process.
+    /// Prints once when progress is first durable, if a test that kills the process has asked for that.
     fn announce(&self) {
         let committed = || self.handles.iter().any(|handle| handle.counts().commits > 0);
         if !self.announced.load(Ordering::Relaxed) && committed() {
