@@ -4,58 +4,20 @@
 //! cargo run --example either_backend -- file:target/orders.log
 //! cargo run --example either_backend --features kafka -- kafka://localhost:9092/orders
 //! ```
-//!
-//! Only [`open`] depends on the backend. A log reports its capabilities in its `LogInfo`.
 
 use std::collections::HashMap;
-use std::error::Error;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 
 use clap::Parser;
 use futures::executor::block_on;
-use procession::{ConsumerBuilder, FileLog, GroupKey, Log, Producer, Record};
-
-type BoxError = Box<dyn Error + Send + Sync>;
+use procession::{AnyLog, BoxError, GroupKey, Log, Record};
 
 #[derive(Parser)]
 #[command(name = "either_backend")]
 struct Args {
-    /// `file:PATH` or `kafka://HOST:PORT/TOPIC`; created if it does not exist
+    /// A path, `file:PATH` or `kafka://HOST:PORT/TOPIC`; created if it does not exist
     url: String,
-}
-
-/// Returns the log and a consumer of `subscription` on it.
-async fn open(url: &str, subscription: &str) -> Result<(Arc<dyn Log>, ConsumerBuilder), BoxError> {
-    if let Some(path) = url.strip_prefix("file:") {
-        let log = FileLog::open(path).await?;
-        return Ok((Arc::new(log.clone()), log.subscribe(subscription)));
-    }
-    if let Some((brokers, topic)) = url.strip_prefix("kafka://").and_then(|u| u.split_once('/')) {
-        return open_topic(brokers, topic, subscription).await;
-    }
-    Err(format!("unsupported URL \"{url}\"; use file:PATH or kafka://HOST:PORT/TOPIC").into())
-}
-
-#[cfg(feature = "kafka")]
-async fn open_topic(
-    brokers: &str,
-    topic: &str,
-    subscription: &str,
-) -> Result<(Arc<dyn Log>, ConsumerBuilder), BoxError> {
-    let eight = std::num::NonZeroU32::new(8).expect("8 is not zero");
-    let log = procession::KafkaLog::connect(brokers, topic).create(eight, 1).await?;
-    Ok((Arc::new(log.clone()), log.subscribe(subscription)))
-}
-
-#[cfg(not(feature = "kafka"))]
-#[expect(clippy::unused_async, reason = "with the feature it waits")]
-async fn open_topic(
-    _: &str,
-    _: &str,
-    _: &str,
-) -> Result<(Arc<dyn Log>, ConsumerBuilder), BoxError> {
-    Err("this build has no Kafka support; rebuild with `--features kafka`".into())
 }
 
 fn main() -> ExitCode {
@@ -71,15 +33,18 @@ fn main() -> ExitCode {
     }
 }
 
-/// Independent of the backend. Returns the number of events handled.
+/// Returns the number of events handled.
 async fn run(url: &str) -> Result<usize, BoxError> {
-    let (log, consumer) = open(url, "shop").await?;
+    let options = AnyLog::open(url);
+    #[cfg(feature = "kafka")]
+    let options = options.kafka(|it| it.create(std::num::NonZeroU32::new(8).expect("not zero"), 1));
+    let log = options.await?;
     let info = log.info();
     println!("{}: {} partitions; a receipt means {:?}.", info.name, info.partitions, info.delivers);
     // Delivery is at least once, so an effect needs a key by which to recognise a repeat.
     println!("Each event has a record id: {}-<partition>-<offset>.", info.uuid);
 
-    let producer = Producer::new(log);
+    let producer = log.producer();
     for status in ["placed", "paid", "shipped"] {
         for order in 0..100 {
             producer.send(Record::new(format!("order-{order}"), status)).await?;
@@ -88,7 +53,7 @@ async fn run(url: &str) -> Result<usize, BoxError> {
 
     let statuses: Arc<Mutex<HashMap<GroupKey, Vec<String>>>> = Arc::default();
     let seen = Arc::clone(&statuses);
-    consumer
+    log.subscribe("shop")
         .until_end()
         .run(move |turn| {
             let seen = Arc::clone(&seen);

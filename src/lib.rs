@@ -30,7 +30,7 @@
 //! # Where to start
 //! | Task | See |
 //! |---|---|
-//! | Open a log | `FileLog`, `KafkaLog`, or `MemoryLog` in tests |
+//! | Open a log | `FileLog` or `KafkaLog`; `AnyLog` for either, by URL; `MemoryLog` in tests |
 //! | Send records | [`Producer`], [`Record`] |
 //! | Handle records | [`ConsumerBuilder`] lists every setting and its default |
 //! | Consume as a `Stream` | [`Deliveries`] |
@@ -66,7 +66,7 @@
 //! | `tokio`, `smol` | `Tokio`, `Smol`: a [`Runtime`] that spawns handlers on that runtime |
 //! | `tower` | `run_service`: a tower service as the handler |
 //! | `json` | `Json`: a serde codec with schema upgrades |
-//! | `serde` | `Status` and the types in it implement `Serialize` |
+//! | `serde` | `ConsumerSettings`: settings from a file or the environment. `Status` implements `Serialize` |
 //! | `metrics` | Producers, consumers and file logs report to the recorder of the `metrics` crate |
 //! | `opentelemetry` | W3C trace context travels in record headers, from a send to its turn |
 //! | `admin` | `admin::Admin`: health routes, `/metrics`, a JSON API and a web page. Uses axum and tokio |
@@ -84,6 +84,11 @@
 //! A file log is for one host. Several processes can use it if each opens it with `shared()`.
 //! Adding partitions to a Kafka topic reorders keys, unless it is drained first or has a growth barrier.
 
+#[cfg(feature = "file")]
+mod any_log;
+
+#[cfg(feature = "file")]
+pub use any_log::{AnyLog, AnyLogOptions};
 #[cfg(feature = "json")]
 #[doc(inline)]
 pub use consumer::Json;
@@ -129,6 +134,8 @@ pub use self::{backend::*, consumer::*, dead_letter::*, executor::*, offsets::*,
 ///
 /// Start at [`ConsumerBuilder`].
 pub mod consumer {
+    #[cfg(feature = "serde")]
+    pub use procession_core::ConsumerSettings;
     #[cfg(feature = "json")]
     pub use procession_core::Json;
     pub use procession_core::{
@@ -242,6 +249,10 @@ mod manual {
     #[cfg(feature = "kafka")]
     #[doc = include_str!("../README.md")]
     struct Readme;
+
+    #[cfg(all(feature = "admin", feature = "tokio"))]
+    #[doc = include_str!("../docs/tutorial.md")]
+    struct Tutorial;
 
     #[cfg(feature = "json")]
     #[doc = include_str!("../docs/consuming.md")]

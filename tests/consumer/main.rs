@@ -29,6 +29,7 @@ mod reporting;
 mod resize;
 mod room;
 mod seek;
+mod settings;
 mod slots;
 mod status;
 mod stream;

@@ -25,6 +25,8 @@ mod span;
 mod state;
 mod worker;
 
+#[cfg(feature = "serde")]
+pub use api::ConsumerSettings;
 pub use api::{Consumer, ConsumerBuilder, Deliveries, Delivery, Handle};
 pub use api::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
 pub use config::{CircuitBreaker, Policy, Retry, Start};

@@ -3,6 +3,11 @@
 mod copies;
 mod external;
 mod pins;
+#[cfg(feature = "serde")]
+mod settings;
+
+#[cfg(feature = "serde")]
+pub use settings::ConsumerSettings;
 
 use std::any::Any;
 use std::error::Error as StdError;

@@ -13,6 +13,8 @@ mod status;
 mod stream;
 
 pub use builder::ConsumerBuilder;
+#[cfg(feature = "serde")]
+pub use builder::ConsumerSettings;
 pub use consumer::Consumer;
 pub use delivery::Delivery;
 pub use handle::Handle;

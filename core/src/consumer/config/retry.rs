@@ -107,6 +107,12 @@ impl Retry {
         self
     }
 
+    #[cfg(feature = "serde")]
+    pub(crate) const fn with_time_limit(mut self, limit: Option<Duration>) -> Self {
+        self.time_limit = limit;
+        self
+    }
+
     pub(crate) const fn attempts_max(&self) -> u32 {
         self.attempts
     }

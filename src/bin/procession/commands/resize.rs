@@ -46,16 +46,16 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     }
     let if_locked =
         "If that is a running application, stop it first, or call `Log::resize` inside it.";
-    let opened = args.log.write(IfMissing::Fail, if_locked).await?;
-    let (log, to) = (opened.log(), args.partitions);
+    let log = args.log.write(IfMissing::Fail, if_locked).await?;
+    let to = args.partitions;
     let from = log.info().partitions.get();
     #[allow(clippy::match_single_binding, reason = "without the feature `kafka`")]
-    let drained = match &opened {
+    let drained = match &log {
         #[cfg(feature = "kafka")]
-        crate::location::Writable::Kafka(topic) if to > from => grow(topic, &args).await?,
+        procession::AnyLog::Kafka(topic) if to > from => grow(topic, &args).await?,
         _ => log.resize(to).await.map(|()| Vec::new())?,
     };
-    opened.close().await?;
+    log.clone().close().await?;
     if !is_topic
         && to != from
         && let Err(error) = note_parked(&args).await

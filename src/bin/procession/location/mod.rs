@@ -5,9 +5,10 @@ mod open;
 mod properties;
 
 use clap::Args;
+use procession::AnyLog;
 
 pub(crate) use self::address::Location;
-pub(crate) use self::open::{IfMissing, Readable, Writable};
+pub(crate) use self::open::{IfMissing, Readable, open_for_writing};
 pub(crate) use self::properties::ClientArgs;
 use crate::error::CliError;
 
@@ -28,12 +29,12 @@ impl LogArgs {
         Readable::open(&self.location, &self.client).await
     }
 
-    /// See [`Writable::open`].
+    /// See [`open_for_writing`].
     pub(crate) async fn write(
         &self,
         missing: IfMissing,
         if_locked: &str,
-    ) -> Result<Writable, CliError> {
-        Writable::open(&self.location, &self.client, missing, if_locked).await
+    ) -> Result<AnyLog, CliError> {
+        open_for_writing(&self.location, &self.client, missing, if_locked).await
     }
 }

@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "kafka")]
 use procession::KafkaLog;
-use procession::{
-    ConsumerBuilder, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions, SubscriptionOffsets,
-};
+use procession::{AnyLog, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions};
 
 use super::address::Location;
 use super::properties::ClientArgs;
@@ -18,14 +16,6 @@ use crate::error::CliError;
 #[derive(Clone, Debug)]
 pub(crate) enum Readable {
     File(FileReader),
-    #[cfg(feature = "kafka")]
-    Kafka(KafkaLog),
-}
-
-/// A log that is open for writing.
-#[derive(Clone, Debug)]
-pub(crate) enum Writable {
-    File(FileLog),
     #[cfg(feature = "kafka")]
     Kafka(KafkaLog),
 }
@@ -62,63 +52,28 @@ impl Readable {
     }
 }
 
-impl Writable {
-    /// Shares a file log with other processes. If one has its lock and serves no socket, the error names that process
-    /// and ends with the advice `if_locked`.
-    pub(crate) async fn open(
-        location: &Location,
-        client: &ClientArgs,
-        missing: IfMissing,
-        if_locked: &str,
-    ) -> Result<Self, CliError> {
-        match location {
-            Location::File(path) => {
-                let options = file_options(path, missing).await?;
-                share(options).await.map(Self::File).map_err(|e| match e.kind() {
-                    ErrorKind::Locked => format!("{e}\n{if_locked}").into(),
-                    _ => e.into(),
-                })
-            }
-            #[cfg(feature = "kafka")]
-            Location::Kafka { brokers, topic } => {
-                connect(brokers, topic, client).await.map(Self::Kafka)
-            }
-            #[cfg(not(feature = "kafka"))]
-            Location::Kafka { .. } => Err(without_kafka(location, client)),
+/// Shares a file log with other processes. If one has its lock and serves no socket, the error names that process
+/// and ends with the advice `if_locked`. Close the log before reporting success.
+pub(crate) async fn open_for_writing(
+    location: &Location,
+    client: &ClientArgs,
+    missing: IfMissing,
+    if_locked: &str,
+) -> Result<AnyLog, CliError> {
+    match location {
+        Location::File(path) => {
+            let options = file_options(path, missing).await?;
+            share(options).await.map(AnyLog::File).map_err(|e| match e.kind() {
+                ErrorKind::Locked => format!("{e}\n{if_locked}").into(),
+                _ => e.into(),
+            })
         }
-    }
-
-    pub(crate) fn log(&self) -> Arc<dyn Log> {
-        match self {
-            Self::File(log) => Arc::new(log.clone()),
-            #[cfg(feature = "kafka")]
-            Self::Kafka(log) => Arc::new(log.clone()),
+        #[cfg(feature = "kafka")]
+        Location::Kafka { brokers, topic } => {
+            connect(brokers, topic, client).await.map(AnyLog::Kafka)
         }
-    }
-
-    pub(crate) fn subscribe(&self, name: &str) -> ConsumerBuilder {
-        match self {
-            Self::File(log) => log.subscribe(name),
-            #[cfg(feature = "kafka")]
-            Self::Kafka(log) => log.subscribe(name),
-        }
-    }
-
-    pub(crate) fn offsets(&self, name: &str) -> SubscriptionOffsets {
-        match self {
-            Self::File(log) => log.offsets(name),
-            #[cfg(feature = "kafka")]
-            Self::Kafka(log) => log.offsets(name),
-        }
-    }
-
-    /// Syncs a file log and releases its lock. Call it before reporting success.
-    pub(crate) async fn close(self) -> Result<(), Error> {
-        match self {
-            Self::File(log) => log.close().await,
-            #[cfg(feature = "kafka")]
-            Self::Kafka(_) => Ok(()),
-        }
+        #[cfg(not(feature = "kafka"))]
+        Location::Kafka { .. } => Err(without_kafka(location, client)),
     }
 }
 

@@ -11,7 +11,9 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use procession::{AbsentKey, Class, ErrorKind, Failure, Policy, Retry, Summary, Turn, Warning};
+use procession::{
+    AbsentKey, AnyLog, Class, ErrorKind, Failure, Policy, Retry, Summary, Turn, Warning,
+};
 
 use self::admin::AdminArgs;
 use self::exec::Commands;
@@ -19,7 +21,7 @@ use self::pipe::Printer;
 use self::verdict::{Halt, Verdict};
 use super::letters;
 use crate::error::CliError;
-use crate::location::{IfMissing, Location, LogArgs, Writable};
+use crate::location::{IfMissing, Location, LogArgs, open_for_writing};
 use crate::output::{Output, Pipe, note};
 use crate::stop;
 
@@ -93,12 +95,12 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     result.and_then(|()| Ok(closed?))
 }
 
-async fn open_park(location: &Location, source: &LogArgs) -> Result<Writable, CliError> {
+async fn open_park(location: &Location, source: &LogArgs) -> Result<AnyLog, CliError> {
     let if_locked = "Stop that process first, or pass another log to --park.";
     if *location != source.location {
         let park =
-            Writable::open(location, &source.client, IfMissing::Create(None), if_locked).await?;
-        if letters::holds_letters(&park.log()).await? {
+            open_for_writing(location, &source.client, IfMissing::Create(None), if_locked).await?;
+        if letters::holds_letters(&park).await? {
             return Ok(park);
         }
     }
@@ -110,8 +112,8 @@ async fn open_park(location: &Location, source: &LogArgs) -> Result<Writable, Cl
 
 async fn consume(
     args: &Args,
-    log: &Writable,
-    park: Option<&Writable>,
+    log: &AnyLog,
+    park: Option<&AnyLog>,
     out: Output,
 ) -> Result<(), CliError> {
     let halt: Arc<OnceLock<Halt>> = Arc::default();
@@ -122,10 +124,10 @@ async fn consume(
         (Some(_), Some(_)) => "",
     };
     let mut builder = log
-        .subscribe(&args.subscription)
+        .subscribe(&*args.subscription)
         .absent_key(AbsentKey::Serial)
         .retry(Retry::exponential().attempts(args.attempts.get()))
-        .on_exhausted(park.map_or(Policy::Stop, |park| Policy::park(park.log())))
+        .on_exhausted(park.map_or(Policy::Stop, |park| Policy::park(park.clone())))
         // This class is reserved for a `Halt`, which must leave its record unfinished.
         .on_exhausted_of(Class::Corrupt, Policy::Stop)
         .on_warning(move |warning| {

@@ -6,14 +6,13 @@ use std::io::{self, Write};
 
 use futures::future::try_join_all;
 use procession::{
-    Budget, Error, ErrorKind, GroupLetters, Letter, Letters, Log, Offset, Partition, Want,
+    AnyLog, Budget, Error, ErrorKind, GroupLetters, Letter, Letters, Log, Offset, Partition, Want,
 };
 use serde::Serialize;
 
 use super::args::{Kind, LogDir, Selection};
 use super::open;
 use crate::error::CliError;
-use crate::location::Writable;
 use crate::output::phrases::{count, groups, next_run, on_redrive, records, source};
 
 /// The groups and records that a command applied to. Field names are stable.
@@ -40,7 +39,7 @@ pub(super) async fn redrive(
     selection: &Selection,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.log());
+    let letters = Letters::new(log.clone());
     let list = open::select(&letters, kind, selection).await?;
     finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, &log).await?;
     let (total, group) = (records(&list), groups(&list));
@@ -55,7 +54,7 @@ pub(super) async fn discard(
     yes: bool,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let list = open::select(&Letters::new(log.log()), kind, selection).await?;
+    let list = open::select(&Letters::new(log.clone()), kind, selection).await?;
     let (total, group) = (records(&list), groups(&list));
     let log = if yes {
         log
@@ -67,7 +66,7 @@ pub(super) async fn discard(
         }
         open::for_writing(dir).await?
     };
-    let letters = Letters::new(log.log());
+    let letters = Letters::new(log.clone());
     if !yes {
         // A consumer may have parked more records meanwhile.
         let current = letters.list().await?;
@@ -95,7 +94,7 @@ pub(super) async fn release(
     selection: &Selection,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.log());
+    let letters = Letters::new(log.clone());
     let mut list = open::select(&letters, kind, selection).await?;
     let group = groups(&list);
     list.retain(|entry| entry.kind.holds());
@@ -117,8 +116,8 @@ pub(super) async fn skip(
     place: (Partition, Offset),
 ) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.log());
-    let (entry, letter) = find(&log.log(), &letters, kind, place).await?;
+    let letters = Letters::new(log.clone());
+    let (entry, letter) = find(&log, &letters, kind, place).await?;
     finish(letters.skip(place).await, &log).await?;
     Ok(Change::of_one(format!("{} will be skipped {}", source(&letter), on_redrive(entry))))
 }
@@ -131,8 +130,8 @@ pub(super) async fn supersede(
     payload: Option<Vec<u8>>,
 ) -> Result<Change, CliError> {
     let log = open::for_writing(dir).await?;
-    let letters = Letters::new(log.log());
-    let (entry, letter) = find(&log.log(), &letters, kind, place).await?;
+    let letters = Letters::new(log.clone());
+    let (entry, letter) = find(&log, &letters, kind, place).await?;
     let what = match &payload {
         Some(payload) => format!("a payload of {}", count(payload.len() as u64, "byte")),
         None => "no payload (a tombstone)".to_owned(),
@@ -170,9 +169,9 @@ async fn find(
 }
 
 /// When a request for these groups takes effect.
-fn when(log: &Writable, list: &[GroupLetters]) -> String {
+fn when(log: &AnyLog, list: &[GroupLetters]) -> String {
     match log {
-        Writable::File(log) if log.is_primary() => next_run(list),
+        AnyLog::File(log) if log.is_primary() => next_run(list),
         _ => format!("now, or if stopped, {}", next_run(list)),
     }
 }
@@ -182,7 +181,7 @@ fn is_missing(error: &Error) -> bool {
 }
 
 /// Closes the log, so that a consumer can open it as soon as the CLI reports success.
-async fn finish<T>(result: Result<T, Error>, log: &Writable) -> Result<(), CliError> {
+async fn finish<T>(result: Result<T, Error>, log: &AnyLog) -> Result<(), CliError> {
     let failed = |e: Error| {
         CliError::from(format!("{e}\nThe command may be partly recorded. It is safe to repeat."))
     };

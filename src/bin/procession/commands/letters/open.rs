@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use procession::{
-    Budget, Error, GroupLetters, LETTER_HEADER, Letters, Log, Partition, Position, Want,
+    AnyLog, Budget, Error, GroupLetters, LETTER_HEADER, Letters, Log, Partition, Position, Want,
 };
 
 use super::args::{Kind, LogDir, Selection};
 use crate::error::CliError;
-use crate::location::{IfMissing, Readable, Writable};
+use crate::location::{IfMissing, Readable, open_for_writing};
 use crate::output::names;
 
 /// Works while a consumer has the log open. Never creates files.
@@ -26,12 +26,12 @@ pub(super) async fn read_only(at: &LogDir) -> Result<Arc<dyn Log>, CliError> {
 }
 
 /// Takes the lock of a file log, or connects to the process that has it.
-pub(super) async fn for_writing(at: &LogDir) -> Result<Writable, CliError> {
+pub(super) async fn for_writing(at: &LogDir) -> Result<AnyLog, CliError> {
     // Check first: opening another log for writing would run its recovery.
     drop(read_only(at).await?);
     let if_locked = "If that is a running consumer, stop it first, or call `Letters` on this log \
                      from inside it. `list` and `show` work without the lock.";
-    Writable::open(&at.dir, &at.client, IfMissing::Fail, if_locked).await
+    open_for_writing(&at.dir, &at.client, IfMissing::Fail, if_locked).await
 }
 
 /// Every record in a dead-letter log has the header, so checking one per partition is enough.

@@ -9,7 +9,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use procession::Producer;
+use procession::Log;
 use procession_input::Options;
 use serde::Serialize;
 
@@ -58,16 +58,16 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let input = Input::open(&args)?;
     let if_locked = "Nothing was sent. Stop that process first, or send from inside it.";
     let log = args.log.write(IfMissing::Create(args.partitions), if_locked).await?;
-    let (info, location) = (log.log().info(), &args.log.location);
+    let (info, location) = (log.info(), &args.log.location);
     // A script keeps working with the count from before a resize.
-    let resizes = log.log().resizes().await?;
+    let resizes = log.resizes().await?;
     let has_had = |count| count == info.partitions || resizes.iter().any(|it| it.from == count);
     if let Some(wanted) = args.partitions.filter(|wanted| !has_had(*wanted)) {
         let found = count(info.partitions.get().into(), "partition");
         return Err(format!("{location} has {found}, not {wanted}; omit --partitions").into());
     }
     let rows = input.rows.limit(info.record_bytes_max, input.largest).map_err(nothing_sent)?;
-    let outcome = window::send(rows, &Producer::new(log.log())).await?;
+    let outcome = window::send(rows, &log.producer()).await?;
     input.progress.finish_and_clear();
     let closed = log.close().await;
     let (report, total) = (Report { sent: outcome.sent }, count(outcome.sent as u64, "record"));

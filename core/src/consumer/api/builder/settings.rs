@@ -1,0 +1,168 @@
+//! Consumer settings that are read from a file or the environment.
+
+use std::time::Duration;
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+
+use super::ConsumerBuilder;
+use crate::consumer::config::Start;
+use crate::membership::OutOfRange;
+
+/// The settings of a consumer that an operator tunes, for any serde format. Pass them to
+/// [`ConsumerBuilder::settings`].
+///
+/// Every key is optional, and an unknown key is an error. The keys are flat, so they also work as environment
+/// variables. A duration is a string such as `"250ms"`, `"30s"` or `"1h 30m"`.
+///
+/// ```toml
+/// concurrency = 64
+/// turn_timeout = "30s"
+/// retry_for = "10m"
+/// circuit_breaker = true
+/// ```
+///
+/// | Key | Sets |
+/// |---|---|
+/// | `concurrency`, `workers`, `turns_per_second`, `isolated_groups_max` | The number of that name |
+/// | `turn_timeout`, `group_interval`, `commit_every`, `drain_within` | The duration of that name |
+/// | `budget_records`, `budget_bytes` | [`budget`](ConsumerBuilder::budget) |
+/// | `retry_attempts`, `retry_for` | The limits of [`Retry`](crate::Retry). Giving either replaces both; `retry_for` may be `"unlimited"` |
+/// | `retry_initial`, `retry_max` | The first and the longest backoff |
+/// | `circuit_breaker` | `true` or `false` |
+/// | `start` | `"earliest"`, `"latest"` or a UTC time such as `"2027-01-31T12:00:00Z"` |
+/// | `out_of_range` | `"fail"`, `"earliest"` or `"latest"` |
+///
+/// Settings that the handler depends on, such as batches, the ordering key and the failure policy, stay in code.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ConsumerSettings {
+    concurrency: Option<usize>,
+    workers: Option<usize>,
+    turns_per_second: Option<u32>,
+    isolated_groups_max: Option<usize>,
+    #[serde(deserialize_with = "duration")]
+    turn_timeout: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    group_interval: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    commit_every: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    drain_within: Option<Duration>,
+    budget_records: Option<u64>,
+    budget_bytes: Option<u64>,
+    retry_attempts: Option<u32>,
+    #[serde(deserialize_with = "time_limit")]
+    retry_for: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    retry_initial: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    retry_max: Option<Duration>,
+    circuit_breaker: Option<bool>,
+    #[serde(deserialize_with = "start")]
+    start: Option<Start>,
+    #[serde(deserialize_with = "out_of_range")]
+    out_of_range: Option<OutOfRange>,
+}
+
+impl ConsumerBuilder {
+    /// Applies the settings that are present, and keeps the others. Call it after setting your own defaults.
+    /// [`build`](Self::build) refuses invalid values, such as a concurrency of 0.
+    ///
+    /// ```
+    /// # use procession_core::{BoxError, ConsumerBuilder, ConsumerSettings};
+    /// # fn f(builder: ConsumerBuilder) -> Result<ConsumerBuilder, BoxError> {
+    /// let settings: ConsumerSettings = serde_json::from_str(r#"{"turn_timeout": "30s"}"#)?;
+    /// Ok(builder.concurrency(64).settings(&settings))
+    /// # }
+    /// ```
+    pub fn settings(mut self, settings: &ConsumerSettings) -> Self {
+        let ConsumerSettings {
+            concurrency,
+            workers,
+            turns_per_second,
+            isolated_groups_max,
+            turn_timeout,
+            group_interval,
+            commit_every,
+            drain_within,
+            budget_records,
+            budget_bytes,
+            retry_attempts,
+            retry_for,
+            retry_initial,
+            retry_max,
+            circuit_breaker,
+            start,
+            out_of_range,
+        } = *settings;
+        let options = &mut self.options;
+        options.concurrency = concurrency.unwrap_or(options.concurrency);
+        options.workers = workers.or(options.workers);
+        options.turns_per_second = turns_per_second.or(options.turns_per_second);
+        options.isolated_groups_max = isolated_groups_max.unwrap_or(options.isolated_groups_max);
+        options.turn_timeout = turn_timeout.or(options.turn_timeout);
+        options.group_interval = group_interval.unwrap_or(options.group_interval);
+        options.commit_every = commit_every.unwrap_or(options.commit_every);
+        options.drain_within = drain_within.unwrap_or(options.drain_within);
+        options.budget.records = budget_records.unwrap_or(options.budget.records);
+        options.budget.bytes = budget_bytes.unwrap_or(options.budget.bytes);
+        options.start = start.unwrap_or(options.start);
+        options.out_of_range = out_of_range.unwrap_or(options.out_of_range);
+        if let Some(is_on) = circuit_breaker {
+            let breaker = options.circuit_breaker.take().unwrap_or_default();
+            options.circuit_breaker = is_on.then_some(breaker);
+        }
+        let mut retry = options.retry.clone();
+        if retry_attempts.is_some() || retry_for.is_some() {
+            retry = retry.with_time_limit(retry_for).attempts(retry_attempts.unwrap_or(u32::MAX));
+        }
+        if let Some(delay) = retry_initial {
+            retry = retry.initial(delay);
+        }
+        if let Some(delay) = retry_max {
+            retry = retry.max(delay);
+        }
+        self.retry(retry)
+    }
+}
+
+fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    parse(from, "a duration such as \"250ms\" or \"30s\"", |it| humantime::parse_duration(it).ok())
+}
+
+fn time_limit<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    parse(from, "a duration such as \"10m\", or \"unlimited\"", |text| match text {
+        "unlimited" => Some(Duration::MAX),
+        _ => humantime::parse_duration(text).ok(),
+    })
+}
+
+fn start<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Start>, D::Error> {
+    let expected = "\"earliest\", \"latest\" or a time such as \"2027-01-31T12:00:00Z\"";
+    parse(from, expected, |text| match text {
+        "earliest" => Some(Start::Earliest),
+        "latest" => Some(Start::Latest),
+        _ => Some(Start::At(humantime::parse_rfc3339(text).ok()?.into())),
+    })
+}
+
+fn out_of_range<'de, D: Deserializer<'de>>(from: D) -> Result<Option<OutOfRange>, D::Error> {
+    parse(from, "\"fail\", \"earliest\" or \"latest\"", |text| match text {
+        "fail" => Some(OutOfRange::Fail),
+        "earliest" => Some(OutOfRange::Earliest),
+        "latest" => Some(OutOfRange::Latest),
+        _ => None,
+    })
+}
+
+fn parse<'de, D: Deserializer<'de>, T>(
+    from: D,
+    expected: &str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<Option<T>, D::Error> {
+    let Some(text) = Option::<String>::deserialize(from)? else { return Ok(None) };
+    let invalid = || D::Error::custom(format!("invalid value {text:?}, expected {expected}"));
+    parse(&text).map(Some).ok_or_else(invalid)
+}

@@ -1,0 +1,215 @@
+//! One handle for a file log or a Kafka topic.
+
+mod open;
+
+use std::any::Any;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use procession_core::{
+    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, ConsumerBuilder, Enlisted, Error,
+    Growth, Log, LogInfo, LogUuid, Offset, OffsetStore, Partition, Position, Producer, Progress,
+    Resize, SubscriptionOffsets, Version, Want,
+};
+use procession_file::FileLog;
+#[cfg(feature = "kafka")]
+use procession_kafka::KafkaLog;
+
+pub use self::open::AnyLogOptions;
+
+/// A file log or a Kafka topic, so that one program runs on both. Clones share the log.
+///
+/// ```
+/// use procession::{AnyLog, BoxError, Record};
+///
+/// # let folder = tempfile::tempdir()?;
+/// # let location = folder.path().join("orders");
+/// # futures::executor::block_on(async {
+/// // "data/orders" in development, "kafka://broker:9092/orders" in production.
+/// let log = AnyLog::open(location).await?;
+/// log.producer().send(Record::new("order-17", "paid")).await?;
+/// log.subscribe("billing").until_end().run(|_turn| async { Ok::<_, BoxError>(()) }).await?;
+/// assert_eq!(log.lag("billing").await?.iter().sum::<u64>(), 0);
+/// # Ok::<_, BoxError>(()) })?;
+/// # Ok::<_, BoxError>(())
+/// ```
+///
+/// It implements [`Log`], so it can also be a park log or the target of an outbox. Match on it for the methods of one
+/// backend.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum AnyLog {
+    /// An embedded log in a folder.
+    File(FileLog),
+    /// A Kafka topic.
+    #[cfg(feature = "kafka")]
+    Kafka(KafkaLog),
+}
+
+/// Evaluates an expression with the log of either backend.
+macro_rules! either {
+    ($any:expr, $log:ident => $expression:expr) => {
+        match $any {
+            AnyLog::File($log) => $expression,
+            #[cfg(feature = "kafka")]
+            AnyLog::Kafka($log) => $expression,
+        }
+    };
+}
+
+impl AnyLog {
+    /// Creates a producer with default settings. Use [`Producer::builder`] to change them.
+    #[must_use]
+    pub fn producer(&self) -> Producer {
+        either!(self, log => log.producer())
+    }
+
+    /// Starts building a consumer for the subscription `name`, which on Kafka is a consumer group. Consumers of one
+    /// subscription share its partitions.
+    pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
+        either!(self, log => log.subscribe(name))
+    }
+
+    /// The store that has the progress of this log's subscriptions.
+    #[must_use]
+    pub fn store(&self) -> Arc<dyn OffsetStore> {
+        either!(self, log => Arc::new(log.store()))
+    }
+
+    /// Reads and changes the progress of the subscription `name`: seek or skip.
+    #[must_use]
+    pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
+        either!(self, log => log.offsets(name))
+    }
+
+    /// The number of records that a subscription has not committed, by partition. For a subscription that has never
+    /// run, that is every record. While groups are isolated, it is an upper bound.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: it only reads.
+    ///
+    /// # Errors
+    /// Fails if the log or its store cannot be read.
+    pub async fn lag(&self, subscription: &str) -> Result<Vec<u64>, Error> {
+        match self {
+            Self::File(log) => lag_of_file(log, subscription).await,
+            #[cfg(feature = "kafka")]
+            Self::Kafka(log) => log.lag(subscription).await,
+        }
+    }
+
+    /// Syncs a file log and releases its lock, for all clones; see [`FileLog::close`]. It does nothing on Kafka.
+    ///
+    /// # Errors
+    /// Those of [`FileLog::close`].
+    pub async fn close(self) -> Result<(), Error> {
+        match self {
+            Self::File(log) => log.close().await,
+            #[cfg(feature = "kafka")]
+            Self::Kafka(_) => Ok(()),
+        }
+    }
+}
+
+async fn lag_of_file(log: &FileLog, subscription: &str) -> Result<Vec<u64>, Error> {
+    // Read progress first: concurrent commits then overstate the lag, and never understate it.
+    let (offsets, mut committed) = (log.offsets(subscription), Vec::new());
+    for partition in 0..log.readable_partitions().get() {
+        committed.push(offsets.progress(Partition::new(partition)).await?.unwrap_or_default());
+    }
+    let earliest = log.ends(Position::Earliest).await?;
+    let ends = log.ends(Position::End).await?;
+    committed.resize(ends.len(), Progress::default());
+    let bounds = earliest.into_iter().zip(ends);
+    Ok(committed.iter().zip(bounds).map(|(it, (earliest, end))| it.lag(earliest, end)).collect())
+}
+
+impl From<FileLog> for AnyLog {
+    fn from(log: FileLog) -> Self {
+        Self::File(log)
+    }
+}
+
+#[cfg(feature = "kafka")]
+impl From<KafkaLog> for AnyLog {
+    fn from(log: KafkaLog) -> Self {
+        Self::Kafka(log)
+    }
+}
+
+#[async_trait]
+#[deny(clippy::missing_trait_methods)]
+impl Log for AnyLog {
+    fn info(&self) -> Arc<LogInfo> {
+        either!(self, log => log.info())
+    }
+
+    fn cleanup_policy(&self) -> CleanupPolicy {
+        either!(self, log => log.cleanup_policy())
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        either!(self, log => log.as_any())
+    }
+
+    fn uncommitted(&self) -> Option<Arc<dyn Log>> {
+        either!(self, log => log.uncommitted())
+    }
+
+    fn former_uuid(&self) -> Option<LogUuid> {
+        either!(self, log => log.former_uuid())
+    }
+
+    fn append(&self, batch: Batch) -> Appending {
+        either!(self, log => log.append(batch))
+    }
+
+    fn append_blocking(&self, batch: Batch) -> Appending {
+        either!(self, log => log.append_blocking(batch))
+    }
+
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        either!(self, log => log.read(wants, max).await)
+    }
+
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        either!(self, log => log.ends(at).await)
+    }
+
+    async fn end(&self, partition: Partition, at: Position) -> Result<Option<Offset>, Error> {
+        either!(self, log => log.end(partition, at).await)
+    }
+
+    async fn enlist(&self, name: &str) -> Result<Enlisted, Error> {
+        either!(self, log => log.enlist(name).await)
+    }
+
+    async fn resize(&self, partitions: u32) -> Result<(), Error> {
+        either!(self, log => log.resize(partitions).await)
+    }
+
+    fn growth(&self) -> Growth {
+        either!(self, log => log.growth())
+    }
+
+    fn readable_partitions(&self) -> NonZeroU32 {
+        either!(self, log => log.readable_partitions())
+    }
+
+    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
+        either!(self, log => log.resizes().await)
+    }
+
+    fn has_barriers(&self, chunk: &Chunk) -> bool {
+        either!(self, log => log.has_barriers(chunk))
+    }
+
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        either!(self, log => log.barriers(chunk).await)
+    }
+
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        either!(self, log => log.changed(seen).await)
+    }
+}

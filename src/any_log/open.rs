@@ -1,0 +1,224 @@
+//! Opens the log that a path or a URL names.
+
+use std::ffi::OsStr;
+use std::future::IntoFuture;
+
+use procession_core::{BoxFuture, Error, ErrorKind};
+use procession_file::{FileLog, OpenOptions};
+#[cfg(feature = "kafka")]
+use procession_kafka::{KafkaLog, KafkaOptions};
+
+use super::AnyLog;
+
+/// The options of [`AnyLog::open`]. Await it to open the log.
+#[derive(Debug)]
+#[must_use = "the log is not opened until this is awaited"]
+#[non_exhaustive]
+pub struct AnyLogOptions {
+    target: Result<Target, Error>,
+    is_shared: bool,
+}
+
+#[derive(Debug)]
+enum Target {
+    File(Box<OpenOptions>),
+    #[cfg(feature = "kafka")]
+    Kafka(Box<KafkaOptions>),
+}
+
+impl AnyLog {
+    /// Opens the log at a path or a URL. Await the result.
+    ///
+    /// | `location` | Opens |
+    /// |---|---|
+    /// | `data/orders`, `file:data/orders`, `file:///var/lib/orders` | A file log, which is created if its parent folder exists. The path is not percent-decoded |
+    /// | `kafka://host1:9092,host2:9092/orders` | An existing topic. Needs the feature `kafka` |
+    ///
+    /// Options for the other backend are ignored, so a program can set those of both:
+    ///
+    /// ```no_run
+    /// # async fn f(location: &str) -> Result<(), procession::Error> {
+    /// let options = procession::AnyLog::open(location).file(|file| file.retain_bytes(10 << 30));
+    /// # #[cfg(feature = "kafka")]
+    /// let options = options.kafka(|kafka| kafka.set("client.rack", "eu-1a"));
+    /// let log = options.await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Awaiting fails with [`Config`](ErrorKind::Config) for a malformed location, with
+    /// [`Unsupported`](ErrorKind::Unsupported) for a Kafka URL in a build without that feature, or with the error of
+    /// the backend.
+    pub fn open(location: impl AsRef<OsStr>) -> AnyLogOptions {
+        AnyLogOptions { target: parse(location.as_ref()), is_shared: false }
+    }
+}
+
+impl AnyLogOptions {
+    /// Changes the options if the location is a file log.
+    pub fn file(mut self, change: impl FnOnce(OpenOptions) -> OpenOptions) -> Self {
+        self.target = match self.target {
+            Ok(Target::File(options)) => Ok(Target::File(Box::new(change(*options)))),
+            other => other,
+        };
+        self
+    }
+
+    /// Changes the options if the location is a Kafka topic.
+    #[cfg(feature = "kafka")]
+    pub fn kafka(mut self, change: impl FnOnce(KafkaOptions) -> KafkaOptions) -> Self {
+        self.target = match self.target {
+            Ok(Target::Kafka(options)) => Ok(Target::Kafka(Box::new(change(*options)))),
+            other => other,
+        };
+        self
+    }
+
+    /// Lets several processes on this host use a file log, as they can any Kafka topic. That needs Unix; elsewhere,
+    /// opening a file log then fails with [`Unsupported`](ErrorKind::Unsupported).
+    pub const fn shared(mut self) -> Self {
+        self.is_shared = true;
+        self
+    }
+}
+
+impl IntoFuture for AnyLogOptions {
+    type Output = Result<AnyLog, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            match self.target? {
+                Target::File(options) if !self.is_shared => (*options).await.map(AnyLog::File),
+                #[cfg(unix)]
+                Target::File(options) => options.shared().await.map(AnyLog::File),
+                #[cfg(not(unix))]
+                Target::File(_) => Err(error(ErrorKind::Unsupported, "`shared()` needs Unix")),
+                #[cfg(feature = "kafka")]
+                Target::Kafka(options) => (*options).await.map(AnyLog::Kafka),
+            }
+        })
+    }
+}
+
+/// No error repeats the location, which may contain a password.
+fn parse(location: &OsStr) -> Result<Target, Error> {
+    let file = |path: &OsStr| match path.is_empty() {
+        true => Err(malformed()),
+        false => Ok(Target::File(Box::new(FileLog::open(path)))),
+    };
+    let Some((scheme, rest)) = location.to_str().and_then(|text| text.split_once(':')) else {
+        return file(location);
+    };
+    match (scheme.to_ascii_lowercase().as_str(), rest.strip_prefix("//")) {
+        ("file", None) => file(rest.as_ref()),
+        ("file", Some(path)) if path.starts_with('/') => file(path.as_ref()),
+        ("kafka", Some(address)) => parse_kafka(address),
+        ("kafka", None) => Err(malformed()),
+        (scheme, Some(_)) if !scheme.contains('/') => Err(malformed()),
+        _ => file(location),
+    }
+}
+
+fn parse_kafka(address: &str) -> Result<Target, Error> {
+    if address.contains(['@', '?']) {
+        let hint =
+            "a Kafka URL has no user or parameters; set properties with `AnyLogOptions::kafka`";
+        return Err(error(ErrorKind::Config, hint));
+    }
+    match address.split_once('/') {
+        Some(("", _) | (_, "")) | None => Err(malformed()),
+        #[cfg(feature = "kafka")]
+        Some((brokers, topic)) => Ok(Target::Kafka(Box::new(KafkaLog::connect(brokers, topic)))),
+        #[cfg(not(feature = "kafka"))]
+        Some(_) => Err(error(
+            ErrorKind::Unsupported,
+            "this build has no Kafka support; build procession with `--features kafka`",
+        )),
+    }
+}
+
+fn malformed() -> Error {
+    error(ErrorKind::Config, "expected the path of a folder, or kafka://HOST:PORT/TOPIC")
+}
+
+fn error(kind: ErrorKind, hint: &'static str) -> Error {
+    Error::new(kind, "open a log").with_hint(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::executor::block_on;
+    use procession_core::{BoxError, Log, Record, SeekTo};
+
+    use super::*;
+
+    fn open(options: AnyLogOptions) -> Result<AnyLog, Error> {
+        block_on(options.file(|file| file.segment_bytes(4 << 20)).into_future())
+    }
+
+    #[test]
+    fn a_path_and_its_urls_name_the_same_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("orders");
+        let first = open(AnyLog::open(&path).file(|file| file.partitions(3))).unwrap();
+        let uuid = first.info().uuid;
+        block_on(first.close()).unwrap();
+        for prefix in ["file:", "FILE:", if cfg!(unix) { "file://" } else { "" }] {
+            let log = open(AnyLog::open(format!("{prefix}{}", path.display()))).unwrap();
+            assert_eq!((log.info().uuid, log.info().partitions.get()), (uuid, 3));
+            block_on(log.close()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_malformed_location_is_refused_and_not_repeated() {
+        let kafka = ["kafka:a:1/t", "kafka://", "kafka://a:1", "kafka://a:1/", "kafka:///t"];
+        let others = ["", "file:", "file://host/path", "kafak://a:1/t", "postgres://me:secret@a/b"];
+        let properties = ["kafka://me:secret@a:1/t", "kafka://a:1/t?sasl.password=secret"];
+        for location in [&kafka[..], &others, &properties].concat() {
+            let error = open(AnyLog::open(location)).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Config, "{location}");
+            assert!(!format!("{error} {error:?}").contains("secret"), "{error}");
+        }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn only_a_shared_file_log_opens_twice() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = || AnyLog::open(folder.path().join("orders"));
+        let _first = open(options().shared()).unwrap();
+        assert_eq!(open(options()).unwrap_err().kind(), ErrorKind::Locked);
+        check_lag(&open(options().shared()).unwrap());
+    }
+
+    #[test]
+    fn the_lag_of_a_file_log_follows_commits_and_seeks() {
+        let folder = tempfile::tempdir().unwrap();
+        check_lag(&open(AnyLog::open(folder.path().join("orders"))).unwrap());
+    }
+
+    #[cfg(feature = "kafka")]
+    #[test]
+    #[ignore = "needs a Kafka broker; see scripts/kafka"]
+    fn the_lag_of_a_topic_follows_commits_and_seeks() {
+        let brokers = std::env::var("PROCESSION_KAFKA").unwrap();
+        let options = || AnyLog::open(format!("kafka://{brokers}/any-log-{}", std::process::id()));
+        assert_eq!(open(options()).unwrap_err().kind(), ErrorKind::NotFound);
+        check_lag(&open(options().kafka(|it| it.create(2.try_into().unwrap(), 1))).unwrap());
+    }
+
+    fn check_lag(log: &AnyLog) {
+        let name = format!("billing-{}", log.info().uuid);
+        let lag = || block_on(log.lag(&name)).unwrap().iter().sum::<u64>();
+        for key in ["a", "b", "c"] {
+            block_on(log.producer().send(Record::new(key, "paid"))).unwrap();
+        }
+        assert_eq!(lag(), 3);
+        let run = log.subscribe(&*name).until_end().run(|_| async { Ok::<_, BoxError>(()) });
+        assert_eq!((block_on(run).unwrap().records_done, lag()), (3, 0));
+        block_on(log.offsets(&*name).seek(SeekTo::Earliest).execute()).unwrap();
+        assert_eq!(lag(), 3);
+    }
+}

@@ -1,0 +1,111 @@
+//! Settings from TOML and from the environment.
+
+use std::cell::{Cell, RefCell};
+
+use procession::{ConsumerBuilder, ErrorKind, Failure, Retry};
+use procession_core::ConsumerSettings;
+use procession_memory::MemoryLog;
+
+use crate::common::ms;
+use crate::support::{Virtual, fill};
+
+/// A consumer of ten keys with one record each.
+fn builder(world: &Virtual) -> ConsumerBuilder {
+    let log = MemoryLog::new(1);
+    world.block_on(fill(log.clone(), (0..10).map(|key| (format!("k{key}"), "0".to_owned()))));
+    log.subscribe("test").runtime(world.clone()).workers(1).until_end()
+}
+
+fn toml(text: &str) -> ConsumerSettings {
+    toml::from_str(text).unwrap()
+}
+
+#[test]
+fn toml_and_the_environment_give_the_same_settings() {
+    let all = [
+        ("concurrency", "64"),
+        ("workers", "2"),
+        ("turns_per_second", "500"),
+        ("isolated_groups_max", "16"),
+        ("turn_timeout", "\"30s\""),
+        ("group_interval", "\"5ms\""),
+        ("commit_every", "\"1s\""),
+        ("drain_within", "\"1m 30s\""),
+        ("budget_records", "1000"),
+        ("budget_bytes", "1048576"),
+        ("retry_attempts", "3"),
+        ("retry_for", "\"unlimited\""),
+        ("retry_initial", "\"1s\""),
+        ("retry_max", "\"1m\""),
+        ("circuit_breaker", "true"),
+        ("start", "\"2027-01-31T12:00:00Z\""),
+        ("out_of_range", "\"earliest\""),
+    ];
+    for (key, value) in all {
+        let variable = (format!("APP_{}", key.to_uppercase()), value.replace('"', ""));
+        let from_environment: ConsumerSettings =
+            envy::prefixed("APP_").from_iter([variable]).unwrap();
+        assert_eq!(from_environment, toml(&format!("{key} = {value}")));
+        assert_ne!(from_environment, ConsumerSettings::default());
+    }
+}
+
+#[test]
+fn an_unknown_key_or_a_bad_value_is_an_error() {
+    for (text, expected) in [
+        ("concurency = 4", "unknown field `concurency`"),
+        ("turn_timeout = \"30\"", "expected a duration such as"),
+        ("turn_timeout = 30", "expected a string"),
+        ("start = \"oldest\"", "expected \"earliest\", \"latest\" or a time"),
+        ("concurrency = -1", "concurrency"),
+    ] {
+        let error = toml::from_str::<ConsumerSettings>(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+    let misspelt = [("APP_CONCURENCY".to_owned(), "4".to_owned())];
+    let error = envy::prefixed("APP_").from_iter::<_, ConsumerSettings>(misspelt).unwrap_err();
+    assert!(error.to_string().contains("unknown field `concurency`"), "{error}");
+    let refused = builder(&Virtual::new()).settings(&toml("concurrency = 0")).build();
+    assert_eq!(refused.unwrap_err().kind(), ErrorKind::Config);
+}
+
+#[test]
+fn a_setting_replaces_only_its_own_value() {
+    for (text, expected) in [("", 5), ("concurrency = 2", 2), ("turn_timeout = \"1h\"", 5)] {
+        let (world, running, most) = (Virtual::new(), Cell::new(0), Cell::new(0));
+        let run = builder(&world).concurrency(5).settings(&toml(text)).run_local(async |_| {
+            running.set(running.get() + 1);
+            most.set(most.get().max(running.get()));
+            world.sleep(ms(10)).await;
+            running.set(running.get() - 1);
+            Ok::<_, Failure>(())
+        });
+        assert_eq!((world.block_on(run).unwrap().records_done, most.get()), (10, expected));
+    }
+}
+
+#[test]
+fn retry_settings_replace_the_limits_and_keep_the_rest() {
+    let cases: [(&str, &[u128]); 4] = [
+        ("", &[0, 100]),
+        ("retry_attempts = 4\nretry_max = \"250ms\"", &[0, 100, 300, 550]),
+        ("retry_for = \"1s\"", &[0, 100, 300, 700, 1000]),
+        ("retry_initial = \"2s\"", &[0, 2000]),
+    ];
+    for (text, expected) in cases {
+        let (world, attempts) = (Virtual::new(), RefCell::new(Vec::new()));
+        let builder = builder(&world).retry(Retry::exponential().attempts(2).without_jitter());
+        let run = builder.settings(&toml(text)).run_local(async |turn: procession::Turn| {
+            if turn.offset().get() > 0 {
+                return Ok(());
+            }
+            attempts.borrow_mut().push(world.elapsed());
+            Err(Failure::transient("not yet"))
+        });
+        assert_eq!(world.block_on(run).unwrap_err().kind(), ErrorKind::Exhausted);
+        let attempts = attempts.take();
+        let since_first: Vec<_> =
+            attempts.iter().map(|at| (*at - attempts[0]).as_millis()).collect();
+        assert_eq!(since_first, expected, "{text}");
+    }
+}
