@@ -212,11 +212,16 @@ pub(super) fn config(options: &KafkaOptions, wait: Duration, defaults: &[(&str, 
     options.settings.client(defaults, &fixed)
 }
 
-/// Errors for a partition that was just added, while its metadata propagates.
+/// Errors for a partition that was just added or has a new leader, while its metadata propagates.
 fn is_stale_metadata(cause: &KafkaError) -> bool {
     matches!(
         cause.rdkafka_error_code(),
-        Some(Code::UnknownPartition | Code::UnknownTopicOrPartition | Code::LeaderNotAvailable)
+        Some(
+            Code::UnknownPartition
+                | Code::UnknownTopicOrPartition
+                | Code::LeaderNotAvailable
+                | Code::NotLeaderForPartition
+        )
     )
 }
 

@@ -115,6 +115,15 @@ fn a_timeout_after_a_leader_change_has_an_unknown_outcome() {
     assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
 }
 
+/// A broker also sends this error for a new topic that the metadata already lists.
+#[test]
+fn an_offset_query_waits_for_a_new_leader() {
+    let (cluster, log) = setup(|options| options);
+    let moved = [Answer::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION; 5];
+    cluster.faults().request_errors(Api::ListOffsets, &moved);
+    assert_eq!(block_on(log.ends(Position::End)).unwrap(), [Offset::new(1)]);
+}
+
 #[test]
 fn a_record_that_times_out_unsent_is_handed_back() {
     let (cluster, log) = setup(|options| options.set("delivery.timeout.ms", "500"));
