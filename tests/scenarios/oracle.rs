@@ -8,6 +8,7 @@ use procession::{ErrorKind, Offset};
 use crate::history::{Event, Fault, Listed, Member, Place, Replays, Reply, Version};
 use crate::scenario::{Feature, Id, Key, OnFailure, Scenario};
 
+const SKIPPED: Need = Need::Never("ran after a skip");
 const LETTER_SKIPPED: Need = Need::Never("ran after its letter was skipped");
 
 /// What is still owed to the callers after a history.
@@ -346,7 +347,7 @@ impl<'a> Model<'a> {
                 self.change(&[*letter], |it| it.version = *version);
             }
             Reply::Skipped { id, was_finished: true } => self.record(*id).finished = true,
-            Reply::Skipped { id, .. } => self.record(*id).need = Need::Never("ran after a skip"),
+            Reply::Skipped { id, .. } => self.record(*id).need = SKIPPED,
             Reply::Moved { to, letters, kept } => self.moved(to, letters, kept.as_ref()),
             _ => {}
         }
@@ -372,6 +373,8 @@ impl<'a> Model<'a> {
             let parked = Record { key, failed: true, detached, ..Record::default() };
             let unfinished = matches!(record.need, Need::Must | Need::May);
             match (letter, record.stale_letter.filter(|_| unfinished)) {
+                // Its letter is listed until the next claim.
+                _ if is_passed && record.need == SKIPPED => {}
                 (Some(letter), _) if is_passed || is_only_copy => {
                     let need = if letter.skipped { LETTER_SKIPPED } else { Need::Must };
                     *record = Record { need, version: letter.version, ..parked };
