@@ -20,6 +20,9 @@ pub(crate) struct Rebootstrap(CString);
 /// The statistics interval, in milliseconds.
 const STATISTICS_EVERY_MS: &str = "5000";
 
+/// A client without a connection starts one within a second, so it cannot use brokers that are idle for longer.
+const IDLE_MICROS_MAX: u64 = 3_000_000;
+
 impl Rebootstrap {
     /// Returns `config` with statistics enabled, and the handler for them.
     pub(crate) fn enable(config: &Config) -> (Config, Self) {
@@ -47,7 +50,7 @@ impl Rebootstrap {
         }
     }
 
-    /// Adds the bootstrap servers if the statistics list no configured or learned broker.
+    /// Adds the bootstrap servers if the statistics list no broker that the client can use.
     ///
     /// # Safety
     /// The client is alive, and `statistics` is NUL-terminated.
@@ -58,12 +61,58 @@ impl Rebootstrap {
     ) {
         // SAFETY: guaranteed by the caller.
         let statistics = unsafe { CStr::from_ptr(statistics) }.to_string_lossy();
-        let known = ["\"source\":\"learned\"", "\"source\":\"configured\""];
-        if known.iter().any(|broker| statistics.contains(broker)) {
+        if has_usable_broker(&statistics) {
             return;
         }
         tracing::warn!(target: "procession::kafka", "no brokers are known; reconnecting to the bootstrap servers");
         // SAFETY: guaranteed by the caller; the text is copied.
         unsafe { bindings::rd_kafka_brokers_add(client, self.0.as_ptr()) };
+    }
+}
+
+/// A dropped broker stays in the statistics while librdkafka holds a reference to it, in the state `INIT`.
+fn has_usable_broker(statistics: &str) -> bool {
+    let brokers = statistics.split("\"source\":").skip(1);
+    let mut known =
+        brokers.filter(|it| it.starts_with("\"learned") || it.starts_with("\"configured"));
+    known.any(|broker| {
+        let age = field(broker, "\"stateage\":").and_then(|micros| micros.parse::<u64>().ok());
+        field(broker, "\"state\":") != Some("\"INIT\"") || age.is_none_or(|it| it < IDLE_MICROS_MAX)
+    })
+}
+
+fn field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
+    Some(json.split_once(name)?.1.split([',', '}']).next()?.trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn statistics(brokers: &[(&str, &str, u64)]) -> String {
+        let broker = |(source, state, age): &(&str, &str, u64)| {
+            format!(
+                r#""a:1/1": {{ "source":"{source}", "state":"{state}", "stateage":{age}, "tx":19 }}"#
+            )
+        };
+        format!(
+            r#"{{ "brokers":{{ {} }} }}"#,
+            brokers.iter().map(broker).collect::<Vec<_>>().join(", ")
+        )
+    }
+
+    #[test]
+    fn a_dropped_broker_that_is_still_listed_does_not_count() {
+        let (dropped, coordinator) =
+            (("learned", "INIT", 51_753_429), ("logical", "TRY_CONNECT", 9));
+        assert!(!has_usable_broker(&statistics(&[coordinator])));
+        assert!(!has_usable_broker(&statistics(&[dropped, coordinator])));
+        for other in [
+            ("learned", "UP", 9_000_000),
+            ("configured", "DOWN", 9_000_000),
+            ("learned", "INIT", 9),
+        ] {
+            assert!(has_usable_broker(&statistics(&[dropped, other, coordinator])), "{other:?}");
+        }
     }
 }
