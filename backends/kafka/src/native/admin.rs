@@ -22,6 +22,9 @@ use super::queue::Queue;
 /// An error code and the broker's explanation.
 type Failure = (Code, String);
 
+/// The longest request timeout that librdkafka accepts.
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+
 pub(crate) fn create_topic(
     client: &Consumer,
     name: &str,
@@ -153,6 +156,19 @@ fn request(
         },
     );
     response(&queue, within).map_err(failure)
+}
+
+/// Like [`send_request`], for a request to a group's coordinator. The caller limits its own wait.
+///
+/// If such a request times out in librdkafka before the coordinator is reachable, and the coordinator then
+/// returns, librdkafka aborts the process (confluentinc/librdkafka#4605).
+pub(super) fn send_to_coordinator<C: ClientContext>(
+    client: &Client<C>,
+    queue: &Queue,
+    operation: rd_kafka_admin_op_t,
+    send: impl FnOnce(*mut rd_kafka_t, *mut rd_kafka_AdminOptions_t, *mut rd_kafka_queue_t),
+) {
+    send_request(client, queue, operation, REQUEST_TIMEOUT_MAX, send);
 }
 
 /// Calls `send` with the client, options that time out after `within`, and the reply queue. All

@@ -10,7 +10,7 @@ use rdkafka::bindings::{self, rd_kafka_admin_op_t};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::admin::{response, send_request};
+use super::admin::{response, send_to_coordinator};
 use super::code;
 use super::consumer::Consumer;
 use super::event::{CommittedOffset, Event, found};
@@ -32,7 +32,7 @@ pub(crate) fn committed_by(
         let group = CString::new(*group).map_err(|_| Code::InvalidArgument)?;
         // SAFETY: the calls copy their arguments, and `request` is destroyed once. The opaque
         // pointer only carries `id` and is never dereferenced.
-        send_request(client.client(), &queue, operation, within, |client, options, queue| unsafe {
+        send_to_coordinator(client.client(), &queue, operation, |client, options, queue| unsafe {
             bindings::rd_kafka_AdminOptions_set_opaque(options, ptr::without_provenance_mut(id));
             let mut request =
                 bindings::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr());
@@ -81,7 +81,7 @@ pub(crate) fn is_simple_group<C: ClientContext>(
     let queue = Queue::new(client);
     let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS;
     // SAFETY: the call copies its arguments.
-    send_request(client, &queue, operation, within, |client, options, queue| unsafe {
+    send_to_coordinator(client, &queue, operation, |client, options, queue| unsafe {
         bindings::rd_kafka_DescribeConsumerGroups(client, &mut group.as_ptr(), 1, options, queue);
     });
     let Some(event) = queue.poll(within) else { return false };

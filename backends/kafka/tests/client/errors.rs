@@ -11,7 +11,7 @@ use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_spool::Spool;
 use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
 
-use crate::support::Cluster;
+use crate::support::{Cluster, Site, sleep};
 use crate::{P0, append, consume, read_all, refusal, store};
 
 /// A cluster whose topic has one record.
@@ -122,6 +122,21 @@ fn an_offset_query_waits_for_a_new_leader() {
     let moved = [Answer::RD_KAFKA_RESP_ERR_NOT_LEADER_FOR_PARTITION; 5];
     cluster.faults().request_errors(Api::ListOffsets, &moved);
     assert_eq!(block_on(log.ends(Position::End)).unwrap(), [Offset::new(1)]);
+}
+
+/// A member describes its group a second after an assignment, and waits 5 s for the answer.
+#[test]
+fn a_member_survives_an_outage_that_outlasts_a_request_to_its_coordinator() {
+    let cluster = Cluster::new(1);
+    let site = Site::at(cluster.brokers(), "describe");
+    cluster.create(&site.topic, 1);
+    let member = site.join("m1", Duration::ZERO);
+    member.wait_for_partitions(1);
+    cluster.faults().broker_down(-1).unwrap();
+    block_on(sleep(Duration::from_secs(8)));
+    cluster.faults().broker_up(-1).unwrap();
+    site.story.wait_for(site.fill(1, 1));
+    assert_eq!(member.leave().records_done, 1);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use rdkafka::bindings::{self, rd_kafka_admin_op_t};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use crate::native::admin::{response, send_request};
+use crate::native::admin::{response, send_to_coordinator};
 use crate::native::code;
 use crate::native::event::{PartitionOffset, locations};
 use crate::native::ffi::{array, result};
@@ -24,7 +24,7 @@ pub(super) fn assigned_partitions<C: ClientContext>(
     let queue = Queue::new(client);
     let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS;
     // SAFETY: the call copies its arguments.
-    send_request(client, &queue, operation, within, |client, options, queue| unsafe {
+    send_to_coordinator(client, &queue, operation, |client, options, queue| unsafe {
         bindings::rd_kafka_DescribeConsumerGroups(client, &mut group.as_ptr(), 1, options, queue);
     });
     let event = response(&queue, within)?;
