@@ -402,9 +402,18 @@ impl<'a> Model<'a> {
         let is_running = !self.members.is_empty();
         for letter in letters {
             let raced = is_running && letter.redriving;
+            // Only a consumer beside the log's writer, with its own handler, knows of a command when it returns.
+            let is_on_its_way = raced && !self.scenario.is_simulated();
             self.update(&[*letter], |it| {
+                let (version, was_owed) = (it.version, matches!(it.need, Need::Must | Need::May));
                 it.raced |= raced;
                 change(it);
+                if is_on_its_way && was_owed {
+                    it.other_version = Some(version);
+                    if matches!(it.need, Need::Never(_)) {
+                        (it.need, it.succeeded) = (Need::May, false);
+                    }
+                }
             });
         }
     }
