@@ -14,7 +14,7 @@ use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
 use crate::log::{Log, Position};
 use crate::store::Key;
-use crate::types::{Epoch, LetterKind, Marks, Offset, Partition, Progress, Stored};
+use crate::types::{Epoch, LetterKind, Offset, Partition, Progress, Stored};
 use crate::{Error, ErrorKind};
 
 /// The minimum number of offsets in the first step of a backward search. Each step doubles it.
@@ -65,9 +65,7 @@ impl Loader {
         let info = self.log.info();
         let progress = &progress.with_renamed_log(self.log.former_uuid(), info.uuid);
         let reconciler = Reconciler::new(progress, info.uuid.into())?;
-        if !reconciler.has_letters()
-            && !Marks::from_bytes(&progress.marks)?.letters.contains(&info.uuid.into())
-        {
+        if !reconciler.expects_letters() {
             return Ok(None);
         }
         let partition =

@@ -147,9 +147,9 @@ impl Reconciler {
         })
     }
 
-    /// Whether the progress says that the log has unfinished dead letters.
-    pub(crate) fn has_letters(&self) -> bool {
-        self.checkpoint.is_some_and(|it| it.oldest.any.is_some())
+    /// Whether the progress says that the log has unfinished dead letters. Call it before [`see`](Self::see).
+    pub(super) fn expects_letters(&self) -> bool {
+        self.expects_held || self.checkpoint.is_some_and(|it| it.oldest.any.is_some())
     }
 
     /// The partition of the dead-letter log, if the progress records it.

@@ -96,9 +96,11 @@ impl Handle {
 
     fn set_paused(&self, target: &PauseTarget, paused: bool) -> bool {
         let Some(engine) = self.engine().filter(|engine| !engine.is_closed()) else { return false };
-        for log in (0..engine.loaders.len()).filter(|_| !paused) {
+        if !paused {
             // Commands that were given during the pause apply to the first turn after it.
-            engine.locked(|state| state.dead_letters().unread(log)).request_read();
+            for log in 0..engine.loaders.len() {
+                engine.locked(|state| state.dead_letters().unread(log)).request_read();
+            }
         }
         let now = engine.runtime.now();
         let changed =
