@@ -122,6 +122,24 @@ fn records_that_are_deleted_after_they_were_fetched_ahead_are_trimmed() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_read_succeeds_after_one_that_found_several_partitions_trimmed() {
+    let brokers = support::broker();
+    let site = Site::new(&brokers, "all-trimmed", 4);
+    let (log, admin) = (site.log(), Admin::new(&brokers));
+    for partition in 0..4 {
+        append(&log, partition, 0..100, 10);
+        block_on(admin.trim(&site.topic, Partition::new(partition), Offset::new(50)));
+    }
+    let wants = |from| [0, 1, 2, 3].map(|partition| want(partition, from, 50));
+    // Each partition's fetch fails, and the read returns at the first error.
+    for _ in 0..5 {
+        assert_eq!(read(&log, &mut wants(0)).unwrap_err().kind(), ErrorKind::Trimmed);
+        read(&log, &mut wants(50)).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn sequential_reads_follow_the_isolation_level() {
     let brokers = support::broker();
     let site = Site::new(&brokers, "aborted", 1);

@@ -215,7 +215,14 @@ impl Fetcher {
                     if batch.is_open(partition(at.partition)) =>
                 {
                     if matches!(code, Code::AutoOffsetReset | Code::OffsetOutOfRange) {
-                        return Err(self.out_of_range(wants, partition(at.partition)));
+                        // librdkafka keeps this error after its fetch has stopped, so it may be about an earlier read.
+                        self.check_range(wants, partition(at.partition))?;
+                        if Instant::now() < deadline {
+                            self.restart(partition(at.partition))?;
+                            continue;
+                        }
+                        let error = self.error(ErrorKind::Unavailable, partition(at.partition));
+                        return Err(error.with_hint(reason));
                     }
                     let mut error = self.error(kind_of(code), partition(at.partition));
                     if let Ok(offset) = u64::try_from(at.offset) {
@@ -302,16 +309,30 @@ impl Fetcher {
         self.check(self.client.assign([]))
     }
 
-    /// Determines whether an out-of-range offset is below or above the log.
-    fn out_of_range(&self, wants: &[Bounded], partition: Partition) -> Error {
-        let Some((want, _)) = wants.iter().find(|(want, _)| want.partition == partition) else {
-            return Error::new(ErrorKind::Unavailable, "read an unassigned partition");
+    /// Fetches a partition again from the end of its run.
+    fn restart(&mut self, partition: Partition) -> Result<(), Error> {
+        self.stop(vec![partition])?;
+        let start = self.ahead.start(partition).map(|from| (partition, from));
+        self.check(self.client.add(start.as_slice()))
+    }
+
+    /// Fails if the read starts below the partition, or the partition ends below its known end.
+    fn check_range(&self, wants: &[Bounded], partition: Partition) -> Result<(), Error> {
+        let Some((want, known_end)) = wants.iter().find(|(want, _)| want.partition == partition)
+        else {
+            return Err(Error::new(ErrorKind::Unavailable, "read an unassigned partition"));
         };
-        match self.client.ends(&[partition], Position::Earliest) {
-            Ok(earliest) if want.from < earliest[0] => self.refused(want, ErrorKind::Trimmed),
-            // The offset existed a moment ago: the log was truncated or the topic recreated.
-            Ok(_) => self.refused(want, ErrorKind::NotYetWritten),
-            Err(error) => error,
+        if want.from < self.client.ends(&[partition], Position::Earliest)?[0] {
+            return Err(self.refused(want, ErrorKind::Trimmed));
+        }
+        match self.client.ends(&[partition], Position::End)?[0] {
+            end if end < *known_end => {
+                Err(self.refused(want, ErrorKind::NotYetWritten).with_hint(format!(
+                    "the partition ended at {known_end} and now ends at {end}; it was truncated, or \
+                     the topic was recreated"
+                )))
+            }
+            _ => Ok(()),
         }
     }
 
