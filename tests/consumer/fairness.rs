@@ -12,6 +12,9 @@ use procession_memory::{MemoryLog, MemoryStore};
 use crate::common::{builder, ms, run_during};
 use crate::support::{self, Virtual};
 
+/// About what fits into Kafka's commit metadata.
+const KAFKA_PROGRESS_BYTES: usize = 3_000;
+
 /// A log that serves one partition a read, the lowest that has anything. The contract allows it, and
 /// the file log does it while one partition is far behind: its pass over the stream ends before it
 /// gets to where the others read.
@@ -127,7 +130,9 @@ fn first_byte() -> impl Router {
 
 #[test]
 fn a_new_key_beside_busy_keys_waits_for_about_one_round() {
-    for (partitions, busy) in [(8, 200_usize), (1, 200), (8, 60), (3, 1_000)] {
+    let unlimited = [(8, 200_usize), (1, 200), (8, 60), (3, 1_000)].map(|it| (it, usize::MAX));
+    let limited = [(8, 200), (1, 200), (8, 60), (8, 1_000)].map(|it| (it, KAFKA_PROGRESS_BYTES));
+    for ((partitions, busy), progress_bytes) in unlimited.into_iter().chain(limited) {
         let (world, log) = (Virtual::new(), MemoryLog::new(partitions));
         world.block_on(support::fill(log.clone(), support::round_robin(busy, 60_000)));
         let waits = RefCell::new(Vec::new());
@@ -140,7 +145,11 @@ fn a_new_key_beside_busy_keys_waits_for_about_one_round() {
             Ok(())
         };
         let builder = builder(&world, &log, &MemoryStore::new()).concurrency(32);
-        run_during(&world, builder, handler, async |_| {
+        run_during(&world, builder.progress_bytes_max(progress_bytes), handler, async |_| {
+            if progress_bytes < usize::MAX {
+                // The read-ahead grows once a partition has finished some turns.
+                world.sleep(ms(500)).await;
+            }
             for n in 0..300 {
                 world.sleep(ms(10)).await;
                 let now = world.elapsed().as_millis().to_string();
@@ -149,12 +158,33 @@ fn a_new_key_beside_busy_keys_waits_for_about_one_round() {
             world.sleep(ms(1_000)).await;
         });
         let (waits, round) = (waits.take(), ms(10 * busy.div_ceil(32) as u64));
-        assert_eq!(waits.len(), 300, "{partitions} partitions, {busy} busy keys");
+        let case = format!("{partitions} partitions, {busy} busy keys, {progress_bytes} bytes");
+        assert_eq!(waits.len(), 300, "{case}");
         let longest = waits.into_iter().max().unwrap();
-        assert!(
-            longest <= round + ms(10),
-            "{longest:?} with {partitions} partitions, {busy} busy keys"
-        );
+        assert!(longest <= round + ms(10), "{longest:?} with {case}");
+    }
+}
+
+#[test]
+fn reading_past_a_shuffled_backlog_keeps_the_workers_busy_under_a_progress_limit() {
+    for (partitions, keys, is_skewed) in
+        [(1, 100, false), (1, 250, false), (1, 2_000, false), (4, 800, false), (1, 3_000, true)]
+    {
+        let (world, log) = (Virtual::new(), MemoryLog::new(partitions));
+        let mut random = fastrand::Rng::with_seed(7);
+        let records = (0..32_000).map(|n| {
+            let keys = if is_skewed && random.bool() { 50 } else { keys };
+            (random.u32(..keys).to_string(), n.to_string())
+        });
+        world.block_on(support::fill(log.clone(), records));
+        let builder = builder(&world, &log, &MemoryStore::new()).concurrency(32).until_end();
+        let run = builder.progress_bytes_max(KAFKA_PROGRESS_BYTES).run_local(async |_| {
+            world.sleep(ms(10)).await;
+            Ok::<_, Error>(())
+        });
+        world.block_on(run).unwrap();
+        // The work takes 10 s.
+        assert!(world.elapsed() <= ms(10_100), "{:?} with {keys} keys", world.elapsed());
     }
 }
 

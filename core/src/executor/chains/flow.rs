@@ -280,7 +280,8 @@ impl Chains {
         let (slot, free_at) = (it.slot, free_at(it.since, self.interval));
         let Some(live) = self.claims.live_mut(slot) else { unreachable!("a zombie has no claim") };
         live.open -= 1;
-        self.read_ahead.turn_ended(now.saturating_sub(it.since), now);
+        live.last_turn = now.saturating_sub(it.since);
+        self.read_ahead.turn_ended(live.last_turn, now);
         live.running -= if it.is_isolated() { 0 } else { turn.records as usize };
         let terminal = verdict.terminal.min(turn.records);
         if self.aside != 0 {

@@ -9,11 +9,15 @@ use super::lag::LagMonitor;
 use super::pool::Pool;
 use super::progress_limit::ProgressLimit;
 use super::ready::Queue;
+use super::timers::Nanos;
 use crate::executor::{OffsetWindow, Stall};
 use crate::types::{Budget, Claim, IsolatedProgress, Progress};
 
 /// With batched credit, a window moves by this much or by an eighth of the share, whichever is less.
 const CREDIT_BATCH: Budget = Budget::new(2048, 1 << 20);
+
+/// Behind turns that take this long, it is worth reading past a backlog.
+const SLOW_TURN: Nanos = 1_000_000;
 
 /// A claim that was not fenced.
 #[derive(Debug)]
@@ -45,6 +49,8 @@ pub(super) struct LiveClaim {
     /// How many records of its share the claim may currently hold, and the minimum of that.
     ahead: u64,
     ahead_min: u64,
+    /// How long its last turn took.
+    pub(super) last_turn: Nanos,
     /// What the pool last allowed it to hold, and what it is charged there.
     allowance: Budget,
     /// An eighth of the allowance or of an equal share, whichever is less.
@@ -112,6 +118,7 @@ impl LiveClaim {
             delivered: Budget::ZERO,
             ahead: ahead_min,
             ahead_min,
+            last_turn: 0,
             allowance: Budget::ZERO,
             step: Budget::ZERO,
             charge: Budget::ZERO,
@@ -162,7 +169,22 @@ impl LiveClaim {
     /// Asks the pool what the claim may hold, and caps that by the current read-ahead.
     fn allowed(&self, pool: &Pool) -> Budget {
         let allowance = pool.allowance(self.charge, self.main_held(), self.ready == 0);
-        Budget::new(allowance.records.min(self.ahead), allowance.bytes)
+        let held = self.main_held().records;
+        let past_backlog = if self.has_narrow_backlog() {
+            held.saturating_add(self.ahead_min.max(held / 4))
+        } else {
+            0
+        };
+        Budget::new(allowance.records.min(self.ahead.max(past_backlog)), allowance.bytes)
+    }
+
+    /// Whether its records wait in a few slow groups, and half of the progress is free. Reading on then finds new
+    /// groups and adds few ranges, because most records only lengthen a group.
+    fn has_narrow_backlog(&self) -> bool {
+        let groups = self.ready + self.open;
+        self.last_turn >= SLOW_TURN
+            && self.main_held().records >= 2 * groups as u64
+            && self.limit.fits(2 * groups.max(self.window.ranges()), self.window.span())
     }
 
     pub(super) fn update_allowance(&mut self, pool: &Pool) {

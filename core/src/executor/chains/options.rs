@@ -139,7 +139,7 @@ impl ChainsOptions {
     ///
     /// Reading far ahead creates more ranges. With a limit, a claim therefore holds 512 times the
     /// [batch size](Self::batch) in records, and uses more of its share of the
-    /// [`budget`](Self::budget) only while nothing is ready to run.
+    /// [`budget`](Self::budget) only while nothing is ready to run, or the records wait in a few slow groups.
     ///
     /// Progress that already exceeds the limit when it is claimed only shrinks. Without ranges, it
     /// takes up to 12 bytes plus its marks, whatever the limit.

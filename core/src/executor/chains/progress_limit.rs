@@ -24,7 +24,8 @@ const RANGE_BYTES: usize = 20;
 const HEAD_BYTES: usize = 21;
 
 /// Records read far ahead run far ahead, and each may add a range. With a progress limit, a claim
-/// holds this many turns' worth of records, and more only while nothing is ready to run.
+/// holds this many turns' worth of records, and more only while nothing is ready to run or they
+/// wait in a few slow groups.
 const TURNS_AHEAD: u64 = 512;
 
 /// The number of records that a claim may always hold.
