@@ -3,7 +3,9 @@
 use std::future::ready;
 
 use futures::executor::block_on;
-use procession::{Class, ConsumerBuilder, Error, ErrorKind, Failure, FileLog, Letters, Policy};
+use procession::{
+    Class, ConsumerBuilder, Error, ErrorKind, Failure, FileLog, Letters, Policy, SeekTo,
+};
 use tempfile::TempDir;
 
 use crate::support::fill;
@@ -83,8 +85,8 @@ fn a_removed_subscription_replays_records_that_were_parked_and_redriven() {
     assert_eq!(logs.run(""), "abcd");
 }
 
-#[test]
-fn a_replay_keeps_parked_records_in_front_of_a_retention_gap() {
+/// Handles `before`, parks a, b and c, and lets retention remove the source of b.
+fn park_across_a_gap(before: &str) -> Logs {
     let mut logs = Logs::new();
     let path = logs.folder.path().join("small");
     let options = || {
@@ -96,6 +98,7 @@ fn a_replay_keeps_parked_records_in_front_of_a_retention_gap() {
     logs.source = block_on(options().into_future()).unwrap();
     // The blocked record keeps the segment of a, while retention removes that of b.
     logs.send("other", "!");
+    logs.send("key", before);
     for name in ["a", "b"] {
         logs.send("key", name);
         block_on(fill(
@@ -112,6 +115,33 @@ fn a_replay_keeps_parked_records_in_front_of_a_retention_gap() {
         log.close().await.unwrap();
         options().await.unwrap()
     });
+    logs
+}
+
+#[test]
+fn a_replay_of_records_before_parked_ones_across_a_retention_gap_is_refused() {
+    for discards in [false, true] {
+        let logs = park_across_a_gap("yz");
+        let seek = |to| logs.source.offsets("test").seek(to);
+        block_on(seek(SeekTo::Earliest).execute()).unwrap();
+        let error = run(logs.builder(), "").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Trimmed);
+        assert!(error.to_string().contains("a later record with key \"key\" is parked"), "{error}");
+        if discards {
+            block_on(Letters::new(logs.parked.clone()).discard("key")).unwrap();
+            assert_eq!(logs.run(""), "yzc");
+        } else {
+            let (partition, offset) = (error.partition().unwrap(), error.offset().unwrap());
+            let seek = seek(SeekTo::Offset(offset.after())).partition(partition.partition);
+            block_on(seek.execute()).unwrap();
+            assert_eq!(logs.redrive(), "abc");
+        }
+    }
+}
+
+#[test]
+fn a_replay_keeps_parked_records_in_front_of_a_retention_gap() {
+    let logs = park_across_a_gap("");
     block_on(logs.source.remove_subscription("test")).unwrap();
     assert_eq!(logs.run(""), "");
     assert_eq!(logs.redrive(), "abc");

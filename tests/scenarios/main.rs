@@ -37,7 +37,7 @@ fn every_receipt_and_command_is_honoured() {
 #[test]
 fn seeds_that_found_rare_faults_pass() {
     // Redrives after a resize, abandoned replays, and a claim that commits nothing.
-    for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816] {
+    for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {
         check(seed..seed + 1, false);
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Model<'a> {
     pauses: BTreeMap<(Member, Option<Key>), BTreeSet<Key>>,
     released: BTreeSet<Key>,
     resized: bool,
+    /// A seek has asked for a record that precedes a parked one whose source is gone.
+    replay_is_blocked: bool,
     refused: bool,
 }
 
@@ -74,6 +76,7 @@ impl<'a> Model<'a> {
             pauses: BTreeMap::new(),
             released: BTreeSet::new(),
             resized: false,
+            replay_is_blocked: false,
             refused: false,
         };
         let mut in_flight = None;
@@ -272,6 +275,7 @@ impl<'a> Model<'a> {
             None => {}
             Some((ErrorKind::Exhausted, _)) if scenario.policy == OnFailure::Stop => {}
             Some((ErrorKind::Config, _)) if may_refuse => self.refused = true,
+            Some((ErrorKind::Trimmed, _)) if self.replay_is_blocked => self.refused = true,
             Some((_, error)) => return Err(Fault::new("consumer failed", error)),
         }
         self.members.remove(&member);
@@ -362,6 +366,7 @@ impl<'a> Model<'a> {
             let was_read = is_below(id, |to| to.end) && !is_below(id, |to| to.start);
             was_read && kept.is_some_and(|kept| !kept.contains(id))
         };
+        self.replay_is_blocked = false;
         for (id, record) in &mut self.records {
             let (key, letter) = (record.key, letters.iter().find(|letter| letter.id == *id));
             let is_passed = is_below(id, |to| to.start);
@@ -386,6 +391,8 @@ impl<'a> Model<'a> {
                 }
                 _ if is_passed => record.need = Need::Never("ran after a seek passed it"),
                 (_, stale) if !is_gone(id) => {
+                    self.replay_is_blocked |=
+                        is_only_copy && self.scenario.policy != OnFailure::DeadLetter;
                     *record = Record {
                         key,
                         stale_letter: letter.copied().or(stale),

@@ -53,6 +53,10 @@ pub(crate) struct Resolution {
     pub(crate) retired: Vec<Uncovered>,
     /// Unfinished, but the source log was truncated or restored and reuses their offsets.
     pub(crate) displaced: Vec<Uncovered>,
+    /// They keep holding their group after a reset, because the source of one of them is gone.
+    pub(crate) still_held: Vec<Uncovered>,
+    /// Those of them whose source exists. It is not delivered, or it would run again after their redrive.
+    pub(crate) not_replayed: Vec<Uncovered>,
 }
 
 impl Resolution {
@@ -75,11 +79,16 @@ impl Resolution {
             } else if letter.waits && record.is_none() {
                 // It is the only copy. Earlier records of its group must stay in front of it.
                 still_held.extend(letter.kind.holds().then_some(group));
-            } else if letter.waits && !still_held.contains(&group) {
+                resolution.still_held.extend(letter.kind.holds().then_some(letter));
+            } else if letter.waits && still_held.contains(&group) {
+                resolution.not_replayed.push(Uncovered { waits: false, ..letter.clone() });
+                resolution.still_held.push(letter);
+            } else if letter.waits {
                 resolution.retired.push(letter);
             }
         }
         resolution.absorbed.reverse();
+        resolution.still_held.reverse();
         resolution
     }
 }

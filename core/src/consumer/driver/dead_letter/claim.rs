@@ -125,8 +125,10 @@ async fn load_index(
             return Ok(loaded);
         }
         let compare = || resolve(source, key.partition, &loaded.uncovered).boxed();
-        let Resolution { absorbed, retired, displaced } =
+        let Resolution { absorbed, retired, displaced, still_held, not_replayed } =
             retry(engine, wanted, waits, compare).await?;
+        let check = || check_replay(engine, partition, progress, &loaded, &still_held).boxed();
+        retry(engine, wanted, waits, check).await?;
         if retired.is_empty() && displaced.is_empty() && !loaded.foreign.is_empty() {
             report_foreign(engine, &info.name, loaded.foreign.len())?;
             for control in finished_records(&loaded.foreign, epoch) {
@@ -175,7 +177,9 @@ async fn load_index(
                 drop(log.append(Batch::one(target, loaded.index.snapshot(needed).write(key))));
             }
             let complete = || with_predecessors(engine, partition, progress, &absorbed).boxed();
-            let uncovered = retry(engine, wanted, waits, complete).await?;
+            let mut uncovered = retry(engine, wanted, waits, complete).await?;
+            uncovered.extend(not_replayed);
+            uncovered.sort_by_key(|record| record.stored.offset);
             return Ok(LoadedIndex { uncovered, ..loaded });
         }
         report_displaced(engine, &info.name, displaced.len())?;
@@ -235,8 +239,36 @@ async fn with_predecessors(
             }
         }
     }
-    all.sort_by_key(|record| record.stored.offset);
     Ok(all)
+}
+
+/// Fails if a reset replays records that precede a group's `held` letters, which it cannot retire. Those records could
+/// neither run while the group is held, nor be parked in front of the letters.
+async fn check_replay(
+    engine: &Engine,
+    partition: PartitionId,
+    progress: &Progress,
+    LoadedIndex { index, .. }: &LoadedIndex,
+    held: &[Uncovered],
+) -> Result<(), Error> {
+    let stays = |letter: &&Uncovered| {
+        let group = letter.stored.key().cloned();
+        let is_leaving = index.is_redriving(&group) && index.is_dropped(letter.at, &group);
+        index.holds(&group).is_some() && !is_leaving
+    };
+    let held: Vec<_> = held.iter().filter(stays).cloned().collect();
+    let all = with_predecessors(engine, partition, progress, &held).await?;
+    let Some(last) = all.iter().filter(|it| !it.waits).max_by_key(|it| it.stored.offset) else {
+        return Ok(());
+    };
+    let offset = last.stored.offset;
+    let key = last.stored.key().map_or_else(|| "no key".to_owned(), |key| format!("key \"{key}\""));
+    let error = engine.config.error(ErrorKind::Trimmed).in_partition(partition).at_offset(offset);
+    Err(error.with_hint(format!(
+        "cannot replay this record in order: a later record with {key} is parked, and retention has deleted \
+         the source of that one; seek to offset {} or later and redrive the key first, or discard its parked records",
+        offset.after()
+    )))
 }
 
 /// The part of an unfinished replay that a seek has skipped, and the part that is still to come.
