@@ -129,7 +129,8 @@ impl MaintenanceWorker {
     }
 
     fn ensure_spare(&mut self) {
-        let made = self.stream.folder.ensure_spare();
+        let active_bytes = self.stream.segments().last().map_or(0, |active| active.size());
+        let made = self.stream.folder.ensure_spare(active_bytes);
         let reported = std::mem::replace(&mut self.spare_failed, made.is_err());
         if let (Err(e), false) = (made, reported) {
             let error = system("preallocate the next segment", &self.stream.folder.path, e);
@@ -163,7 +164,7 @@ impl MaintenanceWorker {
         earliest.resize(self.stream.readable().get() as usize, 0);
         let mut trimmed = Trimmed {
             segments: removed.len() as u64,
-            bytes: removed.iter().map(|segment| segment.size).sum(),
+            bytes: removed.iter().map(|segment| segment.size()).sum(),
             earliest: earliest.into_iter().map(Offset::new).collect(),
             pinned_by: decision.pins,
             expired: Vec::new(),
@@ -176,7 +177,7 @@ impl MaintenanceWorker {
             // One file that cannot be removed must not keep the others on disk.
             let mut freed = Ok(());
             for segment in &removed {
-                let released = folder.release(&segment.path, segment.size);
+                let released = folder.release(&segment.path, segment.size());
                 let released =
                     released.map_err(|e| system("delete a segment or its index", &segment.path, e));
                 freed = freed.and(released);

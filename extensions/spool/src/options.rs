@@ -45,8 +45,8 @@ impl SpoolOptions {
         self
     }
 
-    /// Sets the size in bytes of a segment file, the unit in which space is allocated and freed. Default: 8 MiB.
-    /// Each of the spool's logs preallocates two.
+    /// Sets the size in bytes of a segment file, the unit in which space is freed. Default: 8 MiB.
+    /// Each of the spool's logs starts small, and preallocates two once it has grown to that size.
     pub const fn segment_bytes(mut self, bytes: u64) -> Self {
         self.storage.segment_bytes = bytes;
         self

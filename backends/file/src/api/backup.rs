@@ -20,6 +20,7 @@ use crate::api::handles::Handles;
 use crate::api::log::FileLog;
 use crate::disk::{Disk, Kind, read_full, read_whole, write_all, zero_fill};
 use crate::errors::system;
+use crate::format::batch::BATCH_HEADER;
 use crate::format::meta::Meta;
 use crate::recovery::check::check_segment;
 use crate::requests::progress::ProgressRequest;
@@ -270,8 +271,9 @@ impl<'a> Backup<'a> {
         let copy = self.disk.open(&path, true).map_err(|e| system(OPERATION, &path, e))?;
         let write = || {
             if active {
-                // Preallocated, as the log's own.
-                zero_fill(&*copy, self.folder.segment_bytes)?;
+                // Preallocated as the log's own, with room for the closing mark and the next one.
+                let needed = end + 2 * BATCH_HEADER as u64;
+                zero_fill(&*copy, 0..self.folder.sizes().fitting(needed))?;
             }
             write_all(&*copy, &bytes, 0)?;
             if active && verified.end == end as usize {

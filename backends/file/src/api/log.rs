@@ -74,9 +74,9 @@ use crate::worker::join_others;
 /// | File | Contents |
 /// |---|---|
 /// | `meta` | Identity, router and partition count. Only a resize changes it, by way of `meta.new` |
-/// | `00000000000000000001.seg`, … | Records of all partitions, preallocated to `segment_bytes` |
+/// | `00000000000000000001.seg`, … | Records of all partitions, preallocated. The first one grows to `segment_bytes` |
 /// | `00000000000000000001.idx`, … | Offsets and keys of a sealed segment |
-/// | `spare.seg` | The next segment, preallocated |
+/// | `spare.seg` | The next segment, preallocated. Small until the first segment is half full |
 /// | `progress.a`, `progress.b` | Progress of subscriptions, and the segments that retention removed. One is in use at a time |
 /// | `checkpoint` | How far the newest segment and the progress file are known to reach |
 /// | `clean-shutdown` | The state of the newest segment, from a clean close until the next open. Safe to delete |

@@ -13,7 +13,7 @@ use crate::segment::shutdown::{CLEAN_SHUTDOWN, SCAN_BYTES_MAX, ShutdownState};
 /// Call it once the closing mark of `segment` is durable. A failure is logged.
 pub(super) fn save(appender: &Appender, segment: &Segment, file: &dyn DiskFile) {
     let stream = appender.stream();
-    if segment.size > SCAN_BYTES_MAX
+    if segment.size().max(stream.folder.segment_bytes) > SCAN_BYTES_MAX
         && let Err(e) = try_save(appender, segment, file)
     {
         let path = stream.folder.at(CLEAN_SHUTDOWN);

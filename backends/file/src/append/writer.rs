@@ -15,7 +15,7 @@ use super::queue::{State, WritePosition};
 use super::resize;
 use super::sealed::{SealedWrite, SegmentRoll};
 use super::write_group::{WriteGroup, WriteOutcome};
-use crate::disk::{DiskFile, write_all};
+use crate::disk::{DiskFile, write_all, zero_fill};
 use crate::errors::{is_full, poisoned, system};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, QUIET, StreamPosition};
 use crate::format::codec::Codec;
@@ -189,6 +189,15 @@ impl Writer {
         let (blank, salt) = (self.blank(), self.segment.salt);
         let layout = layout::seal(&mut sealed, blank, salt, at, self.config.codec);
         let bytes = layout.packed.as_ref().unwrap_or(&sealed.bytes);
+        // With room for the closing mark, so that the log closes cleanly on a full disk.
+        match self.allocate(at + (bytes.len() + BATCH_HEADER) as u64) {
+            Ok(()) => {}
+            Err(e) if is_full(&e) => return self.refuse(sealed, e),
+            Err(e) => {
+                let error = poisoned(operation(), &self.segment.path, e);
+                return self.poison(error, SealedWrite::refuse, Some(sealed));
+            }
+        }
         if let Err(e) = write_all(&*self.file, bytes, at) {
             let wiped = is_full(&e) && self.wipe_failed_write(at, bytes.len()).is_ok();
             if wiped {
@@ -332,7 +341,8 @@ impl Writer {
             layout::table_batch(table.clone(), blank, salt, at)
         });
         let table = table.as_deref().unwrap_or_default();
-        let (segment, file) = match self.stream.folder.begin(header, table, partitions) {
+        let folder = &self.stream.folder;
+        let (segment, file) = match folder.begin(header, table, partitions, folder.segment_bytes) {
             Ok(begun) => begun,
             Err(e) => return Err((e, Some(roll))),
         };
@@ -350,6 +360,23 @@ impl Writer {
         if self.maintenance.rules().is_enabled() {
             self.maintenance.request_retention();
         }
+        self.maintenance.add(Job::Spare);
+        Ok(())
+    }
+
+    /// Extends a small segment with synced zeros, so that it holds `bytes`. If the error is a full
+    /// disk, nothing has changed.
+    fn allocate(&mut self, bytes: u64) -> io::Result<()> {
+        let size = self.segment.size().max(self.byte);
+        let Some(grown) = self.stream.folder.sizes().grown(size, bytes) else { return Ok(()) };
+        // Records first: if the sync of the zeros fails, it must not leave them in doubt.
+        self.sync().map_err(io::Error::other)?;
+        if let Err(e) = zero_fill(&*self.file, size..grown) {
+            // Free the space. The original error matters more than a failure here.
+            let _ = self.file.set_size(size);
+            return Err(e);
+        }
+        self.segment.set_size(grown);
         self.maintenance.add(Job::Spare);
         Ok(())
     }
@@ -433,8 +460,13 @@ impl Writer {
         Ok(())
     }
 
-    fn reserve_mark(&self) -> bool {
-        self.appender.with_queue(|queue| queue.reserve_mark(self.segment.id(), self.byte))
+    /// Whether a mark can follow the last batch.
+    fn reserve_mark(&mut self) -> io::Result<bool> {
+        match self.allocate(self.byte + BATCH_HEADER as u64) {
+            Err(e) if is_full(&e) => return Ok(false),
+            allocated => allocated?,
+        }
+        Ok(self.appender.with_queue(|queue| queue.reserve_mark(self.segment.id(), self.byte)))
     }
 
     fn idle(&mut self) -> Result<StepOutcome, io::Error> {
@@ -448,7 +480,7 @@ impl Writer {
             return Ok(StepOutcome::More);
         }
         self.unproven_since = None;
-        if self.reserve_mark() {
+        if self.reserve_mark()? {
             self.mark(QUIET)?;
             self.checkpoint.write(self.extent());
             return Ok(StepOutcome::More);
@@ -459,7 +491,7 @@ impl Writer {
     /// Syncs, and writes the closing mark.
     fn close(&mut self) -> io::Result<()> {
         self.sync()?;
-        if self.reserve_mark() {
+        if self.reserve_mark()? {
             return self.mark(CLOSED);
         }
         // In a full segment, overwrite the last mark. A torn write then loses only the proof of the

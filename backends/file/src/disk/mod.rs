@@ -11,6 +11,7 @@ mod watch;
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,12 +199,12 @@ pub(crate) fn read_whole(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     Ok(buf)
 }
 
-/// Fills the file with `size` zeros and syncs it. Later overwrites need no free space and no
-/// metadata update, which makes a sync about twice as fast.
-pub(crate) fn zero_fill(file: &dyn DiskFile, size: u64) -> io::Result<()> {
+/// Fills `range` with zeros, ends the file there and syncs it. Later overwrites need no free space
+/// and no metadata update, which makes a sync about twice as fast.
+pub(crate) fn zero_fill(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     const CHUNK: usize = 1 << 20;
+    let Range { start: mut at, end: size } = range;
     let zeros = vec![0; CHUNK.min(usize::try_from(size).unwrap_or(CHUNK))];
-    let mut at = 0;
     while at < size {
         let n = zeros.len().min(usize::try_from(size - at).unwrap_or(CHUNK));
         write_all(file, &zeros[..n], at)?;

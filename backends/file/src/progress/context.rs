@@ -174,7 +174,7 @@ pub(super) fn describe(
         SubscriptionState {
             name: Arc::clone(&subscription.name),
             partitions: subscription.partitions.iter().map(partition).collect(),
-            pinned_bytes: pins.iter().map(|pair| pair[0].size).sum(),
+            pinned_bytes: pins.iter().map(|pair| pair[0].size()).sum(),
             pins_oldest: pins
                 .first()
                 .is_some_and(|pair| segments.first().is_some_and(|s| s.id() == pair[0].id())),

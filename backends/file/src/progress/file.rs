@@ -321,7 +321,7 @@ impl Files {
 
     fn preallocate(&self, at: usize, size: usize) -> io::Result<()> {
         if self.files[at].size()? < size as u64 {
-            zero_fill(&*self.files[at], size as u64)?;
+            zero_fill(&*self.files[at], 0..size as u64)?;
         }
         Ok(())
     }

@@ -127,11 +127,14 @@ impl Recovery<'_> {
             return self.resume(segments, older, header, file, &bytes, scanned, trimmed);
         }
         scanned.proven = scanned.proven.max(durable as usize);
-        if (bytes.len() as u64) < self.files.folder.segment_bytes {
+        // A segment grows before a write reaches its end.
+        let (size, full_size) = (bytes.len() as u64, self.files.folder.segment_bytes);
+        if !self.files.folder.sizes().is_regular(size) || (used == bytes.len() && size < full_size)
+        {
             tracing::warn!(
                 file = %path.display(),
-                "the newest segment was not closed cleanly and is shorter than `segment_bytes`; \
-                 unless that setting was raised, it was truncated and records may be lost"
+                "the newest segment was not closed cleanly and is shorter than expected; if it \
+                 was truncated, records may be lost"
             );
         }
         let mut keep = scanned.proven;
@@ -150,7 +153,7 @@ impl Recovery<'_> {
         }
         // A new segment is safer, because it avoids the suspect pages. But it needs space for its
         // name, and for the file if there is no spare.
-        let spare = self.files.folder.ensure_spare();
+        let spare = self.files.folder.ensure_spare(0);
         let mut full = spare.as_ref().is_err_and(is_full);
         if !full || !report.quarantined.is_empty() {
             let (segments, older) = (segments.clone(), older.clone());
@@ -198,7 +201,7 @@ impl Recovery<'_> {
         let (segment, file) = self
             .files
             .folder
-            .begin(header, &[], self.files.partitions)
+            .begin(header, &[], self.files.partitions, 0)
             .map_err(|e| system("create the first segment", &path, e))?;
         Ok(Recovered {
             byte: segment.end(),
@@ -343,7 +346,7 @@ impl Recovery<'_> {
         let (sparse_index, _) = index_contents(&self.files, &whole, fresh.salt(), &parsed);
         let path = self.files.folder.segment(id + 1);
         let (segment, fresh_file) =
-            self.files.folder.begin(fresh, &batches, self.files.partitions).map_err(|e| {
+            self.files.folder.begin(fresh, &batches, self.files.partitions, 0).map_err(|e| {
                 system("rewrite the end of the log after an unclean shutdown", &path, e)
             })?;
         segment.cached().sparse_index = Some(sparse_index);

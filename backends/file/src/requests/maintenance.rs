@@ -19,7 +19,7 @@ pub(crate) enum Job {
     Index(Arc<Segment>, Vec<GroupLast>),
     /// Start adding indexes to the summary of the groups.
     Summarise(Update),
-    /// Make a spare segment if there is none.
+    /// Make a spare segment if there is none, or it is too small.
     Spare,
     /// Remove the segments of a durable decision, and reply to these callers.
     Free(RetentionResult, Vec<Reply<Trimmed>>),

@@ -173,11 +173,11 @@ pub(crate) fn decide(
     now: i64,
 ) -> Decision {
     let mut decision = Decision { trims: trims.clone(), ..Decision::default() };
-    let mut newer: u64 = segments.iter().map(|segment| segment.size).sum();
+    let mut newer: u64 = segments.iter().map(|segment| segment.size()).sum();
     let mut first_left = None;
     for pair in segments.windows(2) {
         let (segment, next) = (&pair[0], &pair[1]);
-        newer -= segment.size;
+        newer -= segment.size();
         // Its records are no newer than the start of the next segment.
         let old_at = rules.age.map(|age| next.header.log_time.saturating_add(millis(age)));
         let wanted = rules.bytes.is_some_and(|bytes| newer >= bytes)
@@ -233,12 +233,12 @@ impl Decision {
         for subscription in subscriptions {
             let Some((partition, offset)) = subscription.pin(segment, next) else { continue };
             match self.pins.iter_mut().find(|pin| pin.subscription == subscription.name) {
-                Some(pin) => pin.bytes += segment.size,
+                Some(pin) => pin.bytes += segment.size(),
                 None => self.pins.push(Pin {
                     subscription: Arc::clone(&subscription.name),
                     partition,
                     offset,
-                    bytes: segment.size,
+                    bytes: segment.size(),
                 }),
             }
         }

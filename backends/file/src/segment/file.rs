@@ -17,7 +17,7 @@ pub(crate) struct Segment {
     pub(crate) salt: Salt,
     pub(crate) path: PathBuf,
     /// Bytes its file takes.
-    pub(crate) size: u64,
+    size: AtomicU64,
     /// Bytes that may be read: what is durable.
     end: AtomicU64,
     /// Set before its file is unlinked or used again.
@@ -44,11 +44,20 @@ impl Segment {
     ) -> Self {
         let (salt, cached) = (header.salt(), Mutex::new(cached));
         let (end, removed) = (AtomicU64::new(end), AtomicBool::new(false));
-        Self { header, salt, path, size, end, removed, cached }
+        Self { header, salt, path, size: AtomicU64::new(size), end, removed, cached }
     }
 
     pub(crate) fn id(&self) -> u64 {
         self.header.id
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.size.load(Ordering::Acquire)
+    }
+
+    /// Records that the writer has extended the file.
+    pub(crate) fn set_size(&self, size: u64) {
+        self.size.store(size, Ordering::Release);
     }
 
     pub(crate) fn end(&self) -> u64 {

@@ -8,8 +8,10 @@ use std::sync::{Arc, Mutex};
 use procession_core::{Error, ErrorKind};
 
 use super::file::{Cached, Segment};
+use super::sizes::SegmentSizes;
 use crate::disk::{Disk, DiskFile, Kind, parent, read_full, read_whole, write_all, zero_fill};
 use crate::errors::{is_full, system};
+use crate::format::batch::BATCH_HEADER;
 pub(crate) use crate::format::meta::META;
 use crate::format::meta::Meta;
 use crate::format::segment::SegmentHeader;
@@ -29,6 +31,10 @@ pub(crate) struct Folder {
 impl Folder {
     pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, segment_bytes: u64) -> Self {
         Self { disk, path, segment_bytes, spare: Mutex::new(()) }
+    }
+
+    pub(crate) const fn sizes(&self) -> SegmentSizes {
+        SegmentSizes::up_to(self.segment_bytes)
     }
 
     pub(crate) fn segment(&self, id: u64) -> PathBuf {
@@ -65,11 +71,11 @@ impl Folder {
         }
     }
 
-    /// Makes the spare segment if there is none: full of written zeros, so that rolling and
-    /// reopening need no free space.
-    pub(crate) fn ensure_spare(&self) -> io::Result<()> {
+    /// Makes the spare for an active segment of `active_bytes` if there is none: full of written
+    /// zeros, so that rolling and reopening need no free space.
+    pub(crate) fn ensure_spare(&self, active_bytes: u64) -> io::Result<()> {
         let _guard = self.spare.lock().ignore_poison();
-        self.make_spare()
+        self.make_spare(self.sizes().spare(active_bytes, || self.disk.free_bytes(&self.path)))
     }
 
     /// At open: a spare that an earlier attempt has begun to fill is wiped, in place.
@@ -88,11 +94,11 @@ impl Folder {
     /// removal must be durable already; after a crash, the next open finishes the job.
     pub(crate) fn release(&self, path: &Path, size: u64) -> io::Result<()> {
         let _guard = self.spare.lock().ignore_poison();
-        if size < self.segment_bytes || self.open_spare()?.is_some() {
+        if size < self.segment_bytes || self.spare_size()? >= Some(self.segment_bytes) {
             return self.unlink(path);
         }
         match self.disk.rename(path, &self.at(UNFINISHED)) {
-            Ok(()) => self.make_spare(),
+            Ok(()) => self.make_spare(self.segment_bytes),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(e) => Err(e),
         }
@@ -112,16 +118,23 @@ impl Folder {
 
     fn open_spare(&self) -> io::Result<Option<Arc<dyn DiskFile>>> {
         match self.disk.open(&self.at(SPARE), false) {
-            Ok(file) if file.size()? >= self.segment_bytes => Ok(Some(file)),
-            Ok(_) => Ok(None),
+            Ok(file) => Ok(Some(file)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e),
         }
     }
 
-    fn make_spare(&self) -> io::Result<()> {
-        if self.open_spare()?.is_some() {
-            return Ok(());
+    fn spare_size(&self) -> io::Result<Option<u64>> {
+        self.open_spare()?.map(|file| file.size()).transpose()
+    }
+
+    /// Makes a spare of at least `bytes`.
+    fn make_spare(&self, bytes: u64) -> io::Result<()> {
+        match self.spare_size()? {
+            Some(size) if size >= bytes => return Ok(()),
+            // First, so that a volume never needs room for both.
+            Some(_) => self.unlink(&self.at(SPARE))?,
+            None => {}
         }
         let unfinished = self.at(UNFINISHED);
         let file = self.disk.open(&unfinished, true)?;
@@ -131,7 +144,7 @@ impl Folder {
             // recovery detects torn writes by non-zero bytes.
             wipe(&*file, 0, size)
         } else {
-            file.set_size(0).and_then(|()| zero_fill(&*file, self.segment_bytes))
+            file.set_size(0).and_then(|()| zero_fill(&*file, 0..bytes))
         };
         if let Err(e) = made {
             // Free the space. The original error matters more than a failure here.
@@ -142,17 +155,20 @@ impl Folder {
         self.disk.sync_dir(&self.path)
     }
 
-    /// Turns the spare into a segment that starts with `batches`. Atomic, and durable on return.
+    /// Turns the spare into a segment of at least `bytes_min` that starts with `batches`. Atomic,
+    /// and durable on return.
     pub(crate) fn begin(
         &self,
         header: SegmentHeader,
         batches: &[u8],
         partitions: usize,
+        bytes_min: u64,
     ) -> io::Result<(Arc<Segment>, Arc<dyn DiskFile>)> {
         let _guard = self.spare.lock().ignore_poison();
-        self.make_spare()?;
-        let file = self.disk.open(&self.at(SPARE), false)?;
         let encoded = header.encode();
+        let needed = (encoded.len() + batches.len() + BATCH_HEADER) as u64;
+        self.make_spare(self.sizes().fitting(needed.max(bytes_min)))?;
+        let file = self.disk.open(&self.at(SPARE), false)?;
         write_all(&*file, &encoded, 0)?;
         // The header must be durable before anything after it: it marks the spare as dirty.
         file.sync()?;

@@ -9,6 +9,7 @@ pub(crate) mod lookup;
 pub(crate) mod open_files;
 pub(crate) mod routes;
 pub(crate) mod shutdown;
+pub(crate) mod sizes;
 pub(crate) mod stream;
 pub(crate) mod summary;
 pub(crate) mod trims;

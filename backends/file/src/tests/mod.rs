@@ -12,6 +12,7 @@ mod damage;
 mod faults;
 mod fixture;
 mod fuzz;
+mod growth;
 mod history;
 mod holes;
 mod kill;

@@ -118,7 +118,7 @@ fn no_record_that_was_handed_back_is_found_in_a_torn_round() {
 }
 
 /// Goal: a segment that is not preallocated as far as it may go is full where its file ends, like any
-/// other. Method: allow larger segments at a reopen, fill the last one to the byte, on a full disk.
+/// other. Method: allow larger segments at a reopen, fill the last one up to its closing mark, on a full disk.
 #[test]
 fn a_segment_file_that_cannot_grow_refuses_and_goes_on_when_there_is_room() {
     let disk = MemoryDisk::new();
@@ -130,8 +130,8 @@ fn a_segment_file_that_cannot_grow_refuses_and_goes_on_when_there_is_room() {
         let appending =
             parts.handles.appender.append(Batch::one(Partition::new(0), record_of(bytes, "x")));
         while parts.writer.step() == StepOutcome::More {}
-        let left =
-            (64_usize << 10).saturating_sub(parts.handles.stream.segments()[0].end() as usize);
+        let end = parts.handles.stream.segments()[0].end() as usize;
+        let left = (64_usize << 10).saturating_sub(end + BATCH_HEADER);
         (left, appending.now_or_never().unwrap().into_iter().next().unwrap())
     };
     let mut left = send(1000).0;

@@ -20,6 +20,18 @@ fn assert_recovers(spool: &Spool, stored: usize) {
 }
 
 #[test]
+fn a_new_spool_with_half_messages_takes_at_most_8_mib() {
+    let disk = MemoryDisk::new();
+    let options = Spool::open("/spool").disk(std::sync::Arc::new(disk.clone()));
+    let spool = options.open_blocking().unwrap();
+    block_on(spool.send(numbered(0, 2048))).unwrap();
+    drop(spool.half_messages().open_blocking().unwrap());
+    drop(spool);
+    let bytes: u64 = ["records", "parked", "half"].map(|it| folder_bytes(&disk, it)).iter().sum();
+    assert!((1..=8 << 20).contains(&bytes), "{bytes}");
+}
+
+#[test]
 fn at_the_size_limit_send_is_refused_until_forwarding_frees_space() {
     let disk = MemoryDisk::new();
     let open = || options(&disk).bytes_max(6 * SEGMENT).open_blocking().unwrap();

@@ -140,8 +140,11 @@ impl OpenOptions {
         self
     }
 
-    /// Sets the size in bytes of each preallocated segment file. Default: 64 MiB; must be below 4
-    /// GiB. With retention, the volume must hold at least two: the active segment and the next one.
+    /// Sets the size in bytes of a full segment file. Default: 64 MiB; must be below 4 GiB. With
+    /// retention, the volume must hold at least two: the active segment and the next one.
+    ///
+    /// A log's first segment starts at 256 KiB and grows with use. Appends wait while it grows, and
+    /// are refused if the disk is full. Later segments are preallocated whole, in the background.
     pub const fn segment_bytes(mut self, bytes: u64) -> Self {
         self.segment_bytes = bytes;
         self

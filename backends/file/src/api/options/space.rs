@@ -54,7 +54,7 @@ impl OpenOptions {
 /// Finds out whether `bytes` fit by writing them.
 fn probe(folder: &Folder, bytes: u64) -> io::Result<()> {
     let path = folder.at(UNFINISHED);
-    let filled = zero_fill(&*folder.disk.open(&path, true)?, bytes);
+    let filled = zero_fill(&*folder.disk.open(&path, true)?, 0..bytes);
     folder.unlink(&path)?;
     filled
 }
