@@ -8,7 +8,7 @@ use std::task::Wake;
 use futures::channel::oneshot;
 use procession_core::{Appending, Batch, Error, ErrorKind};
 
-use super::lease::Lease;
+use super::lease::MemberLease;
 use super::primary::{OPERATION, Primary};
 use super::receipts::{Entry, split};
 use crate::segment::stream::SegmentStream;
@@ -36,7 +36,7 @@ struct Shared {
     queue: Mutex<Queue>,
     /// Changed under the lock of `queue`.
     is_closed: AtomicBool,
-    leases: Mutex<Vec<Weak<Lease>>>,
+    leases: Mutex<Vec<Weak<MemberLease>>>,
     last_member: AtomicU64,
 }
 
@@ -128,7 +128,7 @@ impl Connection {
         self.is_closed() && queue.calls.is_empty() && queue.entries.is_empty()
     }
 
-    pub(super) fn add_member(&self, lease: &Arc<Lease>) -> MemberId {
+    pub(super) fn add_member(&self, lease: &Arc<MemberLease>) -> MemberId {
         let mut leases = self.0.leases.lock().ignore_poison();
         leases.retain(|lease| lease.strong_count() > 0);
         leases.push(Arc::downgrade(lease));
@@ -142,7 +142,7 @@ impl Connection {
     /// Who changes the progress of `subscription` through this handle.
     pub(super) fn author(&self, subscription: &str) -> Author {
         let is_member =
-            |lease: &Arc<Lease>| *lease.subscription == *subscription && !lease.has_left();
+            |lease: &Arc<MemberLease>| *lease.subscription == *subscription && !lease.has_left();
         if self.leases().iter().any(is_member) {
             Author::Member { client: self.0.id }
         } else {
@@ -150,7 +150,7 @@ impl Connection {
         }
     }
 
-    fn leases(&self) -> Vec<Arc<Lease>> {
+    fn leases(&self) -> Vec<Arc<MemberLease>> {
         self.0.leases.lock().ignore_poison().iter().filter_map(Weak::upgrade).collect()
     }
 

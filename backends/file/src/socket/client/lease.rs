@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::task::AtomicWaker;
 
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct MemberLease {
     pub(super) subscription: Arc<str>,
     origin: Instant,
     /// Turns may start until this many microseconds after `origin`.
@@ -19,7 +19,7 @@ pub(super) struct Lease {
     thread: AtomicWaker,
 }
 
-impl Lease {
+impl MemberLease {
     pub(super) fn new(subscription: Arc<str>) -> Arc<Self> {
         Arc::new(Self {
             subscription,

@@ -19,7 +19,7 @@ use procession_core::{
 };
 
 use super::connection::Connection;
-use super::lease::Lease;
+use super::lease::MemberLease;
 use crate::socket::protocol::{Holder, MemberId, Request, Response, pick};
 use crate::sync::IgnorePoison;
 
@@ -57,7 +57,7 @@ impl Fetcher {
 pub(super) struct Member {
     pub(super) id: MemberId,
     pub(super) connection: Connection,
-    pub(super) lease: Arc<Lease>,
+    pub(super) lease: Arc<MemberLease>,
     pub(super) length: Duration,
     pub(super) logs: Vec<Arc<dyn Log>>,
     pub(super) inlet: Arc<dyn Inlet>,

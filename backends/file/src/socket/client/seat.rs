@@ -17,7 +17,7 @@ use procession_core::{
 };
 
 use super::connection::Connection;
-use super::lease::Lease;
+use super::lease::MemberLease;
 use super::member::{Fetcher, Member};
 use crate::socket::protocol::{MemberId, Request, Response, pick};
 use crate::sync::IgnorePoison;
@@ -35,7 +35,7 @@ impl Membership for SharedMembership {
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        let lease = Lease::new(Arc::clone(&subscription.name));
+        let lease = MemberLease::new(Arc::clone(&subscription.name));
         let records =
             Arc::new(RecordsOnly { inlet: Arc::clone(&inlet), lease: Arc::clone(&lease) });
         let fetcher = Fetcher::new(LocalMembership::new().join(subscription, records).await?);
@@ -78,7 +78,7 @@ impl Membership for SharedMembership {
 struct SharedSeat {
     id: MemberId,
     connection: Connection,
-    lease: Arc<Lease>,
+    lease: Arc<MemberLease>,
     fetcher: Arc<Fetcher>,
     jobs: Mutex<Option<mpsc::UnboundedReceiver<BoxFuture<'static, ()>>>>,
     threads: Vec<JoinHandle<()>>,
@@ -137,7 +137,7 @@ impl Drop for SharedSeat {
     }
 }
 
-struct ResignOnDrop<'a>(&'a Lease);
+struct ResignOnDrop<'a>(&'a MemberLease);
 
 impl Drop for ResignOnDrop<'_> {
     fn drop(&mut self) {
@@ -148,7 +148,7 @@ impl Drop for ResignOnDrop<'_> {
 /// The inlet of the private membership, which assigns every partition to its only member.
 struct RecordsOnly {
     inlet: Arc<dyn Inlet>,
-    lease: Arc<Lease>,
+    lease: Arc<MemberLease>,
 }
 
 impl Inlet for RecordsOnly {
