@@ -64,7 +64,11 @@ impl Listener {
         Ok(Self { socket, path, file: id(&file), folder: id(&parent) })
     }
 
-    pub(crate) const fn socket(&self) -> &UnixListener {
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) const fn socket(&self) -> &UnixListener {
         &self.socket
     }
 

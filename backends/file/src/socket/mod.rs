@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `protocol` | Messages and their frames; pure functions |
 //! | `address` | Binds and finds the socket file |
+//! | `acceptor` | Accepts connections, here and for worker leases |
 //! | `presence` | The lock file of each shared handle |
 //! | `wire` | Non-blocking framed I/O, and waiting for it |
 //! | `server` | The primary's thread |
 //! | `client` | A client's thread |
 
+pub(crate) mod acceptor;
 pub(crate) mod address;
 pub(crate) mod client;
 pub(crate) mod presence;

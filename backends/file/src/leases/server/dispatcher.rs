@@ -1,23 +1,21 @@
 //! The server's thread. It never blocks on a worker, and sleeps while there is nothing to do.
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use procession_core::{Delivery, Error, ErrorKind, WorkerRegistry};
-use rustix::event::{PollFd, PollFlags};
+use rustix::event::PollFlags;
 
 use super::exchange::Exchange;
 use super::folder::{Folder, OPERATION};
 use super::session::Session;
 use super::suspects::Suspects;
+use crate::socket::acceptor::Acceptor;
 use crate::socket::wire::Wire;
 
 /// Further workers are refused, and keep trying.
 const WORKERS_MAX: usize = 512;
-/// The pause after `accept` failed, usually because the process has no free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Dispatcher {
     sessions: Vec<Session>,
@@ -30,7 +28,7 @@ pub(super) struct Dispatcher {
     lease: Duration,
     /// The number of the latest lease.
     granted: u64,
-    paused_until: Option<Instant>,
+    acceptor: Acceptor,
     absence: Absence,
 }
 
@@ -59,7 +57,7 @@ impl Dispatcher {
             exchange,
             lease,
             granted: 0,
-            paused_until: None,
+            acceptor: Acceptor::default(),
             absence,
         }
     }
@@ -89,9 +87,8 @@ impl Dispatcher {
             let reserved = self.reserved();
             let others = self.sessions.iter().enumerate().filter(|(at, _)| Some(*at) != reserved);
             self.exchange.set_wanted(others.map(|(_, session)| session.wanted()).sum());
-            self.paused_until = self.paused_until.filter(|until| now < *until);
-            if events.next().is_some_and(|events| !events.is_empty()) {
-                self.accept(now);
+            if let Some(wire) = self.acceptor.accept(self.folder.listener(), events.next(), now) {
+                self.admit(wire, now);
             }
             self.report_absence(now);
         }
@@ -99,11 +96,10 @@ impl Dispatcher {
 
     /// Returns the events of each session, and then those of the listener.
     fn wait(&self) -> Vec<PollFlags> {
-        let listening =
-            self.paused_until.is_none().then(|| PollFd::new(self.folder.socket(), PollFlags::IN));
+        let listening = self.acceptor.interest(self.folder.listener());
         let report_at = if let Absence::ReportAt(at) = self.absence { Some(at) } else { None };
         let deadlines = self.sessions.iter().map(Session::deadline);
-        let deadline = deadlines.chain(self.paused_until).chain(report_at).min();
+        let deadline = deadlines.chain(self.acceptor.deadline()).chain(report_at).min();
         let fds = self.sessions.iter().map(Session::interest).chain(listening);
         self.exchange.wakeup().wait(fds, deadline)
     }
@@ -158,22 +154,13 @@ impl Dispatcher {
         refused.into_iter().for_each(|delivery| self.registry.release(delivery));
     }
 
-    fn accept(&mut self, now: Instant) {
-        match self.folder.socket().accept().and_then(|(stream, _)| Wire::new(stream)) {
-            Ok(wire) => {
-                let mut session = Session::new(wire, self.lease, now);
-                if self.sessions.len() < WORKERS_MAX {
-                    return self.sessions.push(session);
-                }
-                let hint = format!("the consumer has {WORKERS_MAX} workers, which is the limit");
-                session.dismiss(Error::new(ErrorKind::Unavailable, OPERATION).with_hint(hint));
-            }
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
-            Err(e) => {
-                tracing::warn!(folder = ?self.folder.path(), "cannot accept a worker: {e}; retrying in 1 s");
-                self.paused_until = Some(now + ACCEPT_PAUSE);
-            }
+    fn admit(&mut self, wire: Wire, now: Instant) {
+        let mut session = Session::new(wire, self.lease, now);
+        if self.sessions.len() < WORKERS_MAX {
+            return self.sessions.push(session);
         }
+        let hint = format!("the consumer has {WORKERS_MAX} workers, which is the limit");
+        session.dismiss(Error::new(ErrorKind::Unavailable, OPERATION).with_hint(hint));
     }
 
     /// Workers get the duration of a lease to connect, so that a restart causes no warning.

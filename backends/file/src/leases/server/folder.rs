@@ -1,7 +1,6 @@
 //! The server's folder, with its lock and its socket.
 
 use std::fs::{File, TryLockError};
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
 use procession_core::{Error, ErrorKind};
@@ -45,8 +44,8 @@ impl Folder {
         Ok(Self { listener, _lock: lock, path: path.to_owned() })
     }
 
-    pub(super) fn socket(&self) -> &UnixListener {
-        self.listener.socket()
+    pub(super) const fn listener(&self) -> &Listener {
+        &self.listener
     }
 
     pub(super) fn path(&self) -> &Path {

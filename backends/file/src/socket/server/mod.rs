@@ -21,25 +21,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use procession_core::ErrorKind;
-use rustix::event::{PollFd, PollFlags};
+use rustix::event::PollFlags;
 
 pub(crate) use self::lease_file::living_member;
 use self::leases::{Leases, SessionId};
 pub(crate) use self::service::Service;
 use self::session::Session;
+use super::acceptor::Acceptor;
 use super::address::{Listener, warn_unserved};
 use super::protocol::Response;
 use super::wire::{Wakeup, Wire};
 
 /// Further clients are refused.
 pub(crate) const CONNECTIONS_MAX: usize = 64;
-/// The pause after `accept` failed, usually because the process has no free file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Stops the socket thread.
 #[derive(Clone, Debug)]
@@ -88,14 +87,13 @@ impl Server {
     fn run(&self, listener: &Listener, service: &Service, mut leases: Leases) {
         let waker = Waker::from(Arc::clone(&self.wakeup));
         let mut cx = Context::from_waker(&waker);
-        let (mut sessions, mut paused_until) = (Vec::<Session>::new(), None);
+        let (mut sessions, mut acceptor) = (Vec::<Session>::new(), Acceptor::default());
         let (mut stopped, mut last_id) = (false, 0);
         let mut clean_ups = FuturesUnordered::from_iter([service.clean_up()]);
         while !(stopped && sessions.is_empty()) {
-            let accepts = !stopped && paused_until.is_none();
-            let listening = accepts.then(|| PollFd::new(listener.socket(), PollFlags::IN));
-            let deadline = sessions.iter().filter_map(Session::deadline).chain(paused_until);
-            let deadline = deadline.chain(leases.deadline().filter(|_| !stopped)).min();
+            let listening = acceptor.interest(listener).filter(|_| !stopped);
+            let own = leases.deadline().into_iter().chain(acceptor.deadline()).filter(|_| !stopped);
+            let deadline = sessions.iter().filter_map(Session::deadline).chain(own).min();
             let fds = sessions.iter().map(Session::interest).chain(listening);
             let mut events = self.wakeup.wait(fds, deadline).into_iter();
             let now = Instant::now();
@@ -123,17 +121,12 @@ impl Server {
                     &waker,
                     now,
                 );
-            }
-            paused_until = paused_until.filter(|until| now < *until);
-            if !stopped && events.next().is_some_and(|events| !events.is_empty()) {
-                last_id += 1;
-                match accept(listener, service, sessions.len(), last_id, now) {
-                    Ok(session) => sessions.extend(session),
-                    Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
-                    Err(e) => {
-                        let log = service.log_name();
-                        tracing::warn!(log, "cannot accept a client: {e}; retrying in 1 s");
-                        paused_until = Some(now + ACCEPT_PAUSE);
+                if let Some(wire) = acceptor.accept(listener, events.next(), now) {
+                    last_id += 1;
+                    if sessions.len() < CONNECTIONS_MAX {
+                        sessions.push(Session::new(last_id, wire, listener.folder(), now));
+                    } else {
+                        refuse(wire, service);
                     }
                 }
             }
@@ -157,21 +150,9 @@ fn announce(
     sessions.iter_mut().for_each(|it| it.announce(synced, reassigned.contains(&it.id()), now));
 }
 
-/// Returns `None` for a client that is refused because `open` connections are the limit.
-fn accept(
-    listener: &Listener,
-    service: &Service,
-    open: usize,
-    id: SessionId,
-    now: Instant,
-) -> io::Result<Option<Session>> {
-    let mut wire = Wire::new(listener.socket().accept()?.0)?;
-    if open < CONNECTIONS_MAX {
-        return Ok(Some(Session::new(id, wire, listener.folder(), now)));
-    }
+fn refuse(mut wire: Wire, service: &Service) {
     let cause = format!("already has {CONNECTIONS_MAX} clients, which is the limit; retry later");
     wire.send(0, &Response::Goodbye { error: service.error(ErrorKind::Unavailable, &cause) });
     // Fails only if the client has left.
     let _ = wire.flush();
-    Ok(None)
 }
