@@ -18,6 +18,7 @@ mod holes;
 mod kill;
 mod machine;
 mod memory_disk;
+#[cfg(unix)]
 mod open_files;
 mod opening;
 mod producers;

@@ -29,7 +29,7 @@ fn append(log: &FileLog) {
 }
 
 fn open_files() -> usize {
-    std::fs::read_dir("/proc/self/fd").unwrap().count()
+    std::fs::read_dir("/dev/fd").unwrap().count()
 }
 
 /// Not a test by itself: what a process does that may open 64 files.

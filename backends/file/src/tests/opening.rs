@@ -55,6 +55,15 @@ fn a_read_only_folder_is_denied() {
 }
 
 #[test]
+fn a_log_is_reported_as_locked_if_its_lock_file_cannot_be_read_as_on_windows() {
+    let disk = MemoryDisk::new();
+    let _log = options(&disk).open_blocking().unwrap();
+    let kind = std::io::ErrorKind::Other;
+    disk.fail(Fault { op: FaultOp::Read, path: "lock".into(), after: 0, kind, stays: true });
+    refused(options(&disk), ErrorKind::Locked, &["an unknown process"]);
+}
+
+#[test]
 fn a_log_that_is_open_is_locked_and_says_by_whom() {
     let folder = tempfile::tempdir().unwrap();
     let options = || FileLog::open(folder.path().join("log")).segment_bytes(4 << 20);

@@ -277,12 +277,14 @@ impl OpenOptions {
         let path = self.path.join(LOCK);
         let lock = self.disk.open(&path, true).map_err(fail)?;
         if !lock.try_lock().map_err(fail)? {
-            let holder = read_whole(&*lock).map_err(fail)?;
+            // Windows refuses to read a locked file.
+            let holder = read_whole(&*lock).unwrap_or_default();
             let holder = String::from_utf8_lossy(&holder);
             let holder = holder.trim();
             return Err(self.error(ErrorKind::Locked).with_hint(format!(
-                "the log is locked by {}; open it with `shared()` in every process, open it read-only, or close it there",
-                if holder.is_empty() { "an unknown process" } else { holder }
+                "the log is locked by {}; {}open it read-only, or close it there",
+                if holder.is_empty() { "an unknown process" } else { holder },
+                if cfg!(unix) { "open it with `shared()` in every process, " } else { "" }
             )));
         }
         // Only used in the `Locked` error of another open, so it is not synced.
