@@ -8,13 +8,16 @@ mod support;
 mod common;
 mod logs;
 
+#[cfg(feature = "json")]
 mod codec;
 mod control;
 mod cost;
+mod crash_guard;
 mod edges;
 mod endings;
 mod failures;
 mod fairness;
+mod file_resize;
 mod handling;
 mod hangs;
 mod isolation;
@@ -22,16 +25,23 @@ mod large_records;
 mod observed;
 mod ordering_keys;
 mod outages;
+mod producer;
 mod progress;
 mod queues;
+#[cfg(feature = "json")]
 mod record_ids;
 mod reporting;
 mod resize;
 mod room;
 mod seek;
+#[cfg(feature = "tower")]
+mod service;
+#[cfg(feature = "serde")]
 mod settings;
 mod slots;
 mod status;
+#[cfg(all(feature = "memory", feature = "serde"))]
+mod status_json;
 mod stream;
 mod timeouts;
 mod turns;

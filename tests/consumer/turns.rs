@@ -3,10 +3,8 @@
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use procession::{
     Appending, Batch, Budget, Chunk, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log,
@@ -21,11 +19,11 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-fn builder(world: &Virtual, log: &MemoryLog, store: &MemoryStore) -> ConsumerBuilder {
+pub(crate) fn builder(world: &Virtual, log: &MemoryLog, store: &MemoryStore) -> ConsumerBuilder {
     ConsumerBuilder::new("test", log.clone(), store.clone()).runtime(world.clone()).workers(1)
 }
 
-fn filled(world: &Virtual, partitions: u32, groups: usize, count: usize) -> MemoryLog {
+pub(crate) fn filled(world: &Virtual, partitions: u32, groups: usize, count: usize) -> MemoryLog {
     let log = MemoryLog::new(partitions);
     world.block_on(fill(log.clone(), round_robin(groups, count)));
     log
@@ -439,54 +437,6 @@ fn a_shutdown_of_blocking_threads_counts_what_still_runs_and_the_next_member_wai
         release.send(()).unwrap();
         assert_eq!(next.await.unwrap().turns_failed, 0);
     });
-}
-
-/// A service that must be asked before it is called, as tower's are.
-#[derive(Clone)]
-struct Counted {
-    asked: usize,
-    calls: Arc<AtomicUsize>,
-}
-
-impl tower_service::Service<Turn> for Counted {
-    type Response = usize;
-    type Error = Failure;
-    type Future = BoxFuture<'static, Result<usize, Failure>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
-        self.asked += 1;
-        if self.asked == 3 {
-            return Poll::Ready(Ok(()));
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    }
-
-    fn call(&mut self, turn: Turn) -> Self::Future {
-        assert_eq!(self.asked, 3, "called before it was ready");
-        let calls = self.calls.fetch_add(1, Ordering::SeqCst);
-        Box::pin(async move {
-            if turn.offset() == Offset::new(3) && turn.attempt() == 1 {
-                return Err(Failure::transient("busy"));
-            }
-            Ok(calls)
-        })
-    }
-}
-
-#[test]
-fn a_tower_service_is_asked_before_it_is_called_and_its_failures_are_tried_again() {
-    let world = Virtual::new();
-    let (log, store) = (filled(&world, 2, 5, 50), MemoryStore::new());
-    let service = Counted { asked: 0, calls: Arc::default() };
-    let summary = world.block_on(async {
-        let builder = builder(&world, &log, &store).until_end();
-        builder.run_service(service.clone()).await.unwrap()
-    });
-    let failed = summary.turns_failed as usize;
-    assert_eq!(summary.turns_done, 50);
-    assert!((1..=2).contains(&failed), "offset 3 of each partition that has one");
-    assert_eq!(service.calls.load(Ordering::SeqCst), 50 + failed);
 }
 
 #[test]

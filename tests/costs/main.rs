@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+mod allocations;
 mod counts;
 mod disk;
 mod rig;

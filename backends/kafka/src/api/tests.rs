@@ -1,4 +1,4 @@
-//! Tests that need the short unit-test closing deadline. The rest are in `tests/mocked.rs`.
+//! Tests that need the short unit-test closing deadline. The rest are in `tests/client/mocked.rs`.
 
 use std::time::{Duration, Instant};
 

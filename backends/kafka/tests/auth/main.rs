@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 mod acls;
+mod exit;
 mod oauth;
 mod password;
+mod secure;
 #[path = "../support/mod.rs"]
 mod support;
 

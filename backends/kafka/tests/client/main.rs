@@ -1,9 +1,24 @@
-//! Client behaviour with ordinary topic and client settings, and with errors from the brokers.
+//! Producing, reading and committing: topic and client settings, errors and outages.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+mod changed_topics;
+mod commits;
+mod conformance;
 mod errors;
+mod explain;
+mod foreign_topics;
+mod forgetful;
+mod mocked;
+mod ordering_keys;
+mod outages;
 mod properties;
 mod readers;
+mod reads;
+mod records;
+mod restarts;
+mod several_topics;
+mod spool;
+mod store;
 #[path = "../support/mod.rs"]
 mod support;
 mod topics;

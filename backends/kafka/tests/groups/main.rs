@@ -4,8 +4,22 @@
 
 mod assignments;
 mod brokers;
+#[cfg(unix)]
+#[path = "../../../file/tests/leases/children.rs"]
+mod children;
+mod failover;
+mod growing;
+mod growth;
+mod isolation;
+mod leases;
+mod letters;
+mod members;
+mod own_store;
+mod park_topics;
+mod paused;
 mod proxy;
 mod shutdown;
+mod stopped;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -1,0 +1,175 @@
+//! The cases that a barrier which samples once, or samples the wrong offset, would miss.
+
+use std::ops::Range;
+
+use futures::executor::block_on;
+use procession_core::{Budget, ConsumerBuilder, ErrorKind, Letters, Log, Policy, Record, SeekTo};
+use procession_memory::MemoryStore;
+use rdkafka::ClientConfig;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+
+use super::{Topic, key_in, wait, waits_at_a_barrier};
+use crate::support::{self, Member, PATIENCE, Site};
+
+fn append(topic: &Topic, partition: u32, key: &str, number: u64) {
+    topic.site.append(partition, [Record::new(key.to_owned(), number.to_string())]);
+}
+
+/// Waits until a record waits at a barrier, and fails if the key goes on instead.
+#[track_caller]
+fn assert_waits(topic: &Topic, member: &Member, key: &str, done: &[u64]) {
+    wait("a barrier", || waits_at_a_barrier(&member.handle) || topic.done(key).len() > done.len());
+    assert_eq!(topic.done(key), done);
+}
+
+#[track_caller]
+fn assert_done(topic: &Topic, key: &str, done: &[u64]) {
+    wait("the key's records", || topic.done(key).len() >= done.len());
+    assert_eq!(topic.done(key), done);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_producer_that_switches_late_keeps_its_order() {
+    switch_late(|builder| builder);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn the_barrier_follows_progress_in_a_store_of_the_user() {
+    switch_late(|builder| builder.store(MemoryStore::new()));
+}
+
+fn switch_late(configure: fn(ConsumerBuilder) -> ConsumerBuilder) {
+    let topic = Topic::new(1, true);
+    let member = topic.start(configure(topic.builder()));
+    member.wait_for_partitions(1);
+    topic.grow(2);
+    // The new partition is already in use, and its parent is empty.
+    append(&topic, 1, "early", 0);
+    assert_done(&topic, "early", &[0]);
+    topic.seen().held = Some(1);
+    append(&topic, 0, "late", 1);
+    append(&topic, 1, "late", 2);
+    assert_waits(&topic, &member, "late", &[]);
+    topic.seen().held = None;
+    assert_done(&topic, "late", &[1, 2]);
+    member.leave();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn the_barrier_waits_for_an_open_transaction_and_passes_its_marker() {
+    let topic = Topic::new(1, true);
+    topic.grow(2);
+    let producer = transactional(&topic);
+    begin(&producer, &topic, "0");
+    append(&topic, 1, "k", 1);
+    let member = topic.start(topic.builder());
+    assert_waits(&topic, &member, "k", &[]);
+    producer.commit_transaction(PATIENCE).unwrap();
+    assert_done(&topic, "k", &[0, 1]);
+    // The parent now ends with an aborted record between two markers.
+    begin(&producer, &topic, "9");
+    producer.abort_transaction(PATIENCE).unwrap();
+    append(&topic, 1, "k", 2);
+    assert_done(&topic, "k", &[0, 1, 2]);
+    member.leave();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_new_subscription_and_a_replay_keep_order_across_repeated_growth() {
+    let (topic, key) = (Topic::new(2, true), key_in(7, 8));
+    for (number, partitions) in [(0, 2), (1, 4), (2, 8)] {
+        let log = topic.log();
+        block_on(log.resize(partitions)).unwrap();
+        let receipt = block_on(log.producer().send(Record::new(key.clone(), number.to_string())));
+        assert_eq!(receipt.unwrap().partition.get(), partitions - 1);
+    }
+    for held in [0, 1] {
+        topic.seen().done.clear();
+        topic.seen().held = Some(held);
+        let member = topic.start(topic.builder());
+        assert_done(&topic, &key, &[0][..held as usize]);
+        assert_waits(&topic, &member, &key, &[0][..held as usize]);
+        topic.seen().held = None;
+        assert_done(&topic, &key, &[0, 1, 2]);
+        member.leave();
+        let offsets = topic.log().offsets(&*topic.site.subscription);
+        block_on(offsets.seek(SeekTo::Earliest).execute()).unwrap();
+    }
+    topic.seen().done.clear();
+    topic.finish(topic.builder());
+    assert_eq!(topic.done(&key), [0, 1, 2]);
+    assert_eq!(topic.changes(), []);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_parked_key_waits_in_its_new_partition_until_it_is_redriven() {
+    let (topic, parked) = (Topic::new(1, true), Site::new(&support::broker(), "parked", 1).log());
+    let builder = || topic.builder().on_exhausted(Policy::park(parked.clone()));
+    topic.seen().failing = Some(0);
+    append(&topic, 0, "bad", 0);
+    topic.finish(builder());
+    topic.grow(2);
+    append(&topic, 1, "bad", 1);
+    append(&topic, 1, "good", 1);
+    let member = topic.start(builder());
+    assert_done(&topic, "good", &[1]);
+    assert_eq!(topic.done("bad"), [0; 0]);
+    topic.seen().failing = None;
+    block_on(Letters::new(parked.clone()).redrive("bad")).unwrap();
+    assert_done(&topic, "bad", &[0, 1]);
+    member.leave();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn growth_that_is_no_multiple_stops_a_member_with_the_barrier() {
+    let topic = Topic::new(2, true);
+    let member = topic.start(topic.builder());
+    member.wait_for_partitions(2);
+    topic.grow(3);
+    append(&topic, 2, "k", 0);
+    let connect = |original| topic.site.options().growth_barrier(original).connect_blocking();
+    for error in [member.end().unwrap_err(), connect(2).unwrap_err(), connect(6).unwrap_err()] {
+        assert_eq!(error.kind(), ErrorKind::Config);
+        assert!(error.to_string().contains("and 3 is not"), "{error}");
+    }
+    assert_eq!((topic.done("k"), topic.changes()), (vec![], vec![(2, 3, false)]));
+    assert!(connect(0).unwrap_err().to_string().contains("`growth_barrier` is 0"));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_waiting_backlog_that_exceeds_the_budget_does_not_starve_its_parent() {
+    let topic = Topic::new(1, true);
+    topic.grow(2);
+    let records =
+        |numbers: Range<u64>| numbers.map(|n| Record::new(format!("k{}", n % 10), n.to_string()));
+    topic.site.append(0, records(0..1_000));
+    topic.site.append(1, records(1_000..2_000));
+    topic.finish(topic.builder().budget(Budget::new(200, 64 << 10)));
+    for key in 0..10 {
+        assert_eq!(topic.done(&format!("k{key}")), Vec::from_iter((key..2_000).step_by(10)));
+    }
+}
+
+pub(crate) fn transactional(topic: &Topic) -> BaseProducer {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", support::broker()).set("transactional.id", &topic.site.topic);
+    let producer: BaseProducer = config.create().unwrap();
+    producer.init_transactions(PATIENCE).unwrap();
+    producer
+}
+
+/// Opens a transaction with one record in partition 0.
+pub(crate) fn begin(producer: &BaseProducer, topic: &Topic, payload: &str) {
+    producer.begin_transaction().unwrap();
+    producer
+        .send(BaseRecord::to(&topic.site.topic).partition(0).key("k").payload(payload))
+        .unwrap();
+    producer.flush(PATIENCE).unwrap();
+}

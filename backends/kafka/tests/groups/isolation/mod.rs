@@ -1,0 +1,6 @@
+//! Isolation of lagging groups on a real broker, with the default settings of the consumer and the client.
+
+mod backlog;
+mod deletion;
+mod handoff;
+mod topic;

@@ -1,0 +1,126 @@
+//! Goal: members whose progress lies in somebody else's store hand over as by plan. Method: a store that is as
+//! those of databases are: its futures need the runtime that the consumer is polled in.
+
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::executor::block_on;
+use procession_core::{
+    Commit, Committed, Epoch, Error, ErrorKind, Key, Offset, OffsetStore, Progress, Record, Turn,
+};
+use procession_kafka::KafkaLog;
+
+use crate::support::{Admin, Cluster, Member, PATIENCE, Site, Step, sleep};
+
+thread_local! {
+    /// As the context of a runtime: only the threads that run consumers are in it.
+    static AT_HOME: Cell<bool> = const { Cell::new(false) };
+}
+
+#[derive(Clone, Debug, Default)]
+struct Database(Arc<Mutex<HashMap<Key, (Epoch, Progress)>>>);
+
+#[async_trait]
+impl OffsetStore for Database {
+    async fn claim(
+        &self,
+        key: &Key,
+        floor: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        assert!(AT_HOME.get(), "there is no reactor running");
+        let mut all = self.0.lock().unwrap();
+        let known = all.get(key).cloned();
+        let epoch =
+            known.as_ref().and_then(|(epoch, _)| epoch.next()).map_or(floor, |e| e.max(floor));
+        let progress = known.map(|(_, progress)| progress).or_else(|| start.map(Progress::at));
+        let Some(progress) = progress else { return Ok(None) };
+        all.insert(key.clone(), (epoch, progress.clone()));
+        Ok(Some((epoch, progress)))
+    }
+
+    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        assert!(AT_HOME.get(), "there is no reactor running");
+        let mut all = self.0.lock().unwrap();
+        let commit = |commit: &Commit<'_>| {
+            let (epoch, progress) = all.get_mut(commit.key).expect("it was claimed");
+            if *epoch > commit.epoch {
+                return Committed::Fenced(*epoch);
+            }
+            *progress = commit.progress.clone();
+            Committed::Done
+        };
+        Ok(batch.iter().map(commit).collect())
+    }
+
+    async fn list(&self) -> Result<Vec<Key>, Error> {
+        Ok(self.0.lock().unwrap().keys().cloned().collect())
+    }
+
+    async fn forget(&self, key: &Key) -> Result<(), Error> {
+        self.0.lock().unwrap().remove(key);
+        Ok(())
+    }
+}
+
+#[test]
+fn what_is_finished_is_committed_to_a_store_of_the_user_before_a_partition_is_let_go() {
+    let cluster = Cluster::new(1);
+    let site = Site::mocked(&cluster, "database", 4);
+    let records = site.fill(40, 5);
+    let database = Database::default();
+    let join = |name| {
+        // Nothing is committed but what the handoff commits.
+        let builder = site.builder(name).commit_every(PATIENCE).store(database.clone());
+        let story = site.story.clone();
+        Member::start(builder.build().unwrap(), move |consumer| {
+            AT_HOME.set(true);
+            block_on(consumer.run(move |turn: Turn| {
+                let (story, place) = (story.clone(), (turn.partition(), turn.offset()));
+                async move {
+                    sleep(Duration::from_millis(2)).await;
+                    story.tell(Step::Done(place));
+                    Ok::<_, Error>(())
+                }
+            }))
+        })
+    };
+    let first = join("m1");
+    site.story.wait_for(records);
+    let second = join("m2");
+    second.wait_for_partitions(1);
+    let more = site.fill(40, 1);
+    site.story.wait_for(records + more);
+    first.leave();
+    second.leave();
+    assert_eq!(site.story.repeats(), 0);
+    site.assert_sound(Some(0));
+}
+
+/// Goal: the progress of a deleted topic is not taken for that of the next one of its name. Method: a log that was
+/// connected before, by which a store of the user finds it.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn whoever_keeps_a_log_does_not_join_another_topic_with_it() {
+    let brokers = crate::support::broker();
+    let site = Site::new(&brokers, "kept", 1);
+    let database = Database::default();
+    let run = |log: &KafkaLog| {
+        AT_HOME.set(true);
+        let builder = log.subscribe(&*site.subscription).store(database.clone()).until_end();
+        block_on(builder.run(|_: Turn| async { Ok::<_, Error>(()) }))
+    };
+    let fill = |records| site.append(0, (0..records).map(|n: u32| Record::new("a", n.to_string())));
+    fill(10);
+    let kept = site.log();
+    assert_eq!(run(&kept).unwrap().records_done, 10);
+    Admin::new(&brokers).make_anew(&brokers, &site.topic, 1);
+    fill(30);
+    let error = run(&kept).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NotFound, "{error:?}");
+    assert!(format!("{error:?}").contains("connect again"), "{error:?}");
+    assert_eq!(run(&site.log()).unwrap().records_done, 30);
+}

@@ -1,0 +1,170 @@
+//! Park topics with the broker's default settings: offset resets, retention and compaction.
+
+use std::future::ready;
+use std::num::NonZeroU32;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::executor::block_on;
+use futures::future::try_join_all;
+use procession_core::{
+    Budget, ConsumerBuilder, Error, ErrorKind, Failure, Letters, Log, Offset, Partition, Policy,
+    Position, Record, Stored, Timestamp, Want,
+};
+use procession_kafka::KafkaLog;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::{ClientConfig, TopicPartitionList};
+
+use crate::support::{Admin, PATIENCE, topic_name};
+
+const FIRST: Partition = Partition::new(0);
+
+struct Topics {
+    brokers: String,
+    source: KafkaLog,
+    parked: KafkaLog,
+    subscription: String,
+    warnings: Arc<Mutex<Vec<String>>>,
+}
+
+impl Topics {
+    fn new(source: &[(&str, &str)], parked: &[(&str, &str)]) -> Self {
+        let brokers = crate::support::broker();
+        let topic = |purpose, properties: &[(&str, &str)]| {
+            let name = topic_name(purpose);
+            if !properties.is_empty() {
+                block_on(Admin::new(&brokers).create(&name, 1, properties));
+            }
+            KafkaLog::connect(&brokers, name).create(NonZeroU32::MIN, 1).connect_blocking().unwrap()
+        };
+        let (source, parked) = (topic("source", source), topic("parked", parked));
+        Self {
+            brokers,
+            source,
+            parked,
+            subscription: topic_name("group"),
+            warnings: Arc::default(),
+        }
+    }
+
+    fn send(&self, records: impl IntoIterator<Item = Record>) {
+        let producer = self.source.producer();
+        block_on(try_join_all(records.into_iter().map(|record| producer.send(record)))).unwrap();
+    }
+
+    fn builder(&self) -> ConsumerBuilder {
+        let warnings = Arc::clone(&self.warnings);
+        self.source
+            .subscribe(&*self.subscription)
+            .on_exhausted(Policy::park(self.parked.clone()))
+            .on_warning(move |warning| warnings.lock().unwrap().push(warning.to_string()))
+    }
+
+    /// Commits offset 0 without metadata, as `kafka-consumer-groups --reset-offsets` does.
+    fn reset(&self) {
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", &self.brokers).set("group.id", &self.subscription);
+        let mut offsets = TopicPartitionList::new();
+        let start = rdkafka::Offset::Offset(0);
+        offsets.add_partition_offset(&self.source.info().name, 0, start).unwrap();
+        config.create::<BaseConsumer>().unwrap().commit(&offsets, CommitMode::Sync).unwrap();
+    }
+
+    fn redrive(&self) -> Vec<Stored> {
+        block_on(Letters::new(self.parked.clone()).redrive_all()).unwrap();
+        run(self.builder(), &[]).unwrap()
+    }
+}
+
+/// Runs to the end, failing the records at `bad`. Returns the handled records.
+fn run(builder: ConsumerBuilder, bad: &'static [u64]) -> Result<Vec<Stored>, Error> {
+    let (sender, handled) = std::sync::mpsc::channel();
+    block_on(builder.until_end().run(move |turn| {
+        if bad.contains(&turn.offset().get()) {
+            return ready(Err(Failure::permanent("rejected")));
+        }
+        sender.send(turn.record().clone()).unwrap();
+        ready(Ok(()))
+    }))?;
+    Ok(handled.try_iter().collect())
+}
+
+fn read(log: &KafkaLog) -> Vec<Stored> {
+    let (mut from, mut records) = (Offset::ZERO, Vec::new());
+    let read = |from| {
+        block_on(log.read(&[Want { partition: FIRST, from, max: Budget::MAX }], Budget::MAX))
+    };
+    while let Some(chunk) = read(from).unwrap().pop() {
+        from = chunk.next;
+        records.extend(chunk.records);
+    }
+    records
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_offset_reset_replays_records_that_were_parked_and_redriven() {
+    let topics = Topics::new(&[], &[]);
+    topics.send((0..100).map(|n| Record::new(format!("key-{}", n % 10), "")));
+    assert_eq!(run(topics.builder(), &[60, 61, 62]).unwrap().len(), 88);
+    assert_eq!(topics.redrive().len(), 12);
+    topics.reset();
+    assert_eq!(run(topics.builder(), &[]).unwrap().len(), 100);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_parked_record_that_was_compacted_away_survives_an_offset_reset() {
+    let topics = Topics::new(&[("cleanup.policy", "compact"), ("segment.ms", "100")], &[]);
+    topics.send([Record::new("other", ""), Record::new("key", "old")]);
+    run(topics.builder(), &[1]).unwrap();
+    topics.send([Record::new("key", "new")]);
+    run(topics.builder(), &[]).unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    while read(&topics.source).iter().any(|stored| stored.payload() == b"old") {
+        assert!(Instant::now() < deadline, "the topic was not compacted");
+        topics.send([Record::new("filler", "")]);
+    }
+    topics.reset();
+    assert!(run(topics.builder(), &[]).unwrap().iter().all(|stored| stored.payload().is_empty()));
+    let redriven = topics.redrive();
+    assert_eq!(redriven.iter().map(Stored::payload).collect::<Vec<_>>(), [b"old", b"new"]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn default_retention_is_reported_and_a_loss_stops_the_consumer() {
+    let topics = Topics::new(&[], &[]);
+    topics.send([Record::new("key", "old")]);
+    run(topics.builder(), &[0]).unwrap();
+    let end = block_on(topics.parked.ends(Position::End)).unwrap()[0];
+    block_on(Admin::new(&topics.brokers).trim(&topics.parked.info().name, FIRST, end));
+    topics.send([Record::new("key", "new")]);
+    assert_eq!(run(topics.builder(), &[]).unwrap_err().kind(), ErrorKind::Trimmed);
+    assert_eq!(run(topics.builder().abandon_letters(), &[]).unwrap().len(), 1);
+    let first = topics.warnings.lock().unwrap().remove(0);
+    assert!(first.contains("retention") && first.contains("604800s"), "{first}");
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn retention_of_a_parked_record_counts_from_when_it_was_parked() {
+    let topics = Topics::new(&[], &[]);
+    let now = SystemTime::now();
+    let original = Timestamp::from(now - Duration::from_secs(3600));
+    topics.send([Record::new("key", "").with_timestamp(original)]);
+    run(topics.builder(), &[0]).unwrap();
+    for stored in read(&topics.parked) {
+        assert!(stored.log_time >= Timestamp::from(now), "{stored:?}");
+    }
+    assert_eq!(topics.redrive()[0].record.timestamp(), Some(original));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_compacted_park_topic_is_refused_at_start() {
+    let topics = Topics::new(&[], &[("cleanup.policy", "compact,delete")]);
+    let error = run(topics.builder(), &[]).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+    assert!(error.to_string().contains("compaction"), "{error}");
+}

@@ -1,0 +1,63 @@
+//! Compiles the Rust blocks of the manual: `cargo test --features full --doc`.
+
+#[cfg(all(doctest, feature = "full"))]
+mod manual {
+    #[doc = include_str!("../README.md")]
+    struct Readme;
+
+    #[doc = include_str!("../docs/tutorial.md")]
+    struct Tutorial;
+
+    #[doc = include_str!("../docs/consuming.md")]
+    struct Consuming;
+
+    #[doc = include_str!("../docs/inbox.md")]
+    struct Inbox;
+
+    #[doc = include_str!("../docs/outbox.md")]
+    struct Outbox;
+
+    #[doc = include_str!("../docs/versions.md")]
+    struct Versions;
+
+    #[doc = include_str!("../docs/spool.md")]
+    struct Spool;
+
+    #[doc = include_str!("../docs/failure.md")]
+    struct Failures;
+
+    #[doc = include_str!("../docs/kafka.md")]
+    struct Kafka;
+
+    #[doc = include_str!("../docs/resizing.md")]
+    struct Resizing;
+
+    #[cfg(unix)]
+    #[doc = include_str!("../docs/sharing.md")]
+    struct Sharing;
+
+    #[doc = include_str!("../docs/hot-keys.md")]
+    struct HotKeys;
+
+    #[cfg(unix)]
+    #[doc = include_str!("../docs/leases.md")]
+    struct Leases;
+
+    #[doc = include_str!("../docs/keys.md")]
+    struct Keys;
+
+    #[doc = include_str!("../docs/admin.md")]
+    struct Admin;
+
+    #[doc = include_str!("../docs/metrics.md")]
+    struct Metrics;
+
+    #[doc = include_str!("../docs/tracing.md")]
+    struct Tracing;
+
+    #[doc = include_str!("../docs/operations.md")]
+    struct Operations;
+
+    #[doc = include_str!("../docs/migrating.md")]
+    struct Migrating;
+}

@@ -1,0 +1,13 @@
+//! The inbox and reconciliation, on real databases.
+
+mod applying;
+mod classes;
+mod connections;
+mod faults;
+mod fencing;
+mod fixtures;
+mod leases;
+mod maintenance;
+mod replays;
+mod resizing;
+mod traces;

@@ -1,0 +1,11 @@
+//! The inbox, the outbox, version checks and migrations, on SQLite and PostgreSQL.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+mod compat;
+mod inbox;
+mod outbox;
+mod proxy;
+mod schema;
+mod support;
+mod versions;

@@ -1,0 +1,13 @@
+//! The outbox and its relay, on both databases.
+
+mod connections;
+mod enqueue;
+mod event_table;
+mod failures;
+mod holds;
+mod hot_keys;
+mod logs;
+mod numbers;
+mod relays;
+mod schemas;
+mod snapshots;

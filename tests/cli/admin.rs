@@ -1,0 +1,125 @@
+//! `consume --admin`, run as the real binary.
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use futures::executor::block_on;
+use procession::{FileLog, Record};
+use tempfile::TempDir;
+
+const VARIABLE: &str = "PROCESSION_ADMIN_TOKEN";
+/// Fails permanently until the file `fixed` exists, and then saves the payload and the variable.
+const SCRIPT: &str =
+    r#"[ -e fixed ] || exit 65; echo "$(cat) ${PROCESSION_ADMIN_TOKEN-unset}" > handled"#;
+
+#[test]
+fn a_parked_record_is_redriven_with_the_token_that_commands_do_not_see() {
+    let dir = folder_with_log();
+    let mut consumer = Consumer::start(consume(dir.path(), "127.0.0.1:0").env(VARIABLE, "secret"));
+    wait_until(|| consumer.request("GET /api/explain?key=a", "").contains(r#""state":"parked""#));
+    assert!(consumer.request("GET /metrics", "").starts_with("HTTP/1.1 200"));
+
+    fs::write(dir.path().join("fixed"), "").unwrap();
+    assert!(consumer.request("POST /api/redrive?key=a", "").starts_with("HTTP/1.1 401"));
+    let reply = consumer.request("POST /api/redrive?key=a", "Authorization: Bearer secret\r\n");
+    assert!(reply.starts_with("HTTP/1.1 200"), "{reply}");
+    assert_eq!(consumer.printed("admin action: "), "redrive key=a");
+    wait_until(|| fs::read(dir.path().join("handled")).is_ok_and(|it| it == b"1 unset\n"));
+}
+
+#[test]
+fn a_token_file_takes_precedence_over_the_variable() {
+    let dir = folder_with_log();
+    fs::write(dir.path().join("token"), "from-file\n").unwrap();
+    let options = "127.0.0.1:0 --admin-token-file token --admin-host billing.test";
+    let consumer = Consumer::start(consume(dir.path(), options).env(VARIABLE, "secret"));
+    for (token, status) in [("secret", "HTTP/1.1 401"), ("from-file", "HTTP/1.1 200")] {
+        let headers = format!("Host: billing.test\r\nAuthorization: Bearer {token}\r\n");
+        assert!(consumer.request("POST /api/pause", &headers).starts_with(status));
+    }
+}
+
+#[test]
+fn bad_admin_options_fail_before_a_record_is_handled() {
+    let dir = folder_with_log();
+    fs::write(dir.path().join("fixed"), "").unwrap();
+    fs::write(dir.path().join("long"), "t".repeat(5000)).unwrap();
+    for (options, error) in [
+        ("0.0.0.0:0", "set PROCESSION_ADMIN_TOKEN or pass --admin-token-file"),
+        ("9464", "use HOST:PORT"),
+        ("127.0.0.1:0 --admin-token-file fixed", "it is empty"),
+        ("127.0.0.1:0 --admin-token-file missing", "cannot read the admin token from missing"),
+        ("127.0.0.1:0 --admin-token-file long", "longer than 4096 bytes"),
+    ] {
+        let output = consume(dir.path(), options).arg("--until-end").output().unwrap();
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(1) && message.contains(error), "{options}: {message}");
+    }
+    assert!(!dir.path().join("handled").exists());
+}
+
+fn folder_with_log() -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let options = FileLog::open(dir.path().join("log")).partitions(1).segment_bytes(4 << 20);
+    let log = options.open_blocking().unwrap();
+    block_on(log.producer().send(Record::new("a", "1"))).unwrap();
+    block_on(log.close()).unwrap();
+    dir
+}
+
+fn consume(dir: &Path, admin_options: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
+    command.args(["consume", "log", "--subscription", "s", "--park", "parked", "--exec", SCRIPT]);
+    command.arg("--admin").args(admin_options.split(' ')).current_dir(dir).env_remove(VARIABLE);
+    command
+}
+
+/// Killed when it is dropped.
+struct Consumer {
+    child: Child,
+    errors: BufReader<std::process::ChildStderr>,
+    address: String,
+}
+
+impl Consumer {
+    fn start(command: &mut Command) -> Self {
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let errors = BufReader::new(child.stderr.take().unwrap());
+        let mut consumer = Self { child, errors, address: String::new() };
+        consumer.address = consumer.printed("admin: http://").replace('/', "");
+        consumer
+    }
+
+    /// The rest of the next line on standard error that contains `label`.
+    fn printed(&mut self, label: &str) -> String {
+        let mut lines = (&mut self.errors).lines().map(Result::unwrap);
+        lines.find_map(|line| Some(line.split_once(label)?.1.to_owned())).expect(label)
+    }
+
+    fn request(&self, line: &str, headers: &str) -> String {
+        let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
+        let mut stream = TcpStream::connect(&self.address).unwrap();
+        stream.write_all(format!("{line} HTTP/1.1\r\n{host}{headers}\r\n").as_bytes()).unwrap();
+        io::read_to_string(stream).unwrap()
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        _ = self.child.kill();
+        _ = self.child.wait();
+    }
+}
+
+#[track_caller]
+fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out");
+        thread::sleep(Duration::from_millis(10));
+    }
+}

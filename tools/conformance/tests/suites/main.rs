@@ -1,0 +1,6 @@
+//! The suites pass on correct implementations, and each check fails on a faulty one.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
+
+mod backends;
+mod executors;

@@ -1,0 +1,106 @@
+//! What the simulation says of the product, and what makes it worth something.
+
+use procession_sim::{Bug, Coverage, Outcome, Plan, run, shrink};
+
+/// How many seeds: more in the long form.
+fn seeds(default: u64) -> u64 {
+    std::env::var("PROCESSION_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(default)
+}
+
+/// Goal: every promise holds, whatever goes wrong; and things do go wrong. Method: many seeds, each
+/// judged by the history checker and by what the run itself knows; the counters of what they went
+/// through are not zero.
+#[test]
+fn every_promise_holds_under_every_fault_for_many_seeds() {
+    let mut sum = Coverage::default();
+    for seed in 0..seeds(150) {
+        let outcome = run(&Plan::of(seed));
+        if let Some(failure) = outcome.failure {
+            panic!(
+                "seed {seed}: {failure}\nagain: cargo run --release -p procession-sim -- --seed {seed}"
+            );
+        }
+        sum.add(&outcome.coverage);
+    }
+    println!("{sum}");
+    for (name, count) in sum.all() {
+        // What is rare has its chance in the long form.
+        let rare = ["forced", "zombies", "fenced_effects", "fenced_commits", "full_disk_refusals"];
+        let needed = u64::from(!rare.contains(&name) || sum.seeds >= 1000);
+        assert!(count >= needed, "{name}: nothing of the kind happened in {} seeds", sum.seeds);
+    }
+}
+
+#[test]
+fn one_seed_is_one_run_to_the_byte() {
+    // The larger seeds resume or release many groups at once, which must not follow the order of a hash map.
+    for seed in (0..12).chain([95, 121, 176, 1436, 1473]) {
+        let (first, second) = (run(&Plan::of(seed)), run(&Plan::of(seed)));
+        assert!(first.history == second.history, "seed {seed}: two histories");
+        assert_eq!(first.coverage, second.coverage, "seed {seed}");
+        assert!(first.history.lines().count() > 100, "seed {seed}");
+    }
+    assert!(run(&Plan::of(0)).history != run(&Plan::of(1)).history, "two seeds, one run");
+}
+
+/// The same runs, on threads that came and went and beside each other, are the same.
+#[test]
+fn a_run_does_not_depend_on_the_thread_it_runs_on() {
+    let here: Vec<String> = (20..24).map(|seed| run(&Plan::of(seed)).history).collect();
+    let threads: Vec<_> =
+        (20..24).map(|seed| std::thread::spawn(move || run(&Plan::of(seed)).history)).collect();
+    for (here, there) in here.into_iter().zip(threads) {
+        assert!(here == there.join().unwrap());
+    }
+}
+
+fn first_failure(bug: Bug) -> Outcome {
+    let planted = |seed| {
+        let mut plan = Plan::of(seed);
+        plan.planted = Some(bug);
+        plan
+    };
+    let mut outcomes = (0..40).map(|seed| run(&planted(seed)));
+    outcomes.find(|outcome| outcome.failure.is_some()).unwrap()
+}
+
+fn codes_of(bug: Bug) -> &'static [&'static str] {
+    match bug {
+        Bug::FinishesFailures => &["A3", "A4", "A5"],
+        Bug::Overtakes => &["A1", "A3", "A5"],
+        Bug::StartsTooFar => &["A3", "A4", "A5", "A14", "stuck", "error"],
+        // The log notices that the disk lied, when it is opened or read, or what was acknowledged is missed.
+        Bug::LosesSyncs => &["A4", "open", "error", "ledger"],
+        _ => &[],
+    }
+}
+
+#[test]
+fn every_planted_fault_of_the_product_is_found() {
+    for (name, bug) in Bug::ALL {
+        let failure = first_failure(bug).failure.unwrap();
+        assert!(codes_of(bug).contains(&&*failure.code), "{name}: {failure}");
+    }
+}
+
+#[test]
+fn a_run_that_fails_is_shrunk_to_a_short_one_that_fails_alike() {
+    let failed = first_failure(Bug::Overtakes);
+    let shortest = shrink(&failed, run);
+    let code = |outcome: &Outcome| outcome.failure.as_ref().unwrap().code.clone();
+    assert_eq!(code(&shortest), code(&failed));
+    assert!(shortest.plan.records <= 8, "{:?}", shortest.plan);
+    assert!(shortest.history.lines().count() < 60, "{}", shortest.history);
+    // The plan says it all: run again, it fails again.
+    assert_eq!(run(&shortest.plan).history, shortest.history);
+}
+
+/// 1832: a power cut while the progress store recovers from a kill.
+/// 3598: a crash during a redrive that includes a dead letter written after the request.
+#[test]
+fn rare_crashes_during_recovery_and_redrive_keep_every_promise() {
+    for seed in [1832, 3598] {
+        let failure = run(&Plan::of(seed)).failure.map(|failure| failure.to_string());
+        assert_eq!(failure, None, "seed {seed}");
+    }
+}
