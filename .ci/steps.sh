@@ -3,8 +3,8 @@
 # Source this file from the repository root.
 
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
-# Most builds start cold, and a panic reports its line without debug information.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=none CARGO_PROFILE_RELEASE_DEBUG=none
+# Most builds start cold.
+export CARGO_INCREMENTAL=0
 # Steps start their own servers, because some of them pause and restart the server.
 unset PROCESSION_KAFKA PROCESSION_KAFKA_SECURE PROCESSION_KAFKA_CA PROCESSION_KAFKA_STATE
 unset PROCESSION_POSTGRES PROCESSION_POSTGRES_STATE PROCESSION_PGBOUNCER
