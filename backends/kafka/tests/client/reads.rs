@@ -121,7 +121,7 @@ fn records_that_are_deleted_after_they_were_fetched_ahead_are_trimmed() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_read_succeeds_after_one_that_found_several_partitions_trimmed() {
-    let brokers = support::broker();
+    let brokers = crate::support::broker();
     let site = Site::new(&brokers, "all-trimmed", 4);
     let (log, admin) = (site.log(), Admin::new(&brokers));
     for partition in 0..4 {
