@@ -66,9 +66,9 @@ mod plot;
 mod queue;
 mod ranges;
 mod record;
-mod report;
 #[cfg(test)]
-mod slow;
+mod reference;
+mod report;
 
 pub use check::{Checker, Options};
 pub use event::{Applied, Committed, Event, Group, Owner, Parting, Place, Sent, Verdict};

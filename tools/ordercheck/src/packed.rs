@@ -7,8 +7,31 @@
 
 use std::collections::BTreeMap;
 
-/// Rows in a full chunk. Small in tests, so that short histories are packed too.
-const CHUNK: usize = if cfg!(test) { 4 } else { 512 };
+/// Rows in a full chunk.
+const CHUNK: Bound = Bound { normal: 512, in_tests: 4 };
+
+/// How much the checker keeps before it packs or forgets. Small in unit tests, so that short
+/// histories reach it.
+pub(crate) struct Bound {
+    pub(crate) normal: usize,
+    pub(crate) in_tests: usize,
+}
+
+impl Bound {
+    pub(crate) fn get(&self) -> usize {
+        #[cfg(test)]
+        if KEEP_ALL.get() {
+            return 1 << 20;
+        }
+        if cfg!(test) { self.in_tests } else { self.normal }
+    }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// Lifts every [`Bound`], so that a test can compare the reports with and without them.
+    pub(crate) static KEEP_ALL: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
 
 pub(crate) type Row<const N: usize> = [u64; N];
 
@@ -41,7 +64,7 @@ impl<const N: usize> Table<N> {
     /// Adds a row that is not in the table.
     pub(crate) fn insert(&mut self, key: i64, row: Row<N>) {
         self.hot.insert(key, row);
-        if self.hot.len() >= 2 * CHUNK {
+        if self.hot.len() >= 2 * CHUNK.get() {
             self.pack();
         }
     }
@@ -76,7 +99,7 @@ impl<const N: usize> Table<N> {
 
     /// Packs the lowest rows at hand, together with the chunks they fall into.
     fn pack(&mut self) {
-        let Some(end) = self.hot.keys().nth(CHUNK).copied() else { return };
+        let Some(end) = self.hot.keys().nth(CHUNK.get()).copied() else { return };
         let above = self.hot.split_off(&end);
         let mut rows: Vec<_> = std::mem::replace(&mut self.hot, above).into_iter().collect();
         let (Some((first, _)), Some((last, _))) = (rows.first().copied(), rows.last().copied())
@@ -92,7 +115,7 @@ impl<const N: usize> Table<N> {
             }
             rows.sort_unstable_by_key(|(key, _)| *key);
         }
-        for piece in rows.chunks(CHUNK) {
+        for piece in rows.chunks(CHUNK.get()) {
             self.cold.insert(piece[0].0, Chunk::pack(piece));
         }
     }
@@ -236,7 +259,7 @@ mod tests {
             let mut keys: Vec<i64> = table.keys(|_, _| false).collect();
             keys.sort_unstable();
             assert!(keys.iter().eq(plain.keys()));
-            assert!(table.keys(|_, _| true).count() < 2 * CHUNK);
+            assert!(table.keys(|_, _| true).count() < 2 * CHUNK.get());
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 
 use super::log::Pos;
+use crate::packed::Bound;
 
 /// Peaks at hand of each partition that a group was routed to.
-const KEPT: usize = if cfg!(test) { 2 } else { 8 };
+const KEPT: Bound = Bound { normal: 8, in_tests: 2 };
 
 /// By rank and partition.
 #[derive(Debug, Default)]
@@ -59,7 +60,7 @@ impl Peaks {
             return;
         };
         if tower.kept.back().is_none_or(|(offset, _)| *offset < pos.offset) {
-            if tower.kept.len() == KEPT {
+            if tower.kept.len() == KEPT.get() {
                 tower.kept.pop_front();
                 tower.cut = true;
             }

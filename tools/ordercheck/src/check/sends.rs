@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::log::Pos;
+use crate::packed::Bound;
 use crate::queue::Queue;
 use crate::ranges::Ranges;
 
 /// Stored records of a group that wait for the line of their send to be noted beside them. Those
 /// beyond it, and those that are packed by then, have it in a map of their own.
-const WAITING: usize = if cfg!(test) { 2 } else { 16 };
+const WAITING: Bound = Bound { normal: 16, in_tests: 2 };
 
 #[derive(Debug, Default)]
 pub(super) struct Sends {
@@ -97,7 +98,7 @@ impl Sends {
         let sent = self.open.remove(&seq);
         if sent.is_none() {
             self.waiting.insert(seq, (pos.partition, pos.offset));
-            if self.waiting.len() > WAITING {
+            if self.waiting.len() > WAITING.get() {
                 self.waiting.pop_first();
             }
         }

@@ -1,28 +1,27 @@
-//! Goal: the checker and the definitions agree on histories nobody thought of.
-//! Method: small random histories, judged by the checker and by a second reading of the rules
-//! that keeps no state: it looks at the whole history again for every question.
+//! The rules, evaluated by brute force: every question reads the whole history again.
 
-mod support;
+use std::collections::{BTreeMap, BTreeSet};
 
-use std::collections::BTreeSet;
-
-use procession_ordercheck::{
-    Applied, Checker, Committed, Event, Options, Owner, Parting, Place, Sent, Verdict, parse,
+use crate::{
+    Applied, Committed, Counts, Event, Isolated, Options, Owner, Parting, Place, Sent, Verdict,
+    parse_with_isolated,
 };
 
-/// The code, where, and the last line of the witness where both must agree on it.
-type Found = BTreeSet<(usize, i64, i64, usize)>;
+/// For each anomaly: the rule, the partition, the offset (-1 for none), and its last line (0 for
+/// rules that are checked at the end).
+pub(super) type Found = BTreeSet<(usize, i64, i64, usize)>;
 
-struct Reference {
+pub(super) struct Reference {
     events: Vec<Event>,
+    /// The `isolated` field of each line.
+    isolated: Vec<Option<Isolated>>,
+    /// The first `stored` line of each offset, ascending.
+    firsts: Vec<usize>,
     options: Options,
 }
 
 /// A stored record: line, partition, offset, group, seq.
 type Stored<'a> = (usize, i64, i64, &'a Vec<u8>, Option<i64>);
-
-/// A commit: next offset, finished ranges, result.
-type Commit<'a> = (i64, &'a Vec<(i64, i64)>, Committed);
 
 /// A position: rank, partition, offset.
 type Pos = (i64, i64, i64);
@@ -31,33 +30,40 @@ fn before(a: Pos, b: Pos) -> bool {
     if a.1 == b.1 { a.2 < b.2 } else { a.0 < b.0 }
 }
 
-fn covers(next: i64, done: &[(i64, i64)], offset: i64) -> bool {
+fn covers((next, done): (i64, &[(i64, i64)]), offset: i64) -> bool {
     offset < next || done.iter().any(|(from, to)| *from <= offset && offset < *to)
 }
 
 impl Reference {
+    pub(super) fn new(lines: &[String], options: Options) -> Self {
+        let parsed = lines.iter().map(|line| parse_with_isolated(0, line).unwrap());
+        let (events, isolated) = parsed.map(|(_, event, isolated)| (event, isolated)).unzip();
+        let mut reference = Self { events, isolated, firsts: Vec::new(), options };
+        let (mut stored, mut seen) = (reference.stored_lines(), BTreeSet::new());
+        stored.retain(|r| seen.insert((r.1, r.2)));
+        reference.firsts = stored.iter().map(|r| r.0).collect();
+        reference
+    }
+
     fn upto(&self, at: usize) -> impl DoubleEndedIterator<Item = (usize, &Event)> {
         self.events[..at].iter().enumerate()
     }
 
     /// The stored records before a line, each offset once.
-    fn stored(&self, at: usize) -> Vec<Stored<'_>> {
-        let mut seen = BTreeSet::new();
-        let mut stored = self.stored_lines(at);
-        stored.retain(|r| seen.insert((r.1, r.2)));
-        stored
+    fn stored(&self, at: usize) -> impl Iterator<Item = Stored<'_>> {
+        let lines = self.firsts.iter().take_while(move |line| **line < at);
+        lines.filter_map(|line| self.stored_by(*line))
     }
 
-    /// Every line that says that something is stored.
-    fn stored_lines(&self, at: usize) -> Vec<Stored<'_>> {
-        self.upto(at)
-            .filter_map(|(line, event)| match event {
-                Event::Stored { partition, offset, group, seq } => {
-                    Some((line, *partition, *offset, group, *seq))
-                }
-                _ => None,
-            })
-            .collect()
+    fn stored_lines(&self) -> Vec<Stored<'_>> {
+        (0..self.events.len()).filter_map(|line| self.stored_by(line)).collect()
+    }
+
+    fn stored_by(&self, line: usize) -> Option<Stored<'_>> {
+        let Event::Stored { partition, offset, group, seq } = &self.events[line] else {
+            return None;
+        };
+        Some((line, *partition, *offset, group, *seq))
     }
 
     /// The routes of a group before a line: line, partition, epoch.
@@ -69,7 +75,7 @@ impl Reference {
                     routes.push((line, *partition, *epoch));
                 }
                 Event::Stored { partition, group: other, .. }
-                    if other == group && routes.is_empty() =>
+                    if routes.is_empty() && other == group && self.firsts.contains(&line) =>
                 {
                     routes.push((line, *partition, i64::MIN));
                 }
@@ -80,23 +86,19 @@ impl Reference {
     }
 
     fn pos(&self, partition: i64, offset: i64, group: &[u8], at: usize) -> Pos {
-        let stored = self.stored(at);
-        let stored = stored.iter().find(|r| (r.1, r.2) == (partition, offset) && r.3 == group);
-        // The line itself counts: a first `stored` is its own route.
-        let routes = self.routes(group, stored.map_or(at, |record| record.0 + 1));
+        if self.options.partition_scope {
+            return (0, partition, offset);
+        }
+        let neighbours = |at| self.stored(at).filter(|r| r.1 == partition && r.3 == group);
+        // A stored record keeps the position that it had at its line.
+        let at = neighbours(at).find(|r| r.2 == offset).map_or(at, |r| r.0);
+        let routes = self.routes(group, at);
         let own = routes.iter().rev().find(|route| route.1 == partition).or_else(|| routes.last());
         let rank = own.map_or(i64::MIN, |route| route.2);
-        (if self.options.partition_scope { 0 } else { rank }, partition, offset)
-    }
-
-    /// The records of the group stored before a line and earlier in it.
-    fn earlier(&self, place: &Place, at: usize) -> Vec<Place> {
-        let pos = self.pos(place.partition, place.offset, &place.group, at);
-        let same = |partition| !self.options.partition_scope || partition == place.partition;
-        let stored = self.stored(at).into_iter();
-        let stored = stored.filter(|r| *r.3 == place.group && same(r.1));
-        let stored = stored.filter(|r| before(self.pos(r.1, r.2, r.3, at), pos));
-        stored.map(|r| Place { partition: r.1, offset: r.2, ..place.clone() }).collect()
+        // A record that is logged late is not on a later route than the next one.
+        let next = neighbours(at).map(|r| r.2).filter(|next| *next > offset).min();
+        let limit = next.map_or(rank, |next| self.pos(partition, next, group, at).0);
+        (rank.min(limit), partition, offset)
     }
 
     fn same_group(&self, a: &Place, b: &Place) -> bool {
@@ -112,6 +114,17 @@ impl Reference {
         match event {
             Event::End { place, verdict: Verdict::Ok, .. } | Event::Part { place, .. } => {
                 Self::is_at(place, sub, partition, offset)
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a trim or a reset passes the offset.
+    fn passes(event: &Event, sub: &str, partition: i64, offset: i64) -> bool {
+        match event {
+            Event::Trim { partition: p, offset: o } => *p == partition && offset < *o,
+            Event::Reset { sub: s, partition: p, offset: o } => {
+                s == sub && *p == partition && offset < *o
             }
             _ => false,
         }
@@ -143,7 +156,10 @@ impl Reference {
     }
 
     fn was_terminal(&self, sub: &str, partition: i64, offset: i64, at: usize) -> bool {
-        (0..=at).any(|then| self.terminal(sub, partition, offset, then))
+        self.events[..at].iter().any(|event| {
+            Self::closes(event, sub, partition, offset)
+                || Self::passes(event, sub, partition, offset)
+        })
     }
 
     fn was_redriven(&self, sub: &str, partition: i64, offset: i64, at: usize) -> bool {
@@ -195,7 +211,40 @@ impl Reference {
         open
     }
 
-    fn judge(&self) -> Found {
+    pub(super) fn counts(&self) -> Counts {
+        let (mut counts, mut groups) = (Counts::default(), BTreeSet::new());
+        // A turn is counted as a zombie where it ends, because it cannot stop being one.
+        let zombies = |line, member: Option<&String>| {
+            let mut open = self.open(line);
+            open.retain(|turn| member.is_none_or(|member| turn.2.member == *member));
+            open.iter().filter(|turn| self.zombie(turn.0, turn.2, line)).count() as u64
+        };
+        for (line, event) in self.events.iter().enumerate() {
+            groups.extend(Self::group_of(event));
+            match event {
+                Event::Begin { place, attempt, .. } => {
+                    counts.turns += 1;
+                    counts.retries += u64::from(*attempt > 1);
+                    counts.replays += u64::from(self.replays(line, place));
+                }
+                Event::End { place, owner, .. } => {
+                    counts.zombies += u64::from(self.zombie(place, owner, line));
+                }
+                Event::Crash { member } => {
+                    counts.crashes += 1;
+                    counts.zombies += zombies(line, Some(member));
+                }
+                Event::Own { sub, partition, .. } => {
+                    counts.handoffs += u64::from(self.top(sub, *partition, line).is_some());
+                }
+                _ => {}
+            }
+        }
+        counts.zombies += zombies(self.events.len(), None);
+        Counts { events: self.events.len() as u64, groups: groups.len() as u64, ..counts }
+    }
+
+    pub(super) fn judge(&self) -> Found {
         let mut found = Found::new();
         for (line, event) in self.events.iter().enumerate() {
             let mut add = |code, partition, offset| {
@@ -212,18 +261,16 @@ impl Reference {
                     add(7, *partition, -1);
                 }
                 Event::Stored { partition, group, offset, .. } if !self.options.partition_scope => {
-                    let first =
-                        self.stored(line).iter().all(|r| (r.1, r.2) != (*partition, *offset));
                     let last = self.routes(group, line).last().map(|route| route.1);
-                    if first && last.is_some_and(|last| last != *partition) {
+                    if self.firsts.contains(&line) && last.is_some_and(|last| last != *partition) {
                         add(8, *partition, *offset);
                     }
                 }
-                Event::Commit { sub, partition, next, done, owner, result: Committed::Ok } => {
+                Event::Commit { sub, partition, owner, result: Committed::Ok, .. } => {
                     if self.top(sub, *partition, line).is_some_and(|top| owner.epoch < top) {
                         add(7, *partition, -1);
                     }
-                    if self.regresses(line, sub, *partition, *next, done) {
+                    if self.regresses(line, sub, *partition) {
                         add(6, *partition, -1);
                     }
                 }
@@ -246,10 +293,12 @@ impl Reference {
         found
     }
 
+    /// Whether the record was redriven, at the position that it had at `from`.
     fn redriven_within(&self, of: &Place, from: usize, to: usize) -> bool {
-        self.events[from..to]
-            .iter()
-            .any(|event| matches!(event, Event::Redrive { place } if place == of))
+        let pos = |at| self.pos(of.partition, of.offset, &of.group, at);
+        (from..to).any(|at| {
+            matches!(&self.events[at], Event::Redrive { place } if place == of && pos(at) == pos(from))
+        })
     }
 
     fn begin(
@@ -269,14 +318,17 @@ impl Reference {
         }
         let pos = self.pos(partition, offset, &place.group, line);
         if !zombie {
-            let waits = |r: &Place| {
-                !self.was_terminal(sub, r.partition, r.offset, line)
-                    && !self.was_redriven(sub, r.partition, r.offset, line)
-            };
-            if self.earlier(place, line).iter().any(waits) {
+            let overtakes = self.stored(line).any(|(_, p, o, group, _)| {
+                *group == place.group
+                    && (!self.options.partition_scope || p == partition)
+                    && !self.was_terminal(sub, p, o, line)
+                    && !self.was_redriven(sub, p, o, line)
+                    && before(self.pos(p, o, group, line), pos)
+            });
+            if overtakes {
                 add(3, partition, offset);
             }
-            let itself = self.redriven_within(place, 0, line);
+            let itself = self.was_redriven(sub, partition, offset, line);
             let waits = self.upto(line).any(|(since, event)| {
                 let (other, live) = match event {
                     Event::Redrive { place } => (place, true),
@@ -284,16 +336,12 @@ impl Reference {
                     _ => return false,
                 };
                 let (s, p, o) = (other.sub.as_str(), other.partition, other.offset);
-                let over = match event {
-                    Event::Redrive { .. } => {
-                        (since + 1..=line).any(|then| self.terminal(s, p, o, then))
-                    }
-                    _ => {
-                        let closed = |event| Self::closes(event, s, p, o);
-                        self.redriven_within(other, since, line)
-                            || self.events[since + 1..line].iter().any(closed)
-                    }
-                };
+                let redriven = matches!(event, Event::Redrive { .. });
+                let over = self.events[since + 1..line].iter().any(|later| {
+                    Self::closes(later, s, p, o)
+                        || redriven && Self::passes(later, s, p, o)
+                        || matches!(later, Event::Redrive { place } if Self::is_at(place, s, p, o))
+                });
                 live && !over
                     && self.same_group(place, other)
                     && before(self.pos(p, o, &other.group, since), pos)
@@ -302,7 +350,7 @@ impl Reference {
                 add(13, partition, offset);
             }
         }
-        if !self.options.partition_scope && self.unbarred(line, place) {
+        if !self.options.partition_scope && self.unbarred(line, place, pos.0) {
             add(8, partition, offset);
         }
         let causes = |at: usize| self.cause(place, at);
@@ -319,16 +367,13 @@ impl Reference {
         }
     }
 
-    fn unbarred(&self, line: usize, place: &Place) -> bool {
-        let stored = self.stored(line);
-        let mine = stored.iter().find(|r| (r.1, r.2) == (place.partition, place.offset));
+    fn unbarred(&self, line: usize, place: &Place, rank: i64) -> bool {
+        let mine = self.stored(line).find(|r| (r.1, r.2) == (place.partition, place.offset));
         let Some(record) = mine.filter(|r| *r.3 == place.group) else { return false };
         let routes = self.routes(&place.group, record.0);
-        let Some(route) = routes.iter().rev().find(|route| route.1 == place.partition) else {
-            return false;
-        };
-        let elsewhere =
-            stored.iter().any(|r| r.0 < route.0 && r.1 != route.1 && *r.3 == place.group);
+        let route = routes.iter().rfind(|route| (route.1, route.2) == (place.partition, rank));
+        let Some(route) = route else { return false };
+        let elsewhere = self.stored(route.0).any(|r| r.1 != route.1 && *r.3 == place.group);
         elsewhere && !self.upto(line).any(|(_, event)| {
             matches!(event, Event::Barrier { group, epoch } if *group == place.group && *epoch == route.2)
         })
@@ -378,21 +423,24 @@ impl Reference {
         if self.top(sub, partition, line).is_some_and(|top| owner.epoch < top) {
             add(7, partition, offset);
         }
-        let applied = |at: usize| -> Vec<(usize, &Place)> {
-            self.upto(at)
-                .filter_map(|(since, event)| match event {
-                    Event::Effect { place, result: Applied::Applied, .. } => Some((since, place)),
-                    _ => None,
-                })
-                .collect()
-        };
-        if applied(line).iter().any(|(_, other)| Self::is_at(other, sub, partition, offset)) {
+        // Only the first effect of a record has a place in the order.
+        let mut applied = Vec::new();
+        let mut seen = BTreeSet::new();
+        for (since, event) in self.upto(line) {
+            if let Event::Effect { place: other, result: Applied::Applied, .. } = event
+                && other.sub == sub
+                && seen.insert((other.partition, other.offset))
+            {
+                applied.push((since, other));
+            }
+        }
+        if seen.contains(&(partition, offset)) {
             if self.options.dedup {
                 add(12, partition, offset);
             }
             return;
         }
-        let inverted = applied(line).into_iter().any(|(since, other)| {
+        let inverted = applied.into_iter().any(|(since, other)| {
             let excused = self.upto(since).any(|(_, event)| match event {
                 Event::Part { place, .. } => Self::is_at(place, sub, partition, offset),
                 Event::Reset { sub: s, partition: p, offset: o } => {
@@ -408,44 +456,67 @@ impl Reference {
         }
     }
 
-    fn regresses(
-        &self,
-        line: usize,
-        sub: &str,
-        partition: i64,
-        next: i64,
-        done: &[(i64, i64)],
-    ) -> bool {
-        for (_, event) in self.upto(line).rev() {
-            match event {
-                Event::Reset { sub: s, partition: p, .. } if s == sub && *p == partition => {
-                    return false;
-                }
-                Event::Commit {
-                    sub: s,
-                    partition: p,
-                    next: before,
-                    done: had,
-                    result: Committed::Ok,
-                    ..
-                } if s == sub && *p == partition => {
-                    let forgot = (-1..9).any(|o| covers(*before, had, o) && !covers(next, done, o));
-                    return next < *before || forgot;
-                }
-                _ => {}
+    /// The progress of the commit at a line: the next offset, and the finished ranges above it.
+    fn progress(&self, line: usize) -> (i64, &[(i64, i64)]) {
+        let Event::Commit { next, done, .. } = &self.events[line] else { panic!("not a commit") };
+        (*next, done)
+    }
+
+    fn cursor(&self, commit: usize, group: &[u8]) -> Option<i64> {
+        let isolated = self.isolated[commit].as_ref()?;
+        isolated.cursor(isolated.hash(group))
+    }
+
+    fn covers(&self, commit: usize, offset: i64, group: &[u8]) -> bool {
+        let others = self.isolated[commit].as_ref().map(|it| (it.next, &*it.done));
+        let exact = self.cursor(commit, group).map(|next| (next, &[][..])).or(others);
+        covers(self.progress(commit), offset) || exact.is_some_and(|exact| covers(exact, offset))
+    }
+
+    /// Whether a commit can cover this offset or a higher one, for any group.
+    fn reaches(&self, commit: usize, offset: i64) -> bool {
+        let reaches = |(next, done): (i64, &[(i64, i64)])| {
+            offset < next || done.iter().any(|(_, to)| offset < *to)
+        };
+        reaches(self.progress(commit))
+            || self.isolated[commit].as_ref().is_some_and(|it| {
+                reaches((it.next, &it.done)) || it.cursors.iter().any(|(_, next)| offset < *next)
+            })
+    }
+
+    fn regresses(&self, line: usize, sub: &str, partition: i64) -> bool {
+        let last = self.upto(line).rfind(|(_, event)| match event {
+            Event::Reset { sub: s, partition: p, .. }
+            | Event::Commit { sub: s, partition: p, result: Committed::Ok, .. } => {
+                s == sub && *p == partition
             }
+            _ => false,
+        });
+        let Some((last, Event::Commit { next, done, .. })) = last else { return false };
+        let now = self.progress(line);
+        if now.0 < *next {
+            return true;
         }
-        false
+        if self.isolated[last].is_none() && self.isolated[line].is_none() {
+            return done.iter().flat_map(|(from, to)| *from..*to).any(|o| !covers(now, o));
+        }
+        let open: Vec<_> = self
+            .stored(line)
+            .filter(|r| r.1 == partition && !self.covers(line, r.2, r.3))
+            .collect();
+        // A cursor cannot describe finished records behind the first open one of its group.
+        let hidden = |r: &Stored<'_>| {
+            self.cursor(line, r.3).is_some() && open.iter().any(|e| e.3 == r.3 && e.2 < r.2)
+        };
+        open.iter().any(|r| self.covers(last, r.2, r.3) && !hidden(r))
     }
 
     fn commits_ahead(&self, found: &mut Found) {
         let mut named = BTreeSet::new();
         for (line, event) in self.events.iter().enumerate() {
-            let Event::Commit { sub, partition, next, done, result, .. } = event else { continue };
-            for (_, p, o, ..) in self.stored(line) {
-                let ahead = p == *partition
-                    && covers(*next, done, o)
-                    && !self.was_terminal(sub, p, o, line);
+            let Event::Commit { sub, partition, result, .. } = event else { continue };
+            for (_, p, o, group, _) in self.stored(line).filter(|r| r.1 == *partition) {
+                let ahead = self.covers(line, o, group) && !self.was_terminal(sub, p, o, line);
                 if *result != Committed::Refused && ahead && named.insert((sub, p, o)) {
                     found.insert((5, p, o, line + 1));
                 }
@@ -455,7 +526,7 @@ impl Reference {
 
     fn at_end(&self, found: &mut Found) {
         let all = self.events.len();
-        let (stored, lines) = (self.stored(all), self.stored_lines(all));
+        let (stored, lines) = (self.stored(all).collect::<Vec<_>>(), self.stored_lines());
         // The seq of a record: that of the first of its lines that has one.
         let seq_of = |record: &Stored<'_>| {
             let same =
@@ -503,76 +574,84 @@ impl Reference {
                 found.insert((10, *p, *o, 0));
             }
         }
-        for group in [b"a", b"b"]
-            .map(|group| group.to_vec())
-            .iter()
-            .filter(|_| !self.options.partition_scope)
-        {
-            // Where each seq that was sent well is stored first.
-            let firsts: Vec<(i64, Pos)> = (0..3)
-                .filter_map(|seq| {
-                    let copies = lines.iter().filter(|r| r.3 == group && r.4 == Some(seq));
-                    let places = copies.map(|r| self.pos(r.1, r.2, group, all));
-                    let first = places.reduce(|a, b| if before(b, a) { b } else { a })?;
-                    sends(group, seq).contains(&Sent::Ok).then_some((seq, first))
-                })
-                .collect();
-            let inverted = |a: &(i64, Pos)| firsts.iter().any(|b| a.0 < b.0 && before(b.1, a.1));
-            if firsts.iter().any(inverted) {
-                found.insert((9, -1, i64::from(group[0]), 0));
+        let finish = self.events.iter().rposition(|event| *event == Event::Finish);
+        for group in self.events.iter().filter_map(Self::group_of).collect::<BTreeSet<_>>() {
+            // The first line that acknowledges each seq.
+            let mut sent = BTreeMap::new();
+            for (line, event) in self.upto(all).rev() {
+                if let Event::Send { group: g, seq, result: Sent::Ok } = event
+                    && g == group
+                {
+                    sent.insert(*seq, line);
+                }
             }
+            // Where each of them is stored first.
+            let first = |seq: i64| {
+                let mut seen = BTreeSet::new();
+                let copies = lines.iter().filter(|r| r.3 == group && r.4 == Some(seq));
+                let copies = copies.filter(|r| seen.insert((r.1, r.2)));
+                let places = copies.map(|r| self.pos(r.1, r.2, group, r.0));
+                places.reduce(|a, b| if before(b, a) { b } else { a })
+            };
+            let firsts: Vec<Pos> = sent.keys().filter_map(|seq| first(*seq)).collect();
+            for (at, pos) in firsts.iter().enumerate().filter(|_| !self.options.partition_scope) {
+                if firsts[at..].iter().any(|later| before(*later, *pos)) {
+                    found.insert((9, pos.1, pos.2, 0));
+                }
+            }
+            // A record without a seq answers one send of its group, the lowest that is open.
+            let nameless = stored.iter().filter(|r| r.3 == group && seq_of(r).is_none()).count();
+            let open = sent.iter().filter(|(seq, _)| finish.is_some() && first(**seq).is_none());
+            found.extend(open.skip(nameless).map(|(_, line)| (4, -1, -1, line + 1)));
         }
-        let Some(finish) = self.events.iter().rposition(|event| *event == Event::Finish) else {
-            return;
-        };
-        // A record without a seq answers one send of its group, the lowest that is open.
-        for group in [b"a", b"b"].map(|group| group.to_vec()) {
-            let named = |seq| lines.iter().any(|r| *r.3 == group && r.4 == Some(seq));
-            let nameless = stored.iter().filter(|r| *r.3 == group && seq_of(r).is_none()).count();
-            let open: Vec<i64> = (0..3)
-                .filter(|seq| sends(&group, *seq).contains(&Sent::Ok) && !named(*seq))
-                .collect();
-            found.extend(open.into_iter().skip(nameless).map(|seq| (4, -1, seq, 0)));
-        }
+        let Some(finish) = finish else { return };
         for sub in self.subs() {
-            for (_, p, o, ..) in &stored {
-                self.left(finish, &sub, *p, *o, found);
+            for record in &stored {
+                self.left(finish, &sub, *record, found);
             }
         }
     }
 
-    fn left(&self, finish: usize, sub: &str, partition: i64, offset: i64, found: &mut Found) {
-        let mine = |s: &str, p: i64| s == sub && p == partition;
-        let commits: Vec<Commit<'_>> = self
-            .events
-            .iter()
-            .filter_map(|event| match event {
-                Event::Commit { sub: s, partition: p, next, done, result, .. }
-                    if mine(s, *p) && *result != Committed::Refused =>
+    fn left(&self, finish: usize, sub: &str, record: Stored<'_>, found: &mut Found) {
+        let (all, (_, partition, offset, group, _)) = (self.events.len(), record);
+        let commits: Vec<(usize, Committed)> = self
+            .upto(all)
+            .filter_map(|(line, event)| match event {
+                Event::Commit { sub: s, partition: p, result, .. }
+                    if s == sub && *p == partition && *result != Committed::Refused =>
                 {
-                    Some((*next, done, *result))
+                    Some((line, *result))
                 }
                 _ => None,
             })
             .collect();
-        let last = commits.iter().rev().find(|commit| commit.2 == Committed::Ok);
-        let done = self.events.iter().any(|event| {
-            Self::closes(event, sub, partition, offset)
-                || matches!(event, Event::Trim { partition: p, offset: o } if *p == partition && offset < *o)
-                || matches!(event, Event::Reset { sub: s, partition: p, offset: o } if mine(s, *p) && offset < *o)
-        });
-        if last.is_some_and(|(next, ranges, _)| covers(*next, ranges, offset)) && !done {
+        let last = commits.iter().rfind(|commit| commit.1 == Committed::Ok);
+        let covered = last.is_some_and(|commit| self.covers(commit.0, offset, group));
+        if covered && !self.was_terminal(sub, partition, offset, all) {
             found.insert((4, partition, offset, 0));
         } else if !self.terminal(sub, partition, offset, finish) {
             let begun = self.events.iter().any(|event| {
                 matches!(event, Event::Begin { place, .. } if Self::is_at(place, sub, partition, offset))
             });
-            let above = commits
-                .iter()
-                .any(|(next, ranges, _)| (offset..9).any(|o| covers(*next, ranges, o)));
+            let above = commits.iter().any(|commit| self.reaches(commit.0, offset));
             if !self.options.allow_backlog || begun || above {
                 found.insert((14, partition, offset, 0));
             }
+        }
+    }
+
+    fn group_of(event: &Event) -> Option<&Vec<u8>> {
+        match event {
+            Event::Send { group, .. }
+            | Event::Stored { group, .. }
+            | Event::Route { group, .. }
+            | Event::Barrier { group, .. } => Some(group),
+            Event::Begin { place, .. }
+            | Event::End { place, .. }
+            | Event::Effect { place, .. }
+            | Event::Part { place, .. }
+            | Event::Redrive { place } => Some(&place.group),
+            _ => None,
         }
     }
 
@@ -592,161 +671,5 @@ impl Reference {
                 _ => None,
             })
             .collect()
-    }
-}
-
-const SEEDS: u64 = 30_000;
-
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 20) % sides
-    }
-
-    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.roll(of.len() as u64) as usize]
-    }
-
-    fn history(&mut self) -> Vec<String> {
-        let groups = [["a", "a", "b"], ["a", "b", "a"]];
-        let partitions = 1 + self.roll(2);
-        let mut stored = [0_u64, 0];
-        let mut events = Vec::new();
-        let mut open: Vec<String> = Vec::new();
-        let setup = self.roll(5);
-        let length = setup + 1 + self.roll(6);
-        // A few kinds a history, so that those that need each other meet.
-        let kinds: Vec<u64> = (0..4).map(|_| self.roll(26)).chain([3, 8]).collect();
-        let mut epoch = 0;
-        for step in 0..length {
-            let p = self.roll(partitions) as usize;
-            let kind = if step < setup { 0 } else { self.pick(&kinds) };
-            let o = self.roll(3);
-            let strange = self.roll(20) == 0 && (2..12).contains(&kind);
-            let g = if strange { "b" } else { groups[p][o as usize] };
-            let sub = if self.roll(8) == 0 { " s=t" } else { "" };
-            let by = self.pick(&["m=x ep=1", "m=x ep=2", "m=y ep=2", "m=y ep=3"]);
-            let place = format!("p={p} o={o} g={g}{sub}");
-            if step == setup && self.roll(4) == 0 {
-                events.push("dead p=0 o=0 g=a why=w".to_owned());
-            }
-            if step == setup && self.roll(6) == 0 {
-                events.extend((0..2).map(|seq| format!("send g=a seq={seq} res=ok")));
-            }
-            events.push(match kind {
-                0 | 1 if stored[p] < 3 => {
-                    let g = groups[p][stored[p] as usize];
-                    stored[p] += 1;
-                    let seq = self.roll(4);
-                    let seq = if seq < 3 { format!(" seq={seq}") } else { String::new() };
-                    format!("stored p={p} o={} g={g}{seq}", stored[p] - 1)
-                }
-                // Once more, perhaps with another seq.
-                25 if o < stored[p] => format!("stored p={p} o={o} g={g} seq={}", self.roll(3)),
-                2..=6 => {
-                    let turn = format!("{place} {by} a={}", 1 + self.roll(2));
-                    open.push(turn.clone());
-                    format!("begin {turn}")
-                }
-                7..=9 if !open.is_empty() => {
-                    let turn = open.swap_remove(self.roll(open.len() as u64) as usize);
-                    format!("end {turn} v={}", self.pick(&["ok", "ok", "transient"]))
-                }
-                10 | 11 => format!(
-                    "effect {place} {by} res={}",
-                    self.pick(&["applied", "applied", "fenced"])
-                ),
-                12 => format!("{} {place} why=w", self.pick(&["skip", "dead"])),
-                13 => format!("park {place} why=w scope={}", self.pick(&["group", "record"])),
-                14 => format!("redrive {place}"),
-                15 | 16 => {
-                    let done = self.pick(&["[]", "[]", "[[4,5]]", "[[3,4]]"]);
-                    let result = self.pick(&["ok", "ok", "unknown", "refused"]);
-                    format!("commit p={p}{sub} {by} o={o} done={done} res={result}")
-                }
-                17 => format!("reset p={p}{sub} o={}", self.roll(4)),
-                18 => format!("trim p={p} o={}", self.roll(3)),
-                19 => {
-                    epoch += 1;
-                    // It may fall back, which a sound product never does.
-                    let epoch = if self.roll(4) == 0 { self.roll(epoch) } else { epoch };
-                    format!("{} g=a p={p} re={epoch}", self.pick(&["route", "route", "barrier"]))
-                }
-                20 => {
-                    let member = self.pick(&["x", "y"]);
-                    open.retain(|turn| !turn.contains(&format!("m={member} ")));
-                    format!("crash m={member}")
-                }
-                21 => format!(
-                    "send g={g} seq={} res={}",
-                    self.roll(3),
-                    self.pick(&["ok", "fail", "unknown"])
-                ),
-                22 => format!("drop p={p}{sub} {by} how={}", self.pick(&["drained", "lost"])),
-                23 => "finish".to_owned(),
-                _ => format!("own p={p}{sub} {by}"),
-            });
-        }
-        if self.roll(2) == 0 {
-            events.push("finish".to_owned());
-        }
-        events
-    }
-
-    fn options(&mut self) -> Options {
-        Options {
-            max_replay: self.pick(&[None, Some(0), Some(1)]),
-            dedup: self.roll(2) == 0,
-            allow_backlog: self.roll(2) == 0,
-            cascade: self.roll(2) == 0,
-            partition_scope: self.roll(4) == 0,
-        }
-    }
-}
-
-/// What the checker found, as far as both readings name it in the same way.
-fn checked(options: Options, lines: &[String]) -> Found {
-    let mut checker = Checker::new(options);
-    for line in lines {
-        checker.line(line).expect("a well-formed history");
-    }
-    let anomalies = checker.finish().anomalies.into_iter();
-    anomalies
-        .map(|anomaly| {
-            let last = *anomaly.lines.last().expect("a witness") as usize;
-            let offset = if anomaly.code == 6 { -1 } else { anomaly.offset.unwrap_or(-1) };
-            let seq = anomaly.why.split_whitespace().find_map(|word| word.parse().ok());
-            match (anomaly.code, anomaly.partition) {
-                (9, _) => (9, -1, anomaly.group.map_or(-1, |group| i64::from(group[0])), 0),
-                (4, None) => (4, -1, seq.unwrap_or(-1), 0),
-                (code @ (4 | 10 | 14), partition) => (code, partition.unwrap_or(-1), offset, 0),
-                (code, partition) => (code, partition.unwrap_or(-1), offset, last),
-            }
-        })
-        .collect()
-}
-
-#[test]
-fn both_readings_agree_on_random_histories() {
-    let mut totals = [0_usize; 16];
-    for seed in 1..=SEEDS {
-        let mut dice = Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let history = dice.history();
-        let options = dice.options();
-        let lines = support::lines(&history.join("\n"));
-        let events =
-            lines.iter().map(|line| parse(0, line).expect("a well-formed line").1).collect();
-        let expected = Reference { events, options }.judge();
-        let found = checked(options, &lines);
-        assert_eq!(found, expected, "seed {seed}, {options:?}\n{}", history.join("\n"));
-        expected.iter().for_each(|anomaly| totals[anomaly.0] += 1);
-    }
-    println!("seeds 1 to {SEEDS}, anomalies by code: {totals:?}");
-    for (code, total) in totals.iter().enumerate().skip(1) {
-        assert!(*total > 20, "A{code} was found {total} times only");
     }
 }

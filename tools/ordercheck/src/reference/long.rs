@@ -1,24 +1,19 @@
-//! Goal: what is packed, skipped and forgotten changes no verdict.
-//! Method: random histories far longer than the reference can judge, with chunks and windows that
-//! are tiny in tests; a sound run, spoilt here and there, and runs of pure chance.
+//! Random histories of hundreds of events, with cursors and with records that are logged late.
 
 use fastrand::Rng;
 
-use super::Checker as Slow;
-use crate::check::{Checker, Options};
-use crate::event::{Applied, Committed, Event, Owner, Parting, Place, Sent, Verdict};
-use crate::isolated::Isolated;
-use crate::record::Recorder;
-use crate::report::Report;
+use crate::{Applied, Committed, Event, Isolated, Owner, Parting, Place, Recorder, Sent, Verdict};
 
-fn shuffled(rng: &mut Rng) -> Options {
-    Options {
-        max_replay: [None, Some(0), Some(2)][rng.usize(..3)],
-        dedup: rng.bool(),
-        allow_backlog: rng.bool(),
-        cascade: rng.bool(),
-        partition_scope: rng.u8(..4) == 0,
+/// The lines of one history.
+pub(super) fn history(rng: &mut Rng) -> Vec<String> {
+    let mut world = World::new(rng.fork());
+    for _ in 0..rng.usize(20..240) {
+        world.step();
     }
+    if rng.bool() {
+        world.events.push(Event::Finish);
+    }
+    world.record().lines().lines().map(str::to_owned).collect()
 }
 
 /// A world that is stepped at random.
@@ -233,62 +228,4 @@ impl World {
         }
         isolated
     }
-}
-
-/// In an order that does not hang on the maps that were walked.
-fn sorted(mut report: Report) -> Report {
-    report.anomalies.sort_by_cached_key(|anomaly| (anomaly.lines.clone(), anomaly.to_string()));
-    report
-}
-
-#[test]
-fn no_verdict_is_changed_by_what_is_packed_or_forgotten() {
-    let (rounds, first) = (1000, fastrand::u64(..));
-    let mut totals = [0; 16];
-    for seed in first..first.saturating_add(rounds) {
-        let mut world = World::new(Rng::with_seed(seed));
-        for _ in 0..world.rng.usize(20..240) {
-            world.step();
-        }
-        if world.rng.bool() {
-            world.events.push(Event::Finish);
-        }
-        let options = shuffled(&mut world.rng);
-        let recorder = world.record();
-        let (mut quick, mut slow) = (Checker::new(options), Slow::new(options));
-        for line in recorder.lines().lines() {
-            let (a, b) = (quick.line(line), slow.line(line));
-            assert_eq!(a, b, "seed {seed}: {line}");
-        }
-        let (quick, slow) = (sorted(quick.finish()), sorted(slow.finish()));
-        let lines = recorder.lines();
-        assert_eq!(quick, slow, "seed {seed}, {options:?}\n{lines}{quick}\n{slow}");
-        quick.anomalies.iter().for_each(|anomaly| totals[anomaly.code] += 1);
-    }
-    println!("seeds from {first}, anomalies by code: {totals:?}");
-    for (code, total) in totals.iter().enumerate().skip(1) {
-        assert!(*total > 20, "A{code} was found {total} times only");
-    }
-}
-
-#[test]
-fn a_send_told_after_its_record_was_packed_keeps_its_line() {
-    let stored = |offset, group: &str, seq| Event::Stored {
-        partition: 0,
-        offset,
-        group: group.into(),
-        seq: Some(seq),
-    };
-    let sent = |seq| Event::Send { group: "a".into(), seq, result: Sent::Ok };
-    let recorder = Recorder::in_memory();
-    recorder.write(&stored(0, "a", 1));
-    (1..20).for_each(|offset| _ = recorder.write(&stored(offset, "b", offset)));
-    [sent(1), stored(20, "a", 0), sent(0)].iter().for_each(|event| _ = recorder.write(event));
-    let (mut quick, mut slow) = (Checker::new(Options::default()), Slow::new(Options::default()));
-    for line in recorder.lines().lines() {
-        assert_eq!((quick.line(line), slow.line(line)), (Ok(()), Ok(())));
-    }
-    let quick = quick.finish();
-    assert_eq!(quick, slow.finish());
-    assert_eq!(quick.anomalies[0].lines, [1, 21, 22, 23]);
 }
