@@ -53,10 +53,10 @@ use crate::sync::lock;
 /// A message is *in doubt* if an earlier run left it undecided, if its commit failed, if its check-backs have begun,
 /// or if you passed it to [`outcome_unknown`](Self::outcome_unknown). The next `prepare` of its key first asks the
 /// check-back, and commits that message if its transaction did. If the outcome is still unknown, `prepare` fails. So call
-/// [`check_back`](Self::check_back) before the first `prepare`.
+/// [`check_back`](Self::check_back) before the first `prepare`. [`Spool::send`](crate::Spool::send) refuses the key
+/// until that message is decided.
 ///
-/// Any other undecided message may belong to an open transaction, and holds back no other.
-/// [`Spool::send`](crate::Spool::send) waits for no undecided message.
+/// Any other undecided message may belong to an open transaction, and holds back no other record.
 ///
 /// The database's commit order is not known here: two concurrent transactions on one key may call `commit` in either
 /// order. Hold a lock per key from the transaction until the call, or use a version.

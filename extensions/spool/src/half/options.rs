@@ -73,8 +73,9 @@ impl HalfOptions {
         self
     }
 
-    /// Lets `prepare` succeed, with a warning, while a message of its key is [in doubt](HalfMessages#ordering). If that
-    /// message is committed later, it follows newer records, so use this only if the records have versions.
+    /// Lets `prepare` and [`Spool::send`] succeed, with a warning, while a message of their key is
+    /// [in doubt](HalfMessages#ordering). If that message is committed later, it follows newer records, so use this
+    /// only if the records have versions. Open the half messages before the first `send`.
     pub const fn allow_overtaking(mut self) -> Self {
         self.limits.allows_overtaking = true;
         self
@@ -117,6 +118,7 @@ impl HalfOptions {
         }
         table.list(limits.checks_max).iter().for_each(|message| report::unresolved(&name, message));
         let table = Arc::new(Mutex::new(table));
+        spool.set_holds(Arc::clone(&table) as _);
         let worker = block_on(Worker::recover(name.clone(), Arc::clone(&table), journal, spool));
         HalfMessages::start(name, limits, admission, table, worker)
     }

@@ -1,6 +1,7 @@
 //! The state of all half messages: the result of applying the journal's entries in order.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use procession_core::{Error, ErrorKind, GroupKey, Record, Timestamp};
@@ -8,6 +9,9 @@ use procession_core::{Error, ErrorKind, GroupKey, Record, Timestamp};
 use super::doubts::Doubts;
 use super::entry::{Entry, OVERHEAD_BYTES};
 use super::message::{HalfId, HalfMessage};
+use super::report;
+use crate::spool::Holds;
+use crate::sync::lock;
 
 /// How many finished messages are remembered, to recognise a repeated or conflicting decision.
 const FINISHED_MAX: usize = 10_000;
@@ -113,6 +117,7 @@ impl Table {
                 return unresolved;
             }
             Entry::Committed(_) => {
+                // A doubt stays until the record is in the spool, or a `send` could still overtake it.
                 let live = self.remove(id)?;
                 self.committed.push_back(live);
                 self.decisions.insert(id, Decision::Commit);
@@ -235,7 +240,7 @@ impl Table {
         }
     }
 
-    /// Call it after reading the journal: the transactions of an earlier run have ended.
+    /// Call it after reading the journal, and at the close: no decision arrives for the transactions of that run.
     pub(super) fn set_all_in_doubt(&mut self) {
         self.undecided.values().for_each(|live| self.doubts.insert(&live.message));
     }
@@ -285,7 +290,6 @@ impl Table {
 
     fn remove(&mut self, id: HalfId) -> Option<Live> {
         let live = self.undecided.remove(&id)?;
-        self.doubts.remove(&live.message);
         if let Some(due) = live.due {
             self.schedule.remove(&(due, id));
         }
@@ -294,7 +298,10 @@ impl Table {
 
     fn finish(&mut self, id: HalfId, live: Option<Live>, decision: Decision) {
         match live {
-            Some(live) => self.live_bytes -= weight(&live.message),
+            Some(live) => {
+                self.live_bytes -= weight(&live.message);
+                self.doubts.remove(&live.message);
+            }
             None if self.decisions.contains_key(&id) => return,
             None => {}
         }
@@ -305,6 +312,22 @@ impl Table {
         {
             self.decisions.remove(&oldest);
         }
+    }
+}
+
+impl Holds for Mutex<Table> {
+    fn reason(&self, spool: &str, key: &GroupKey) -> Option<String> {
+        let table = lock(self);
+        let (id, limits) = (table.doubts.of(key).next()?, table.limits);
+        drop(table);
+        if limits.allows_overtaking {
+            report::overtaken(spool, id);
+            return None;
+        }
+        Some(format!(
+            "the record could overtake half message {id}, whose outcome is unknown; try again after its check-back, \
+             or commit or roll back that message"
+        ))
     }
 }
 

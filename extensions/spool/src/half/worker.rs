@@ -84,6 +84,7 @@ impl Worker {
                 }
             };
             if matches!(first, Err(RecvTimeoutError::Disconnected)) {
+                lock(&self.table).set_all_in_doubt();
                 return block_on(self.journal.close());
             }
             let (mut batch, mut ids) = (Vec::new(), HashSet::new());

@@ -8,7 +8,7 @@ use procession_core::{
 };
 use procession_file::FileLog;
 
-use super::intake::Intake;
+use super::intake::{Holds, Intake};
 use super::storage::Storage;
 use super::target::Target;
 use crate::event_id::{EventIds, with_event_id};
@@ -98,6 +98,9 @@ impl Spool {
     /// # Errors
     /// As [`Producer::send`]. `Full` and `TooLarge` return the record. To retry after an unknown outcome, set the event
     /// id yourself, because each call generates a new one.
+    ///
+    /// `NotYetWritten` returns the record while a half message of its key is [in doubt](crate::HalfMessages#ordering).
+    /// Send it again once the check-back or an operator has decided that message.
     pub fn send(&self, record: Record) -> Sending {
         self.0.producer.send(with_event_id(record, self.0.event_ids.next()))
     }
@@ -206,5 +209,10 @@ impl Spool {
     /// While this is set, `send` is refused, so that it cannot overtake committed half messages.
     pub(crate) fn set_reserved(&self, reserved: bool) {
         self.0.intake.set_reserved(reserved);
+    }
+
+    /// Makes `send` refuse the keys that `holds` names, also after the half messages are closed.
+    pub(crate) fn set_holds(&self, holds: Arc<dyn Holds>) {
+        self.0.intake.set_holds(holds);
     }
 }

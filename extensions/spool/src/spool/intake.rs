@@ -1,6 +1,7 @@
 //! The log behind `Spool::send`: the spool's file log, with the spool's reasons for refusing a record.
 
 use std::error::Error as _;
+use std::fmt;
 use std::io;
 use std::num::NonZeroU32;
 use std::pin::Pin;
@@ -10,38 +11,67 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use procession_core::{
-    Appending, Barrier, Batch, Budget, Chunk, Error, ErrorKind, Log, LogInfo, Offset, OneOrMany,
-    Outcome, Position, Receipts, Resize, Version, Want,
+    Appending, Barrier, Batch, Budget, Chunk, Error, ErrorKind, GroupKey, Log, LogInfo, Offset,
+    OneOrMany, Outcome, Position, Receipts, Record, Resize, Version, Want,
 };
 use procession_file::FileLog;
 
 use super::quota::LimitReached;
 use crate::sync::lock;
 
+/// The half messages that a new record must not overtake.
+pub(crate) trait Holds: fmt::Debug + Send + Sync {
+    /// Why a record of this key is refused now, if it is.
+    fn reason(&self, spool: &str, key: &GroupKey) -> Option<String>;
+}
+
 #[derive(Debug)]
 pub(super) struct Intake {
     log: FileLog,
     /// Committed half messages wait for space, and a new record would overtake them.
     reserved: AtomicBool,
+    holds: Mutex<Option<Arc<dyn Holds>>>,
 }
 
 /// Rewords the outcomes of one append.
 struct Reworded {
     appending: Mutex<Appending>,
+    /// The records that were left out of it, by their index in the batch, ascending.
+    held: Mutex<Vec<(usize, Outcome)>>,
     info: Arc<LogInfo>,
 }
 
 impl Intake {
     pub(super) const fn new(log: FileLog) -> Self {
-        Self { log, reserved: AtomicBool::new(false) }
+        Self { log, reserved: AtomicBool::new(false), holds: Mutex::new(None) }
     }
 
     pub(super) fn set_reserved(&self, reserved: bool) {
         self.reserved.store(reserved, Ordering::SeqCst);
     }
+
+    pub(super) fn set_holds(&self, holds: Arc<dyn Holds>) {
+        *lock(&self.holds) = Some(holds);
+    }
+
+    /// Splits off the records that could overtake a half message.
+    fn without_held(&self, batch: Batch, spool: &str) -> (Batch, Vec<(usize, Outcome)>) {
+        let (holds, mut held) = (lock(&self.holds).clone(), Vec::new());
+        let Some(holds) = holds else { return (batch, held) };
+        let admit = |(index, (partition, record)): (_, (_, Record))| {
+            let reason =
+                record.key().and_then(|key| Some((key.clone(), holds.reason(spool, key)?)));
+            let Some((key, reason)) = reason else { return Some((partition, record)) };
+            let error = Error::new(ErrorKind::NotYetWritten, format!("send to spool \"{spool}\""));
+            held.push((index, Outcome::Refused(record, error.in_group(key).with_hint(reason))));
+            None
+        };
+        let records = batch.records.into_iter().enumerate().filter_map(admit).collect();
+        (Batch { records, ..batch }, held)
+    }
 }
 
-fn full(info: &LogInfo, reason: impl std::fmt::Display) -> Error {
+fn full(info: &LogInfo, reason: impl fmt::Display) -> Error {
     Error::new(ErrorKind::Full, format!("send to spool \"{}\"", info.name)).with_hint(format!(
         "{reason}; retry when forwarding has freed space, and check that the forwarder runs and \
          reaches its target"
@@ -62,8 +92,12 @@ impl Receipts for Reworded {
             }
             other => other,
         };
-        let outcomes = Pin::new(&mut *lock(&self.appending)).poll(cx);
-        outcomes.map(|outcomes| outcomes.into_iter().map(reword).collect())
+        let outcomes = std::task::ready!(Pin::new(&mut *lock(&self.appending)).poll(cx));
+        let mut outcomes: Vec<_> = outcomes.into_iter().map(reword).collect();
+        for (index, refusal) in std::mem::take(&mut *lock(&self.held)) {
+            outcomes.insert(index, refusal);
+        }
+        Poll::Ready(outcomes.into_iter().collect())
     }
 }
 
@@ -86,8 +120,12 @@ impl Log for Intake {
             );
         }
         let count = batch.records.len() as u32;
-        let appending = Mutex::new(self.log.append(batch));
-        Appending::waiting(Arc::new(Reworded { appending, info }), 0, count)
+        let (batch, held) = self.without_held(batch, &info.name);
+        if batch.records.is_empty() {
+            return Appending::ready(held.into_iter().map(|(_, it)| it).collect::<OneOrMany<_>>());
+        }
+        let (appending, held) = (Mutex::new(self.log.append(batch)), Mutex::new(held));
+        Appending::waiting(Arc::new(Reworded { appending, held, info }), 0, count)
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {

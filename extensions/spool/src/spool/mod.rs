@@ -8,5 +8,6 @@ mod storage;
 mod target;
 
 pub use api::Spool;
+pub(crate) use intake::Holds;
 pub(crate) use quota::QuotaDisk;
 pub(crate) use storage::{Storage, claim_from_start};

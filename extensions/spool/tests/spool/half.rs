@@ -106,3 +106,53 @@ fn one_commit_can_arrive_twice_so_the_consumer_must_deduplicate() {
     assert_eq!(records.iter().map(amount).sum::<u32>(), 30);
     assert_eq!(records.iter().filter(|r| seen.insert(event_id(r))).map(amount).sum::<u32>(), 20);
 }
+
+#[test]
+fn a_send_is_refused_while_a_half_message_of_its_key_is_in_doubt() {
+    for restarts in [false, true] {
+        let (disk, target) = (MemoryDisk::new(), Target::new());
+        let mut spool = open(&disk);
+        let mut half = Some(spool.half_messages().open_blocking().unwrap());
+        let prepare = |key| half.as_ref().unwrap().prepare(Record::new(key, "half"), "");
+        let ids = ["committed", "rolled back"].map(|key| block_on(prepare(key)).unwrap());
+        if restarts {
+            half = None;
+            block_on(spool.close()).unwrap();
+            spool = open(&disk);
+        }
+        for id in ids {
+            half.iter().for_each(|half| half.outcome_unknown(id));
+        }
+        let send = |key| block_on(spool.send(Record::new(key, "sent")));
+        for (key, id) in ["committed", "rolled back"].into_iter().zip(ids) {
+            let error = send(key).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::NotYetWritten);
+            assert!(error.to_string().contains(&id.to_string()), "{error}");
+        }
+        send("other").unwrap();
+
+        let half = half.unwrap_or_else(|| spool.half_messages().open_blocking().unwrap());
+        block_on(half.rollback(ids[1])).unwrap();
+        send("rolled back").unwrap();
+        // The first send that succeeds follows the commit, wherever that is on its way to the spool.
+        drop(half.commit(ids[0]));
+        while send("committed").is_err() {}
+        target.drain(&spool);
+        let keys = target.deduplicated();
+        assert_eq!(keys["committed"], ["half", "sent"]);
+        assert_eq!(
+            (&keys["rolled back"], &keys["other"]),
+            (&vec!["sent".to_owned()], &vec!["sent".to_owned()])
+        );
+    }
+}
+
+#[test]
+fn a_send_passes_a_half_message_in_doubt_if_overtaking_is_allowed() {
+    let (spool, target) = (open(&MemoryDisk::new()), Target::new());
+    let half = spool.half_messages().allow_overtaking().open_blocking().unwrap();
+    half.outcome_unknown(block_on(half.prepare(Record::new("key", "half"), "")).unwrap());
+    block_on(spool.send(Record::new("key", "sent"))).unwrap();
+    target.drain(&spool);
+    assert_eq!(target.texts(), ["sent"]);
+}
