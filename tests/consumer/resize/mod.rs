@@ -203,6 +203,71 @@ fn a_deleted_predecessor_does_not_let_a_record_overtake_an_earlier_one_that_stil
     }
 }
 
+/// `g5` moves from partition 0 to 1 and then to 2.
+#[test]
+fn a_group_that_moved_twice_keeps_its_order_if_the_records_in_between_are_deleted_unread() {
+    let site = Site::new(1);
+    site.world.block_on(async {
+        site.send(5..6, 0..1).await;
+        site.log.resize(2).await.unwrap();
+        site.send(5..6, 1..2).await;
+        site.log.resize(3).await.unwrap();
+        site.send(5..6, 2..3).await;
+    });
+    let is_deleted = Arc::new(AtomicBool::new(false));
+    let log = UnreadUntil(site.log.clone(), Partition::new(1), Arc::clone(&is_deleted));
+    let member = site.configure(ConsumerBuilder::new("test", log, site.log.store()));
+    let handler = async |turn: Turn| {
+        site.world.sleep(ms(if turn.payload() == b"0" { 5_000 } else { 0 })).await;
+        site.slowly(turn).await
+    };
+    run_during(&site.world, member.out_of_range(OutOfRange::Earliest), handler, async |_| {
+        site.world.sleep(ms(1_000)).await;
+        site.log.trim(Partition::new(0), Offset::new(1)).unwrap();
+        site.log.trim(Partition::new(1), Offset::new(1)).unwrap();
+        is_deleted.store(true, Ordering::SeqCst);
+        // The progress passes the deleted record with the next one.
+        site.send(1..2, 1..2).await;
+        site.world.sleep(ms(10_000)).await;
+    });
+    assert_eq!(site.done("g5"), [0, 2]);
+}
+
+/// Returns no records of one partition until the flag is set.
+struct UnreadUntil(MemoryLog, Partition, Arc<AtomicBool>);
+
+#[async_trait]
+impl Log for UnreadUntil {
+    fn info(&self) -> Arc<LogInfo> {
+        self.0.info()
+    }
+
+    fn append(&self, batch: Batch) -> Appending {
+        self.0.append(batch)
+    }
+
+    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+        let is_read = |it: &Want| it.partition != self.1 || self.2.load(Ordering::SeqCst);
+        self.0.read(&wants.iter().copied().filter(is_read).collect::<Vec<_>>(), max).await
+    }
+
+    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
+        self.0.ends(at).await
+    }
+
+    async fn resizes(&self) -> Result<Vec<procession::backend::Resize>, Error> {
+        self.0.resizes().await
+    }
+
+    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
+        self.0.barriers(chunk).await
+    }
+
+    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        self.0.changed(seen).await
+    }
+}
+
 #[test]
 fn a_blocked_group_delays_only_itself_and_its_wait_is_explained() {
     let site = Site::new(1);

@@ -3,6 +3,7 @@
 mod splits;
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::lock::Mutex;
@@ -102,8 +103,13 @@ pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Res
     }
     let by_record_key =
         options.extractor.is_none() && engine.locked(|state| state.ordering()) == Order::PerGroup;
+    let reported = log.barriers(chunk).await?;
+    let mut earlier = EarlierEpochs::default();
+    if by_record_key && reported.iter().any(|it| matches!(it.until, Predecessor::Record(_))) {
+        earlier = EarlierEpochs::new(log.resizes().await?, chunk.partition, &reported);
+    }
     let mut barriers = Vec::new();
-    for barrier in log.barriers(chunk).await? {
+    for barrier in reported {
         let applies = match barrier.until {
             Predecessor::Below(_) => Applies::Reported,
             _ if !by_record_key => continue,
@@ -111,7 +117,7 @@ pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Res
                 let index =
                     chunk.records.binary_search_by_key(&barrier.records.start, |it| it.offset);
                 let Ok(index) = index else { continue };
-                Applies::Record(chunk.records[index].key().cloned())
+                Applies::Record(chunk.records[index].key().cloned(), earlier.of(&barrier))
             }
         };
         barriers.push((barrier, applies));
@@ -128,6 +134,34 @@ pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Res
     barriers.retain(|(it, _)| it.partition != chunk.partition && it.until.end() > Offset::ZERO);
     engine.locked(|state| state.add_barriers(claim, barriers));
     Ok(())
+}
+
+/// Finds the routing epochs that precede a record's predecessor, in which its key may have had a third partition.
+#[derive(Default)]
+struct EarlierEpochs {
+    /// The ends of the partitions at each resize.
+    ends: Vec<Arc<[Offset]>>,
+    /// The records for which the log has named the partitions that their keys had.
+    known: HashSet<Offset>,
+}
+
+impl EarlierEpochs {
+    fn new(mut resizes: Vec<Resize>, own: Partition, reported: &[Barrier]) -> Self {
+        // The executor keeps the order within a partition.
+        for end in resizes.iter_mut().filter_map(|it| it.ends.get_mut(own.get() as usize)) {
+            *end = Offset::ZERO;
+        }
+        let removed = reported.iter().filter(|it| matches!(it.until, Predecessor::Removed { .. }));
+        let ends = resizes.into_iter().map(|it| it.ends.into()).collect();
+        Self { ends, known: removed.map(|it| it.records.start).collect() }
+    }
+
+    fn of(&self, barrier: &Barrier) -> Option<Arc<[Offset]>> {
+        let Predecessor::Record(offset) = barrier.until else { return None };
+        let index = barrier.partition.get() as usize;
+        let ends = self.ends.iter().rfind(|ends| ends.get(index).is_none_or(|end| *end <= offset));
+        ends.filter(|_| !self.known.contains(&barrier.records.start)).cloned()
+    }
 }
 
 /// The records of each routing epoch wait for those of all earlier ones.

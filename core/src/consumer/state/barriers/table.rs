@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::view::{Obstacle, View};
 use crate::dead_letter::Group;
@@ -14,8 +15,9 @@ const REPORTED_MAX: usize = 64;
 /// Which records a barrier applies to, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Applies {
-    /// One record, of this group.
-    Record(Group),
+    /// One record, of this group. If its predecessor is deleted, it waits for the group's records below these ends,
+    /// by partition: `out_of_range` may have passed the predecessor without waiting at its barrier.
+    Record(Group, Option<Arc<[Offset]>>),
     /// A range that the log reported. Partitions do not wait for each other in a cycle, so it is safe to wait for
     /// more than was asked.
     Reported,
@@ -36,9 +38,16 @@ pub(crate) struct Wait {
 #[derive(Default)]
 pub(super) struct Table {
     /// By the record's offset, the partition that it waits for, and whether it waits for removed records.
-    records: BTreeMap<(Offset, Partition, bool), (Predecessor, Group)>,
+    records: BTreeMap<(Offset, Partition, bool), Link>,
     /// By the partition that they wait for, oldest first.
     ranges: BTreeMap<Partition, Vec<Span>>,
+}
+
+struct Link {
+    until: Predecessor,
+    group: Group,
+    /// See [`Applies::Record`].
+    earlier: Option<Arc<[Offset]>>,
 }
 
 struct Span {
@@ -55,12 +64,18 @@ impl Table {
     /// `view` is that of the partition that the barrier refers to.
     pub(super) fn add(&mut self, barrier: Barrier, applies: Applies, view: &View) {
         let Barrier { records, partition, until } = barrier;
-        if let Applies::Record(group) = applies {
-            if view.obstacle(until, &group).is_some() {
+        if let Applies::Record(group, earlier) = applies {
+            let is_closed = view.obstacle(until, &group).is_some();
+            if is_closed || view.is_deleted(until) {
                 // The key shares a buffer with many records.
                 let group = group.map(|key| GroupKey::from(key.as_ref()));
-                let is_removed = matches!(until, Predecessor::Removed { .. });
-                self.records.insert((records.start, partition, is_removed), (until, group));
+                let (link, at) = (Link { until, group, earlier }, records.start);
+                if is_closed {
+                    let is_removed = matches!(until, Predecessor::Removed { .. });
+                    self.records.insert((at, partition, is_removed), link);
+                } else {
+                    self.records.extend(link.behind(at));
+                }
             }
             return;
         }
@@ -112,14 +127,20 @@ impl Table {
     /// The barriers that apply to this record alone.
     fn links(&self, offset: Offset) -> impl Iterator<Item = (Partition, Predecessor)> {
         let all = (offset, Partition::new(0), false)..=(offset, Partition::new(u32::MAX), true);
-        self.records.range(all).map(|((_, partition, _), (until, _))| (*partition, *until))
+        self.records.range(all).map(|((_, partition, _), link)| (*partition, link.until))
     }
 
     /// Removes the barriers that a new view of `partition` lets pass.
     pub(super) fn prune(&mut self, partition: Partition, view: &View) {
-        self.records.retain(|(_, of, _), (until, group)| {
-            *of != partition || view.obstacle(*until, group).is_some()
+        let mut behind = Vec::new();
+        self.records.retain(|(at, of, _), link| {
+            let stays = *of != partition || view.obstacle(link.until, &link.group).is_some();
+            if !stays && view.is_deleted(link.until) {
+                behind.extend(link.behind(*at));
+            }
+            stays
         });
+        self.records.extend(behind);
         let Some(spans) = self.ranges.get_mut(&partition) else { return };
         spans.retain(|it| !view.passes_all(Predecessor::Below(it.end)));
         // One parked or isolated group must not keep a range for every chunk.
@@ -146,6 +167,17 @@ impl Table {
     }
 }
 
+impl Link {
+    /// The entries that replace this one, of the record at `at`, if its predecessor is deleted.
+    fn behind(&self, at: Offset) -> impl Iterator<Item = ((Offset, Partition, bool), Self)> {
+        let ends = (0..).map(Partition::new).zip(self.earlier.as_deref().unwrap_or_default());
+        ends.filter(|(_, end)| **end > Offset::ZERO).map(move |(partition, end)| {
+            let (until, group) = (Predecessor::Below(*end), self.group.clone());
+            ((at, partition, true), Self { until, group, earlier: None })
+        })
+    }
+}
+
 impl Span {
     fn extend(&mut self, other: &Self) {
         let (own, records) = (&self.records, &other.records);
@@ -157,7 +189,6 @@ impl Span {
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;
-    use std::sync::Arc;
 
     use super::*;
     use crate::dead_letter::HeldGroup;
@@ -200,7 +231,7 @@ mod tests {
         let (mut table, old) = (Table::default(), parked_at_3(5).read_after(Some(1)));
         for (number, key) in [(1, "parked"), (2, "other")] {
             let barrier = Barrier::after_removed(Offset::new(number), PARENT, Offset::new(9), 2);
-            table.add(barrier, Applies::Record(Some(key.into())), &old);
+            table.add(barrier, Applies::Record(Some(key.into()), None), &old);
         }
         assert_eq!(obstacle(&table, 2, "other", &old), Some(Obstacle::Unfinished));
         for view in [parked_at_3(5).read_after(Some(2)), parked_at_3(9)] {

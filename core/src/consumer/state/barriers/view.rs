@@ -80,6 +80,10 @@ impl View {
         held.find(|(_, held)| held.source < until.end())
     }
 
+    pub(super) fn is_deleted(&self, until: Predecessor) -> bool {
+        matches!(until, Predecessor::Record(offset) if offset < self.earliest)
+    }
+
     /// Whether the predecessor is finished or has a dead letter.
     pub(super) fn is_committed(&self, until: Predecessor, group: &Group) -> bool {
         let (isolated, key) = (self.isolated.as_ref(), group.as_ref());
