@@ -82,8 +82,9 @@ impl OpenOptions {
     /// - The log keeps receipts for repeated sends in a sixteenth of a segment. It needs 24 KiB for
     ///   each handle or producer with 1,024 sends in flight. With less, a repeated send may end as
     ///   unknown with `Repeated`. It is then stored once.
-    /// - The file `.leases` reserves 4 KiB from the first member on. If the primary needs more and
-    ///   the disk is full, it logs a warning, and a takeover moves partitions without a drain.
+    /// - The file `.leases` tells the next primary who owns each partition, and reserves 4 KiB. If it needs more
+    ///   and the disk is full, the primary assigns no further partitions until there is space. It logs a warning, and
+    ///   a member without partitions reports `Warning::MemberWaits`.
     ///
     /// # Access
     /// The socket gets the owner and group of the file `lock`. Its group and other users can

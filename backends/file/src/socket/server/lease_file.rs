@@ -1,7 +1,7 @@
 //! The file in which a primary leaves its members and their partitions to the next one.
 //!
 //! It is one frame of the protocol, with the protocol's version as its id, and padding. It is replaced atomically and
-//! never synced, because no member survives a power cut. It stays when the last member leaves, to keep its space.
+//! never synced, because no member survives a power cut. It exists also without members, to keep its space.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -29,10 +29,10 @@ pub(crate) fn living_member(folder: &Path) -> Option<(u32, String)> {
     Some((holder.process, holder.subscription))
 }
 
-/// After a failure there is no file, because an outdated one would name the wrong owners.
+/// After a failure the file is unchanged.
 pub(super) fn write(folder: &Path, holders: Vec<Holder>) -> io::Result<()> {
     let (path, staged) = (folder.join(LEASES), folder.join(STAGED));
-    if holders.is_empty() && !path.exists() {
+    if holders.is_empty() && path.exists() && read(folder).is_empty() {
         return Ok(());
     }
     let mut bytes = Vec::new();
@@ -48,7 +48,6 @@ pub(super) fn write(folder: &Path, holders: Vec<Holder>) -> io::Result<()> {
         if bytes.len() == PAGE && overwrite().is_ok() {
             return Ok(());
         }
-        let _ = fs::remove_file(&path);
         Err(cause)
     })
 }

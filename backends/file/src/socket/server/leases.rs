@@ -3,7 +3,8 @@
 //! A member keeps its partitions until it releases them, leaves, exits, or lets its lease end. Neither a lost
 //! connection nor a new primary changes that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -32,12 +33,16 @@ pub(super) struct Leases {
     members: BTreeMap<MemberId, Member>,
     /// When [`advance`](Self::advance) is due.
     deadline: Option<Instant>,
-    is_file_missing: bool,
+    /// Why the lease file is outdated, if it is.
+    unsaved: Option<io::Error>,
 }
 
 struct Member {
-    /// As in the lease file.
     holder: Holder,
+    /// Its partitions in the lease file. It gets no others, or the next primary would move them without a drain.
+    saved: BTreeSet<PartitionId>,
+    /// It has been logged that it waits for the lease file.
+    is_reported: bool,
     proxy: Proxy,
     ends_at: Instant,
     session: Option<SessionId>,
@@ -53,11 +58,11 @@ impl Leases {
         now: Instant,
     ) -> Self {
         let (holders, members, deadline) = (lease_file::read(&folder), BTreeMap::new(), Some(now));
-        let mut this =
-            Self { folder, info, membership, server, members, deadline, is_file_missing: false };
+        let mut this = Self { folder, info, membership, server, members, deadline, unsaved: None };
         for holder in holders {
             if !holder.id.0.is_gone(&this.folder) {
-                this.members.insert(holder.id, this.join(holder, now));
+                let saved = holder.partitions.iter().copied().collect();
+                this.members.insert(holder.id, Member { saved, ..this.join(holder, now) });
             }
         }
         this.save();
@@ -90,12 +95,43 @@ impl Leases {
         let has_changed = is_new || holder != member.holder;
         (member.ends_at, member.session, member.holder) =
             (now + holder.lease, Some(session), holder);
-        self.members.insert(member.holder.id, member);
+        let id = member.holder.id;
+        self.members.insert(id, member);
         // Before the member learns of a partition, so that the next primary knows its owner.
-        if has_changed || self.is_file_missing {
+        if has_changed || self.unsaved.is_some() {
             self.save();
         }
-        Response::Granted { partitions, is_idle }
+        match self.only_saved(id, partitions) {
+            Ok(partitions) => Response::Granted { partitions, is_idle },
+            Err(error) => Response::Failed { error },
+        }
+    }
+
+    /// Leaves out the partitions that the lease file does not have. Fails if the member has no others.
+    fn only_saved(
+        &mut self,
+        id: MemberId,
+        mut granted: Vec<PartitionId>,
+    ) -> Result<Vec<PartitionId>, Error> {
+        let (Some(cause), Some(member)) = (&self.unsaved, self.members.get_mut(&id)) else {
+            return Ok(granted);
+        };
+        let count = granted.len();
+        granted.retain(|it| member.saved.contains(it));
+        if granted.len() == count {
+            return Ok(granted);
+        }
+        let operation = format!("assign partitions of log \"{}\"", self.info.name);
+        let error = Error::new(ErrorKind::Unavailable, operation).with_hint(format!(
+            "the file \".leases\" cannot be written ({cause}), so they are not read; if the disk is full, free some \
+             space"
+        ));
+        if !std::mem::replace(&mut member.is_reported, true) {
+            tracing::warn!(subscription = member.holder.subscription, "{error}");
+        }
+        // A member that holds a partition needs the answer, to keep its lease or to release the partition.
+        let is_holding = member.holder.partitions.iter().any(|it| member.saved.contains(it));
+        if is_holding { Ok(granted) } else { Err(error) }
     }
 
     pub(super) fn leave(&mut self, member: MemberId) {
@@ -176,24 +212,73 @@ impl Leases {
     fn join(&self, mut holder: Holder, now: Instant) -> Member {
         holder.lease = holder.lease.min(*LEASE_RANGE.end());
         let proxy = Proxy::join(&self.membership, &holder, &self.info, &self.server);
-        Member { ends_at: now + holder.lease, holder, proxy, session: None }
+        let (ends_at, saved) = (now + holder.lease, BTreeSet::new());
+        Member { ends_at, holder, saved, is_reported: false, proxy, session: None }
     }
 
     fn save(&mut self) {
         let holders = self.members.values().map(|member| member.holder.clone()).collect();
-        let written = lease_file::write(&self.folder, holders);
-        if let (Err(e), false) = (&written, self.is_file_missing) {
-            tracing::warn!(
-                log = self.info.name,
-                "cannot write the file \".leases\" ({e}); until that succeeds, a takeover moves partitions without \
-                 a drain"
-            );
+        self.unsaved = lease_file::write(&self.folder, holders).err();
+        if self.unsaved.is_none() {
+            for member in self.members.values_mut() {
+                member.saved = member.holder.partitions.iter().copied().collect();
+                member.is_reported = false;
+            }
         }
-        self.is_file_missing = written.is_err();
     }
 
     fn ended(&self, kind: ErrorKind) -> Error {
         Error::new(kind, format!("use a partition of log \"{}\"", self.info.name))
             .with_hint("the lease of this member has ended, and the partition may have a new owner")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::num::NonZeroU32;
+
+    use procession_core::Log;
+
+    use super::*;
+    use crate::FileLog;
+    use crate::disk::MemoryDisk;
+
+    #[test]
+    fn no_partition_is_granted_that_the_next_primary_would_not_find_in_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = FileLog::open("/log").disk(Arc::new(MemoryDisk::new())).open_blocking().unwrap();
+        let (path, now) = (folder.path().to_owned(), Instant::now());
+        let mut leases =
+            Leases::restore(path, log.info(), LocalMembership::new(), Waker::noop().clone(), now);
+        let mut renew = |id, count| {
+            let holder = Holder {
+                id: (ClientId(id), 1),
+                process: 1,
+                lease: Duration::from_secs(10),
+                subscription: format!("s{id}"),
+                logs: vec![(log.info().uuid, NonZeroU32::new(count).unwrap())],
+                partitions: Vec::new(),
+            };
+            match leases.renew(holder, false, id, now) {
+                Response::Granted { partitions, .. } => Ok(partitions.len()),
+                Response::Failed { error } => Err(error),
+                _ => unreachable!(),
+            }
+        };
+        let saved = || lease_file::read(folder.path()).into_iter().map(|it| it.partitions.len());
+
+        // As on a full disk, the file can only be overwritten, and its first 4 KiB are reserved.
+        let staged = folder.path().join(".leases.new");
+        fs::create_dir(&staged).unwrap();
+        assert_eq!(renew(1, 2).unwrap(), 2);
+        let error = renew(2, 4096).unwrap_err();
+        assert!(error.is_retryable() && error.to_string().contains(".leases"), "{error}");
+        assert_eq!(renew(1, 2).unwrap(), 2);
+        assert_eq!(saved().collect::<Vec<_>>(), [2]);
+
+        fs::remove_dir(&staged).unwrap();
+        assert_eq!(renew(2, 4096).unwrap(), 4096);
+        assert_eq!(saved().collect::<Vec<_>>(), [2, 4096]);
     }
 }
