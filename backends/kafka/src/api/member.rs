@@ -323,13 +323,14 @@ fn keys_without_login(
     name: &Arc<str>,
     topics: &[Arc<LogInfo>],
 ) -> Option<Vec<Key>> {
-    let (client, mut keys) = (log.metadata_client().client(), Vec::new());
+    let mut keys = Vec::new();
     for topic in topics {
         let mut list = TopicPartitionList::new();
         list.add_partition_range(&topic.name, 0, topic.partitions.get().cast_signed() - 1);
-        for commit in
-            decode_commits(committed_by(&client, &[name], &list, LIST_WITHIN).ok()?.pop()?)
-        {
+        let found = log
+            .metadata_client()
+            .ask_coordinator(|client| committed_by(client, &[name], &list, LIST_WITHIN));
+        for commit in decode_commits(found.ok()?.pop()?) {
             let (partition, found) = commit.ok()?;
             if found.metadata.progress.is_some() {
                 keys.push(Key { subscription: Arc::clone(name), log: topic.uuid, partition });

@@ -235,7 +235,9 @@ impl OffsetClient {
     /// If the group may not be described, librdkafka looks for its coordinator until the request times out. Only its
     /// admin API reports the refusal.
     fn check_access(&self, list: &TopicPartitionList) -> Result<(), Error> {
-        match committed_by(&self.consumer, &[&self.group], list, ACCESS_CHECK_AFTER) {
+        let ask =
+            |client: &Consumer| committed_by(client, &[&self.group], list, ACCESS_CHECK_AFTER);
+        match self.log.metadata_client().ask_coordinator(ask) {
             Err(code) if kind_of(code) == ErrorKind::Denied => Err(from_code(
                 format!("{} of subscription \"{}\"", self.operation, self.group),
                 code,

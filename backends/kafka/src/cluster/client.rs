@@ -51,6 +51,23 @@ impl MetadataClient {
         }
     }
 
+    /// Sends a request to a consumer group's coordinator. After a timeout the client is replaced, which ends the
+    /// request: librdkafka can abort the process if it times out there.
+    pub(crate) fn ask_coordinator<T>(
+        &self,
+        request: impl FnOnce(&Consumer) -> Result<T, Code>,
+    ) -> Result<T, Code> {
+        let client = self.client();
+        let response = request(&client);
+        if response.as_ref().is_err_and(|code| is_no_response(*code))
+            && Arc::ptr_eq(&client, &self.client())
+        {
+            // If this fails, the next timeout tries again.
+            let _ = self.reconnect();
+        }
+        response
+    }
+
     /// Replaces the client.
     pub(crate) fn reconnect(&self) -> KafkaResult<()> {
         let next = Arc::new(Consumer::new(&self.config)?);
@@ -70,4 +87,26 @@ pub(crate) fn sleep_before_retry(deadline: Instant) -> bool {
         thread::sleep(AGAIN_AFTER);
     }
     in_time
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::mocking::MockCluster;
+
+    use super::*;
+    use crate::config::KafkaOptions;
+    use crate::native::assigned_partitions;
+
+    #[test]
+    fn a_request_that_the_coordinator_does_not_answer_ends_with_its_client() {
+        let cluster = MockCluster::new(1).unwrap();
+        let options = KafkaOptions::new(cluster.bootstrap_servers(), "topic".to_owned());
+        let metadata_client = MetadataClient::new(options.settings.client(&[], &[])).unwrap();
+        let first = Arc::downgrade(&metadata_client.client());
+        cluster.broker_down(-1).unwrap();
+        let within = Duration::from_millis(200);
+        let ask = |client: &Consumer| assigned_partitions(client.client(), "group", within);
+        assert_eq!(metadata_client.ask_coordinator(ask).err(), Some(Code::OperationTimedOut));
+        assert!(first.upgrade().is_none());
+    }
 }

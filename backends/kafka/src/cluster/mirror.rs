@@ -8,7 +8,7 @@ use std::cell::OnceCell;
 use std::time::Duration;
 
 use super::client::MetadataClient;
-use crate::native::{TopicId, is_simple_group, topic_ids};
+use crate::native::{Consumer, TopicId, is_simple_group, topic_ids};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -27,9 +27,8 @@ impl<'a> MirrorEvidence<'a> {
 
     /// Whether the group has commits but has never had a member.
     pub(crate) fn is_imported(&self) -> bool {
-        let ask =
-            || is_simple_group(self.metadata_client.client().client(), self.group, REQUEST_TIMEOUT);
-        *self.is_imported.get_or_init(ask)
+        let ask = |client: &Consumer| is_simple_group(client.client(), self.group, REQUEST_TIMEOUT);
+        *self.is_imported.get_or_init(|| self.metadata_client.ask_coordinator(ask) == Ok(true))
     }
 
     /// Whether a commit of the group that names this other topic must be a copy.

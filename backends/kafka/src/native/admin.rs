@@ -158,7 +158,8 @@ fn request(
     response(&queue, within).map_err(failure)
 }
 
-/// Like [`send_request`], for a request to a group's coordinator. The caller limits its own wait.
+/// Like [`send_request`], for a request to a group's coordinator. The caller limits its own wait, and must drop
+/// the client if no response has arrived.
 ///
 /// If such a request times out in librdkafka before the coordinator is reachable, and the coordinator then
 /// returns, librdkafka aborts the process (confluentinc/librdkafka#4605).

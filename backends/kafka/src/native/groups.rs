@@ -71,30 +71,30 @@ fn group_offsets(event: &Event) -> Result<(usize, Vec<CommittedOffset>), Code> {
     }
 }
 
-/// Whether the group exists only because offsets were committed for it; `false` without a response.
+/// Whether the group exists only because offsets were committed for it.
 pub(crate) fn is_simple_group<C: ClientContext>(
     client: &Client<C>,
     group: &str,
     within: Duration,
-) -> bool {
-    let Ok(group) = CString::new(group) else { return false };
+) -> Result<bool, Code> {
+    let group = CString::new(group).map_err(|_| Code::InvalidArgument)?;
     let queue = Queue::new(client);
     let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS;
     // SAFETY: the call copies its arguments.
     send_to_coordinator(client, &queue, operation, |client, options, queue| unsafe {
         bindings::rd_kafka_DescribeConsumerGroups(client, &mut group.as_ptr(), 1, options, queue);
     });
-    let Some(event) = queue.poll(within) else { return false };
+    let event = response(&queue, within)?;
     // SAFETY: the event is alive, and owns the result and its `count` descriptions.
     unsafe {
         let answer = bindings::rd_kafka_event_DescribeConsumerGroups_result(event.0.as_ptr());
         if answer.is_null() {
-            return false;
+            return Err(Code::Fail);
         }
         let mut count = 0;
         let groups = bindings::rd_kafka_DescribeConsumerGroups_result_groups(answer, &mut count);
-        count == 1
+        Ok(count == 1
             && bindings::rd_kafka_ConsumerGroupDescription_state(*groups) == EMPTY
-            && bindings::rd_kafka_ConsumerGroupDescription_is_simple_consumer_group(*groups) != 0
+            && bindings::rd_kafka_ConsumerGroupDescription_is_simple_consumer_group(*groups) != 0)
     }
 }

@@ -5,8 +5,6 @@
 //! enqueue their event, which the [`Feed`] returns after the records that preceded it. The commit
 //! callback runs on librdkafka's background thread, so responses also arrive while polling has stopped.
 
-mod assignments;
-
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{self, NonNull};
@@ -22,10 +20,9 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::producer::PARTITION_UA;
 use rdkafka::types::RDKafkaType;
 
-use self::assignments::assigned_partitions;
 use super::client::{Context, fatal_error, metadata, start};
 use super::code::{self, RawCode, outcome};
-use super::event::{EventKind, PartitionOffset, locations};
+use super::event::{EventKind, locations};
 use super::feed::{Callbacks, Feed};
 use super::ffi::{array, millis, result, text};
 use super::queue::Queue;
@@ -111,15 +108,6 @@ impl GroupClient {
         // SAFETY: the client is alive.
         result(unsafe { bindings::rd_kafka_unsubscribe(self.native()) })?;
         self.subscribe(topics)
-    }
-
-    /// The partitions that the members of `group` own, if it is stable. Blocks.
-    pub(crate) fn assigned_in(
-        &self,
-        group: &str,
-        within: Duration,
-    ) -> Result<Vec<PartitionOffset>, Code> {
-        assigned_partitions(&self.client, group, within)
     }
 
     /// Whether it has a `group.instance.id`.

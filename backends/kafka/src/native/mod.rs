@@ -6,6 +6,7 @@
 #![expect(unsafe_code, reason = "calls into librdkafka; each has a SAFETY comment")]
 
 mod admin;
+mod assignments;
 mod client;
 mod code;
 mod consumer;
@@ -23,6 +24,7 @@ mod rebootstrap;
 mod topics;
 
 pub(crate) use admin::{create_partitions, create_topic, topic_config};
+pub(crate) use assignments::assigned_partitions;
 pub(crate) use client::{Metadata, controller};
 pub(crate) use consumer::Consumer;
 pub(crate) use event::{CommittedOffset, Event, EventKind, PartitionOffset, committed};

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use procession_core::{ConsumerBuilder, ErrorKind, Record};
+use procession_core::{ConsumerBuilder, ErrorKind, HealthProblem, Record};
+use procession_kafka::Protocol;
 use procession_memory::MemoryStore;
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings::rd_kafka_topic_partition_get_leader_epoch;
@@ -148,6 +149,34 @@ fn a_chosen_fetch_wait_that_returns_nothing_is_reported() {
     site.story.wait_for(records);
     member.wait("readiness", |handle| handle.health().ready);
     member.leave();
+}
+
+#[test]
+fn a_member_that_has_lost_its_session_is_not_ready_until_it_has_joined_again() {
+    const CONSUMER_GROUP_HEARTBEAT: i16 = 68;
+    for (protocol, heartbeat, join) in [
+        (Protocol::Cooperative, Api::Heartbeat as i16, Api::JoinGroup as i16),
+        (Protocol::Eager, Api::Heartbeat as i16, Api::JoinGroup as i16),
+        (Protocol::Consumer, CONSUMER_GROUP_HEARTBEAT, CONSUMER_GROUP_HEARTBEAT),
+    ] {
+        let cluster = Cluster::new(1);
+        let site = Site::mocked(&cluster, "evicted", 1).protocol(protocol);
+        let member = site.join("m1", QUICK);
+        member.wait("readiness", |handle| handle.health().ready);
+        // The member is evicted, and then cannot join.
+        let mut errors = [Answer::RD_KAFKA_RESP_ERR_COORDINATOR_LOAD_IN_PROGRESS; 1_000];
+        cluster.set_errors(join, &errors);
+        errors[0] = Answer::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID;
+        cluster.set_errors(heartbeat, if heartbeat == join { &errors } else { &errors[..1] });
+        member.wait("the loss", |handle| {
+            handle.partitions().is_empty()
+                && handle.health().problems == [HealthProblem::SessionLost]
+        });
+        cluster.set_errors(join, &[]);
+        member.wait("readiness", |handle| handle.health().ready);
+        site.story.wait_for(site.fill(1, 1));
+        member.leave();
+    }
 }
 
 /// librdkafka ignores the session timeout during a rebalance, and no commit goes to Kafka.

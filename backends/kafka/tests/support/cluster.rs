@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rdkafka::ClientConfig;
 use rdkafka::bindings::{
-    rd_kafka_handle_mock_cluster, rd_kafka_mock_get_requests,
+    self, rd_kafka_handle_mock_cluster, rd_kafka_mock_get_requests,
     rd_kafka_mock_group_initial_rebalance_delay_ms, rd_kafka_mock_request_api_key,
     rd_kafka_mock_request_destroy_array, rd_kafka_mock_start_request_tracking,
 };
@@ -40,6 +40,22 @@ impl Cluster {
         }
     }
 
+    /// Sets the errors for the next requests with this API key, which the wrapper may not know.
+    #[expect(unsafe_code, reason = "the wrapper has no name for it")]
+    pub(crate) fn set_errors(&self, api_key: i16, errors: &[bindings::rd_kafka_resp_err_t]) {
+        // SAFETY: the cluster belongs to the client, which is alive. The errors are copied.
+        unsafe {
+            let cluster = rd_kafka_handle_mock_cluster(self.0.client().native_ptr());
+            bindings::rd_kafka_mock_clear_request_errors(cluster, api_key);
+            bindings::rd_kafka_mock_push_request_errors_array(
+                cluster,
+                api_key,
+                errors.len(),
+                errors.as_ptr(),
+            );
+        }
+    }
+
     /// Whether anybody asks for records of any partition in this time from now on.
     #[expect(unsafe_code, reason = "the wrapper has no name for it")]
     pub(crate) fn is_read_within(&self, time: Duration) -> bool {
@@ -68,7 +84,7 @@ impl Cluster {
         // SAFETY: the cluster belongs to the client, which is alive. One code follows, as a C `int`.
         unsafe {
             let cluster = rd_kafka_handle_mock_cluster(self.0.client().native_ptr());
-            rdkafka::bindings::rd_kafka_mock_push_request_errors(cluster, api.into(), 1, code);
+            bindings::rd_kafka_mock_push_request_errors(cluster, api.into(), 1, code);
         }
     }
 

@@ -85,6 +85,8 @@ pub(crate) struct PollLoop {
     /// Lost partitions that are still assigned in librdkafka, with their positions.
     pending_unassign: Vec<(PartitionId, Offset)>,
     lease: SessionLease,
+    /// The last known generation, from the loss of the session or the client until the member has joined again.
+    rejoining: Option<i32>,
     /// `Event::Waits` has been sent for the expired lease.
     reported_waiting: bool,
     /// When a member with its own store next probes the coordinator; `None` while a probe is in flight.
@@ -166,6 +168,7 @@ impl PollLoop {
             handoff: None,
             pending_unassign: Vec::new(),
             lease: SessionLease::new(config.session, clock::now()),
+            rejoining: None,
             reported_waiting: false,
             leave: None,
         }

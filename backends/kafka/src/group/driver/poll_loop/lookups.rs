@@ -14,11 +14,13 @@ use crate::group::commands::LookupResult;
 use crate::group::driver::progress::{
     REQUEST_TIMEOUT, UncommittedByPartition, fetch_commits, watermarks,
 };
-use crate::native::{GroupClient, topic_ids};
+use crate::native::{GroupClient, assigned_partitions, topic_ids};
 use crate::support::{number, spawn};
 
 /// How often the ids of the topics are checked.
 pub(super) const CHECK_IDS_EVERY: Duration = Duration::from_secs(10);
+/// Includes connecting to the coordinator and logging in.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl PollLoop {
     /// Fetches the commits for the tracker's fetch `id`.
@@ -90,8 +92,14 @@ impl PollLoop {
 
     /// Asks which partitions the group's members own. Returns whether the request is in flight.
     pub(super) fn request_assignments(&mut self) -> bool {
-        let (group, within) = (self.join_config.group.clone(), self.timeout_behind_fetch());
-        self.spawn_lookup(move |client| LookupResult::Assigned(client.assigned_in(&group, within)))
+        let group = self.join_config.group.clone();
+        let metadata_client = Arc::clone(&self.join_config.metadata_client);
+        // Not with the member's own client, which cannot be replaced after a timeout.
+        self.spawn_lookup(move |_| {
+            LookupResult::Assigned(metadata_client.ask_coordinator(|client| {
+                assigned_partitions(client.client(), &group, DESCRIBE_TIMEOUT)
+            }))
+        })
     }
 
     /// Looks up the ends of these partitions. If that fails, the next sample asks again.

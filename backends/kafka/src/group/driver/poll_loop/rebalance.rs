@@ -15,6 +15,7 @@ use crate::offsets::UncommittedProgress;
 
 impl PollLoop {
     pub(super) fn on_assign(&mut self, partitions: &[PartitionOffset]) {
+        self.rejoining = None;
         self.idle.assigned();
         self.connectivity.responded();
         self.coverage.assigned(partitions.is_empty(), Instant::now());
@@ -25,8 +26,11 @@ impl PollLoop {
     }
 
     pub(super) fn on_revoke(&mut self, partitions: &[PartitionOffset]) {
-        let actions =
-            self.assignment.on_revoke(&self.client.member_info(), self.partitions(partitions));
+        let member = self.client.member_info();
+        if self.assignment.is_lost(&member) {
+            self.rejoining = Some(member.generation.unwrap_or_default());
+        }
+        let actions = self.assignment.on_revoke(&member, self.partitions(partitions));
         self.perform(actions);
     }
 
@@ -38,7 +42,9 @@ impl PollLoop {
         // If the assignment was lost during the drain, another member may already own the
         // partitions.
         let is_lost = self.assignment.is_lost(&member);
-        if !is_lost {
+        if is_lost {
+            self.rejoining = Some(member.generation.unwrap_or_default());
+        } else {
             let actions = self.assignment.check_generation(&member);
             self.perform(actions);
         }
@@ -111,6 +117,7 @@ impl PollLoop {
     }
 
     fn rejoin(&mut self) {
+        self.rejoining = Some(0);
         match self.join_config.join() {
             Ok((client, feed)) => {
                 // The old queue and feed must be dropped before their client.

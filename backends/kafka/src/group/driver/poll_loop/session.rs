@@ -1,10 +1,11 @@
 //! Keeps the session lease current, and reports why a member waits.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use procession_core::Event;
 
 use super::PollLoop;
+use crate::config::Protocol;
 use crate::group::state::DRAIN_DEFAULT;
 use crate::support::clock;
 
@@ -13,12 +14,18 @@ impl PollLoop {
         // If the lease expired since the last iteration, waiting turns need `Event::Live`.
         let was_live = self.mailbox.is_live();
         self.lease.tick(clock::now(), self.tracker.last_sent());
-        self.mailbox.set_live_until(self.lease.live_until());
+        let is_outside = self.is_outside_group();
+        self.mailbox.set_live_until(if is_outside {
+            Duration::ZERO
+        } else {
+            self.lease.live_until()
+        });
         let is_live = self.mailbox.is_live();
         if is_live && !was_live {
             self.inlet.event(Event::Live);
         }
-        if !is_live && !self.reported_waiting {
+        let has_expired = !is_live && !is_outside;
+        if has_expired && !self.reported_waiting {
             let request = if self.tracker.is_used() { "commit" } else { "request" };
             self.inlet.event(Event::Waits(format!(
                 "no {request} has succeeded for half of `session.timeout.ms`: the brokers are \
@@ -27,7 +34,7 @@ impl PollLoop {
                  confirmed"
             )));
         }
-        self.reported_waiting = !is_live;
+        self.reported_waiting = has_expired;
         let now = Instant::now();
         let is_down = self.connectivity.is_down(now);
         self.mailbox.set_is_down(is_down);
@@ -44,6 +51,19 @@ impl PollLoop {
         if let Some(event) = self.idle.event(now, self.lease.session(), drain) {
             self.inlet.event(event);
         }
+    }
+
+    /// Whether the member has lost its partitions with its session, and has not joined again. Without commits, its
+    /// lease does not show that.
+    fn is_outside_group(&mut self) -> bool {
+        // KIP-848 does not announce an empty assignment. The epoch falls to 0 some time after the loss, and then rises.
+        if let Some(last) = self.rejoining
+            && self.join_config.options.protocol == Protocol::Consumer
+        {
+            let epoch = self.client.member_info().generation.unwrap_or_default();
+            self.rejoining = (epoch <= 0 || epoch == last).then_some(epoch);
+        }
+        self.rejoining.is_some() && self.assignment.owned().is_empty()
     }
 
     /// Probes the coordinator if that is due. With a user's store, no commit would reveal its loss.

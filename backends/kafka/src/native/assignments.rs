@@ -8,14 +8,14 @@ use rdkafka::bindings::{self, rd_kafka_admin_op_t};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use crate::native::admin::{response, send_to_coordinator};
-use crate::native::code;
-use crate::native::event::{PartitionOffset, locations};
-use crate::native::ffi::{array, result};
-use crate::native::queue::Queue;
+use super::admin::{response, send_to_coordinator};
+use super::code;
+use super::event::{PartitionOffset, locations};
+use super::ffi::{array, result};
+use super::queue::Queue;
 
 /// The partitions of all members. Fails with [`Code::RebalanceInProgress`] unless the group is stable.
-pub(super) fn assigned_partitions<C: ClientContext>(
+pub(crate) fn assigned_partitions<C: ClientContext>(
     client: &Client<C>,
     group: &str,
     within: Duration,
