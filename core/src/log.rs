@@ -12,6 +12,7 @@ use async_trait::async_trait;
 
 use crate::resize::{Barrier, Growth, Resize};
 use crate::router::Router;
+use crate::store::OffsetStore;
 use crate::types::{
     Budget, Epoch, LETTER_HEADER, LogUuid, Offset, OneOrMany, Partition, Permit, ProducerId,
     Record, RoutingEpoch, Sequence, Stored, Timestamp,
@@ -94,6 +95,13 @@ pub trait Log: Send + Sync {
     /// The backend's own handle, through any wrappers. A subscription over several logs uses it to find the progress
     /// store of each. A wrapper should forward it; the default is `None`.
     fn as_any(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
+
+    /// The progress store that this log's retention and seeks use, if it has one. A consumer with another store tells
+    /// it so; see [`ConsumerBuilder::store`](crate::ConsumerBuilder::store). A wrapper should forward it; the default
+    /// is `None`.
+    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
         None
     }
 
@@ -290,6 +298,7 @@ macro_rules! forward_log {
             fn info(&self) -> Arc<LogInfo> { (**self).info() }
             fn cleanup_policy(&self) -> CleanupPolicy { (**self).cleanup_policy() }
             fn as_any(&self) -> Option<&dyn std::any::Any> { (**self).as_any() }
+            fn own_store(&self) -> Option<Arc<dyn OffsetStore>> { (**self).own_store() }
             fn uncommitted(&self) -> Option<Arc<dyn Log>> { (**self).uncommitted() }
             fn former_uuid(&self) -> Option<LogUuid> { (**self).former_uuid() }
             fn append(&self, batch: Batch) -> Appending { (**self).append(batch) }

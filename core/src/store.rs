@@ -174,6 +174,12 @@ pub trait OffsetStore: Send + Sync {
     /// # Errors
     /// If the store cannot be written.
     async fn forget(&self, key: &Key) -> Result<(), Error>;
+
+    /// Whether progress outlasts the process; true by default. If not, a consumer from
+    /// [`ConsumerBuilder::new`](crate::ConsumerBuilder::new) does not hold back retention.
+    fn is_durable(&self) -> bool {
+        true
+    }
 }
 
 macro_rules! forward_store {
@@ -197,6 +203,7 @@ macro_rules! forward_store {
                 (**self).list_of(subscription, logs).await
             }
             async fn forget(&self, key: &Key) -> Result<(), Error> { (**self).forget(key).await }
+            fn is_durable(&self) -> bool { (**self).is_durable() }
         }
     )*};
 }

@@ -153,6 +153,10 @@ impl Log for AnyLog {
         either!(self, log => log.as_any())
     }
 
+    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
+        either!(self, log => log.own_store())
+    }
+
     fn uncommitted(&self) -> Option<Arc<dyn Log>> {
         either!(self, log => log.uncommitted())
     }

@@ -271,3 +271,22 @@ fn the_last_commit_is_tried_again_for_as_long_as_turns_may_take_to_end() {
         }
     }
 }
+
+#[test]
+fn a_memory_store_or_the_own_store_given_to_new_leaves_no_copy_for_retention() {
+    let disk = Arc::new(procession_file::disk::MemoryDisk::new());
+    let log = procession::FileLog::open("/log").disk(disk).retain_bytes(0).open_blocking().unwrap();
+    let consume = |store: Box<dyn OffsetStore>| {
+        let builder = ConsumerBuilder::new("s", log.clone(), store).until_end();
+        builder.run(|_| async { Ok::<_, Error>(()) })
+    };
+    futures::executor::block_on(async {
+        log.producer().send(procession::Record::new("key", "1")).await.unwrap();
+        assert_eq!(consume(Box::new(MemoryStore::new())).await.unwrap().records_done, 1);
+        assert_eq!(consume(Box::new(log.store())).await.unwrap().records_done, 1);
+        let found = log.subscriptions().await.unwrap();
+        assert_eq!(found.iter().map(|it| &*it.name).collect::<Vec<_>>(), ["s"]);
+        log.offsets("s").seek(procession::SeekTo::Earliest).execute().await.unwrap();
+        assert_eq!(consume(Box::new(log.store())).await.unwrap().records_done, 1);
+    });
+}

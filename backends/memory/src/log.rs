@@ -13,9 +13,9 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, GroupKey,
-    LETTER_HEADER, LocalMembership, Log, LogId, LogInfo, Offset, OneOrMany, Outcome, Partition,
-    PartitionId, Position, Producer, Receipt, Record, Resize, RoutingEpoch, Sequence, Stored,
-    SubscriptionOffsets, Timestamp, Version, Want,
+    LETTER_HEADER, LocalMembership, Log, LogId, LogInfo, Offset, OffsetStore, OneOrMany, Outcome,
+    Partition, PartitionId, Position, Producer, Receipt, Record, Resize, RoutingEpoch, Sequence,
+    Stored, SubscriptionOffsets, Timestamp, Version, Want,
 };
 
 use crate::store::MemoryStore;
@@ -329,6 +329,10 @@ impl Log for MemoryLog {
 
     fn as_any(&self) -> Option<&dyn std::any::Any> {
         Some(self)
+    }
+
+    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
+        Some(Arc::new(self.store()))
     }
 
     fn readable_partitions(&self) -> NonZeroU32 {

@@ -95,4 +95,8 @@ impl OffsetStore for MemoryStore {
         }
         Ok(())
     }
+
+    fn is_durable(&self) -> bool {
+        false
+    }
 }

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, GroupKey,
-    Growth, Log, LogInfo, LogUuid, Offset, Partition, Position, Resize, Version, Want,
+    Growth, Log, LogInfo, LogUuid, Offset, OffsetStore, Partition, Position, Resize, Version, Want,
 };
 
 use super::history::History;
@@ -234,6 +234,10 @@ impl Log for FileReader {
 
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
+    }
+
+    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
+        None
     }
 
     fn uncommitted(&self) -> Option<Arc<dyn Log>> {

@@ -12,7 +12,7 @@ use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, Growth, Log, LogInfo,
-    LogUuid, Offset, Partition, Position, Resize, Version, Want,
+    LogUuid, Offset, OffsetStore, Partition, Position, Resize, Version, Want,
 };
 
 use super::handles::Handles;
@@ -273,6 +273,10 @@ impl Log for FileLog {
 
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
+    }
+
+    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
+        Some(Arc::new(self.store()))
     }
 
     fn uncommitted(&self) -> Option<Arc<dyn Log>> {

@@ -117,4 +117,8 @@ impl OffsetStore for FileStore {
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         self.request(|reply| ProgressRequest::Forget(key.clone(), reply)).await
     }
+
+    fn is_durable(&self) -> bool {
+        true
+    }
 }

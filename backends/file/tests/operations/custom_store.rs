@@ -1,7 +1,7 @@
-//! Retention, and a subscription whose progress is in another store.
+//! Retention, seeks and restores, and a subscription whose progress is in another store.
 
 use futures::executor::block_on;
-use procession_core::Error;
+use procession_core::{ConsumerBuilder, Error, ErrorKind, SeekTo};
 use procession_file::disk::MemoryDisk;
 use procession_file::{FileLog, FileStore};
 
@@ -39,4 +39,30 @@ fn progress_is_not_copied_without_retention_or_from_the_store_of_the_log() {
         assert_eq!(consume(log, retained.store()), 10);
     }
     assert_eq!((names(&plain), names(&retained)), (Vec::new(), vec!["s".to_owned()]));
+}
+
+fn consume_from_new(log: &FileLog, store: FileStore) -> Result<u64, Error> {
+    let builder = ConsumerBuilder::new("s", log.clone(), store).until_end();
+    Ok(block_on(builder.run(|_| async { Ok::<_, Error>(()) }))?.records_done)
+}
+
+#[test]
+fn retention_seeks_and_the_check_for_a_restore_see_a_store_given_to_new() {
+    let open = || small(&MemoryDisk::new()).entropy(7);
+    let (log, other) = (
+        open().retain_bytes(0).open_blocking().unwrap(),
+        small(&MemoryDisk::new()).entropy(8).open_blocking().unwrap(),
+    );
+    assert_eq!(consume_from_new(&log, other.store()).unwrap(), 0);
+    (0..10).for_each(|n| append(&log, n * 200..n * 200 + 200));
+    block_on(log.trim()).unwrap();
+    assert_eq!(consume_from_new(&log, other.store()).unwrap(), 2000);
+    let refused = block_on(log.offsets("s").seek(SeekTo::Earliest).execute()).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Unsupported, "{refused}");
+
+    // The same log as it was when empty, which has since got other records.
+    let restored = open().open_blocking().unwrap();
+    (10..25).for_each(|n| append(&restored, n * 200..n * 200 + 200));
+    let error = consume_from_new(&restored, other.store()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Mismatch, "{error}");
 }

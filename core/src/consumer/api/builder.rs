@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use self::copies::CopyingStore;
 use self::external::ExternalStore;
-use self::pins::PinningStore;
 use super::consumer::Consumer;
 use super::stream::Deliveries;
 use crate::consumer::config::limit_records;
@@ -68,6 +67,8 @@ pub struct ConsumerBuilder {
     store: Arc<dyn OffsetStore>,
     /// Whether `store` is the first log's own.
     has_own_store: bool,
+    /// Whether retention waits for a store that is not the log's own.
+    holds_retention: bool,
     find_own: Option<fn(&dyn Any) -> Option<OwnStore>>,
     /// Those of the further logs, and that of the first one once it is replaced.
     own_stores: Vec<(LogUuid, OwnStore)>,
@@ -82,6 +83,9 @@ impl ConsumerBuilder {
     /// The builder has its own membership, so a second consumer of the same subscription would
     /// fence this one instead of sharing the partitions. A log's `subscribe` method sets up a
     /// shared [`membership`](Self::membership); prefer it where it exists.
+    ///
+    /// `store` works as with [`store`](Self::store), except that retention does not wait for one that is not
+    /// [durable](OffsetStore::is_durable), such as `MemoryStore`.
     pub fn new(
         name: impl Into<Arc<str>>,
         log: impl Log + 'static,
@@ -89,6 +93,7 @@ impl ConsumerBuilder {
     ) -> Self {
         Self {
             subscription: Subscription::new(name, vec![Arc::new(log)]),
+            holds_retention: store.is_durable(),
             store: Arc::new(store),
             has_own_store: false,
             find_own: None,
@@ -130,11 +135,10 @@ impl ConsumerBuilder {
     /// A file log with retention still keeps its unfinished records: each commit is copied to the log's own store, as
     /// the subscription `NAME (custom store)`. Remove that one when you retire the subscription.
     ///
-    /// Progress has no checksum between a seek and the next commit, or if it comes from an earlier
-    /// version or from `ConsumerBuilder::new`. Retention does not see a consumer from
-    /// `ConsumerBuilder::new` either, unless it uses the log's own store.
+    /// Progress has no checksum between a seek and the next commit, or if it comes from an earlier version.
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
         let replaced = std::mem::replace(&mut self.store, Arc::new(store));
+        self.holds_retention = true;
         if std::mem::take(&mut self.has_own_store) {
             self.own_stores.push((self.subscription.logs[0].info().uuid, (replaced, None)));
         }
@@ -735,11 +739,15 @@ impl ConsumerBuilder {
             self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
             let copies = own.into_iter().map(|(log, (store, _))| (log, store)).collect();
             self.store = Arc::new(CopyingStore::new(self.store, copies));
-        } else {
-            let own = std::mem::take(&mut self.own_stores);
+        } else if !self.has_own_store {
             let (logs, bytes_max) = (&self.subscription.logs, self.options.progress_bytes_max);
-            let store = ExternalStore::wrap(self.store, logs, &own, bytes_max);
-            self.store = PinningStore::wrap(store, logs, own);
+            self.store = ExternalStore::wrap(
+                self.store,
+                logs,
+                &self.own_stores,
+                self.holds_retention,
+                bytes_max,
+            );
         }
         let Self { mut subscription, store, membership, options, .. } = self;
         subscription.out_of_range = options.out_of_range;

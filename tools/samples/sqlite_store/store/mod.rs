@@ -195,6 +195,10 @@ impl OffsetStore for SqliteStore {
         let own = key.clone();
         self.write(format!("forget {key}"), move |tx| tables::forget(tx, &own)).await
     }
+
+    fn is_durable(&self) -> bool {
+        true
+    }
 }
 
 /// For a consumer whose progress is elsewhere, or is about to move here: from now on, marks and

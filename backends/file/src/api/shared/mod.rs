@@ -16,7 +16,8 @@ use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
     Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, Growth,
-    Log, LogInfo, LogUuid, Membership, Offset, Partition, Position, Resize, Version, Want,
+    Log, LogInfo, LogUuid, Membership, Offset, OffsetStore, Partition, Position, Resize, Version,
+    Want,
 };
 
 use self::host::Host;
@@ -196,6 +197,10 @@ impl Log for SharedLog {
 
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
+    }
+
+    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
+        None
     }
 
     fn uncommitted(&self) -> Option<Arc<dyn Log>> {

@@ -130,6 +130,10 @@ impl OffsetStore for CopyingStore {
         }
         self.first.forget(key).await
     }
+
+    fn is_durable(&self) -> bool {
+        self.first.is_durable()
+    }
 }
 
 /// The progress that counts, by the table above.

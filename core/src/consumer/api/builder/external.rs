@@ -1,7 +1,8 @@
 //! Keeps progress in a custom store consistent with the logs that have a store of their own.
 //!
-//! The log's own store gets a note, so that it refuses seeks and skips. The progress gets a [`Fingerprint`], because the
-//! log can be restored from a backup without the store, and then assigns finished offsets to new records.
+//! The log's own store gets a note, so that it refuses seeks and skips, and [`Pins`] for its retention. The progress
+//! gets a [`Fingerprint`], because the log can be restored from a backup without the store, and then assigns finished
+//! offsets to new records.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 
 use super::OwnStore;
+use super::pins::Pins;
 use crate::log::{Durability, Log, LogInfo, Position, Want};
 use crate::offsets::note_elsewhere;
 use crate::store::{Commit, Committed, Key, OffsetStore};
@@ -28,6 +30,8 @@ pub(super) struct ExternalStore {
 struct Source {
     log: Arc<dyn Log>,
     own: Arc<dyn OffsetStore>,
+    /// If the log's retention waits for the subscription.
+    pins: Option<Pins>,
 }
 
 /// Where the progress of a claimed partition is.
@@ -39,16 +43,21 @@ enum Place {
 }
 
 impl ExternalStore {
-    /// Returns `store` itself if no log has a store of its own.
+    /// Returns `store` itself if no log has a store of its own. `known` has those that `subscribe` has found.
     pub(super) fn wrap(
         store: Arc<dyn OffsetStore>,
         logs: &[Arc<dyn Log>],
-        own: &[(LogUuid, OwnStore)],
+        known: &[(LogUuid, OwnStore)],
+        holds_retention: bool,
         progress_bytes_max: Option<usize>,
     ) -> Arc<dyn OffsetStore> {
         let source = |log: &Arc<dyn Log>| {
-            let (uuid, (own, _)) = own.iter().find(|(uuid, _)| *uuid == log.info().uuid)?;
-            Some((*uuid, Source { log: Arc::clone(log), own: Arc::clone(own) }))
+            let uuid = log.info().uuid;
+            let known = known.iter().find(|(of, _)| *of == uuid);
+            let own = known.map(|(_, (own, _))| Arc::clone(own)).or_else(|| log.own_store())?;
+            let is_pinned = holds_retention && log.cleanup_policy().keeps_unfinished;
+            let pins = is_pinned.then(|| Pins::new(Arc::clone(&own)));
+            Some((uuid, Source { log: Arc::clone(log), own, pins }))
         };
         let sources: HashMap<_, _> = logs.iter().filter_map(source).collect();
         if sources.is_empty() {
@@ -123,7 +132,7 @@ impl OffsetStore for ExternalStore {
             return Ok(None);
         };
         let progress = stored.with_fingerprint(None);
-        if let Some(Source { log, own }) = self.sources.get(&key.log) {
+        if let Some(Source { log, own, pins }) = self.sources.get(&key.log) {
             let fingerprint = stored.fingerprint().filter(|it| it.offset < stored.end());
             if let Some(fingerprint) = fingerprint {
                 verify(&**log, key, fingerprint).await?;
@@ -134,6 +143,9 @@ impl OffsetStore for ExternalStore {
                 Place::Undecided(progress.clone())
             };
             lock(&self.places).insert(key.clone(), place);
+            if let Some(pins) = pins {
+                pins.claimed(key, &progress).await?;
+            }
         }
         Ok(Some((epoch, progress)))
     }
@@ -144,9 +156,21 @@ impl OffsetStore for ExternalStore {
             .map(|(it, marked)| Commit { progress: marked.as_ref().unwrap_or(it.progress), ..*it })
             .collect();
         let results = self.store.commit(&marked).await?;
+        let mut done = Vec::new();
         for (commit, result) in batch.iter().zip(&results) {
             if matches!(result, Committed::Done) {
                 self.decide(*commit).await;
+                done.push(*commit);
+            }
+        }
+        for Source { pins, .. } in self.sources.values() {
+            // An outdated copy only keeps more records.
+            if let Some(pins) = pins
+                && let Err(error) = pins.committed(&done).await
+            {
+                tracing::warn!(
+                    "cannot copy the progress for retention, so it keeps finished records: {error}"
+                );
             }
         }
         Ok(results)
@@ -166,6 +190,10 @@ impl OffsetStore for ExternalStore {
 
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         self.store.forget(key).await
+    }
+
+    fn is_durable(&self) -> bool {
+        self.store.is_durable()
     }
 }
 
