@@ -116,10 +116,10 @@ impl KafkaLog {
     /// - A commit copied by MirrorMaker 2 resumes at its offset, and records finished above it run
     ///   again. If it has parked groups, the consumer refuses to start: redrive them at the source
     ///   first, or call `abandon_letters()` (`consume --abandon-letters` in the CLI).
-    /// - Stop the members before you recreate a topic. Otherwise they stop at once if it is shorter
-    ///   than their position, or within about 15 s, and may break the order until then. The next
-    ///   run starts at the first record (Kafka 2.8 or later). Old dead letters remain but do not
-    ///   apply.
+    /// - A member stops if its topic is recreated, before it reads a record of the new one. Brokers
+    ///   before Kafka 3.1 do not check the topic's id in a fetch, so stop the members first; they
+    ///   could break the order for about 15 s. The next run starts at the first record (Kafka 2.8
+    ///   or later). Old dead letters remain but do not apply.
     /// - Some brokers, such as Redpanda, give ids to existing topics in an upgrade, which changes a
     ///   log's identity. Commits and park topics carry over; restart all members afterwards.
     ///   Progress in your own `store` does not carry over, and a consumer with parked groups in a

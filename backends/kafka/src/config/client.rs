@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rdkafka::ClientConfig;
-use rdkafka::config::NativeClientConfig;
+use rdkafka::config::{NativeClientConfig, RDKafkaLogLevel};
 use rdkafka::error::KafkaResult;
 
 use super::oauth::Tokens;
@@ -30,6 +30,13 @@ impl Config {
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.properties.get(canonical(name))
+    }
+
+    /// Adds one of librdkafka's debug contexts, whose lines reach the log callback whatever `tracing` has enabled.
+    pub(crate) fn debug(&mut self, context: &str) {
+        let chosen = self.get("debug").filter(|chosen| !chosen.is_empty());
+        let contexts = chosen.map_or_else(|| context.to_owned(), |it| format!("{it},{context}"));
+        self.set("debug", contexts).properties.set_log_level(RDKafkaLogLevel::Debug);
     }
 
     /// The same without brokers, for a client that only validates its properties.

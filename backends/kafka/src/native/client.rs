@@ -16,6 +16,10 @@ use crate::config::{Config, OAuthToken, Tokens};
 
 /// The state that a client's callbacks receive.
 pub(super) trait Context: ClientContext {
+    /// The log callback.
+    const LOG: unsafe extern "C" fn(*const rd_kafka_t, c_int, *const c_char, *const c_char) =
+        logged;
+
     fn tokens(&self) -> Option<&Tokens>;
 }
 
@@ -30,7 +34,7 @@ pub(super) fn start<C: Context>(
     // SAFETY: the configuration is ours until the client takes it. Callbacks receive `context`, which outlives
     // the client's threads.
     unsafe {
-        bindings::rd_kafka_conf_set_log_cb(native.ptr(), Some(logged));
+        bindings::rd_kafka_conf_set_log_cb(native.ptr(), Some(C::LOG));
         if has_tokens {
             bindings::rd_kafka_conf_set_oauthbearer_token_refresh_cb(
                 native.ptr(),

@@ -24,7 +24,7 @@ use super::client::{Context, fatal_error, metadata, start};
 use super::code::{self, RawCode, outcome};
 use super::event::{EventKind, locations};
 use super::feed::{Callbacks, Feed};
-use super::ffi::{array, millis, result, text};
+use super::ffi::{array, logged, millis, result, text};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
 use super::topics::{TopicId, topic_ids};
@@ -57,6 +57,10 @@ struct MemberContext {
     committer: OnceLock<Waker>,
     /// The client is closing, so the callback answers rebalances itself.
     is_closing: AtomicBool,
+    /// The user has set `debug`.
+    is_debugging: bool,
+    /// The first topic whose id has changed.
+    recreated: OnceLock<String>,
     rebootstrap: Rebootstrap,
     tokens: Option<Arc<Tokens>>,
 }
@@ -64,6 +68,13 @@ struct MemberContext {
 impl ClientContext for MemberContext {}
 
 impl Context for MemberContext {
+    const LOG: unsafe extern "C" fn(
+        *const bindings::rd_kafka_t,
+        c_int,
+        *const c_char,
+        *const c_char,
+    ) = on_log;
+
     fn tokens(&self) -> Option<&Tokens> {
         self.tokens.as_deref()
     }
@@ -72,7 +83,9 @@ impl Context for MemberContext {
 impl GroupClient {
     /// Joins the group that `config` names and subscribes to `topics`.
     pub(crate) fn join(config: &Config, topics: &[String]) -> KafkaResult<(Self, Feed)> {
-        let (config, rebootstrap) = Rebootstrap::enable(config);
+        let is_debugging = config.get("debug").is_some();
+        let (mut config, rebootstrap) = Rebootstrap::enable(config);
+        config.debug("topic");
         let native = config.create_native_config()?;
         // SAFETY: the configuration is ours until the client takes it over. Each callback is given the
         // context of the client, an `MemberContext`, which lives as long as the client.
@@ -81,8 +94,12 @@ impl GroupClient {
             bindings::rd_kafka_conf_set_error_cb(native.ptr(), Some(failed));
             bindings::rd_kafka_conf_set_stats_cb(native.ptr(), Some(on_statistics));
         }
-        let context =
-            MemberContext { rebootstrap, tokens: config.tokens(), ..MemberContext::default() };
+        let context = MemberContext {
+            is_debugging,
+            rebootstrap,
+            tokens: config.tokens(),
+            ..MemberContext::default()
+        };
         let client = start(&config, native, RDKafkaType::RD_KAFKA_CONSUMER, context)?;
         // SAFETY: the client is alive. The call redirects the main queue to the consumer queue.
         unsafe { bindings::rd_kafka_poll_set_consumer(client.native_ptr()) };
@@ -108,6 +125,12 @@ impl GroupClient {
         // SAFETY: the client is alive.
         result(unsafe { bindings::rd_kafka_unsubscribe(self.native()) })?;
         self.subscribe(topics)
+    }
+
+    /// A topic that was recreated while this client read it. Brokers from Kafka 3.1 on are asked for records by
+    /// topic id, so this is set before the first record of the new topic arrives.
+    pub(crate) fn recreated_topic(&self) -> Option<&str> {
+        self.client.context().recreated.get().map(String::as_str)
     }
 
     /// Whether it has a `group.instance.id`.
@@ -402,6 +425,36 @@ unsafe extern "C" fn failed(
         let code = Code::from(RawCode(code));
         enqueue(client, EventKind::Failed { code, reason: text(reason), location: None });
     }
+}
+
+/// The log callback. librdkafka continues at the old position in a recreated topic, and says so only in a debug line.
+unsafe extern "C" fn on_log(
+    client: *const bindings::rd_kafka_t,
+    level: c_int,
+    facility: *const c_char,
+    line: *const c_char,
+) {
+    const DEBUG: c_int = 7;
+    // SAFETY: librdkafka calls this with NUL-terminated strings, and no client or one whose context is a
+    // `MemberContext`, which outlives its threads.
+    unsafe {
+        if level == DEBUG && !client.is_null() {
+            let context = &*bindings::rd_kafka_opaque(client).cast::<MemberContext>();
+            if let Some(topic) = CStr::from_ptr(line).to_str().ok().and_then(recreated_in) {
+                context.recreated.get_or_init(|| topic.to_owned());
+            }
+            if !context.is_debugging {
+                return;
+            }
+        }
+        logged(client, level, facility, line);
+    }
+}
+
+/// The topic in "Topic NAME changed id from OLD to NEW", unless either id is the zero that means unknown.
+fn recreated_in(line: &str) -> Option<&str> {
+    let (before, ids) = line.split_once(" changed id from ")?;
+    before.rsplit(' ').next().filter(|_| !ids.contains("AAAAAAAAAAAAAAAAAAAAAA"))
 }
 
 /// The statistics callback.

@@ -74,6 +74,25 @@ fn a_topic_made_anew_under_a_running_member_ends_its_run_if_it_is_shorter() {
     assert_eq!(site.finish("m2"), 20);
 }
 
+/// The member continues at offset 5, which the new topic has, so it would run that record before its predecessors.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn no_record_of_a_longer_topic_that_replaces_the_old_one_runs() {
+    let brokers = crate::support::broker();
+    // The member looks again only after the new topic has its records.
+    let site = Site::new(&brokers, "longer", 1)
+        .set("topic.metadata.refresh.interval.ms", 600_000)
+        .set("fetch.error.backoff.ms", 3_000);
+    let old = site.fill(1, 5);
+    let member = site.join("m1", QUICK);
+    site.wait_for_commits(1, old);
+    Admin::new(&brokers).make_anew(&brokers, &site.topic, 1);
+    site.append(0, (0..20).map(|n| Record::new("new", n.to_string())));
+    let error = member.end().unwrap_err();
+    assert_eq!(site.story.done().len(), old, "{error}");
+    assert_eq!(site.finish("m2"), 20);
+}
+
 /// Goal: what a member did of a deleted topic is not taken for done in the next one of that name. Method: it is busy,
 /// and commits all the time, while the topic is made anew; that one has grown longer by the next run.
 #[test]

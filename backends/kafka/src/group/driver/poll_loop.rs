@@ -383,6 +383,9 @@ impl PollLoop {
     }
 
     fn deliver(&mut self) {
+        if let Some(topic) = self.client.recreated_topic() {
+            return self.recreated(topic);
+        }
         let waker = waker_ref(&self.mailbox);
         let accepts = || self.inlet.poll_ready(&mut Context::from_waker(&waker)).is_ready();
         while let Some((claim, chunk)) = self.buffers.next_chunk(accepts) {

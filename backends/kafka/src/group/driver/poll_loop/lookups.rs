@@ -56,8 +56,8 @@ impl PollLoop {
         self.spawn_lookup(|client| LookupResult::Topics(client.topics(REQUEST_TIMEOUT).ok()))
     }
 
-    /// Checks the ids of the topics, if that is due. librdkafka continues at the old position in a recreated topic,
-    /// and reports nothing if that position exists.
+    /// Checks the ids of the topics, if that is due. Brokers before Kafka 3.1 are asked for records by name, so
+    /// the client may read a recreated topic without noticing.
     pub(super) fn check_topic_ids(&mut self, now: Instant) {
         if now < self.check_ids_at {
             return;
