@@ -71,6 +71,8 @@ impl fmt::Display for Explain {
             GroupState::AtBarrier(barrier) => write!(f, "waiting for {barrier}")?,
             GroupState::Paused => f.write_str("paused")?,
             GroupState::CircuitOpen => f.write_str("waiting for the circuit breaker to close")?,
+            GroupState::Redriving => f.write_str("waiting for a redrive")?,
+            GroupState::Suspect => f.write_str("waiting to run alone after a crash")?,
             GroupState::Loading => f.write_str("waiting for the record to be read again")?,
             GroupState::Committing => f.write_str("waiting for a commit")?,
             GroupState::Held(Hold::Blocked) => f.write_str("blocked")?,
@@ -122,7 +124,8 @@ pub enum GroupState {
     },
     /// Waiting for the record to be read from the log again.
     Loading,
-    /// Waiting for a [commit](crate::Next::Commit) of the records that ran before it in its partition.
+    /// Waiting for a [commit](crate::Next::Commit) of the records that ran before it in its partition, or for one
+    /// that lets the next owner detect a crash.
     Committing,
     /// Blocked, parked or cascading.
     Held(Hold),
@@ -132,6 +135,10 @@ pub enum GroupState {
     CircuitOpen,
     /// Waiting for earlier records in another partition, after a [resize](crate::Log::resize).
     AtBarrier(BarrierWait),
+    /// Waiting for a [redrive](crate::Letters::redrive) of its key to end.
+    Redriving,
+    /// It was running when a process crashed, and waits to run alone.
+    Suspect,
 }
 
 /// What a group waits for in another partition, after a [resize](crate::Log::resize).

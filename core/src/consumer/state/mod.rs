@@ -27,6 +27,7 @@ mod running;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;
+mod waits;
 
 pub(crate) use admission::{Blame, PauseTarget};
 pub(crate) use barriers::{Applies, EarlierLetters, Splits, View};

@@ -78,6 +78,12 @@ impl Retries {
         records.for_each(|(_, failing)| failing.since = now);
     }
 
+    pub(super) fn restart_one(&mut self, record: RecordKey, now: Instant) {
+        if let Some(failing) = self.failing.get_mut(&record) {
+            failing.since = now;
+        }
+    }
+
     /// Counts a dropped delivery, and returns the count.
     pub(super) fn abandoned(&mut self, record: RecordKey) -> u32 {
         *self.abandoned.entry(record).and_modify(|count| *count += 1).or_insert(1)

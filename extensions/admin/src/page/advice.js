@@ -14,6 +14,7 @@ const STATES = {
   running: ["Running", "accent", "Its handler is running."],
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
   waiting: ["Waiting", "", "It waits for a batch to fill, the group interval, a commit, or a turn of an earlier owner."],
+  suspect: ["Crash suspect", "warn", "Its first record was running when a process crashed. It waits to run alone, and then continues by itself."],
   progress_full: ["Progress full", "warn", "The progress of its partition is at the size limit. Fix the oldest groups of that partition."],
   paused: ["Paused", "warn", "The consumer, the partition or this key is paused. Each pause needs its own resume."],
   circuit_open: ["Circuit open", "warn", "It waits for the circuit breaker. Fix the dependency; it then continues by itself."],

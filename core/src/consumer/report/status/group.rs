@@ -102,6 +102,8 @@ pub enum GroupCondition {
     AtBarrier,
     /// Its first unfinished record cannot be read until a Kafka producer commits or aborts an open transaction.
     BehindTransaction,
+    /// Its head was running when a process crashed, and waits to run alone.
+    Suspect,
 }
 
 impl GroupStatus {
@@ -148,6 +150,8 @@ impl From<GroupState> for GroupCondition {
             GroupState::Held(Hold::Parked) => Self::Parked,
             GroupState::Held(Hold::Cascading) => Self::Cascading,
             GroupState::AtBarrier(_) => Self::AtBarrier,
+            GroupState::Redriving => Self::Redriving,
+            GroupState::Suspect => Self::Suspect,
             GroupState::Paused => Self::Paused,
             GroupState::CircuitOpen => Self::CircuitOpen,
         }
@@ -175,6 +179,7 @@ impl fmt::Display for GroupCondition {
             Self::Redriving => "being redriven",
             Self::AtBarrier => "waiting at a barrier",
             Self::BehindTransaction => "waiting behind an open transaction",
+            Self::Suspect => "waiting to run alone after a crash",
         })
     }
 }

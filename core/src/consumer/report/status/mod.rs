@@ -93,7 +93,7 @@ pub struct GroupCounts {
     pub ready: usize,
     /// Waiting for a backoff, a linger or the group interval to end.
     pub waiting: usize,
-    /// Waiting for a paused partition or group, or for the circuit breaker.
+    /// Waiting for a paused partition or group, the circuit breaker, or crash-loop detection.
     pub deferred: usize,
     /// [Blocked](crate::Policy::Block) until they are released.
     pub blocked: usize,

@@ -188,14 +188,6 @@ impl Breaker {
         Probe::Chosen(turn)
     }
 
-    pub(super) fn deferred(&self) -> impl Iterator<Item = &Turn> {
-        self.untried.iter().chain(&self.failed)
-    }
-
-    pub(super) fn deferred_len(&self) -> usize {
-        self.untried.len() + self.failed.len()
-    }
-
     /// Also frees the queues, which can be as long as the budget.
     pub(super) fn take_deferred(&mut self) -> impl Iterator<Item = Turn> + use<> {
         std::mem::take(&mut self.untried).into_iter().chain(std::mem::take(&mut self.failed))

@@ -15,7 +15,8 @@ use self::pauses::Pauses;
 use self::rate::RateLimiter;
 use crate::consumer::attempt::Running;
 use crate::consumer::config::Options;
-use crate::executor::{Explain, GroupState, Scope, Turn, TurnId};
+use crate::consumer::state::waits::Wait;
+use crate::executor::{Scope, Turn, TurnId};
 use crate::failure::Failure;
 use crate::runtime::later;
 use crate::types::{Claim, GroupKey, Offset, PartitionId};
@@ -35,7 +36,6 @@ pub(crate) struct Admission {
     /// The deferred turns of paused partitions and groups.
     paused_turns: Vec<Turn>,
     breaker: Option<Breaker>,
-    deferred_redrives: usize,
     /// Since when dead-letter writes have been at their limit.
     congested_since: Option<Instant>,
     /// When the driver must wake the workers, because a backoff ends or the gate opens.
@@ -51,7 +51,6 @@ impl Admission {
             pauses: Pauses::default(),
             paused_turns: Vec::new(),
             breaker: options.circuit_breaker.map(Breaker::new),
-            deferred_redrives: 0,
             congested_since: None,
             wake_at: None,
         }
@@ -95,10 +94,6 @@ impl Admission {
         self.is_paused() || self.pauses.covers_turn(turn)
     }
 
-    pub(super) fn is_scope_paused(&self, scope: &Scope) -> bool {
-        self.pauses.covers(scope)
-    }
-
     pub(super) fn is_partition_paused(&self, partition: PartitionId) -> bool {
         self.pauses.has_partition(partition)
     }
@@ -127,38 +122,43 @@ impl Admission {
         }
     }
 
-    /// False if [`defers`](Self::defers) is false for every turn.
+    /// False if [`defers`](Self::defers) is `None` for every turn.
     #[inline]
     pub(super) fn may_defer(&self) -> bool {
         self.pauses.has_any_scope() || self.is_circuit_open()
     }
 
-    /// Whether this turn must wait for a resume or for the circuit breaker.
+    /// Why every group waits, while turns are still taken from the executor.
     #[inline]
-    pub(super) fn defers(&mut self, turn: &Turn) -> bool {
-        self.pauses.covers_turn(turn) || self.breaker.as_mut().is_some_and(|it| !it.admits(turn))
+    pub(super) fn wait_of_all(&self) -> Option<Wait> {
+        self.is_circuit_open().then_some(Wait::Circuit)
+    }
+
+    /// Why the next turn of a group would not start.
+    pub(super) fn waits_of(&self, scope: &Scope) -> impl Iterator<Item = Wait> + use<> {
+        let is_paused = self.is_paused() || self.is_partition_paused(scope.partition);
+        let group = self.is_group_paused(scope.key.as_ref()).then_some(Wait::GroupPaused);
+        [is_paused.then_some(Wait::Paused), group, self.wait_of_all()].into_iter().flatten()
+    }
+
+    /// Why this turn must wait, if it must.
+    #[inline]
+    pub(super) fn defers(&mut self, turn: &Turn) -> Option<Wait> {
+        if self.pauses.covers_turn(turn) {
+            let is_partition = self.is_partition_paused(turn.partition());
+            return Some(if is_partition { Wait::Paused } else { Wait::GroupPaused });
+        }
+        self.breaker.as_mut().is_some_and(|it| !it.admits(turn)).then_some(Wait::Circuit)
     }
 
     pub(super) fn defer(&mut self, turn: Turn) {
-        self.deferred_redrives += usize::from(turn.is_redriven());
         match &mut self.breaker {
             Some(breaker) if !self.pauses.covers_turn(&turn) => breaker.defer(turn),
             _ => self.paused_turns.push(turn),
         }
     }
 
-    /// The number of turns that are open in an executor and have not started.
-    pub(super) fn deferred(&self) -> usize {
-        self.paused_turns.len() + self.breaker.as_ref().map_or(0, Breaker::deferred_len)
-    }
-
-    /// Those of them that are not redrives.
-    pub(super) fn deferred_live(&self) -> usize {
-        self.deferred() - self.deferred_redrives
-    }
-
     pub(super) fn take_deferred(&mut self) -> Vec<Turn> {
-        self.deferred_redrives = 0;
         let waiting = self.breaker.iter_mut().flat_map(Breaker::take_deferred);
         std::mem::take(&mut self.paused_turns).into_iter().chain(waiting).collect()
     }
@@ -166,11 +166,7 @@ impl Admission {
     /// A deferred turn to start although the circuit breaker is open.
     #[inline]
     pub(super) fn probe(&mut self, now: Instant) -> Probe {
-        let probe = self.breaker.as_mut().map_or(Probe::Wait(None), |breaker| breaker.probe(now));
-        if let Probe::Chosen(turn) = &probe {
-            self.deferred_redrives -= usize::from(turn.is_redriven());
-        }
-        probe
+        self.breaker.as_mut().map_or(Probe::Wait(None), |breaker| breaker.probe(now))
     }
 
     pub(super) fn turn_failed(
@@ -195,22 +191,6 @@ impl Admission {
         if let Some(breaker) = &mut self.breaker {
             breaker.release(claim);
         }
-    }
-
-    /// Corrects the executor's view of a group, to which a deferred turn is running.
-    pub(super) fn explain(&self, scope: &Scope, mut explain: Explain) -> Explain {
-        let is_head = |turn: &Turn| (turn.claim(), turn.offset()) == (explain.claim, explain.head);
-        let paused = self.paused_turns.iter().any(is_head);
-        let deferred = paused || self.breaker.iter().flat_map(Breaker::deferred).any(is_head);
-        explain.attempts -= u32::from(deferred && explain.state == GroupState::Running);
-        if deferred || explain.state == GroupState::Ready {
-            if paused || self.is_paused() || self.pauses.covers(scope) {
-                explain.state = GroupState::Paused;
-            } else if self.is_circuit_open() {
-                explain.state = GroupState::CircuitOpen;
-            }
-        }
-        explain
     }
 
     /// Until when no turn may start. `writes` counts the turns being written to dead-letter logs.
@@ -257,7 +237,7 @@ impl Admission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consumer::state::fixtures::{CLAIM, PARTITION, scope, turn};
+    use crate::consumer::state::fixtures::{PARTITION, scope, turn};
 
     fn starts(admission: &mut Admission, from: Instant, within: Duration) -> u32 {
         let (mut now, mut count) = (from, 0);
@@ -290,19 +270,19 @@ mod tests {
     }
 
     #[test]
-    fn pauses_are_independent_and_explain_their_deferred_turns() {
+    fn pauses_are_independent_and_defer_turns() {
         let mut admission = Admission::new(&Options::default());
         let (group, partition) =
             (PauseTarget::Group("a".into()), PauseTarget::Partition(PARTITION));
         assert!(admission.set_paused(&group, true) && !admission.set_paused(&group, true));
-        assert!(admission.set_paused(&partition, true) && admission.defers(&turn(1, "b")));
-        assert!(admission.set_paused(&partition, false) && !admission.defers(&turn(1, "b")));
-        assert!(admission.defers(&turn(0, "a")));
+        assert!(admission.set_paused(&partition, true));
+        assert_eq!(admission.defers(&turn(1, "b")), Some(Wait::Paused));
+        assert!(admission.waits_of(&scope("a")).eq([Wait::Paused, Wait::GroupPaused]));
+        assert!(admission.set_paused(&partition, false));
+        assert_eq!(admission.defers(&turn(1, "b")), None);
+        assert_eq!(admission.defers(&turn(0, "a")), Some(Wait::GroupPaused));
         admission.defer(turn(0, "a"));
-        let running = Explain::new(CLAIM, Offset::ZERO, GroupState::Running, Instant::now(), 1, 1);
-        let explain = admission.explain(&scope("a"), running);
-        assert_eq!((explain.state, explain.attempts), (GroupState::Paused, 0));
-        assert_eq!((admission.take_deferred().len(), admission.deferred()), (1, 0));
+        assert_eq!([(); 2].map(|()| admission.take_deferred().len()), [1, 0]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::executor::{Scope, Turn};
+use crate::executor::Turn;
 use crate::types::{GroupKey, PartitionId};
 
 /// What to pause or resume.
@@ -36,11 +36,6 @@ impl Pauses {
 
     pub(super) const fn is_consumer_paused(&self) -> bool {
         self.consumer
-    }
-
-    /// Whether the partition or the key of a group is paused.
-    pub(super) fn covers(&self, Scope { partition, key }: &Scope) -> bool {
-        self.partitions.contains(partition) || self.has_group(key.as_ref())
     }
 
     /// Whether any partition or key is paused.

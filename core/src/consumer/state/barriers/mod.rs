@@ -179,10 +179,6 @@ impl Barriers {
         })
     }
 
-    pub(super) fn count(&self) -> usize {
-        self.claims.values().map(|it| it.waiting.len()).sum()
-    }
-
     pub(super) fn count_in(&self, partition: PartitionId) -> usize {
         self.claims.get(&partition).map_or(0, |it| it.waiting.len())
     }
@@ -332,17 +328,13 @@ impl Barriers {
         }
     }
 
-    /// Forgets a partition, and returns its waiting groups.
-    pub(super) fn release(&mut self, partition: PartitionId) -> Vec<Scope> {
-        let Some(Claimed { waiting, .. }) = self.claims.remove(&partition) else {
-            return Vec::new();
-        };
+    pub(super) fn release(&mut self, partition: PartitionId) {
+        let Some(Claimed { waiting, .. }) = self.claims.remove(&partition) else { return };
         waiting.values().for_each(|it| leave(&mut self.sources, partition, it.wait));
         if self.claims.is_empty() {
             // The subscription may be reset while this member owns nothing.
             self.sources.clear();
         }
-        waiting.into_keys().map(|key| Scope { partition, key }).collect()
     }
 
     fn claimed(&mut self, claim: Claim) -> &mut Claimed {

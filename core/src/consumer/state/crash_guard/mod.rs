@@ -175,6 +175,12 @@ impl<T> CrashGuard<T> {
         }
     }
 
+    /// The turns that have not started, and whether each is the suspect.
+    pub(super) fn kept(&self) -> impl DoubleEndedIterator<Item = (&T, bool)> {
+        let suspect = self.suspect.iter().filter_map(|it| Some((it.turn.as_ref()?, true)));
+        self.waiting.iter().map(|it| (&it.turn, false)).chain(suspect)
+    }
+
     /// Guards a new claim, and returns the progress for the executor. The caller must request a commit.
     /// `end` is the end of the log; up to `records` were running or uncommitted when the last owner stopped.
     pub(super) fn claimed(
@@ -434,16 +440,16 @@ impl<T> CrashGuard<T> {
     }
 
     /// Returns the turns that wait here for a partition that is draining or lost. They have not run.
-    pub(super) fn cancel_waiting(&mut self, partition: PartitionId) -> Vec<TurnId> {
+    pub(super) fn cancel_waiting(&mut self, partition: PartitionId) -> Vec<T> {
         let mut back = Vec::new();
         let (of, others): (VecDeque<_>, _) =
             self.waiting.drain(..).partition(|waiting| waiting.claim.partition == partition);
         self.waiting = others;
-        for Waiting { id, claim, offset, ticket, .. } in of {
+        for Waiting { claim, offset, turn, ticket, .. } in of {
             if let (Some(guarded), Some(_)) = (find(&mut self.claims, claim), ticket) {
                 guarded.survived(offset, false);
             }
-            back.push(id);
+            back.push(turn);
         }
         if let Some(suspect) =
             self.suspect.take_if(|a| a.claim.partition == partition && a.turn.is_some())
@@ -453,7 +459,7 @@ impl<T> CrashGuard<T> {
             {
                 guarded.survived(suspect.offset, false);
             }
-            back.push(suspect.id);
+            back.extend(suspect.turn);
         }
         self.update_active(partition);
         back

@@ -323,7 +323,7 @@ fn what_is_handed_back_before_it_ran_has_no_death_more() {
     assert!(!guard.ended(id(5), false), "it was not begun");
     assert_eq!(guard.step(now, 1, || Ok(())), Step::Commit);
     commit(&mut guard, claim);
-    assert_eq!(guard.cancel_waiting(PARTITION), [id(0)]);
+    assert_eq!(guard.cancel_waiting(PARTITION), [0]);
     let last = guard.snapshot(claim, None, true, |_| true).unwrap();
     let marks = Marks::from_bytes(&last.marks).unwrap();
     assert_eq!((marks.open, marks.suspects), (false, [(Offset::new(0), 1)].into()));

@@ -4,7 +4,7 @@
 mod waiting;
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::executor::{Explain, GroupExecutor, GroupState, Scope, Turn};
 use crate::failure::truncate;
 use crate::log::Chunk;
 use crate::runtime::later;
-use crate::types::{GroupKey, Offset, PartitionId};
+use crate::types::{Offset, PartitionId};
 
 /// Changes within this time share one check.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -24,12 +24,6 @@ const ERROR_BYTES_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Holds {
-    /// Groups that `Policy::Block` holds until an operator releases them.
-    blocked: HashSet<Scope>,
-    /// Groups whose next record is too large for its dead-letter log.
-    oversized: HashSet<Scope>,
-    /// Blocked records that are a group by themselves, so that no scope identifies them.
-    blocked_records: HashSet<(PartitionId, Offset)>,
     /// The blocked and retrying groups of the owned partitions that have any.
     waiting: HashMap<PartitionId, WaitingGroups>,
     /// Waiting groups may have grown since the last check.
@@ -63,73 +57,8 @@ pub(super) enum Pressure {
 }
 
 impl Holds {
-    pub(super) fn block(&mut self, scope: Scope) {
-        self.blocked.insert(scope);
-        self.note_change();
-    }
-
-    pub(super) fn block_oversized(&mut self, scope: Scope) {
-        self.oversized.insert(scope);
-    }
-
-    pub(super) fn block_record(&mut self, partition: PartitionId, offset: Offset) {
-        self.blocked_records.insert((partition, offset));
-    }
-
-    pub(super) fn is_blocked(&self, scope: &Scope) -> bool {
-        self.blocked.contains(scope)
-    }
-
-    /// Returns true if the group was blocked by an oversized record.
-    pub(super) fn clear_oversized(&mut self, scope: &Scope) -> bool {
-        self.oversized.remove(scope)
-    }
-
-    /// Unblocks a key in all partitions, and returns its groups that were blocked or oversized.
-    pub(super) fn unblock(&mut self, group: &GroupKey) -> Vec<Scope> {
-        let matches = |scope: &Scope| scope.key.as_ref() == Some(group);
-        let oversized = self.oversized.iter().filter(|scope| matches(scope)).cloned();
-        self.blocked.extract_if(matches).chain(oversized).collect()
-    }
-
-    /// The groups that need an operator.
-    pub(super) fn blocked(&self) -> impl Iterator<Item = &Scope> {
-        self.blocked.union(&self.oversized)
-    }
-
-    /// The number of groups that need an operator.
-    pub(super) fn blocked_count(&self) -> usize {
-        self.blocked.len() + self.oversized.difference(&self.blocked).count()
-    }
-
-    /// Whether every record in the executor is blocked, or belongs to one of the `count` groups `at_barriers`.
-    pub(super) fn is_idle(
-        &self,
-        executor: &dyn GroupExecutor,
-        (count, at_barriers): (usize, impl Iterator<Item = Scope>),
-    ) -> bool {
-        let load = executor.load();
-        if load.held.records == 0 || load.open > 0 {
-            return load.held.records == 0;
-        }
-        // This runs after every change, so the common answer must not take a scan.
-        if load.groups
-            > self.blocked.len() + self.blocked_records.len() + self.oversized.len() + count
-        {
-            return false;
-        }
-        let records = |scope: &Scope| executor.explain(scope).map_or(0, |explain| explain.records);
-        let blocked: usize = self.blocked.union(&self.oversized).map(records).sum();
-        let waiting: usize = at_barriers.map(|scope| records(&scope)).sum();
-        (blocked + waiting + self.blocked_records.len()) as u64 == load.held.records
-    }
-
-    /// Forgets a partition, and returns its blocked groups.
-    pub(super) fn release(&mut self, partition: PartitionId) -> Vec<Scope> {
+    pub(super) fn release(&mut self, partition: PartitionId) {
         self.waiting.remove(&partition);
-        self.oversized.retain(|scope| scope.partition != partition);
-        self.blocked_records.retain(|(of, _)| *of != partition);
-        self.blocked.extract_if(|scope| scope.partition == partition).collect()
     }
 
     /// A group of an owned partition waits for its failed record at `offset`.
@@ -193,9 +122,6 @@ impl Holds {
         {
             groups.touch(&turn.group().cloned());
         }
-        if !self.blocked_records.is_empty() {
-            self.blocked_records.remove(&(turn.partition(), turn.offset()));
-        }
     }
 
     /// Records were admitted or finished, so a check is needed if any group waits.
@@ -258,6 +184,7 @@ impl Holds {
         partition: PartitionId,
         pressure: Pressure,
         executor: &dyn GroupExecutor,
+        is_blocked: impl Fn(&Scope) -> bool,
     ) -> Vec<(Scope, Offset)> {
         let keys = self.waiting.get(&partition).into_iter().flat_map(WaitingGroups::keys);
         let candidates = keys.filter_map(|key| {
@@ -267,7 +194,7 @@ impl Holds {
                 explain.state,
                 GroupState::BackingOff { .. } | GroupState::Paced { .. } | GroupState::Running
             );
-            let waits = retries || self.blocked.contains(&scope);
+            let waits = retries || is_blocked(&scope);
             waits.then_some((scope, explain.head, explain.records as u64))
         });
         let mut groups: Vec<_> = candidates.collect();
@@ -290,7 +217,6 @@ impl Holds {
     /// The group is being parked, so it no longer waits in memory.
     pub(super) fn parked(&mut self, scope: &Scope) {
         self.remove_waiting(scope);
-        self.blocked.remove(scope);
         self.changed = true;
     }
 }
@@ -308,7 +234,6 @@ mod tests {
         chains.assign(CLAIM, &Progress::default(), now);
         for (group, offset) in [("a", 0), ("b", 1)] {
             chains.hold(&scope(group), Some(Hold::Blocked));
-            holds.block(scope(group));
             holds.add_waiting(scope(group), Offset::new(offset));
         }
         chains.admit(CLAIM, chunk(0, ["a", "b", "b", "b"]), now);
@@ -326,7 +251,7 @@ mod tests {
         });
         assert_eq!(pressure, [None, None, Some(Pressure::Records(1))]);
         assert_eq!(warnings, [Warning::HeldBack { partition: PARTITION, groups: 2, records: 4 }]);
-        let choose = |pressure| holds.choose_to_park(PARTITION, pressure, &chains);
+        let choose = |pressure| holds.choose_to_park(PARTITION, pressure, &chains, |_| true);
         assert_eq!(choose(Pressure::Records(1)), [(scope("b"), Offset::new(1))]);
         assert_eq!(choose(Pressure::Progress), [(scope("a"), Offset::ZERO)]);
     }
@@ -339,17 +264,5 @@ mod tests {
         assert_eq!(holds.poll_check(now), Check::No);
         holds.note_change();
         assert_eq!(holds.poll_check(now), Check::At(now + CHECK_EVERY));
-    }
-
-    #[test]
-    fn a_consumer_is_idle_while_all_its_records_are_blocked() {
-        let (mut holds, chains) = two_blocked_groups(Instant::now());
-        holds.block_oversized(scope("a"));
-        assert_eq!((holds.blocked_count(), holds.is_idle(&chains, (0, [].into_iter()))), (2, true));
-        assert_eq!(holds.unblock(&"b".into()), [scope("b")]);
-        assert_eq!(
-            (holds.blocked_count(), holds.is_idle(&chains, (0, [].into_iter()))),
-            (1, false)
-        );
     }
 }

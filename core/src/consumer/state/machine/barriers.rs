@@ -5,11 +5,10 @@ use std::time::Instant;
 use super::State;
 use crate::ErrorKind;
 use crate::consumer::report::Warning;
-use crate::consumer::state::barriers::{Applies, Barriers, EarlierLetters, Obstacle, View, Waiter};
+use crate::consumer::state::barriers::{Applies, EarlierLetters, Obstacle, View, Waiter};
 use crate::consumer::state::commit::CommitDue;
 use crate::consumer::state::effects::Effects;
-use crate::consumer::state::holds::Holds;
-use crate::executor::{BarrierWait, Chains, GroupExecutor, Hold, Order, Scope, Turn};
+use crate::executor::{BarrierWait, Chains, Order, Scope, Turn};
 use crate::log::Chunk;
 use crate::resize::{Barrier, Predecessor};
 use crate::types::{Claim, LogId, Offset, PartitionId};
@@ -71,7 +70,7 @@ impl State {
             None => Some(turn),
             Some((0, wait)) => {
                 effects.wake_driver |= self.barriers.add_waiter(&turn, wait, now);
-                self.executor.hold(&turn.scope(), Some(Hold::Blocked));
+                self.update_holds(&[turn.scope()]);
                 self.return_turn(&turn, now, effects);
                 None
             }
@@ -138,7 +137,7 @@ impl State {
                 && self.explain_partition(*id).is_some_and(|it| it.stall.is_some())
         };
         let Some(partition) = self.barriers.crowded_by_parked().find(is_cut_off) else { return };
-        if !is_idle(&*self.executor, &self.holds, &self.barriers)
+        if !self.waits.is_idle(&*self.executor)
             || self.executor.chains().is_some_and(Chains::awaits_backlog)
             || self.dead_letters.writes() > 0
             || self.dead_letters.has_redrives()
@@ -187,7 +186,7 @@ impl State {
     pub(super) fn report_left_at_barriers(&mut self, now: Instant, effects: &mut Effects) {
         let left = self.waiters_before_end().count();
         if left > 0 {
-            self.summary.groups_blocked = self.holds.blocked_count() + left;
+            self.summary.groups_blocked = self.waits.blocked_count() + left;
             let longest = self.barriers.awaited().filter_map(|it| self.barriers.longest(it));
             effects.warnings.extend(longest.map(|it| warning(it, now)));
         }
@@ -210,11 +209,6 @@ impl State {
         };
         (waiter.offset == head).then(|| describe(waiter))
     }
-}
-
-/// Whether every record in the executor is blocked, or waits for another partition.
-pub(super) fn is_idle(executor: &dyn GroupExecutor, holds: &Holds, barriers: &Barriers) -> bool {
-    holds.is_idle(executor, (barriers.count(), barriers.waiters().map(|(it, _)| it)))
 }
 
 fn describe(Waiter { wait, .. }: &Waiter) -> BarrierWait {

@@ -9,6 +9,7 @@ use super::State;
 use crate::consumer::attempt::{Ended, Running};
 use crate::consumer::state::admission::{Blame, PauseTarget};
 use crate::consumer::state::effects::Effects;
+use crate::consumer::state::waits::Wait;
 use crate::executor::{Turn, Verdict};
 use crate::failure::Failure;
 use crate::observe::TurnEnd;
@@ -32,16 +33,14 @@ impl State {
                 self.cancel_guarded_turns(partition, now);
             }
         } else {
-            // Time spent paused must not use up a retry time limit.
             match target {
-                PauseTarget::Consumer => self.retries.restart(|_| true, now),
+                PauseTarget::Consumer => self.end_wait(Wait::Paused, |_| true, now),
                 PauseTarget::Partition(id) => {
-                    self.retries.restart(|(of, _)| of.partition == *id, now);
+                    self.end_wait(Wait::Paused, |(of, _)| of.partition == *id, now);
                 }
                 PauseTarget::Group(key) => {
-                    if let Some(group) = self.explain(key, &[], now) {
-                        self.retries.restart(|record| *record == (group.claim, group.head), now);
-                    }
+                    let head = self.explain(key, &[], now).map(|it| (it.claim, it.head));
+                    self.end_wait(Wait::GroupPaused, |record| Some(*record) == head, now);
                 }
             }
         }
@@ -58,9 +57,7 @@ impl State {
     /// Returns the turn unless it must be deferred.
     #[inline]
     pub(super) fn screen(&mut self, turn: Turn) -> Option<Turn> {
-        if !self.admission.defers(&turn) {
-            return Some(turn);
-        }
+        let Some(wait) = self.admission.defers(&turn) else { return Some(turn) };
         if self.admission.is_group_paused(turn.group()) {
             // Its backlog may fill the partition, which must be reported.
             self.add_waiting(turn.scope(), turn.offset());
@@ -68,6 +65,7 @@ impl State {
             // Otherwise `park_when_full` would park it for the backlog of the outage.
             self.holds.remove_waiting(&turn.scope());
         }
+        self.waits.keep(&turn, wait);
         self.admission.defer(turn);
         None
     }
@@ -81,6 +79,7 @@ impl State {
     }
 
     pub(super) fn return_turn(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
+        self.end_keep(turn, now);
         self.holds.remove_waiting(&turn.scope());
         if turn.is_redriven() {
             self.end_redrive_turn(Ended::cancelled(turn.id(), now), now, effects);
@@ -110,7 +109,7 @@ impl State {
         effects.wake_workers |= succeeded && self.admission.is_circuit_open();
         if self.admission.turn_ended(ended.id, succeeded, now) {
             effects.circuit_closed = true;
-            self.retries.restart(|_| true, now);
+            self.end_wait(Wait::Circuit, |_| true, now);
             self.return_deferred(now, effects);
         }
     }

@@ -6,6 +6,7 @@ use super::State;
 use crate::Error;
 use crate::consumer::state::crash_guard::{ISOLATION_MAX, Offered, Step};
 use crate::consumer::state::effects::Effects;
+use crate::consumer::state::waits::Wait;
 use crate::executor::{Turn, Verdict};
 use crate::failure::Failure;
 use crate::runtime::later;
@@ -36,7 +37,8 @@ impl State {
             return Step::Take;
         };
         let acquire = || self.suspect_lease.acquire(now, later(now, 2 * ISOLATION_MAX));
-        let open = self.executor.load().open - self.admission.deferred_live();
+        let open = self.executor.load().open + guard.kept().count();
+        let open = open.saturating_sub(self.waits.kept_live());
         let step = guard.step(now, open, acquire);
         match step {
             Step::Wait(Some(at)) => self.wake_workers_at(at, effects),
@@ -68,9 +70,15 @@ impl State {
         let Some(guard) = &mut self.crash_guard else { return Some(turn) };
         // One record per turn, so that a crash identifies the record.
         let turn = turn.into_head();
-        match guard.offer((turn.id(), turn.claim(), turn.offset()), turn, now) {
+        let id = turn.id();
+        match guard.offer((id, turn.claim(), turn.offset()), turn, now) {
             Offered::Start(turn) => return Some(turn),
-            Offered::Kept => self.commit_now(effects),
+            Offered::Kept => {
+                if let Some((turn, is_suspect)) = guard.kept().rfind(|(it, _)| it.id() == id) {
+                    self.waits.keep(turn, if is_suspect { Wait::Suspect } else { Wait::CrashMark });
+                }
+                self.commit_now(effects);
+            }
             Offered::Exhausted(turn, crashes) => {
                 let why = format!("the process ended {crashes} times while this record ran");
                 let ended = self.fail_unstarted(&turn, crashes, Failure::permanent(why), now);
@@ -83,8 +91,9 @@ impl State {
     /// Returns the turns that wait for their marks to the executor. They have not run.
     pub(super) fn cancel_guarded_turns(&mut self, partition: PartitionId, now: Instant) {
         let Some(guard) = &mut self.crash_guard else { return };
-        for id in guard.cancel_waiting(partition) {
-            self.executor.complete(id, Verdict::again(now, false), now);
+        for turn in guard.cancel_waiting(partition) {
+            self.end_keep(&turn, now);
+            self.executor.complete(turn.id(), Verdict::again(now, false), now);
             self.dead_letters.note_turn_ended();
         }
     }

@@ -9,7 +9,8 @@ use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
 use crate::consumer::state::dead_letter::{DivertWrite, WriteEnd, WriteResult, Written};
 use crate::consumer::state::effects::Effects;
-use crate::executor::{Hold, Rest, Scope, Turn, Verdict};
+use crate::consumer::state::waits::Wait;
+use crate::executor::{Rest, Scope, Turn, Verdict};
 use crate::failure::Failure;
 use crate::types::{AbsentKey, GroupKey, LetterKind, Offset, PartitionId};
 
@@ -39,7 +40,7 @@ impl State {
             Action::Stop => self.fail(error, effects),
             Action::Block => {
                 self.block_if_ungrouped(&scope, offset);
-                self.holds.block(scope);
+                self.waits.add(scope, Wait::Failed);
                 self.count_blocked();
             }
             Action::Skip => {
@@ -57,7 +58,7 @@ impl State {
                 if let Some(hold) =
                     self.dead_letters.record_failed(&scope, offset, (kind, log), cause)
                 {
-                    self.executor.hold(&scope, Some(hold));
+                    self.waits.apply(&mut *self.executor, &scope, Some(hold));
                 }
                 return Verdict { rest: Rest::Divert, ..verdict };
             }
@@ -86,13 +87,16 @@ impl State {
     /// Call this while the record's turn is open. If no scope explains it then, it is a group by itself.
     fn block_if_ungrouped(&mut self, scope: &Scope, offset: Offset) {
         if self.executor.explain(scope).is_none() {
-            self.holds.block_record(scope.partition, offset);
+            self.waits.add_record(scope.partition, offset);
         }
     }
 
     /// Retries the blocked groups of a key. Returns whether there were any.
     pub(crate) fn unblock(&mut self, group: &GroupKey, effects: &mut Effects) -> bool {
-        let scopes = self.holds.unblock(group);
+        let scopes = self.waits.blocked_with(group);
+        for scope in &scopes {
+            self.waits.remove(scope, Wait::Failed);
+        }
         self.update_holds(&scopes);
         scopes.iter().for_each(|scope| self.assignment.reopen(scope.partition));
         self.count_blocked();
@@ -100,26 +104,9 @@ impl State {
         !scopes.is_empty()
     }
 
-    /// Sets the executor's hold on each group from what the components know about it.
-    pub(super) fn update_holds(&mut self, scopes: &[Scope]) {
-        // Callers collect groups from hash maps. A simulation replays only if they resume in a fixed order.
-        let mut scopes: Vec<_> = scopes.iter().collect();
-        scopes.sort_unstable();
-        for scope in scopes {
-            if self.holds.clear_oversized(scope) {
-                self.count_blocked();
-            }
-            let head = || self.executor.explain(scope).map(|explain| explain.head);
-            let is_blocked = self.holds.is_blocked(scope) || self.barriers.waiter(scope).is_some();
-            let blocked = is_blocked.then_some(Hold::Blocked);
-            let hold = blocked.or_else(|| self.dead_letters.hold(scope, head));
-            self.executor.hold(scope, hold);
-        }
-    }
-
     /// Not called when a partition is released, so that the final summary still counts its groups.
     pub(super) fn count_blocked(&mut self) {
-        self.summary.groups_blocked = self.holds.blocked_count();
+        self.summary.groups_blocked = self.waits.blocked_count();
     }
 
     /// The executor has yielded a turn whose records go to a dead-letter log.
@@ -196,7 +183,7 @@ impl State {
             if let Some(refused) = rest.first() {
                 self.block_if_ungrouped(&scope, refused.offset);
             }
-            self.holds.block_oversized(scope);
+            self.waits.add(scope, Wait::Oversized);
             self.count_blocked();
         }
         verdict

@@ -6,6 +6,7 @@ use super::State;
 use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
+use crate::consumer::state::waits::Wait;
 use crate::executor::{Explain, LagEvent, PartitionExplain, Scope};
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, LogId, Offset, PartitionId};
@@ -14,14 +15,17 @@ impl State {
     /// A worker has room and no turn is ready. Returns true if an isolation has changed that.
     #[inline]
     pub(super) fn check_lag(&mut self, now: Instant, effects: &mut Effects) -> bool {
-        // During an outage every group lags, and isolating some would free nothing.
-        let chains = self.executor.chains_mut().filter(|_| !self.admission.is_circuit_open());
-        let Some(chains) = chains else { return false };
+        if self.admission.wait_of_all().is_some_and(|wait| !wait.rules().may_isolate) {
+            return false;
+        }
+        let Some(chains) = self.executor.chains_mut() else { return false };
         let may_isolate = |scope: &Scope| {
+            let rules =
+                || self.waits.of(scope).chain(self.admission.waits_of(scope)).map(Wait::rules);
             let is_parked_instead = self.config.overflow_log().is_some()
                 && self.holds.is_waiting(scope)
-                && !self.admission.is_scope_paused(scope);
-            !is_parked_instead && !self.admission.is_partition_paused(scope.partition)
+                && rules().all(|it| it.may_park);
+            !is_parked_instead && rules().all(|it| it.may_isolate)
         };
         let (again_at, has_ready) = (chains.check_lag(now, may_isolate), chains.has_ready());
         if let Some(at) = again_at {

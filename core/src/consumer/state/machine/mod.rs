@@ -17,6 +17,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod waits;
 
 pub(crate) use commits::Snapshot;
 pub(crate) use ownership::{Accepted, ClaimFuture};
@@ -44,6 +45,7 @@ use super::running::RunningTurns;
 use super::suspect_lease::SuspectLease;
 #[cfg(feature = "metrics")]
 use super::timings::Timings;
+use super::waits::Waits;
 use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
 use crate::executor::{Load, Turn};
@@ -61,6 +63,7 @@ pub(crate) struct State {
     admission: Admission,
     commits: CommitSchedule,
     claimed: ClaimedProgress,
+    waits: Waits,
     holds: Holds,
     barriers: Barriers,
     retries: Retries,
@@ -102,6 +105,7 @@ impl State {
             admission: Admission::new(options),
             commits: CommitSchedule::default(),
             claimed: ClaimedProgress::default(),
+            waits: Waits::default(),
             holds: Holds::default(),
             barriers: Barriers::default(),
             retries: Retries::default(),
@@ -192,15 +196,17 @@ impl State {
         Summary { turns_open: self.open_turns(), ..self.summary.clone() }
     }
 
-    /// Open turns, including redrives and excluding deferred turns.
+    /// Open turns, including redrives and excluding kept turns.
     pub(crate) fn open_turns(&self) -> usize {
-        self.executor.load().open + self.dead_letters.open_turns() - self.admission.deferred()
+        // A faulty custom executor can report fewer open turns than are kept.
+        (self.executor.load().open + self.dead_letters.open_turns())
+            .saturating_sub(self.waits.kept())
     }
 
     /// The executor's load, and the seat that may hold more.
     pub(crate) fn load(&self) -> (Load, Option<Arc<dyn Seat>>) {
         let mut load = self.executor.load();
-        load.open -= self.admission.deferred_live();
+        load.open = load.open.saturating_sub(self.waits.kept_live());
         (load, self.seat.clone())
     }
 

@@ -228,14 +228,10 @@ impl State {
         let (mut held, elsewhere): (Vec<_>, Vec<_>) =
             reserved.partition(|scope| scope.partition == partition);
         self.end_reservations(&elsewhere, effects);
-        held.extend(self.holds.release(partition));
         held.extend(self.dead_letters.release(partition));
-        held.extend(self.barriers.release(partition));
-        // The order decides which group slots are reused first, so a simulation needs it fixed.
-        held.sort_unstable();
-        for scope in &held {
-            self.executor.hold(scope, None);
-        }
+        self.waits.release(&mut *self.executor, partition, held);
+        self.holds.release(partition);
+        self.barriers.release(partition);
         self.claimed.release(partition);
         self.retries.release(claim);
         self.admission.release(claim);

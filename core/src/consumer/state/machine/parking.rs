@@ -6,14 +6,14 @@ use super::State;
 use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::holds::{Check, Pressure, Usage};
-use crate::executor::{GroupState, Hold};
+use crate::consumer::state::waits::Wait;
+use crate::executor::{GroupState, Hold, Scope};
 use crate::types::{Budget, Claim, PartitionId};
 
 impl State {
     #[inline]
     pub(super) fn check_waiting_groups(&mut self, now: Instant, effects: &mut Effects) {
-        if self.admission.is_circuit_open() {
-            // During an outage every group waits, and parking some would free nothing.
+        if self.admission.wait_of_all().is_some_and(|wait| !wait.rules().may_park) {
             return;
         }
         match self.holds.poll_check(now) {
@@ -43,8 +43,12 @@ impl State {
         let usage = Usage { capacity, progress_full: self.executor.is_full(claim), report_full };
         let pressure = self.holds.pressure(partition, usage, &mut effects.warnings);
         let Some((pressure, log)) = pressure.zip(self.config.overflow_log()) else { return };
-        let mut groups = self.holds.choose_to_park(partition, pressure, &*self.executor);
-        groups.retain(|(scope, _)| !self.admission.is_scope_paused(scope));
+        let has_failed = |scope: &Scope| self.waits.has(scope, Wait::Failed);
+        let mut groups =
+            self.holds.choose_to_park(partition, pressure, &*self.executor, has_failed);
+        groups.retain(|(scope, _)| {
+            self.waits.of(scope).chain(self.admission.waits_of(scope)).all(|it| it.rules().may_park)
+        });
         if let (Pressure::Progress, Some(&(_, oldest))) = (pressure, groups.first())
             && self.dead_letters.is_parking_below(&*self.executor, partition, oldest)
         {
@@ -53,6 +57,7 @@ impl State {
         }
         for (scope, offset) in groups {
             self.holds.parked(&scope);
+            self.waits.remove(&scope, Wait::Failed);
             self.dead_letters.park(scope.clone(), log);
             self.update_holds(std::slice::from_ref(&scope));
             self.executor.cancel_back_off(&scope);

@@ -46,7 +46,7 @@ impl State {
             |scope: &&Scope| self.dead_letters.is_group_busy(turn.id(), scope, &*self.executor);
         let Some(busy) = groups.iter().find(is_busy) else { return false };
         self.dead_letters.postpone(turn.id(), later(now, GROUP_BUSY_RETRY), now);
-        let state = self.executor.explain(busy).map(|it| self.admission.explain(busy, it).state);
+        let state = self.executor.explain(busy).map(|it| self.refine(busy, it).state);
         if matches!(state, Some(GroupState::Paused | GroupState::CircuitOpen)) {
             // The open turn is a deferred one, which does not end by itself.
             self.return_deferred(now, effects);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::{State, barriers};
+use super::State;
 use crate::Error;
 use crate::consumer::report::Summary;
 use crate::consumer::state::effects::Effects;
@@ -38,7 +38,7 @@ impl State {
 
     fn update_end(&mut self, effects: &mut Effects) {
         let is_idle = || {
-            barriers::is_idle(&*self.executor, &self.holds, &self.barriers)
+            self.waits.is_idle(&*self.executor)
                 && !self.executor.chains().is_some_and(Chains::awaits_backlog)
         };
         // Once the end was reached, a dead-letter write is for a later record and does not delay the stop.

@@ -10,7 +10,8 @@ use crate::consumer::report::{
 };
 use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
-use crate::executor::{ClaimOverview, Explain, GroupState, Hold, Order, Scope};
+use crate::consumer::state::waits::Wait;
+use crate::executor::{ClaimOverview, Explain, GroupState, Order, Scope};
 use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 
 /// The length of each list of groups.
@@ -75,9 +76,9 @@ impl State {
             running: self.open_turns(),
             ready: overview.ready,
             waiting: overview.waiting,
-            deferred: self.admission.deferred(),
-            blocked: self.holds.blocked_count(),
-            at_barrier: self.barriers.count(),
+            deferred: self.waits.kept(),
+            blocked: self.waits.blocked_count(),
+            at_barrier: self.waits.count(Wait::Barrier),
             parked: owned.iter().map(|partition| self.dead_letters.counts(*partition).1).sum(),
             isolated: partitions.iter().map(|partition| partition.isolated).sum(),
             near_retry_limit: self.holds.near_retry_limit(),
@@ -99,7 +100,7 @@ impl State {
             ..self.group_status(&scope, now)
         };
         let mut slowest = describe(overview.slowest);
-        // To the executor, a deferred turn is running.
+        // The executor also lists kept turns.
         slowest.retain(|group| group.state == GroupCondition::Running);
         Status {
             subscription: self.config.subscription.to_string(),
@@ -119,7 +120,7 @@ impl State {
             workers: self.leases.status(now.0),
             most_backlogged: describe(overview.longest),
             oldest: describe(overview.oldest),
-            blocked: describe(self.holds.blocked().take(TOP_GROUPS).cloned().collect()),
+            blocked: describe(self.waits.blocked().take(TOP_GROUPS).cloned().collect()),
             at_barrier: describe(self.barriers.waiters().take(TOP_GROUPS).map(|it| it.0).collect()),
             paused_groups: self
                 .admission
@@ -233,26 +234,11 @@ impl State {
             .or_else(|| scopes.iter().find_map(|scope| self.explain_held(scope, now)))
     }
 
-    /// Adds the reasons for a wait that the executor does not know.
-    pub(super) fn refine(&self, scope: &Scope, explain: Explain) -> Explain {
-        let barrier = (explain.state == GroupState::Held(Hold::Blocked))
-            .then(|| self.barrier_of(scope, explain.head));
-        match barrier.flatten() {
-            Some(barrier) => Explain { state: GroupState::AtBarrier(barrier), ..explain },
-            None => self.admission.explain(scope, explain),
-        }
-    }
-
     fn explain_held(&self, scope: &Scope, now: Instant) -> Option<Explain> {
         let letters = self.dead_letters.letters_of(scope)?;
         let hold = hold_of(letters.kind)?;
-        Some(Explain::new(
-            letters.claim,
-            letters.source,
-            GroupState::Held(hold),
-            now,
-            0,
-            letters.letters as usize,
-        ))
+        let state =
+            if letters.is_redriving { GroupState::Redriving } else { GroupState::Held(hold) };
+        Some(Explain::new(letters.claim, letters.source, state, now, 0, letters.letters as usize))
     }
 }

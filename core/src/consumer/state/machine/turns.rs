@@ -64,6 +64,7 @@ impl State {
             match self.crash_guard_step(now, effects) {
                 Step::Take => {}
                 Step::Start(turn) => {
+                    self.end_keep(&turn, now);
                     if !self.push_started(turn, started, now, effects) {
                         return true;
                     }
@@ -101,6 +102,7 @@ impl State {
                     let Some(turn) = self.pass_barriers(turn, true, now, effects) else { continue };
                     self.retries.forget((turn.claim(), turn.offset()));
                     self.holds.turn_taken(&turn);
+                    self.waits.turn_taken(&turn);
                     self.divert(turn, now, effects);
                 }
                 Next::Idle { .. } if self.check_lag(now, effects) => {}
@@ -140,6 +142,7 @@ impl State {
             self.retries.started(turn.id(), (turn.claim(), turn.offset()));
         }
         self.holds.turn_taken(turn);
+        self.waits.turn_taken(turn);
         self.admission.turn_started(turn, now);
     }
 

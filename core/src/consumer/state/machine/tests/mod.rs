@@ -1,3 +1,5 @@
+mod waits;
+
 use futures::FutureExt;
 
 use super::*;
@@ -5,6 +7,7 @@ use crate::ErrorKind;
 use crate::consumer::attempt::{Ended, Running, with_end};
 use crate::consumer::config::{Options, Policy};
 use crate::consumer::state::fixtures::{CLAIM, LiveSeat, PARTITION, chunk, key};
+use crate::dead_letter::{LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions};
 use crate::failure::Failure;
 use crate::observe::Asked;
@@ -14,14 +17,29 @@ use crate::types::{Offset, Progress};
 fn state(policy: Policy, now: Instant) -> State {
     let mut options = Options::default();
     options.policies.all = policy;
+    state_at(options, Progress::default(), None, now)
+}
+
+/// The same, from this progress. `end` is set if the last owner crashed.
+fn state_at(options: Options, progress: Progress, end: Option<Offset>, now: Instant) -> State {
     let config = Arc::new(Config::new("test".into(), [("log".to_owned(), key().log)], options));
     let executor = Executor::Default(Box::new(Chains::new(ChainsOptions::new())));
     let (mut state, effects) =
         (State::new(config, executor, 0, Arc::default()), &mut Effects::default());
     state.joined(Arc::new(LiveSeat), effects);
     state.assign(&[PARTITION], effects);
-    let (progress, asked) = (Progress::default(), Asked::default());
-    let accepted = Accepted { claim: CLAIM, key: key(), progress, end: None, keys: None, asked };
+    let empty = |_| LoadedIndex {
+        index: PartitionIndex::new(key()),
+        partition: PARTITION.partition,
+        uncovered: Vec::new(),
+        conflict: None,
+        loss: None,
+        long_scan: false,
+        foreign: Vec::new(),
+    };
+    state.dead_letters.set_loaded(CLAIM, state.config.dead_letter_logs.iter().map(empty).collect());
+    let asked = Asked::default();
+    let accepted = Accepted { claim: CLAIM, key: key(), progress, end, keys: None, asked };
     let claim = std::future::ready(Ok(accepted)).boxed().shared();
     state.assignment().start_claims(|_| claim.clone());
     assert!(claim.now_or_never().is_some());

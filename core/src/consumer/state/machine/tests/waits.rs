@@ -1,0 +1,202 @@
+//! Makes a group wait for each reason, and checks what the consumer reports.
+
+use std::future::pending;
+use std::num::NonZeroU32;
+
+use async_trait::async_trait;
+
+use super::*;
+use crate::consumer::config::CircuitBreaker;
+use crate::consumer::report::GroupCondition;
+use crate::consumer::state::fixtures::{scope, stored};
+use crate::consumer::state::waits::Wait;
+use crate::consumer::state::{Applies, PauseTarget, WriteResult};
+use crate::dead_letter::{CommandTarget, ControlRecord};
+use crate::executor::{BarrierWait, GroupState, Hold};
+use crate::types::{Marks, Partition, Timestamp};
+use crate::{
+    Appending, Barrier, Batch, Budget, Chunk, Durability, Error, Log, LogInfo, LogUuid, Position,
+    RoutingEpoch, SipRouter, Version, Want,
+};
+
+/// Expands to the list of all variants, and does not compile if one is missing.
+macro_rules! every_wait {
+    ($($wait:ident),*) => {{
+        let _ = |wait| match wait { $(Wait::$wait => ()),* };
+        [$(Wait::$wait),*]
+    }};
+}
+
+#[test]
+fn every_wait_is_explained_and_is_not_counted_as_running() {
+    let blocked = GroupState::Held(Hold::Blocked);
+    let all = every_wait![
+        Barrier,
+        Failed,
+        Oversized,
+        Redrive,
+        Paused,
+        GroupPaused,
+        Circuit,
+        CrashMark,
+        Suspect
+    ];
+    for wait in all {
+        let now = Instant::now();
+        let (mut state, group_state, condition, attempts) = match wait {
+            Wait::Barrier => {
+                (at_barrier(now), GroupState::AtBarrier(BARRIER), GroupCondition::AtBarrier, 0)
+            }
+            Wait::Failed => (failed(Policy::Block, now), blocked, GroupCondition::Blocked, 1),
+            // The refused write counts as an attempt.
+            Wait::Oversized => (oversized(now), blocked, GroupCondition::Blocked, 2),
+            Wait::Redrive => (redriving(now), GroupState::Redriving, GroupCondition::Redriving, 0),
+            Wait::Paused => {
+                let state = paused(&PauseTarget::Partition(PARTITION), now);
+                (state, GroupState::Paused, GroupCondition::Paused, 0)
+            }
+            Wait::GroupPaused => {
+                let state = paused(&PauseTarget::Group("a".into()), now);
+                (state, GroupState::Paused, GroupCondition::Paused, 0)
+            }
+            Wait::Circuit => {
+                (circuit_open(now), GroupState::CircuitOpen, GroupCondition::CircuitOpen, 0)
+            }
+            Wait::CrashMark => {
+                (after_crash(&[], now), GroupState::Committing, GroupCondition::Waiting, 0)
+            }
+            Wait::Suspect => {
+                (after_crash(&[0], now), GroupState::Suspect, GroupCondition::Suspect, 0)
+            }
+        };
+        for running in take(&mut state, now) {
+            assert_ne!(running.group, Some("a".into()), "{wait:?}");
+            state.end_turn(running.done(), now, &mut Effects::default());
+        }
+        assert_eq!(state.waits.of(&scope("a")).collect::<Vec<_>>(), [wait]);
+        let explain = state.explain(&"a".into(), &[], now).unwrap();
+        assert_eq!((explain.state, explain.attempts), (group_state, attempts), "{wait:?}");
+        let times = (now, Timestamp::default());
+        assert_eq!(state.group_status(&scope("a"), times).state, condition, "{wait:?}");
+        let status = state.status(Vec::new(), times);
+        let running = (status.groups.running, status.slowest.len(), state.load().0.open);
+        assert_eq!(running, (0, 0, 0), "{wait:?}");
+        let ends = matches!(wait, Wait::Barrier | Wait::Failed | Wait::Oversized);
+        assert_eq!(state.waits.is_idle(&*state.executor), ends, "{wait:?}");
+
+        state.release(&[PARTITION], now, &mut Effects::default());
+        let left = (state.waits.of(&scope("a")).count(), state.waits.kept(), state.open_turns());
+        assert_eq!(left, (0, 0, 0), "{wait:?}");
+    }
+}
+
+const BARRIER: BarrierWait = BarrierWait {
+    partition: Partition::new(1),
+    offset: Offset::new(5),
+    all_below: false,
+    parked: false,
+};
+
+fn at_barrier(now: Instant) -> State {
+    let mut state = state(Policy::Stop, now);
+    let barrier = Barrier::after_record(Offset::ZERO, BARRIER.partition, BARRIER.offset);
+    state.add_barriers(CLAIM, vec![(barrier, Applies::Record(Some("a".into()), None))]);
+    state
+}
+
+/// The first record of `a` has failed permanently, and `b` is done.
+fn failed(policy: Policy, now: Instant) -> State {
+    let (mut state, effects) = (state(policy, now), &mut Effects::default());
+    let running = take(&mut state, now);
+    state.end_turn(reject(&state, &running[0], now), now, effects);
+    state.end_turn(running[1].done(), now, effects);
+    state
+}
+
+fn oversized(now: Instant) -> State {
+    let mut state = failed(Policy::park(UnusedLog), now);
+    take(&mut state, now);
+    let write = state.dead_letters.take_writes().remove(0);
+    let error = Some(Error::new(ErrorKind::TooLarge, "append"));
+    let result = WriteResult { error, ..WriteResult::default() };
+    state.finish_write(&write, result, now, &mut Effects::default());
+    state
+}
+
+/// Both records of `a` are parked, and a third waits for their redrive.
+fn redriving(now: Instant) -> State {
+    let (mut state, effects) = (failed(Policy::park(UnusedLog), now), &mut Effects::default());
+    while take(&mut state, now).is_empty()
+        && let Some(write) = state.dead_letters.take_writes().pop()
+    {
+        let offsets = write.turn.records().iter().map(|it| it.offset.after()).collect();
+        state.finish_write(&write, WriteResult { offsets, ..WriteResult::default() }, now, effects);
+    }
+    let command = stored(4, ControlRecord::Redrive(CommandTarget::All, None).write(&key()));
+    let (partition, next) = (PARTITION.partition, Offset::new(5));
+    state.apply_control_records(0, &Chunk { partition, records: vec![command], next }, effects);
+    assert!(state.begin_redrive().is_some());
+    assert_eq!(state.explain(&"a".into(), &[], now).unwrap().state, GroupState::Redriving);
+    state.admit(CLAIM, chunk(3, ["a"]), now, effects);
+    state
+}
+
+fn paused(target: &PauseTarget, now: Instant) -> State {
+    let mut state = state(Policy::Stop, now);
+    state.set_paused(target, true, now, &mut Effects::default());
+    state
+}
+
+fn circuit_open(now: Instant) -> State {
+    let options =
+        Options { circuit_breaker: Some(CircuitBreaker::default()), ..Options::default() };
+    let mut state = state_at(options, Progress::default(), None, now);
+    let other = Running::of(&crate::consumer::state::fixtures::turn(9, "c"));
+    state.blame(&other, other.offset, &Failure::unavailable("down"), now);
+    state
+}
+
+/// The last owner has crashed, while these records were marked.
+fn after_crash(suspects: &[u64], now: Instant) -> State {
+    let suspects = suspects.iter().map(|offset| (Offset::new(*offset), 1)).collect();
+    let marks = Marks { open: true, suspects, ..Marks::default() };
+    let progress = Progress::default().with_other_marks(&marks.to_bytes());
+    state_at(Options { guarded: true, ..Options::default() }, progress, Some(Offset::new(3)), now)
+}
+
+/// The state does no I/O, so it needs only the identity of a dead-letter log.
+struct UnusedLog;
+
+#[async_trait]
+impl Log for UnusedLog {
+    fn info(&self) -> Arc<LogInfo> {
+        Arc::new(LogInfo {
+            uuid: LogUuid::from_u128(2),
+            name: "parked".to_owned(),
+            partitions: NonZeroU32::MIN,
+            routing: RoutingEpoch::default(),
+            router: Arc::new(SipRouter::new(0)),
+            delivers: Durability::Buffered,
+            sequences: false,
+            rereadable: true,
+            absorbs: false,
+            record_bytes_max: 1 << 20,
+        })
+    }
+
+    fn append(&self, _: Batch) -> Appending {
+        unreachable!("only the driver appends")
+    }
+
+    async fn read(&self, _: &[Want], _: Budget) -> Result<Vec<Chunk>, Error> {
+        pending().await
+    }
+
+    async fn ends(&self, _: Position) -> Result<Vec<Offset>, Error> {
+        pending().await
+    }
+
+    async fn changed(&self, _: Version) -> Result<Version, Error> {
+        pending().await
+    }
+}
