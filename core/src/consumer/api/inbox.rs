@@ -23,14 +23,14 @@ impl Handle {
     /// Stops or continues the turn's timeout. Call [`forget_turn_waits`](Self::forget_turn_waits) when the turn ends.
     pub fn set_turn_waiting(&self, turn: TurnId, is_waiting: bool) {
         if let Some(engine) = self.engine().filter(|it| it.options().turn_timeout.is_some()) {
-            engine.waits.set_waiting(turn, is_waiting, engine.runtime.now());
+            engine.excluded_time.set_waiting(turn, is_waiting, engine.runtime.now());
         }
     }
 
     /// Frees what [`set_turn_waiting`](Self::set_turn_waiting) has stored.
     pub fn forget_turn_waits(&self, turn: TurnId) {
         if let Some(engine) = self.engine().filter(|it| it.options().turn_timeout.is_some()) {
-            engine.waits.forget(turn);
+            engine.excluded_time.forget(turn);
         }
     }
 

@@ -3,13 +3,13 @@
 //! No I/O, await or wake-up happens under the lock. The only foreign code called there is the executor, the
 //! observer and `Seat::live`. Everything else is recorded in [`Effects`] and runs after the unlock.
 
+mod excluded_time;
 mod hooks;
 mod log_limiter;
 mod ownership;
 mod shutdown;
 mod status;
 mod turns;
-mod waits;
 mod watchdog;
 
 pub(crate) use shutdown::{CloseOnDrop, Completion};
@@ -19,9 +19,9 @@ use std::task::Waker;
 
 use futures::task::AtomicWaker;
 
+use self::excluded_time::ExcludedTime;
 use self::hooks::HookQueue;
 use self::log_limiter::LogLimiter;
-use self::waits::Waits;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
 use super::state::{Effects, Executor, KeySampler, Rates, State};
@@ -49,7 +49,7 @@ pub(crate) struct Engine {
     /// Notified when another consumer of this process releases the suspect lease.
     pub(crate) lease_released: Arc<Signal>,
     pub(crate) completion: Arc<Completion>,
-    pub(crate) waits: Waits,
+    pub(crate) excluded_time: ExcludedTime,
     state: Mutex<State>,
     workers: OnceLock<Box<[WorkerWaker]>>,
     /// Wakes the membership when the byte budget allows more records.
@@ -117,7 +117,7 @@ impl Engine {
             log_limiters: Mutex::default(),
             key_sampler: Mutex::default(),
             rates: Mutex::new(Rates::new()),
-            waits: Waits::default(),
+            excluded_time: ExcludedTime::default(),
             watchdog: Watchdog::default(),
         }
     }

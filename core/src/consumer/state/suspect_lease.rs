@@ -17,14 +17,14 @@ pub(super) struct SuspectLease {
 }
 
 #[derive(Default)]
-struct Lease {
+struct ProcessLease {
     /// The holder and its deadline, so that an unresponsive store does not stop other consumers.
     holder: Option<(Weak<Signal>, Instant)>,
     waiting: Vec<Weak<Signal>>,
 }
 
 /// The leases that are held or awaited, by process.
-static LEASES: Mutex<BTreeMap<u64, Lease>> = Mutex::new(BTreeMap::new());
+static LEASES: Mutex<BTreeMap<u64, ProcessLease>> = Mutex::new(BTreeMap::new());
 
 impl SuspectLease {
     pub(super) const fn new(process: u64, signal: Arc<Signal>) -> Self {
@@ -70,7 +70,7 @@ impl SuspectLease {
 }
 
 /// A static needs the standard mutex, also under shuttle.
-fn leases() -> MutexGuard<'static, BTreeMap<u64, Lease>> {
+fn leases() -> MutexGuard<'static, BTreeMap<u64, ProcessLease>> {
     LEASES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -54,7 +54,7 @@ impl Timeouts {
     /// Extends the oldest turn's deadline by its waits. Returns false if it has passed even so.
     fn extend_first(&mut self, engine: &Engine) -> bool {
         let (Some(&first), now) = (self.begun.front(), engine.runtime.now()) else { return false };
-        let at = later(first.at, engine.waits.take(first.id, now));
+        let at = later(first.at, engine.excluded_time.take(first.id, now));
         if later(at, self.limit) <= now {
             return false;
         }

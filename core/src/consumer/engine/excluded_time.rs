@@ -8,15 +8,15 @@ use crate::sync::{Mutex, lock};
 
 /// Read only when a turn's timeout has passed, so other turns pay nothing.
 #[derive(Default)]
-pub(crate) struct Waits(Mutex<HashMap<TurnId, Wait>>);
+pub(crate) struct ExcludedTime(Mutex<HashMap<TurnId, Stopwatch>>);
 
 #[derive(Default)]
-struct Wait {
+struct Stopwatch {
     ended: Duration,
     since: Option<Instant>,
 }
 
-impl Waits {
+impl ExcludedTime {
     pub(crate) fn set_waiting(&self, turn: TurnId, is_waiting: bool, now: Instant) {
         let mut waits = lock(&self.0);
         let wait = waits.entry(turn).or_default();
@@ -28,7 +28,7 @@ impl Waits {
     pub(crate) fn take(&self, turn: TurnId, now: Instant) -> Duration {
         let mut waits = lock(&self.0);
         let Some(wait) = waits.get_mut(&turn) else { return Duration::ZERO };
-        let rest = Wait { ended: Duration::ZERO, since: wait.since.map(|_| now) };
+        let rest = Stopwatch { ended: Duration::ZERO, since: wait.since.map(|_| now) };
         std::mem::replace(wait, rest).total(now)
     }
 
@@ -37,7 +37,7 @@ impl Waits {
     }
 }
 
-impl Wait {
+impl Stopwatch {
     fn total(&self, now: Instant) -> Duration {
         self.ended + self.since.map_or(Duration::ZERO, |it| now.saturating_duration_since(it))
     }
