@@ -36,7 +36,8 @@
 //! | Consume as a `Stream` | [`Deliveries`] |
 //! | Use typed payloads | [`Codec`], [`typed`], `Json` |
 //! | Retry, dead-letter, park or redrive | [`Failure`], [`Retry`], [`Policy`], [`Letters`] |
-//! | Monitor or shut down a consumer | [`Handle`], [`Warning`], [`Summary`] |
+//! | Inspect a consumer, or find out why a key waits | [`Handle::status`], [`Handle::explain_group`] |
+//! | Pause or shut down a consumer, or react to its warnings | [`Handle`], [`Warning`] |
 //! | Run turns in more processes than there are partitions | `leases` |
 //! | Seek a subscription or skip a record | [`SubscriptionOffsets`] |
 //! | Change database rows once per record, or send from a transaction | `sql::Inbox`, `sql::Outbox` |
@@ -140,12 +141,15 @@ pub mod consumer {
     pub use procession_core::Json;
     pub use procession_core::{
         AbsentKey, BarrierWait, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer,
-        ConsumerBuilder, Deliveries, Delivery, Drain, Explain, Failure, GroupCondition,
-        GroupCounts, GroupState, GroupStatus, Handle, HeadRecord, Health, HealthProblem, Load,
-        MemberStatus, Order, OutOfRange, PartitionExplain, PartitionStatus, RecordId, Retry,
-        SCHEMA_HEADER, Stall, Start, Status, Summary, Turn, Typed, TypedBatch, UNKEYED_GROUP,
-        Unfinished, Usage, Warning, typed, typed_batch, typed_blocking,
+        ConsumerBuilder, Deliveries, Delivery, Drain, Failure, GroupCondition, GroupCounts,
+        GroupStatus, Handle, HeadRecord, Health, HealthProblem, MemberStatus, Order, OutOfRange,
+        PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status, Summary, Turn,
+        Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage, Warning, typed, typed_batch,
+        typed_blocking,
     };
+    // Documented in `executor`.
+    #[cfg_attr(not(procession_api), doc(hidden))]
+    pub use procession_core::{Explain, GroupState, Load, PartitionExplain};
     pub use procession_core::{FencingToken, LeaseStatus, WorkerStatus};
 }
 
@@ -225,8 +229,8 @@ pub mod backend {
 /// [`Chains`] is the default. [`GroupExecutor`] is the contract for others.
 pub mod executor {
     pub use procession_core::{
-        Chains, ChainsOptions, Completed, GroupExecutor, Hold, Next, OffsetWindow, Rest, Revoke,
-        Scope, TurnId, Verdict,
+        Chains, ChainsOptions, Completed, Explain, GroupExecutor, GroupState, Hold, Load, Next,
+        OffsetWindow, PartitionExplain, Rest, Revoke, Scope, TurnId, Verdict,
     };
     #[cfg(feature = "slots")]
     pub use procession_slots::{Slots, SlotsOptions};

@@ -250,8 +250,16 @@ impl Letters {
     ///
     /// # Errors
     /// See [`redrive`](Self::redrive).
-    pub async fn release(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
+    pub async fn bypass(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
         self.command(whose.into(), ControlRecord::Release).await
+    }
+
+    /// The earlier name of [`bypass`](Self::bypass).
+    ///
+    /// # Errors
+    /// See [`redrive`](Self::redrive).
+    pub async fn release(&self, whose: impl Into<Whose>) -> Result<u64, Error> {
+        self.bypass(whose).await
     }
 
     /// Marks one letter to be dropped when its group is redriven. `place` is its position in the

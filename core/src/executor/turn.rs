@@ -91,6 +91,7 @@ impl Turn {
     }
 
     /// Sets the serial number of the [`fencing_token`](Self::fencing_token), for lease servers and tests.
+    #[cfg_attr(not(procession_api), doc(hidden))]
     pub const fn set_lease(&mut self, serial: Option<NonZeroU64>) {
         self.lease = serial;
     }

@@ -319,7 +319,7 @@ impl ConsumerBuilder {
     /// are isolated within 100 to 500 ms: each keeps its next records and a cursor, and the partition is read past
     /// the rest. A second reader fetches that backlog when the group needs it, in order. The group rejoins the others
     /// when it has caught up. See [`Warning::GroupIsolated`] and
-    /// [`Handle::explain_partition`](crate::Handle::explain_partition).
+    /// [`Handle::status`](crate::Handle::status).
     ///
     /// The cursors are committed, so a restart or handoff repeats no more than usual. The committed offset stays at
     /// the oldest unfinished record, so lag counts everything above it.

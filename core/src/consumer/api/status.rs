@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use super::handle::Handle;
+use crate::consumer::config::with_overhead;
 use crate::consumer::driver::{explain_group, status};
-use crate::consumer::report::{GroupStatus, Health, HealthProblem, Status};
+use crate::consumer::report::{GroupStatus, Health, HealthProblem, Status, Summary};
 use crate::dead_letter::Letters;
-use crate::types::GroupKey;
+use crate::executor::{Explain, Load, PartitionExplain};
+use crate::types::{GroupKey, PartitionId};
 use crate::{Error, ErrorKind};
 
 impl Handle {
@@ -53,9 +55,9 @@ impl Handle {
 
     /// Says why the records of a key are or are not being processed, whatever their state.
     ///
-    /// The result has an entry for each log, and more if the key occurs in several partitions of one. Unlike
-    /// [`explain`](Self::explain), this reads the head record, and finds a group that is parked, idle, not fetched yet
-    /// or owned by another member. For the last three it searches the partition that the log's router chooses, as
+    /// The result has an entry for each log, and more if the key occurs in several partitions of one.
+    /// It has the head record, and is also found for a group that is parked, idle, not fetched yet
+    /// or owned by another member. For the last three this searches the partition that the log's router chooses, as
     /// [`Unfinished::find`](crate::Unfinished::find) does.
     ///
     /// ```
@@ -85,5 +87,65 @@ impl Handle {
     pub fn letters(&self) -> Vec<Letters> {
         let logs = self.engine().map(|engine| engine.config.dead_letter_logs.clone());
         logs.unwrap_or_default().iter().map(Arc::clone).map(Letters::new).collect()
+    }
+}
+
+/// # Synchronous reads
+///
+/// These read parts of the consumer's memory without I/O, for tests and tight loops. Otherwise use
+/// [`status`](Self::status) and [`explain_group`](Self::explain_group).
+impl Handle {
+    /// The current counters. [`turns_open`](Summary::turns_open) is the number of turns running
+    /// now.
+    #[must_use]
+    pub fn counts(&self) -> Summary {
+        match self.engine() {
+            Some(engine) => engine.locked(|state| state.summary()),
+            None => Summary { turns_open: 0, ..self.completion().summary().unwrap_or_default() },
+        }
+    }
+
+    /// The groups, open turns, records and bytes that the consumer holds now.
+    ///
+    /// The bytes are those of keys, payloads and headers, plus an estimate of the bookkeeping: 200
+    /// per record and 160 per group. They may exceed the
+    /// [`budget`](crate::ConsumerBuilder::budget), but not twice the budget. On Kafka, the bytes
+    /// that the member has [read ahead](crate::Seat::buffered_bytes) are added.
+    #[must_use]
+    pub fn load(&self) -> Load {
+        self.engine().map(|engine| with_overhead(engine.load())).unwrap_or_default()
+    }
+
+    /// The partitions that this member owns now, ascending.
+    #[must_use]
+    pub fn partitions(&self) -> Vec<PartitionId> {
+        self.engine().map(|engine| engine.partitions()).unwrap_or_default()
+    }
+
+    /// Describes a group: its first unfinished record, that record's state, the time in that state
+    /// and the attempts. Returns `None` if this member has no waiting, running or parked record of the
+    /// group. It does no I/O, so it gives a parked group no attempts or age; [`explain_group`](Self::explain_group)
+    /// does, and answers for any group.
+    ///
+    /// All owned partitions are searched, whichever partitioner the producer used. If several have
+    /// the key, one in which it has failed is preferred. Under
+    /// [`Order::PerPartition`](crate::Order::PerPartition), the result describes the partition in
+    /// which the key has failed, or else the one that the log's router chooses.
+    #[must_use]
+    pub fn explain(&self, group: impl Into<GroupKey>) -> Option<Explain> {
+        let (group, engine) = (group.into(), self.engine()?);
+        let (routed, now) = (engine.routed(&group), engine.runtime.now());
+        engine.locked(|state| state.explain(&group, &routed, now))
+    }
+
+    /// Describes a partition: how far it is read, which group keeps it from being read further, and which groups
+    /// are [isolated](crate::ConsumerBuilder::isolated_groups_max). Use it when [`explain`](Self::explain) knows no
+    /// record of a group, because that record may not have been read yet.
+    ///
+    /// Returns `None` if this member does not own the partition, or has a custom
+    /// [`executor`](crate::ConsumerBuilder::executor).
+    #[must_use]
+    pub fn explain_partition(&self, partition: PartitionId) -> Option<PartitionExplain> {
+        self.engine()?.locked(|state| state.explain_partition(partition))
     }
 }

@@ -14,7 +14,7 @@ use crate::types::LetterKind;
 /// |---|---|---|---|---|
 /// | `Stop` | Runs first after a restart | Wait | Stop | Fix the cause and restart |
 /// | `Skip` | Is dropped | Run | Run | Check the warnings |
-/// | `Block` | Stays at the head of its group | Wait | Run | Fix the cause and [release](crate::Handle::release) the group |
+/// | `Block` | Stays at the head of its group | Wait | Run | Fix the cause and [retry](crate::Handle::retry_blocked) the group |
 /// | `DeadLetter` | Moves to a log | Run | Run | Redrive or discard it with [`Letters`](crate::Letters) |
 /// | `Cascade` | Moves to a log | Follow it, in order | Run | The same, or release the group |
 /// | `Park` | Moves to a log | Follow it, in order | Run | The same |
@@ -38,7 +38,7 @@ use crate::types::LetterKind;
 ///
 /// A dead letter holds the whole record, so the source may be trimmed. It adds the error (up to
 /// 4 KiB) and about 250 bytes. If the log refuses that size, the group counts in
-/// `Summary::groups_blocked` until `Handle::release` retries it. Errors and records stay in memory
+/// `Summary::groups_blocked` until `Handle::retry_blocked` retries it. Errors and records stay in memory
 /// until they are written. At 2,048 pending writes, new turns wait for up to a second.
 ///
 /// # Retention
@@ -62,7 +62,7 @@ pub enum Policy {
     /// The record is skipped. A [`Warning::Failed`](crate::Warning::Failed) is the only trace of
     /// it.
     Skip,
-    /// The group waits in memory until it is [released](crate::Handle::release), and its records
+    /// The group waits in memory until it is [retried](crate::Handle::retry_blocked), and its records
     /// count against the [budget](crate::ConsumerBuilder::budget). The record is also retried after
     /// a restart.
     Block,

@@ -567,7 +567,7 @@ impl fmt::Display for Warning {
             Self::IsolationFull { partition, isolated, isolated_max, .. } => write!(
                 f,
                 "partition {partition}: more groups lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
-                 wait for them; see `Handle::explain_partition`, `isolated_groups_max` and `budget`"
+                 wait for them; see `Handle::status`, `isolated_groups_max` and `budget`"
             ),
             Self::IsolationDiscarded { partition, next, why } => write!(
                 f,

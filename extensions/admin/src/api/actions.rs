@@ -114,7 +114,7 @@ pub(crate) async fn release(
 ) -> Answer {
     let handle = consumers.select(params.consumer.as_deref())?;
     let key = required_key(params.key.as_deref(), params.key_hex.as_deref())?;
-    if handle.release(key.clone()) {
+    if handle.retry_blocked(key.clone()) {
         return Ok(Json(json!({"changed": true})));
     }
     let mut held = letters::list(handle).await?;

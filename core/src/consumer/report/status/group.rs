@@ -90,7 +90,7 @@ pub enum GroupCondition {
     Paused,
     /// It waits for the circuit breaker.
     CircuitOpen,
-    /// Its head has failed, and waits for [`Handle::release`](crate::Handle::release).
+    /// Its head has failed, and waits for [`Handle::retry_blocked`](crate::Handle::retry_blocked).
     Blocked,
     /// Its records go to a park log until it is redriven.
     Parked,

@@ -53,7 +53,7 @@ pub struct Status {
     pub most_backlogged: Vec<GroupStatus>,
     /// Up to ten groups with the oldest unfinished records. These hold back the committed offsets.
     pub oldest: Vec<GroupStatus>,
-    /// Up to ten of the groups that wait for [`Handle::release`](crate::Handle::release).
+    /// Up to ten of the groups that wait for [`Handle::retry_blocked`](crate::Handle::retry_blocked).
     pub blocked: Vec<GroupStatus>,
     /// Up to ten of the groups that wait [at a barrier](GroupCondition::AtBarrier).
     pub at_barrier: Vec<GroupStatus>,

@@ -104,7 +104,7 @@ pub(super) async fn release(
         )
         .into());
     }
-    finish(try_join_all(list.iter().map(|entry| letters.release(entry))).await, &log).await?;
+    finish(try_join_all(list.iter().map(|entry| letters.bypass(entry))).await, &log).await?;
     let (total, next) = (records(&list), when(&log, &list));
     let message = format!("newer records of {group} will run {next}; kept {total} as dead letters");
     Ok(Change::of(&list, message))
