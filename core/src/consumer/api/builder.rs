@@ -1,7 +1,8 @@
-//! Building a consumer.
+//! The settings of a consumer.
 
 mod copies;
 mod external;
+mod finish;
 mod pins;
 #[cfg(feature = "serde")]
 mod settings;
@@ -12,32 +13,24 @@ pub use settings::ConsumerSettings;
 use std::any::Any;
 use std::error::Error as StdError;
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::copies::CopyingStore;
-use self::external::ExternalStore;
-use super::consumer::Consumer;
-use super::stream::Deliveries;
-use crate::consumer::config::limit_records;
+use crate::AbsentKey;
 use crate::consumer::config::{Announce, CircuitBreaker, Options, Policy, Retry, Start};
-use crate::consumer::engine::Engine;
-use crate::consumer::report::{Summary, Warning};
-use crate::consumer::state::Executor;
-use crate::executor::{Chains, ChainsOptions, GroupExecutor, Order, Turn};
-use crate::failure::{BoxError, Class};
+use crate::consumer::report::Warning;
+use crate::executor::{GroupExecutor, Order};
+use crate::failure::Class;
 use crate::log::Log;
 use crate::membership::{LocalMembership, Membership, OutOfRange, Subscription};
-use crate::runtime::{Bare, Runtime};
+use crate::runtime::Runtime;
 use crate::store::{Fence, OffsetStore};
 use crate::types::{Budget, Claim, GroupKey, KeyExtractor, LogUuid, Record};
-use crate::{AbsentKey, Error};
 
 /// A log's own store, and the membership that tells its operators whether a subscription runs.
 type OwnStore = (Arc<dyn OffsetStore>, Option<Announce>);
 
-/// Configures and runs a [`Consumer`]. Every setting has a default:
+/// Configures and runs a [`Consumer`](crate::Consumer). Every setting has a default:
 ///
 /// | Setting | Default | At the limit |
 /// |---|---|---|
@@ -349,7 +342,7 @@ impl ConsumerBuilder {
     /// the first unfinished record and records that cannot enlarge the progress run; the rest wait,
     /// unless waiting groups are [parked](Self::park_when_full). A commit never omits a finished
     /// record. [`Warning::ProgressGrows`] is reported from half of the limit. See also
-    /// [`ChainsOptions::progress_bytes_max`].
+    /// [`ChainsOptions::progress_bytes_max`](crate::ChainsOptions::progress_bytes_max).
     ///
     /// If a custom [`executor`](Self::executor) does not enforce the limit, oversized progress is
     /// committed only after it has shrunk.
@@ -393,9 +386,9 @@ impl ConsumerBuilder {
     /// producers must send an entity's records to one partition. If a resize spreads them over several, the consumer
     /// stops with [`Config`](crate::ErrorKind::Config); see [`allow_split_groups`](Self::allow_split_groups).
     ///
-    /// [`Turn::group`], [`Handle`](crate::Handle), [`Letters`](crate::Letters), warnings and observers all use
+    /// [`Turn::group`](crate::Turn::group), [`Handle`](crate::Handle), [`Letters`](crate::Letters), warnings and observers all use
     /// the ordering key. [`Stored::original`](crate::Stored::original) returns the record with its own key.
-    /// [`Turn::sequence`] still counts per record key.
+    /// [`Turn::sequence`](crate::Turn::sequence) still counts per record key.
     ///
     /// ```
     /// # use procession_core::*;
@@ -511,11 +504,11 @@ impl ConsumerBuilder {
     }
 
     /// Passes up to `records_max` consecutive records of one group to each turn; see
-    /// [`Turn::records`]. A group with fewer records waits up to `linger` for more. The default is
+    /// [`Turn::records`](crate::Turn::records). A group with fewer records waits up to `linger` for more. The default is
     /// one record and no linger.
     ///
     /// `Ok` finishes **all** records of the turn, so the handler must process all of
-    /// [`Turn::records`]; [`Turn::payload`] and similar accessors refer only to the first. Use
+    /// [`Turn::records`](crate::Turn::records); [`Turn::payload`](crate::Turn::payload) and similar accessors refer only to the first. Use
     /// [`Failure::after_first`](crate::Failure::after_first) to report partial success; the
     /// remaining records stay in order.
     ///
@@ -655,7 +648,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Replaces the default executor, [`Chains`]. The new executor enforces its own
+    /// Replaces the default executor, [`Chains`](crate::Chains). The new executor enforces its own
     /// [`budget`](Self::budget), and [`absent_key`](Self::absent_key) must be set on both it and
     /// this builder. [`build`](Self::build) rejects an order, batch or group interval that is set
     /// on the builder, because it would have no effect.
@@ -703,135 +696,6 @@ impl ConsumerBuilder {
     pub const fn guarded(mut self) -> Self {
         self.options.guarded = true;
         self
-    }
-
-    /// Validates the settings and builds the consumer. It joins the subscription when it is run.
-    ///
-    /// # Errors
-    /// [`Config`](crate::ErrorKind::Config) if a setting is invalid or conflicts with another.
-    pub fn build(mut self) -> Result<Consumer, Error> {
-        self.options.check(&self.subscription)?;
-        if self.executor.is_some() && self.options.shapes_chains() {
-            return Err(self.options.refusal(
-                &self.subscription.name,
-                "`order`, `batch` and `group_interval` apply only to the default executor; \
-                 set them on the custom executor instead",
-            ));
-        }
-        if self.executor.is_none() {
-            self.options.budget = limit_records(self.options.budget);
-        }
-        if self.executor.is_some() || self.options.order != Order::PerGroup {
-            self.options.isolated_groups_max = 0;
-        }
-        let executor = self.executor.take().map_or_else(|| self.chains(), Executor::Custom);
-        let holds_groups = |policy: &Policy| policy.log().is_some_and(|(kind, _)| kind.holds());
-        if executor.ordering() == Order::Unordered && self.options.policies.each().any(holds_groups)
-        {
-            return Err(self.options.refusal(
-                &self.subscription.name,
-                "`Cascade`, `Park` and `park_when_full` would lose records with an unordered \
-                 executor; use `Order::PerGroup` or `Policy::DeadLetter`",
-            ));
-        }
-        if self.has_own_store && !self.own_stores.is_empty() {
-            let own = std::mem::take(&mut self.own_stores);
-            self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
-            let copies = own.into_iter().map(|(log, (store, _))| (log, store)).collect();
-            self.store = Arc::new(CopyingStore::new(self.store, copies));
-        } else if !self.has_own_store {
-            let (logs, bytes_max) = (&self.subscription.logs, self.options.progress_bytes_max);
-            self.store = ExternalStore::wrap(
-                self.store,
-                logs,
-                &self.own_stores,
-                self.holds_retention,
-                bytes_max,
-            );
-        }
-        let Self { mut subscription, store, membership, options, .. } = self;
-        subscription.out_of_range = options.out_of_range;
-        let runtime = options.runtime.clone().unwrap_or_else(|| Arc::new(Bare));
-        let (logs, name) = (subscription.logs.clone(), Arc::clone(&subscription.name));
-        let engine = Arc::new(Engine::new(executor, logs, store, name, runtime, options));
-        Ok(Consumer::new(engine, membership, subscription))
-    }
-
-    /// Builds the consumer and calls [`Consumer::run`]. To stop it from outside, call
-    /// [`build`](Self::build) instead and keep its [`handle`](Consumer::handle).
-    ///
-    /// # Cancel safety
-    /// As [`Consumer::run`].
-    ///
-    /// # Errors
-    /// As [`build`](Self::build) and [`Consumer::run`].
-    pub async fn run<H, F, E>(self, handler: H) -> Result<Summary, Error>
-    where
-        H: Fn(Turn) -> F + Send + Sync + 'static,
-        F: Future<Output = Result<(), E>> + Send + 'static,
-        E: Into<BoxError> + Send + 'static,
-    {
-        self.build()?.run(handler).await
-    }
-
-    /// Builds the consumer and calls [`Consumer::run_local`], whose handler may borrow and need not
-    /// be `Send`.
-    ///
-    /// # Cancel safety
-    /// As [`Consumer::run_local`].
-    ///
-    /// # Errors
-    /// As [`build`](Self::build) and [`Consumer::run_local`].
-    pub async fn run_local<H, F, E>(self, handler: H) -> Result<Summary, Error>
-    where
-        H: Fn(Turn) -> F,
-        F: Future<Output = Result<(), E>>,
-        E: Into<BoxError>,
-    {
-        self.build()?.run_local(handler).await
-    }
-
-    /// Builds the consumer and calls [`Consumer::run_blocking`], which runs a synchronous handler
-    /// on `threads` threads.
-    ///
-    /// # Cancel safety
-    /// As [`Consumer::run_blocking`].
-    ///
-    /// # Errors
-    /// As [`build`](Self::build) and [`Consumer::run_blocking`].
-    pub async fn run_blocking<H, E>(self, threads: usize, handler: H) -> Result<Summary, Error>
-    where
-        H: Fn(Turn) -> Result<(), E> + Send + Sync + 'static,
-        E: Into<BoxError> + Send + 'static,
-    {
-        self.build()?.run_blocking(threads, handler).await
-    }
-
-    /// Builds the consumer and returns its turns as a stream; see [`Deliveries`].
-    ///
-    /// # Errors
-    /// As [`build`](Self::build).
-    pub fn stream(self) -> Result<Deliveries, Error> {
-        Ok(self.build()?.stream())
-    }
-
-    fn chains(&self) -> Executor {
-        let rereadable = self.subscription.logs.iter().all(|log| log.info().rereadable);
-        let mut options = ChainsOptions::new()
-            .budget(self.options.budget)
-            .absent_key(self.options.absent_key)
-            .order(self.options.order)
-            .batch(self.options.batch.0, self.options.batch.1)
-            .group_interval(self.options.group_interval)
-            .progress_bytes_max(self.options.progress_bytes_max.unwrap_or(usize::MAX))
-            .isolating(self.options.isolated_groups_max as u8, self.options.ordering_id())
-            // Other logs stream records ahead, so credit causes no read there.
-            .batch_credit(rereadable)
-            .rereadable(rereadable);
-        if let Some(seed) = self.options.seed {
-            options = options.seed((seed, seed.rotate_left(32)));
-        }
-        Executor::Default(Box::new(Chains::new(options)))
     }
 }
 

@@ -1,0 +1,150 @@
+//! Turns a builder into a consumer, and runs it.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use super::ConsumerBuilder;
+use super::copies::CopyingStore;
+use super::external::ExternalStore;
+use crate::Error;
+use crate::consumer::api::consumer::Consumer;
+use crate::consumer::api::stream::Deliveries;
+use crate::consumer::config::{Policy, limit_records};
+use crate::consumer::engine::Engine;
+use crate::consumer::report::Summary;
+use crate::consumer::state::Executor;
+use crate::executor::{Chains, ChainsOptions, Order, Turn};
+use crate::failure::BoxError;
+use crate::runtime::Bare;
+
+/// # Building and running
+impl ConsumerBuilder {
+    /// Validates the settings and builds the consumer. It joins the subscription when it is run.
+    ///
+    /// # Errors
+    /// [`Config`](crate::ErrorKind::Config) if a setting is invalid or conflicts with another.
+    pub fn build(mut self) -> Result<Consumer, Error> {
+        self.options.check(&self.subscription)?;
+        if self.executor.is_some() && self.options.shapes_chains() {
+            return Err(self.options.refusal(
+                &self.subscription.name,
+                "`order`, `batch` and `group_interval` apply only to the default executor; \
+                 set them on the custom executor instead",
+            ));
+        }
+        if self.executor.is_none() {
+            self.options.budget = limit_records(self.options.budget);
+        }
+        if self.executor.is_some() || self.options.order != Order::PerGroup {
+            self.options.isolated_groups_max = 0;
+        }
+        let executor = self.executor.take().map_or_else(|| self.chains(), Executor::Custom);
+        let holds_groups = |policy: &Policy| policy.log().is_some_and(|(kind, _)| kind.holds());
+        if executor.ordering() == Order::Unordered && self.options.policies.each().any(holds_groups)
+        {
+            return Err(self.options.refusal(
+                &self.subscription.name,
+                "`Cascade`, `Park` and `park_when_full` would lose records with an unordered \
+                 executor; use `Order::PerGroup` or `Policy::DeadLetter`",
+            ));
+        }
+        if self.has_own_store && !self.own_stores.is_empty() {
+            let own = std::mem::take(&mut self.own_stores);
+            self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
+            let copies = own.into_iter().map(|(log, (store, _))| (log, store)).collect();
+            self.store = Arc::new(CopyingStore::new(self.store, copies));
+        } else if !self.has_own_store {
+            let (logs, bytes_max) = (&self.subscription.logs, self.options.progress_bytes_max);
+            self.store = ExternalStore::wrap(
+                self.store,
+                logs,
+                &self.own_stores,
+                self.holds_retention,
+                bytes_max,
+            );
+        }
+        let Self { mut subscription, store, membership, options, .. } = self;
+        subscription.out_of_range = options.out_of_range;
+        let runtime = options.runtime.clone().unwrap_or_else(|| Arc::new(Bare));
+        let (logs, name) = (subscription.logs.clone(), Arc::clone(&subscription.name));
+        let engine = Arc::new(Engine::new(executor, logs, store, name, runtime, options));
+        Ok(Consumer::new(engine, membership, subscription))
+    }
+
+    /// Builds the consumer and calls [`Consumer::run`]. To stop it from outside, call
+    /// [`build`](Self::build) instead and keep its [`handle`](Consumer::handle).
+    ///
+    /// # Cancel safety
+    /// As [`Consumer::run`].
+    ///
+    /// # Errors
+    /// As [`build`](Self::build) and [`Consumer::run`].
+    pub async fn run<H, F, E>(self, handler: H) -> Result<Summary, Error>
+    where
+        H: Fn(Turn) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: Into<BoxError> + Send + 'static,
+    {
+        self.build()?.run(handler).await
+    }
+
+    /// Builds the consumer and calls [`Consumer::run_local`], whose handler may borrow and need not
+    /// be `Send`.
+    ///
+    /// # Cancel safety
+    /// As [`Consumer::run_local`].
+    ///
+    /// # Errors
+    /// As [`build`](Self::build) and [`Consumer::run_local`].
+    pub async fn run_local<H, F, E>(self, handler: H) -> Result<Summary, Error>
+    where
+        H: Fn(Turn) -> F,
+        F: Future<Output = Result<(), E>>,
+        E: Into<BoxError>,
+    {
+        self.build()?.run_local(handler).await
+    }
+
+    /// Builds the consumer and calls [`Consumer::run_blocking`], which runs a synchronous handler
+    /// on `threads` threads.
+    ///
+    /// # Cancel safety
+    /// As [`Consumer::run_blocking`].
+    ///
+    /// # Errors
+    /// As [`build`](Self::build) and [`Consumer::run_blocking`].
+    pub async fn run_blocking<H, E>(self, threads: usize, handler: H) -> Result<Summary, Error>
+    where
+        H: Fn(Turn) -> Result<(), E> + Send + Sync + 'static,
+        E: Into<BoxError> + Send + 'static,
+    {
+        self.build()?.run_blocking(threads, handler).await
+    }
+
+    /// Builds the consumer and returns its turns as a stream; see [`Deliveries`].
+    ///
+    /// # Errors
+    /// As [`build`](Self::build).
+    pub fn stream(self) -> Result<Deliveries, Error> {
+        Ok(self.build()?.stream())
+    }
+
+    fn chains(&self) -> Executor {
+        let rereadable = self.subscription.logs.iter().all(|log| log.info().rereadable);
+        let mut options = ChainsOptions::new()
+            .budget(self.options.budget)
+            .absent_key(self.options.absent_key)
+            .order(self.options.order)
+            .batch(self.options.batch.0, self.options.batch.1)
+            .group_interval(self.options.group_interval)
+            .progress_bytes_max(self.options.progress_bytes_max.unwrap_or(usize::MAX))
+            .isolating(self.options.isolated_groups_max as u8, self.options.ordering_id())
+            // Other logs stream records ahead, so credit causes no read there.
+            .batch_credit(rereadable)
+            .rereadable(rereadable);
+        if let Some(seed) = self.options.seed {
+            options = options.seed((seed, seed.rotate_left(32)));
+        }
+        Executor::Default(Box::new(Chains::new(options)))
+    }
+}
