@@ -19,6 +19,8 @@ import time
 import uuid
 
 HERE = os.path.dirname(os.path.abspath(__file__))
+sys.path.insert(0, os.path.dirname(HERE))
+from runner.machine import Watch, process_cpu
 
 
 def binary(package, name):
@@ -113,21 +115,6 @@ WORKLOADS = [
              note="1 ms each, nothing more to come, SIGKILL 12 s later: two commits", arms=["rust-lanes-per-key", "pc-key-async"]),
 ]
 
-TICK = os.sysconf("SC_CLK_TCK")
-
-
-def system_cpu():
-    """CPU seconds of everything on the machine: user, nice, system, and what the host of a virtual machine withholds."""
-    with open("/proc/stat") as f:
-        v = f.readline().split()
-    return (int(v[1]) + int(v[2]) + int(v[3]) + int(v[8])) / TICK
-
-
-def process_cpu(pid):
-    with open(f"/proc/{pid}/stat") as f:
-        v = f.read().rpartition(")")[2].split()
-    return (int(v[11]) + int(v[12])) / TICK
-
 
 class Bench:
     def __init__(self, a):
@@ -138,19 +125,13 @@ class Bench:
         self.tag = uuid.uuid4().hex[:6]
 
     # -- the machine ------------------------------------------------------------------------------------------------
-    def own_cpu(self):
-        t = os.times()
-        return t.user + t.system + t.children_user + t.children_system + process_cpu(self.a.broker_pid)
-
     def quiet(self):
         """Waits for two quiet seconds in a row, as long as the budget for waiting lasts."""
         calm = 0
         while True:
-            t, s, o = time.monotonic(), system_cpu(), self.own_cpu()
+            t, watch = time.monotonic(), Watch(self.a.broker_pid)
             time.sleep(1.0)
-            busy = (system_cpu() - s - (self.own_cpu() - o)) / (time.monotonic() - t)
-            broker_idle = (self.own_cpu() - o) < 0.5
-            calm = calm + 1 if busy < self.a.quiet_cores and broker_idle else 0
+            calm = calm + 1 if watch.foreign_cores() < self.a.quiet_cores and watch.own_seconds() < 0.5 else 0
             if calm == 2 or self.waited > self.a.wait_s:
                 return
             if calm == 0:
@@ -201,7 +182,7 @@ class Bench:
     def timed(self, cmd, beside=None, timeout_s=0):
         """Runs under `time -v`; `beside` is started 4 s after it (a live stream)."""
         with tempfile.NamedTemporaryFile("r") as tv, tempfile.NamedTemporaryFile("r") as err:
-            t, sys0, own0, brk0 = time.monotonic(), system_cpu(), self.own_cpu(), process_cpu(self.a.broker_pid)
+            t, watch, brk0 = time.monotonic(), Watch(self.a.broker_pid), process_cpu(self.a.broker_pid)
             p = subprocess.Popen(["time", "-v", "-o", tv.name, *cmd], stdout=subprocess.PIPE, stderr=open(err.name, "w"),
                                  text=True, start_new_session=True)
             other = None
@@ -227,7 +208,7 @@ class Bench:
             row.update(resources(tv.read()))
             row["wall_s"] = round(wall, 3)
             row["broker_cpu_s"] = round(process_cpu(self.a.broker_pid) - brk0, 2)
-            row["foreign_cores"] = round(max(0.0, (system_cpu() - sys0 - (self.own_cpu() - own0)) / wall), 3)
+            row["foreign_cores"] = round(watch.foreign_cores(), 3)
             return row
 
     def crash(self, w, cmd, topic, records):
@@ -236,7 +217,7 @@ class Bench:
         with tempfile.TemporaryDirectory() as d:
             base = [*cmd, *self.flags(w, topic, records, group), "--ledger", os.path.join(d, "ledger"),
                     "-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=2000"]
-            t, sys0, own0 = time.monotonic(), system_cpu(), self.own_cpu()
+            watch = Watch(self.a.broker_pid)
             p = subprocess.Popen([*base, "--stuck-key", "0", "--tell-at", str(w["tell_at"])], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
             try:
                 ready, _, _ = select.select([p.stdout], [], [], self.a.run_timeout_s)
@@ -248,8 +229,7 @@ class Bench:
             if int(first.get("finished", 0)) < w["tell_at"]:
                 return dict(failed="first life: " + (f"finished {first['finished']}" if first else "no line"), foreign_cores=0.0)
             second = self.timed([*base, "--quiet-ms", "3000"])
-            wall = time.monotonic() - t
-            second["foreign_cores"] = round(max(0.0, (system_cpu() - sys0 - (self.own_cpu() - own0)) / wall), 3)
+            second["foreign_cores"] = round(watch.foreign_cores(), 3)
             second["first_life_finished"] = first.get("finished")
             second["reordered"] = int(first.get("reordered", 0)) + int(second.get("reordered", 0))
             second["overlaps"] = int(first.get("overlaps", 0)) + int(second.get("overlaps", 0))

@@ -6,25 +6,41 @@ from pathlib import Path
 
 # A run is disturbed if others take more cores than this.
 FOREIGN_CORES_MAX = 0.1
+TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 class Watch:
-    """Counts the user time of other processes, and the time that a virtual machine's host withholds.
+    """Counts the CPU time of other processes, and the time that a virtual machine's host withholds.
 
-    Kernel time is left out, because kernel threads write and read for the benchmark.
+    Kernel time counts only with a broker. Without one, kernel threads write and read for the benchmark.
+    Read it after waiting for the child processes, which are otherwise counted as foreign.
     """
 
-    def __init__(self) -> None:
-        self._begun, self._foreign = time.monotonic(), foreign_seconds()
+    def __init__(self, broker_pid: int | None = None) -> None:
+        self._broker_pid = broker_pid
+        self._begun, self._own, self._all = time.monotonic(), self._own_seconds(), self._all_seconds()
 
-    def is_disturbed(self) -> bool:
-        """Call this after waiting for the child processes, which are otherwise counted as foreign."""
+    def own_seconds(self) -> float:
+        return self._own_seconds() - self._own
+
+    def foreign_cores(self) -> float:
         # Both clocks count in ticks of 10 ms, which is too coarse for a short run.
         elapsed = max(time.monotonic() - self._begun, 1.0)
-        return (foreign_seconds() - self._foreign) / elapsed > FOREIGN_CORES_MAX
+        return max(0.0, self._all_seconds() - self._all - self.own_seconds()) / elapsed
+
+    def is_disturbed(self) -> bool:
+        return self.foreign_cores() > FOREIGN_CORES_MAX
+
+    def _own_seconds(self) -> float:
+        own = os.times()
+        kernel_and_broker = own.system + own.children_system + process_cpu(self._broker_pid) if self._broker_pid else 0
+        return own.user + own.children_user + kernel_and_broker
+
+    def _all_seconds(self) -> float:
+        user, nice, system, *_, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+        return (user + nice + steal + (system if self._broker_pid else 0)) / TICKS_PER_SECOND
 
 
-def foreign_seconds() -> float:
-    _, user, nice, _system, _idle, _iowait, _irq, _softirq, steal, *_ = Path("/proc/stat").read_text().split()
-    own = os.times()
-    return (int(user) + int(nice) + int(steal)) / os.sysconf("SC_CLK_TCK") - own.user - own.children_user
+def process_cpu(pid: int) -> float:
+    user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / TICKS_PER_SECOND

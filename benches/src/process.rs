@@ -87,7 +87,7 @@ pub(crate) fn start(args: &[String]) -> Result<Child> {
 /// As [`start`], to its end; what it printed.
 pub(crate) fn output(args: &[String]) -> Result<String> {
     let output = start(args)?.wait_with_output()?;
-    ensure!(output.status.success(), "{}: {}", args.join(" "), output.status);
+    ensure!(output.status.success(), "the child process ended with {}", output.status);
     Ok(String::from_utf8(output.stdout)?)
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use procession::Handle;
 use serde::{Deserialize, Serialize};
 
@@ -124,10 +124,8 @@ impl Measurement {
 pub(crate) fn in_child(subcommand: &[&str], job: &impl Serialize) -> Result<String> {
     let job = serde_json::to_string(job)?;
     let args: Vec<_> = subcommand.iter().chain(&["--child", &job]).map(|&arg| arg.into()).collect();
-    let output = process::start(&args)?.wait_with_output()?;
-    ensure!(output.status.success(), "the child process ended with {}", output.status);
     // A child that reaches a limit while it exits prints a second line.
-    let stdout = String::from_utf8(output.stdout)?;
+    let stdout = process::output(&args)?;
     Ok(stdout.lines().next().context("the child printed no measurement")?.into())
 }
 
