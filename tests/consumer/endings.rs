@@ -7,13 +7,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
-use procession::{
-    Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, GroupState, Key, Log, Offset,
-    OffsetStore, Progress, Turn,
-};
+use procession::{ConsumerBuilder, Error, ErrorKind, GroupState, Log, Offset, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms, progress_of};
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Effects, Virtual, fill, poll_once, round_robin};
 
 #[test]
@@ -306,39 +304,13 @@ fn a_handle_that_outlives_its_run_keeps_no_log_open() {
     assert_eq!(handle.partitions(), []);
 }
 
-/// A store that never answers a commit.
-struct Silent(MemoryStore);
-
-#[async_trait::async_trait]
-impl OffsetStore for Silent {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.0.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, _: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        pending().await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.0.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.0.forget(key).await
-    }
-}
-
 #[test]
 fn the_drain_and_an_unanswered_commit_share_drain_within() {
     let (world, log, store) = (Virtual::new(), MemoryLog::new(1), MemoryStore::new());
     let result = world.block_on(async {
         fill(log.clone(), round_robin(2, 2)).await;
-        let consumer = builder(&world, &log, &store).store(Silent(store.clone())).build().unwrap();
+        let silent = Hooked::new(store.clone()).before(Call::Commit, pending);
+        let consumer = builder(&world, &log, &store).store(silent).build().unwrap();
         let (handle, clock) = (consumer.handle(), world.clone());
         let run = consumer.run(move |turn: Turn| {
             let clock = clock.clone();

@@ -4,12 +4,12 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
 use futures::executor::block_on;
 use procession::*;
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms, run_during};
+use crate::support::hooked::Hooked;
 use crate::support::{self, Virtual};
 
 /// About what fits into Kafka's commit metadata.
@@ -18,39 +18,20 @@ const KAFKA_PROGRESS_BYTES: usize = 3_000;
 /// A log that serves one partition a read, the lowest that has anything. The contract allows it, and
 /// the file log does it while one partition is far behind: its pass over the stream ends before it
 /// gets to where the others read.
-struct LowestFirst(MemoryLog);
-
-#[async_trait]
-impl Log for LowestFirst {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        // Reading takes a while: turns run meanwhile, so the window of the lowest is never used up.
+fn lowest_first(log: MemoryLog) -> Hooked<MemoryLog> {
+    Hooked::new(log).on_read(async |log, wants, max| {
+        // Turns run during a read, so the window of the lowest partition is never used up.
         for _ in 0..16 {
             support::yield_once().await;
         }
         for want in wants {
-            let chunks = self.0.read(&[*want], max).await?;
+            let chunks = log.read(&[want], max).await?;
             if !chunks.is_empty() {
                 return Ok(chunks);
             }
         }
         Ok(Vec::new())
-    }
-
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+    })
 }
 
 #[test]
@@ -65,7 +46,7 @@ fn a_partition_that_is_far_behind_delays_no_other() {
     let behind = AtomicUsize::new(0);
     let before = Arc::new(AtomicUsize::new(usize::MAX));
     let seen = Arc::clone(&before);
-    let consumer = ConsumerBuilder::new("s", LowestFirst(log), MemoryStore::new()).until_end();
+    let consumer = ConsumerBuilder::new("s", lowest_first(log), MemoryStore::new()).until_end();
     let summary = block_on(consumer.run(move |turn| {
         let count = behind.fetch_add(1, Ordering::SeqCst);
         if turn.partition().partition == Partition::new(1) {

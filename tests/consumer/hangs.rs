@@ -3,17 +3,14 @@
 use std::future::pending;
 use std::sync::mpsc;
 
-use async_trait::async_trait;
 use futures::StreamExt;
-use procession::{
-    Commit, Committed, ConsumerBuilder, Epoch, Error, Failure, Key, Letters, Offset, OffsetStore,
-    Policy, Progress, Turn,
-};
+use procession::{ConsumerBuilder, Failure, Letters, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
 use crate::common::{builder, ms, run_during};
 use crate::logs::{assert_logged, capture};
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, round_robin};
 
 const SLOW: [&str; 3] = ["WARN", "turn_slow", "group \"g3\""];
@@ -94,48 +91,11 @@ fn many_hung_turns_are_counted_in_the_log_and_all_reach_the_hook() {
     assert_logged(1, &["did not end in time", "and 95 more"]);
 }
 
-/// Answers claims or commits only after 100 s.
-struct SlowStore {
-    inner: MemoryStore,
-    world: Virtual,
-    delays_claims: bool,
-}
-
-#[async_trait]
-impl OffsetStore for SlowStore {
-    async fn claim(
-        &self,
-        key: &Key,
-        at_least: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        if self.delays_claims {
-            self.world.sleep(ms(100_000)).await;
-        }
-        self.inner.claim(key, at_least, start).await
-    }
-
-    async fn commit(&self, commits: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        if !self.delays_claims {
-            self.world.sleep(ms(100_000)).await;
-        }
-        self.inner.commit(commits).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.inner.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.inner.forget(key).await
-    }
-}
-
 #[test]
 fn a_store_that_does_not_answer_is_reported() {
-    for (delays_claims, warning) in [(true, "cannot"), (false, "cannot commit")] {
+    for (call, warning) in [(Call::Claim, "cannot"), (Call::Commit, "cannot commit")] {
         let (world, log) = setup(5);
-        let store = SlowStore { inner: MemoryStore::new(), world: world.clone(), delays_claims };
+        let store = Hooked::new(MemoryStore::new()).delay(call, &world, ms(100_000));
         let builder = ConsumerBuilder::new("test", log, store).runtime(world.clone());
         let builder = builder.drain_within(ms(600_000));
         run_during(

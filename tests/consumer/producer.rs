@@ -5,61 +5,38 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
-use async_trait::async_trait;
 use futures::executor::block_on;
 use procession::{
-    AbsentKey, Appending, Batch, Budget, Chunk, Error, ErrorKind, Log, LogInfo, Offset, Partition,
-    Permit, Position, Producer, Record, Sending, Version, Want,
+    AbsentKey, Budget, ErrorKind, Log, Offset, Partition, Permit, Producer, Record, Sending, Want,
 };
 use procession_memory::MemoryLog;
 
+use crate::support::hooked::Hooked;
 use crate::support::poll_once;
 
-/// A memory log that keeps the permits until it is told to give them back: a slow disk.
-#[derive(Clone)]
-struct Slow {
-    inner: MemoryLog,
-    permits: Arc<Mutex<VecDeque<Permit>>>,
-}
+/// The permits of the appends that a slow disk has not written yet.
+#[derive(Default)]
+struct Disk(Arc<Mutex<VecDeque<Permit>>>);
 
-impl Slow {
-    fn new(inner: MemoryLog) -> Self {
-        Self { inner, permits: Arc::default() }
-    }
-
+impl Disk {
     fn in_flight(&self) -> usize {
-        self.permits.lock().unwrap().len()
+        self.0.lock().unwrap().len()
     }
 
-    /// The disk has written the oldest append.
     fn write_one(&self) {
-        let permit = self.permits.lock().unwrap().pop_front();
+        let permit = self.0.lock().unwrap().pop_front();
         drop(permit.expect("something is in flight"));
     }
 }
 
-#[async_trait]
-impl Log for Slow {
-    fn info(&self) -> Arc<LogInfo> {
-        self.inner.info()
-    }
-
-    fn append(&self, mut batch: Batch) -> Appending {
-        self.permits.lock().unwrap().extend(batch.permit.take());
-        self.inner.append(batch)
-    }
-
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.inner.read(wants, max).await
-    }
-
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.inner.ends(at).await
-    }
-
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.inner.changed(seen).await
-    }
+fn slow_log() -> (Hooked<MemoryLog>, Disk) {
+    let disk = Disk::default();
+    let permits = Arc::clone(&disk.0);
+    let log = Hooked::new(MemoryLog::new(1)).on_append(move |log, mut batch| {
+        permits.lock().unwrap().extend(batch.permit.take());
+        log.append(batch)
+    });
+    (log, disk)
 }
 
 fn record(number: u64) -> Record {
@@ -90,14 +67,14 @@ fn the_order_is_that_of_the_calls_however_the_futures_are_polled() {
 
 #[test]
 fn bytes_in_flight_are_bounded_and_later_sends_wait_their_turn() {
-    let log = Slow::new(MemoryLog::new(1));
+    let (log, disk) = slow_log();
     let producer = Producer::builder(log.clone()).bytes_in_flight_max(250).build();
     let mut sends: Vec<_> = (0..6).map(|n| Box::pin(producer.send(record(n)))).collect();
-    assert_eq!(log.in_flight(), 2, "two of 100 bytes fit into 250");
+    assert_eq!(disk.in_flight(), 2, "two of 100 bytes fit into 250");
     assert!(poll_once(sends[5].as_mut()).is_pending());
     for written in 1..=4 {
-        log.write_one();
-        assert_eq!(log.in_flight(), 2);
+        disk.write_one();
+        assert_eq!(disk.in_flight(), 2);
         assert_eq!(stored(&log.inner), (0..2 + written).collect::<Vec<_>>());
     }
     for sending in sends {
@@ -107,24 +84,24 @@ fn bytes_in_flight_are_bounded_and_later_sends_wait_their_turn() {
 
 #[test]
 fn a_small_send_does_not_pass_a_large_one_that_waits() {
-    let log = Slow::new(MemoryLog::new(1));
+    let (log, disk) = slow_log();
     let producer = Producer::builder(log.clone()).bytes_in_flight_max(150).build();
     let _first = producer.send(record(0));
     let _large = producer.send(record(1));
     let _small = producer.send(Record::new("", "2"));
-    assert_eq!(log.in_flight(), 1, "the small one would fit, and waits all the same");
-    log.write_one();
+    assert_eq!(disk.in_flight(), 1, "the small one would fit, and waits all the same");
+    disk.write_one();
     assert_eq!(stored(&log.inner), [0, 1, 2]);
 }
 
 #[test]
 fn a_record_larger_than_the_bound_is_sent_when_nothing_else_is_in_flight() {
-    let log = Slow::new(MemoryLog::new(1));
+    let (log, disk) = slow_log();
     let producer = Producer::builder(log.clone()).bytes_in_flight_max(10).build();
     let _first = producer.send(record(0));
     let _second = producer.send(record(1));
     assert_eq!(stored(&log.inner), [0]);
-    log.write_one();
+    disk.write_one();
     assert_eq!(stored(&log.inner), [0, 1]);
 }
 
@@ -136,13 +113,13 @@ fn assert_ready(sending: Sending) {
 
 #[test]
 fn a_send_dropped_while_it_waits_is_not_sent_and_blocks_nobody() {
-    let log = Slow::new(MemoryLog::new(1));
+    let (log, disk) = slow_log();
     let producer = Producer::builder(log.clone()).bytes_in_flight_max(100).build();
     let _first = producer.send(record(0));
     let dropped = producer.send(record(1));
     let kept = producer.send(record(2));
     drop(dropped);
-    log.write_one();
+    disk.write_one();
     assert_ready(kept);
     assert_eq!(stored(&log.inner), [0, 2]);
 }
@@ -156,14 +133,14 @@ fn a_send_dropped_after_it_was_queued_is_stored_all_the_same() {
 
 #[test]
 fn many_dropped_sends_leave_nothing_behind() {
-    let log = Slow::new(MemoryLog::new(1));
+    let (log, disk) = slow_log();
     let producer = Producer::builder(log.clone()).bytes_in_flight_max(100).build();
     let _first = producer.send(record(0));
     for number in 1..1000 {
         drop(producer.send(record(number)));
     }
     let last = producer.send(record(1000));
-    log.write_one();
+    disk.write_one();
     assert_ready(last);
     assert_eq!(stored(&log.inner), [0, 1000]);
 }
@@ -202,27 +179,27 @@ fn absent_keys_are_refused_spread_or_serial_as_declared() {
 
 #[test]
 fn flush_waits_for_everything_in_flight() {
-    let log = Slow::new(MemoryLog::new(1));
-    let producer = Producer::builder(log.clone()).bytes_in_flight_max(100).build();
+    let (log, disk) = slow_log();
+    let producer = Producer::builder(log).bytes_in_flight_max(100).build();
     let _sends: Vec<_> = (0..3).map(|n| producer.send(record(n))).collect();
     let mut flush = pin!(producer.flush());
     for _ in 0..3 {
         assert!(poll_once(flush.as_mut()).is_pending());
-        log.write_one();
+        disk.write_one();
     }
     assert!(matches!(poll_once(flush.as_mut()), Poll::Ready(())));
 }
 
 #[test]
 fn records_without_a_single_byte_are_bounded_and_waited_for_like_others() {
-    let log = Slow::new(MemoryLog::new(1));
-    let producer = Producer::builder(log.clone()).bytes_in_flight_max(2).build();
+    let (log, disk) = slow_log();
+    let producer = Producer::builder(log).bytes_in_flight_max(2).build();
     let _sends: Vec<_> = (0..3).map(|_| producer.send(Record::new("", ""))).collect();
-    assert_eq!(log.in_flight(), 2, "the third waits");
+    assert_eq!(disk.in_flight(), 2, "the third waits");
     let mut flush = pin!(producer.flush());
     for _ in 0..3 {
         assert!(poll_once(flush.as_mut()).is_pending());
-        log.write_one();
+        disk.write_one();
     }
     assert!(matches!(poll_once(flush.as_mut()), Poll::Ready(())));
 }
@@ -274,14 +251,14 @@ fn send_many_routes_each_record_as_send_does() {
 
 #[test]
 fn send_many_stays_within_the_bytes_in_flight_and_later_sends_wait_behind_it() {
-    let log = Slow::new(MemoryLog::new(1));
+    let (log, disk) = slow_log();
     let producer = Producer::builder(log.clone()).bytes_in_flight_max(250).build();
     let mut many = pin!(producer.send_many((0..6).map(record)));
     let later = producer.send(record(6));
     for count in [2, 4, 6] {
         assert_eq!(stored(&log.inner), (0..count).collect::<Vec<_>>());
         assert_eq!(poll_once(many.as_mut()).is_ready(), count == 6);
-        log.write_one();
+        disk.write_one();
     }
     assert_ready(later);
     assert_eq!(stored(&log.inner), (0..7).collect::<Vec<_>>());
@@ -289,7 +266,7 @@ fn send_many_stays_within_the_bytes_in_flight_and_later_sends_wait_behind_it() {
 
 #[test]
 fn dropping_send_many_cancels_its_waiting_records_without_a_gap() {
-    let log = Slow::new(MemoryLog::new(1));
+    let (log, _disk) = slow_log();
     let producer = Producer::builder(log.clone()).bytes_in_flight_max(300).build();
     let _first = producer.send(record(0));
     // The last record would fit if the three before it were cancelled first.
@@ -300,13 +277,13 @@ fn dropping_send_many_cancels_its_waiting_records_without_a_gap() {
 
 #[test]
 fn a_blocking_send_does_not_pass_a_send_that_waits_for_capacity() {
-    let log = Slow::new(MemoryLog::new(1));
-    let producer = Producer::builder(log.clone()).bytes_in_flight_max(300).build();
+    let (log, disk) = slow_log();
+    let producer = Producer::builder(log).bytes_in_flight_max(300).build();
     let _sends = (producer.send(record(0)), producer.send_many((1..4).map(record)));
     std::thread::scope(|scope| {
         let blocked = scope.spawn(|| producer.send_blocking(record(4)));
-        log.write_one();
-        log.write_one();
+        disk.write_one();
+        disk.write_one();
         assert_eq!(blocked.join().unwrap().unwrap().offset, Offset::new(4));
     });
 }

@@ -11,6 +11,7 @@ use procession::{
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms, progress_of};
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Effects, Virtual, fill, round_robin};
 
 #[test]
@@ -121,61 +122,38 @@ fn a_worker_that_starts_before_the_member_has_joined_is_woken() {
     });
 }
 
-/// A store that refuses for a while, as a full disk does.
-#[derive(Clone)]
-struct Moody {
-    inner: MemoryStore,
-    refusals: Arc<AtomicUsize>,
-    /// It takes the call, and answers that nobody knows what became of each commit.
+/// Refuses the next `refusals` calls, like a full disk. With `one_by_one`, a commit call succeeds, but
+/// the outcome of each of its commits is unknown.
+fn refusing(
+    store: &MemoryStore,
+    refusals: &Arc<AtomicUsize>,
     one_by_one: bool,
-}
-
-#[async_trait::async_trait]
-impl OffsetStore for Moody {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.inner.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        if self.refusals.load(Ordering::SeqCst) > 0 {
-            self.refusals.fetch_sub(1, Ordering::SeqCst);
-            let error = Error::new(ErrorKind::Full, "commit");
-            if self.one_by_one {
-                return Ok(batch.iter().map(|_| Committed::Unknown(error.clone())).collect());
-            }
-            return Err(error);
+) -> Hooked<MemoryStore> {
+    let left = Arc::clone(refusals);
+    let refuses =
+        move || left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok();
+    let store =
+        Hooked::new(store.clone()).fail_if(Call::List, ErrorKind::Unavailable, refuses.clone());
+    store.on_commit(move |store, batch| {
+        if !refuses() {
+            return store.commit(batch);
         }
-        self.inner.commit(batch).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        if self.refusals.load(Ordering::SeqCst) > 0 {
-            self.refusals.fetch_sub(1, Ordering::SeqCst);
-            return Err(Error::new(ErrorKind::Unavailable, "list"));
-        }
-        self.inner.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.inner.forget(key).await
-    }
+        let error = Error::new(ErrorKind::Full, "commit");
+        let unknown = batch.iter().map(|_| Committed::Unknown(error.clone())).collect();
+        Box::pin(std::future::ready(if one_by_one { Ok(unknown) } else { Err(error) }))
+    })
 }
 
 #[test]
 fn a_commit_that_finds_no_room_is_tried_again_and_the_work_goes_on() {
     for one_by_one in [false, true] {
         let (world, log, store) = (Virtual::new(), MemoryLog::new(1), MemoryStore::new());
-        let (inner, refusals) = (store.clone(), Arc::new(AtomicUsize::new(3)));
-        let moody = Moody { inner, refusals, one_by_one };
+        let refusals = Arc::new(AtomicUsize::new(3));
+        let refusing = refusing(&store, &refusals, one_by_one);
         world.block_on(async {
             fill(log.clone(), round_robin(10, 100)).await;
             let clock = world.clone();
-            ConsumerBuilder::new("test", log.clone(), moody.clone())
+            ConsumerBuilder::new("test", log.clone(), refusing)
                 .runtime(world.clone())
                 .workers(1)
                 .concurrency(1)
@@ -191,7 +169,7 @@ fn a_commit_that_finds_no_room_is_tried_again_and_the_work_goes_on() {
                 .map(|summary| assert_eq!(summary.commits_failed, 3))
                 .unwrap();
         });
-        assert_eq!(moody.refusals.load(Ordering::SeqCst), 0);
+        assert_eq!(refusals.load(Ordering::SeqCst), 0);
         assert_eq!(world.block_on(progress_of(&log, &store, 0)).next, Offset::new(100));
     }
 }
@@ -201,14 +179,14 @@ fn a_commit_that_finds_no_room_is_tried_again_and_the_work_goes_on() {
 fn a_member_waits_until_it_is_known_whether_its_subscription_is_new() {
     for (refusals, waits_s) in [(3, 3), (usize::MAX, 60)] {
         let (world, log, store) = (Virtual::new(), MemoryLog::new(1), MemoryStore::new());
-        let (inner, refusals) = (store.clone(), Arc::new(AtomicUsize::new(refusals)));
-        let moody = Moody { inner, refusals, one_by_one: false };
+        let refusals = Arc::new(AtomicUsize::new(refusals));
+        let refusing = refusing(&store, &refusals, false);
         let told = Arc::new(AtomicUsize::new(0));
         world.block_on(async {
             fill(log.clone(), round_robin(1, 5)).await;
             let counts = Arc::clone(&told);
             let consumer = builder(&world, &log, &store)
-                .store(moody)
+                .store(refusing)
                 .start(Start::Latest)
                 .on_warning(move |warning| {
                     if let Warning::BacklogSkipped { from, to, .. } = warning {
@@ -240,12 +218,12 @@ fn a_member_waits_until_it_is_known_whether_its_subscription_is_new() {
 fn the_last_commit_is_tried_again_for_as_long_as_turns_may_take_to_end() {
     for (refusals, done) in [(5, true), (usize::MAX, false)] {
         let (world, log, store) = (Virtual::new(), MemoryLog::new(1), MemoryStore::new());
-        let (inner, refusals_left) = (store.clone(), Arc::new(AtomicUsize::new(0)));
-        let moody = Moody { inner, refusals: refusals_left, one_by_one: false };
+        let refusals_left = Arc::new(AtomicUsize::new(0));
+        let refusing = refusing(&store, &refusals_left, false);
         let result = world.block_on(async {
             fill(log.clone(), round_robin(10, 20)).await;
             let consumer = ConsumerBuilder::new("test", log.clone(), store.clone())
-                .store(moody.clone())
+                .store(refusing)
                 .runtime(world.clone())
                 .drain_within(Duration::from_secs(3))
                 .commit_every(Duration::from_secs(60))
@@ -255,7 +233,7 @@ fn the_last_commit_is_tried_again_for_as_long_as_turns_may_take_to_end() {
             let stop = async {
                 // The first commit is at once, the next one at the end.
                 world.sleep(ms(100)).await;
-                moody.refusals.store(refusals, Ordering::SeqCst);
+                refusals_left.store(refusals, Ordering::SeqCst);
                 fill(log.clone(), [("g0".to_owned(), "2".to_owned())]).await;
                 world.sleep(ms(100)).await;
                 handle.shutdown().await;

@@ -3,8 +3,8 @@
 use futures::StreamExt;
 use futures::executor::block_on;
 use procession::{
-    Budget, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, GroupState, Hold,
-    Key, Offset, OffsetStore, Order, Policy, Progress, Runtime, Start, Turn,
+    Budget, ConsumerBuilder, Error, ErrorKind, Failure, GroupState, Hold, Order, Policy, Runtime,
+    Start, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
@@ -12,6 +12,7 @@ use procession_slots::{Slots, SlotsOptions};
 use crate::common::{builder, long_back_off, ms, run_during};
 use crate::logs::{assert_logged, capture};
 use crate::support::growing::Growing;
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, round_robin};
 
 /// A consumer of one partition. Starts capturing events.
@@ -211,7 +212,12 @@ fn failing_commits_are_reported_once() {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
     world.block_on(fill(log.clone(), round_robin(1, 1)));
     capture();
-    let builder = ConsumerBuilder::new("test", log, FullAtFirst(MemoryStore::new(), world.clone()));
+    let clock = world.clone();
+    let store = Hooked::new(MemoryStore::new()).before(Call::Commit, async move || {
+        let full = Error::new(ErrorKind::Full, "write").caused_by("disk is full");
+        if clock.elapsed() < ms(5_000) { Err(full) } else { Ok(()) }
+    });
+    let builder = ConsumerBuilder::new("test", log, store);
     run_during(
         &world,
         builder.runtime(world.clone()),
@@ -220,31 +226,4 @@ fn failing_commits_are_reported_once() {
     );
     assert_logged(1, &["WARN", "cannot commit", "disk is full"]);
     assert_logged(1, &["INFO", "commits succeed again"]);
-}
-
-/// Refuses commits for five seconds.
-struct FullAtFirst(MemoryStore, Virtual);
-
-#[async_trait::async_trait]
-impl OffsetStore for FullAtFirst {
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        if self.1.elapsed() < ms(5_000) {
-            return Err(Error::new(ErrorKind::Full, "write").caused_by("disk is full"));
-        }
-        self.0.commit(batch).await
-    }
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.0.claim(key, floor, start).await
-    }
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.0.list().await
-    }
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.0.forget(key).await
-    }
 }

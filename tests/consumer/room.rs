@@ -4,53 +4,30 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use procession::{
-    Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, GroupState, Key, Log,
-    Offset, OffsetStore, Partition, Policy, Progress, Summary, Turn, Warning,
+    ConsumerBuilder, Epoch, Error, ErrorKind, Failure, GroupState, Key, Log, Offset, OffsetStore,
+    Partition, Policy, Progress, Summary, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
+use crate::support::hooked::Hooked;
 use crate::support::{Virtual, fill};
 
 const BYTES_MAX: usize = 200;
 
-/// Refuses what is longer, as a broker does.
-#[derive(Clone)]
-struct Narrow {
-    inner: MemoryStore,
-    longest: Arc<Mutex<usize>>,
-}
-
-#[async_trait::async_trait]
-impl OffsetStore for Narrow {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.inner.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        for commit in batch {
-            let bytes = commit.progress.to_bytes().len();
+/// Refuses progress above `BYTES_MAX`, as a broker does, and notes the `longest` that it accepted.
+fn narrow(longest: Arc<Mutex<usize>>) -> Hooked<MemoryStore> {
+    Hooked::new(MemoryStore::new()).on_commit(move |store, batch| {
+        for bytes in batch.iter().map(|commit| commit.progress.to_bytes().len()) {
             if bytes > BYTES_MAX {
-                return Err(Error::new(ErrorKind::TooLarge, format!("commit {bytes} bytes")));
+                let error = Error::new(ErrorKind::TooLarge, format!("commit {bytes} bytes"));
+                return Box::pin(std::future::ready(Err(error)));
             }
-            let mut longest = self.longest.lock().unwrap();
+            let mut longest = longest.lock().unwrap();
             *longest = bytes.max(*longest);
         }
-        self.inner.commit(batch).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.inner.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.inner.forget(key).await
-    }
+        store.commit(batch)
+    })
 }
 
 /// Goal: however records end, the store can keep what is committed, a person is warned once, and
@@ -59,7 +36,8 @@ impl OffsetStore for Narrow {
 #[test]
 fn progress_fits_into_its_store_and_a_person_is_warned_at_half() {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
-    let store = Narrow { inner: MemoryStore::new(), longest: Arc::default() };
+    let longest = Arc::default();
+    let store = narrow(Arc::clone(&longest));
     let warnings = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&warnings);
     world.block_on(async {
@@ -97,7 +75,7 @@ fn progress_fits_into_its_store_and_a_person_is_warned_at_half() {
         };
         assert_eq!(futures::join!(run, watch).0.unwrap().records_done, 2_000);
     });
-    let longest = *store.longest.lock().unwrap();
+    let longest = *longest.lock().unwrap();
     assert!(longest > BYTES_MAX / 2, "{longest} bytes: the limit was never near");
     let warnings = warnings.lock().unwrap();
     let of_progress: Vec<_> =
@@ -131,7 +109,7 @@ fn groups_that_fill_the_progress_are_parked_if_somebody_said_where() {
 /// What a minute comes to in which every second group fails for good, one place being there to run.
 fn crowded(build: impl Fn(ConsumerBuilder) -> ConsumerBuilder) -> Summary {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
-    let store = Narrow { inner: MemoryStore::new(), longest: Arc::default() };
+    let store = narrow(Arc::default());
     world.block_on(async {
         fill(log.clone(), (0..2_000).map(|n| (format!("g{n}"), String::new()))).await;
         let builder = ConsumerBuilder::new("test", log.clone(), store)
@@ -161,7 +139,7 @@ fn crowded(build: impl Fn(ConsumerBuilder) -> ConsumerBuilder) -> Summary {
 #[test]
 fn progress_that_is_too_long_is_committed_once_it_is_shorter() {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));
-    let store = Narrow { inner: MemoryStore::new(), longest: Arc::default() };
+    let store = narrow(Arc::default());
     let run = async {
         fill(log.clone(), (0..1_000).map(|n| (format!("g{n}"), String::new()))).await;
         ConsumerBuilder::new("test", log.clone(), store.clone())

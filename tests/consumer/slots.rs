@@ -5,16 +5,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::join_all;
 use procession::{
-    Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, FileLog, Key, LocalMembership,
-    Offset, OffsetStore, Progress, Turn,
+    ConsumerBuilder, Error, ErrorKind, FileLog, LocalMembership, Offset, OffsetStore, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Effects, Ledger, Virtual, fill, round_robin};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -23,50 +22,15 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// A store of one partition that says what is durable, and refuses some commits.
-#[derive(Clone, Default)]
-struct Watched {
-    inner: MemoryStore,
-    next: Arc<AtomicU64>,
-    refusals: Arc<AtomicUsize>,
-}
-
-#[async_trait]
-impl OffsetStore for Watched {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.inner.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, commits: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        let refuse = |left: usize| left.checked_sub(1);
-        if self.refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, refuse).is_ok() {
-            return Err(Error::new(ErrorKind::Full, "commit"));
-        }
-        let answers = self.inner.commit(commits).await?;
-        let next = commits.iter().map(|commit| commit.progress.next.get()).max();
-        self.next.fetch_max(next.unwrap_or(0), Ordering::SeqCst);
-        Ok(answers)
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.inner.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.inner.forget(key).await
-    }
-}
-
 fn fixed(batch: u32) -> Slots {
     Slots::new(SlotsOptions::new().slots(8).batch(batch, batch))
 }
 
-fn builder(world: &Virtual, log: &MemoryLog, store: &Watched) -> ConsumerBuilder {
+fn builder(
+    world: &Virtual,
+    log: &MemoryLog,
+    store: &(impl OffsetStore + Clone + 'static),
+) -> ConsumerBuilder {
     ConsumerBuilder::new("test", log.clone(), store.clone())
         .runtime(world.clone())
         .workers(1)
@@ -78,11 +42,21 @@ fn builder(world: &Virtual, log: &MemoryLog, store: &Watched) -> ConsumerBuilder
 /// apart, and every turn looks at what is durable when it begins.
 #[test]
 fn a_batch_begins_when_the_one_before_is_durable_and_there_is_one_commit_a_batch() {
-    let (world, log, store) = (Virtual::new(), MemoryLog::new(1), Watched::default());
+    let (world, log, durable) = (Virtual::new(), MemoryLog::new(1), Arc::new(AtomicU64::new(0)));
+    let next = Arc::clone(&durable);
+    let store = Hooked::new(MemoryStore::new()).on_commit(move |store, batch| {
+        Box::pin(async move {
+            let answers = store.commit(batch).await?;
+            batch
+                .iter()
+                .for_each(|it| _ = next.fetch_max(it.progress.next.get(), Ordering::SeqCst));
+            Ok(answers)
+        })
+    });
     let effects = Effects::default();
     let summary = world.block_on(async {
         fill(log.clone(), round_robin(7, 100)).await;
-        let (clock, seen, durable) = (world.clone(), effects.clone(), Arc::clone(&store.next));
+        let (clock, seen) = (world.clone(), effects.clone());
         builder(&world, &log, &store)
             .executor(fixed(5))
             .run(move |turn: Turn| {
@@ -106,10 +80,13 @@ fn a_batch_begins_when_the_one_before_is_durable_and_there_is_one_commit_a_batch
 
 #[test]
 fn a_commit_that_a_batch_waits_for_and_that_failed_is_tried_again_soon() {
-    let (world, log, store) = (Virtual::new(), MemoryLog::new(1), Watched::default());
+    let (world, log, refusals) = (Virtual::new(), MemoryLog::new(1), Arc::new(AtomicUsize::new(0)));
+    let left = Arc::clone(&refusals);
+    let store = Hooked::new(MemoryStore::new()).fail_if(Call::Commit, ErrorKind::Full, move || {
+        left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).is_ok()
+    });
     let summary = world.block_on(async {
         fill(log.clone(), round_robin(7, 40)).await;
-        let refusals = Arc::clone(&store.refusals);
         builder(&world, &log, &store)
             .executor(fixed(10))
             .run(move |turn: Turn| {
@@ -129,7 +106,7 @@ fn a_commit_that_a_batch_waits_for_and_that_failed_is_tried_again_soon() {
 /// so that all groups share it, and one record that fails for ten seconds.
 #[test]
 fn a_failing_record_holds_back_its_group_and_neither_its_slot_nor_the_batch() {
-    let (world, log, store) = (Virtual::new(), MemoryLog::new(1), Watched::default());
+    let (world, log, store) = (Virtual::new(), MemoryLog::new(1), MemoryStore::new());
     let effects = Effects::default();
     let retry = procession::Retry::exponential().initial(Duration::from_secs(5)).without_jitter();
     world.block_on(async {
@@ -241,7 +218,7 @@ fn members_with_slots_join_and_leave_and_nothing_repeats() {
 
 #[test]
 fn a_loop_over_deliveries_is_ordered_and_complete() {
-    let (world, log, store) = (Virtual::new(), MemoryLog::new(2), Watched::default());
+    let (world, log, store) = (Virtual::new(), MemoryLog::new(2), MemoryStore::new());
     let ledger = Ledger::default();
     world.block_on(async {
         fill(log.clone(), round_robin(9, 200)).await;

@@ -9,6 +9,7 @@ use procession::{
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, long_back_off, ms, run_during};
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, poll_once, round_robin};
 
 /// A log whose time is that of the virtual clock.
@@ -262,38 +263,15 @@ fn commits_that_fail_for_ten_seconds_make_a_consumer_unready_until_one_succeeds(
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use procession::{Commit, Committed, Epoch, Error, ErrorKind, Key, OffsetStore, Progress};
-
-    struct Flaky(MemoryStore, Arc<AtomicBool>);
-
-    #[async_trait::async_trait]
-    impl OffsetStore for Flaky {
-        async fn claim(
-            &self,
-            key: &Key,
-            floor: Epoch,
-            start: Option<Offset>,
-        ) -> Result<Option<(Epoch, Progress)>, Error> {
-            self.0.claim(key, floor, start).await
-        }
-        async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-            if self.1.load(Ordering::SeqCst) {
-                return Err(Error::new(ErrorKind::Unavailable, "commit"));
-            }
-            self.0.commit(batch).await
-        }
-        async fn list(&self) -> Result<Vec<Key>, Error> {
-            self.0.list().await
-        }
-        async fn forget(&self, key: &Key) -> Result<(), Error> {
-            self.0.forget(key).await
-        }
-    }
+    use procession::ErrorKind;
 
     let (world, is_down) = (Virtual::new(), Arc::new(AtomicBool::new(true)));
     let log = log_of(&world, 1, &["a"]);
-    let builder = builder(&world, &log, &MemoryStore::new())
-        .store(Flaky(MemoryStore::new(), Arc::clone(&is_down)));
+    let down = Arc::clone(&is_down);
+    let store =
+        Hooked::new(MemoryStore::new())
+            .fail_if(Call::Commit, ErrorKind::Unavailable, move || down.load(Ordering::SeqCst));
+    let builder = builder(&world, &log, &MemoryStore::new()).store(store);
     run_during(&world, builder, by_key, async |handle| {
         for (wait, problems) in [(9_000, vec![]), (60_000, vec![HealthProblem::CommitsFailing])] {
             world.sleep(ms(wait)).await;

@@ -16,6 +16,7 @@ use procession::{
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Ledger, Virtual, fill, poll_once, round_robin};
 
 fn ms(millis: u64) -> Duration {
@@ -485,38 +486,6 @@ fn a_stream_that_is_dropped_leaves_no_member_and_no_task_behind() {
     }
 }
 
-/// A store whose commits take half a second.
-#[derive(Clone)]
-struct Slow(Virtual, MemoryStore);
-
-#[async_trait::async_trait]
-impl OffsetStore for Slow {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, procession::Progress)>, Error> {
-        self.1.claim(key, floor, start).await
-    }
-
-    async fn commit(
-        &self,
-        batch: &[procession::Commit<'_>],
-    ) -> Result<Vec<procession::Committed>, Error> {
-        self.0.sleep(ms(500)).await;
-        self.1.commit(batch).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.1.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.1.forget(key).await
-    }
-}
-
 /// Its loop had just claimed its partition, and was about to commit that.
 #[test]
 fn a_stream_that_is_dropped_right_after_its_claim_leaves_no_task_that_never_rests() {
@@ -543,7 +512,7 @@ fn a_verdict_during_the_last_commit_is_told_that_it_came_too_late() {
     let world = Virtual::new();
     let (log, store) = filled(&world, 2, 2);
     world.block_on(async {
-        let slow = Slow(world.clone(), store.clone());
+        let slow = Hooked::new(store.clone()).delay(Call::Commit, &world, ms(500));
         let builder = ConsumerBuilder::new("test", log.clone(), slow).runtime(world.clone());
         let mut deliveries = builder.drain_within(ms(100)).stream().unwrap();
         let held = deliveries.next().await.unwrap().unwrap();

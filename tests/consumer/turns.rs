@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use procession::{
-    Appending, Batch, Budget, Chunk, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log,
-    LogInfo, Offset, OffsetStore, Order, OutOfRange, Partition, Position, Progress, Record, Retry,
-    Turn, Version, Want, Warning,
+    Budget, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Log, Offset, OffsetStore,
+    Order, OutOfRange, Partition, Position, Progress, Record, Retry, Turn, Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
+use crate::support::hooked::Hooked;
 use crate::support::{self, Ledger, Virtual, fill, round_robin};
 
 fn ms(millis: u64) -> Duration {
@@ -484,40 +484,19 @@ fn keys_that_are_nearly_unique_and_a_group_that_dominates_are_warned_of() {
 // ---- Records that are gone ---------------------------------------------------------------------
 
 /// A log whose oldest records go away, as retention makes them.
-#[derive(Clone)]
-struct Trimming {
-    inner: MemoryLog,
-    earliest: Arc<Mutex<Offset>>,
-}
-
-#[async_trait::async_trait]
-impl Log for Trimming {
-    fn info(&self) -> Arc<LogInfo> {
-        self.inner.info()
-    }
-
-    fn append(&self, batch: Batch) -> Appending {
-        self.inner.append(batch)
-    }
-
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        let earliest = *self.earliest.lock().unwrap();
-        if wants.iter().any(|want| want.from < earliest) {
-            return Err(Error::new(ErrorKind::Trimmed, "read"));
-        }
-        self.inner.read(wants, max).await
-    }
-
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        if at == Position::Earliest {
-            return Ok(vec![*self.earliest.lock().unwrap()]);
-        }
-        self.inner.ends(at).await
-    }
-
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.inner.changed(seen).await
-    }
+fn trimming(log: MemoryLog, earliest: &Arc<Mutex<Offset>>) -> Hooked<MemoryLog> {
+    let shared = Arc::clone(earliest);
+    let earliest = move || *shared.lock().unwrap();
+    let start = earliest.clone();
+    Hooked::new(log)
+        .on_read(async move |log, wants, max| match wants.iter().any(|it| it.from < start()) {
+            true => Err(Error::new(ErrorKind::Trimmed, "read")),
+            false => log.read(&wants, max).await,
+        })
+        .on_ends(async move |log, at| match at {
+            Position::Earliest => Ok(vec![earliest()]),
+            _ => log.ends(at).await,
+        })
 }
 
 #[test]
@@ -527,7 +506,7 @@ fn records_that_retention_removed_stop_the_run_unless_it_may_go_on_without_them(
         let (log, store) = (filled(&world, 1, 5, 100), MemoryStore::new());
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let earliest = Arc::new(Mutex::new(Offset::ZERO));
-        let log = Trimming { inner: log, earliest: Arc::clone(&earliest) };
+        let log = trimming(log, &earliest);
         let result = world.block_on(async {
             let heard = Arc::clone(&warnings);
             let make = || {
@@ -574,7 +553,7 @@ fn a_waiting_record_that_is_gone_when_its_turn_comes_is_passed_over() {
     world.block_on(async {
         let big = "x".repeat(1000);
         fill(log.clone(), (0..200).map(|_| ("one".to_owned(), big.clone()))).await;
-        let log = Trimming { inner: log.clone(), earliest: Arc::clone(&earliest) };
+        let log = trimming(log.clone(), &earliest);
         let (seen, count) = (Arc::clone(&seen), Arc::clone(&skipped));
         ConsumerBuilder::new("test", log, store.clone())
             .runtime(world.clone())

@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, UNIX_EPOCH};
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{join, pending, select};
 use metrics::{set_default_local_recorder, with_local_recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use procession::{
-    Appending, Batch, Budget, Chunk, CircuitBreaker, Class, ConsumerBuilder, Error, Failure,
-    FileLog, Log, LogInfo, Offset, Policy, Position, Record, Retry, Turn, Version, Want,
+    Budget, CircuitBreaker, Class, ConsumerBuilder, Failure, FileLog, Log, Policy, Record, Retry,
+    Turn,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};
 
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, round_robin};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -253,53 +253,29 @@ fn members_have_separate_gauges_and_a_revoked_partition_is_reset() {
     });
 }
 
-/// Counts the requests for its ends, and can leave them unanswered.
-#[derive(Clone)]
-struct Unreachable {
-    inner: MemoryLog,
-    requests: Arc<AtomicU64>,
-    is_down: Arc<AtomicBool>,
-}
-
-#[async_trait]
-impl Log for Unreachable {
-    fn info(&self) -> Arc<LogInfo> {
-        self.inner.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.inner.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.inner.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.requests.fetch_add(1, SeqCst);
-        if self.is_down.load(SeqCst) { pending().await } else { self.inner.ends(at).await }
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.inner.changed(seen).await
-    }
-}
-
 #[test]
 fn a_late_recorder_is_found_and_an_unanswered_request_delays_nothing() {
     let (world, recorder) = (Virtual::new(), recorder());
     let inner = log_of(&world, 1, &["a", "b"]);
-    let log =
-        Unreachable { inner: inner.clone(), requests: Arc::default(), is_down: Arc::default() };
-    let builder = ConsumerBuilder::new("late", log.clone(), inner.store()).runtime(world.clone());
+    let (asked, is_down) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let (count, down) = (Arc::clone(&asked), Arc::clone(&is_down));
+    let log = Hooked::new(inner.clone()).before(Call::Ends, async move || {
+        count.fetch_add(1, SeqCst);
+        if down.load(SeqCst) { pending().await } else { Ok(()) }
+    });
+    let builder = ConsumerBuilder::new("late", log, inner.store()).runtime(world.clone());
     run_during(&world, builder, async |_| {
         world.sleep(SECOND).await;
-        let requests = log.requests.load(SeqCst);
+        let requests = asked.load(SeqCst);
         world.sleep(SECOND * 60).await;
-        assert_eq!(log.requests.load(SeqCst), requests, "the log is asked without a recorder");
-        log.is_down.store(true, SeqCst);
+        assert_eq!(asked.load(SeqCst), requests, "the log is asked without a recorder");
+        is_down.store(true, SeqCst);
         let _guard = set_default_local_recorder(&recorder);
         for _ in 0..10 {
             fill(inner.clone(), round_robin(1, 1)).await;
             world.sleep(SECOND * 5).await;
         }
-        assert_eq!(log.requests.load(SeqCst), requests + 1);
+        assert_eq!(asked.load(SeqCst), requests + 1);
         expect(
             &recorder,
             &[("messaging_client_consumed_messages", 12.0), ("procession_partition_lag", 0.0)],

@@ -3,41 +3,26 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-use async_trait::async_trait;
-use procession::{
-    Appending, Batch, Budget, Chunk, Error, Log, LogInfo, Offset, Policy, Position, Version, Want,
-};
+use procession::{Log, Policy};
 use procession_memory::MemoryLog;
 
 use crate::shop::Shop;
+use crate::support::hooked::{Call, Hooked};
 
-struct Counting {
-    log: MemoryLog,
-    requests: AtomicUsize,
-    records: AtomicUsize,
-}
-
-#[async_trait]
-impl Log for Counting {
-    fn info(&self) -> Arc<LogInfo> {
-        self.log.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.log.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        let chunks = self.log.read(wants, max).await?;
-        self.requests.fetch_add(1, SeqCst);
-        self.records.fetch_add(chunks.iter().map(|chunk| chunk.records.len()).sum(), SeqCst);
-        Ok(chunks)
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.requests.fetch_add(1, SeqCst);
-        self.log.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.log.changed(seen).await
-    }
+/// Counts the requests, and the records that they return.
+fn counting(log: MemoryLog, counts: &Arc<[AtomicUsize; 2]>) -> Hooked<MemoryLog> {
+    let (reads, ends) = (Arc::clone(counts), Arc::clone(counts));
+    Hooked::new(log)
+        .on_read(async move |log, wants, max| {
+            let chunks = log.read(&wants, max).await?;
+            reads[0].fetch_add(1, SeqCst);
+            reads[1].fetch_add(chunks.iter().map(|chunk| chunk.records.len()).sum(), SeqCst);
+            Ok(chunks)
+        })
+        .before(Call::Ends, async move || {
+            ends[0].fetch_add(1, SeqCst);
+            Ok(())
+        })
 }
 
 #[test]
@@ -46,17 +31,16 @@ fn requests_to_the_park_log_do_not_grow_with_the_partitions() {
     for width in [1, 16, PARTITIONS] {
         let shop = Shop { log: MemoryLog::new(PARTITIONS), ..Shop::new(&["a:1"]) };
         shop.send(0..3);
-        let log = MemoryLog::new(width);
-        let parked = Arc::new(Counting { log, requests: 0.into(), records: 0.into() });
+        let counts = Arc::default();
+        let parked = counting(MemoryLog::new(width), &counts);
         for start in 0..3 {
-            shop.run(Policy::park(Arc::clone(&parked))).unwrap();
-            let (requests, records) =
-                (parked.requests.swap(0, SeqCst), parked.records.swap(0, SeqCst));
+            shop.run(Policy::park(parked.clone())).unwrap();
+            let [requests, records] = counts.each_ref().map(|count| count.swap(0, SeqCst));
             assert!(
                 requests <= 30 && records <= 20 * PARTITIONS as usize,
                 "{width} partitions, start {start}: {requests} requests, {records} records"
             );
         }
-        assert_eq!(shop.letters(&parked.log), ["2 parked"]);
+        assert_eq!(shop.letters(&parked.inner), ["2 parked"]);
     }
 }

@@ -2,17 +2,14 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use procession::{
-    Class, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Key, Letters, Log,
-    Offset, OffsetStore, Policy, Progress, Turn,
-};
+use procession::{Class, ConsumerBuilder, Error, ErrorKind, Failure, Letters, Log, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::shop::{Shop, beside, ms};
 use crate::support::growing::Growing;
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill};
-use crate::troubled::SlowLog;
+use crate::troubled::slow_log;
 
 #[test]
 fn a_parked_group_waits_in_order_and_comes_back_in_order_before_anything_newer() {
@@ -34,47 +31,24 @@ fn a_parked_group_waits_in_order_and_comes_back_in_order_before_anything_newer()
     assert_eq!((summary.records_redriven, shop.letters(&parked).len()), (4, 0));
 }
 
-/// A store that takes its time for a claim: what lies in the log of letters is heard before.
-struct Slow(MemoryStore, Virtual);
-
-#[async_trait]
-impl OffsetStore for Slow {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.1.sleep(ms(50)).await;
-        self.0.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        self.0.commit(batch).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.0.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.0.forget(key).await
-    }
-}
-
 #[test]
 fn what_was_ordered_back_comes_back_where_nothing_else_moves() {
     let (world, log, parked) = (Virtual::new(), MemoryLog::new(1), MemoryLog::new(1));
     let store = MemoryStore::new();
     let run = |good: bool| {
-        ConsumerBuilder::new("test", log.clone(), Slow(store.clone(), world.clone()))
-            .runtime(world.clone())
-            .workers(1)
-            .on_exhausted(Policy::park(parked.clone()))
-            .until_end()
-            .run(move |_: Turn| async move {
-                if good { Ok(()) } else { Err(Failure::permanent("no such case")) }
-            })
+        // The claim is slow, so the park log is read before it ends.
+        ConsumerBuilder::new(
+            "test",
+            log.clone(),
+            Hooked::new(store.clone()).delay(Call::Claim, &world, ms(50)),
+        )
+        .runtime(world.clone())
+        .workers(1)
+        .on_exhausted(Policy::park(parked.clone()))
+        .until_end()
+        .run(move |_: Turn| async move {
+            if good { Ok(()) } else { Err(Failure::permanent("no such case")) }
+        })
     };
     world.block_on(async {
         fill(log.clone(), [("a".to_owned(), "0".to_owned())]).await;
@@ -119,7 +93,7 @@ fn what_is_ordered_while_a_partition_is_being_claimed_comes_back() {
     shop.mend();
     let consumer = shop
         .builder(Policy::park(parked.clone()))
-        .on_exhausted_of(Class::Corrupt, Policy::dead_letter(SlowLog(shop.world.clone(), dead)))
+        .on_exhausted_of(Class::Corrupt, Policy::dead_letter(slow_log(&shop.world, dead)))
         .build()
         .unwrap();
     let (handle, own) = (consumer.handle(), shop.clone());
@@ -161,7 +135,7 @@ fn what_waits_is_found_though_its_log_got_more_partitions() {
 #[test]
 fn what_is_ordered_back_as_soon_as_it_is_there_comes_back() {
     let (shop, parked) = (Shop::new(&["a:0"]), MemoryLog::new(1));
-    let slow = SlowLog(shop.world.clone(), parked.clone());
+    let slow = slow_log(&shop.world, parked.clone());
     let consumer = shop.builder(Policy::park(slow)).build().unwrap();
     let (handle, own) = (consumer.handle(), shop.clone());
     shop.world.block_on(async {
@@ -189,7 +163,7 @@ fn nothing_of_a_parked_group_runs_before_it_is_known_what_waits_there() {
     shop.mend();
     shop.send(3..4);
     // The records are there long before the log of letters has answered.
-    shop.run(Policy::park(SlowLog(shop.world.clone(), parked.clone()))).unwrap();
+    shop.run(Policy::park(slow_log(&shop.world, parked.clone()))).unwrap();
     assert_eq!((shop.done_of("a").len(), shop.done_of("b").len()), (0, 4));
     assert_eq!(shop.letters(&parked), ["4 parked"]);
 }
@@ -276,7 +250,7 @@ fn a_record_that_fails_while_its_group_comes_back_becomes_a_letter_behind_the_ot
 fn run_with_two_logs(shop: &Shop, parked: &MemoryLog, dead: &MemoryLog, slow: bool) {
     let [parked, dead] = [parked, dead].map(|log| -> Arc<dyn Log> {
         match slow {
-            true => Arc::new(SlowLog(shop.world.clone(), log.clone())),
+            true => Arc::new(slow_log(&shop.world, log.clone())),
             false => Arc::new(log.clone()),
         }
     });
@@ -346,7 +320,7 @@ fn a_dead_letter_comes_back_before_anything_newer_however_many_others_come() {
     shop.world.block_on(Letters::new(dead.clone()).redrive_all()).unwrap();
     shop.send(3..5);
     // While the letters of one partition are read, those of the other wait.
-    shop.run(Policy::dead_letter(SlowLog(shop.world.clone(), dead))).unwrap();
+    shop.run(Policy::dead_letter(slow_log(&shop.world, dead))).unwrap();
     for group in ["a", "b", "c"] {
         assert_eq!(shop.done_of(group), ["1", "2", "0", "3", "4"], "{group}");
     }

@@ -8,43 +8,16 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{Either, select};
 use procession::{
-    Commit, Committed, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Failure, Inlet,
-    Key, Letters, LocalMembership, Log, Membership, Offset, OffsetStore, Partition, Policy,
-    Position, Progress, Seat, Subscription, Turn,
+    Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Failure, Inlet, Letters,
+    LocalMembership, Log, Membership, Offset, OffsetStore, Partition, Policy, Position, Seat,
+    Subscription, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::shop::{Shop, beside, ms};
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill};
-use crate::troubled::Silent;
-
-/// A store that is asked what was committed.
-struct Noting(MemoryStore, Arc<Mutex<Vec<Offset>>>);
-
-#[async_trait]
-impl OffsetStore for Noting {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.0.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        self.1.lock().unwrap().extend(batch.iter().map(|commit| commit.progress.next));
-        self.0.commit(batch).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.0.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.0.forget(key).await
-    }
-}
+use crate::troubled::silent_log;
 
 /// Goal: what a crash left to be committed is committed, also where nothing else comes. Method: the first
 /// run parks the only record and is dropped before a commit; the second one finds its letter.
@@ -57,7 +30,11 @@ fn a_letter_that_was_found_is_progress_and_is_committed() {
         fill(log.clone(), [("a".to_owned(), "0".to_owned())]).await;
         for commit_every in [ms(1_000_000), ms(10)] {
             committed.lock().unwrap().clear();
-            let store = Noting(store.clone(), Arc::clone(&committed));
+            let noted = Arc::clone(&committed);
+            let store = Hooked::new(store.clone()).on_commit(move |store, batch| {
+                noted.lock().unwrap().extend(batch.iter().map(|commit| commit.progress.next));
+                store.commit(batch)
+            });
             let run = ConsumerBuilder::new("test", log.clone(), store)
                 .runtime(world.clone())
                 .workers(1)
@@ -78,7 +55,7 @@ fn a_letter_that_was_found_is_progress_and_is_committed() {
 fn a_record_whose_letter_was_never_written_runs_again_after_a_crash() {
     let (mut shop, dead) = (Shop::new(&["a:0"]), MemoryLog::new(1));
     let silent = Arc::new(AtomicBool::new(false));
-    let policy = Policy::dead_letter(Silent(dead.clone(), Arc::clone(&silent)));
+    let policy = Policy::dead_letter(silent_log(dead.clone(), Arc::clone(&silent)));
     let own = shop.clone();
     let run = shop.builder(policy).run(move |turn| {
         let (own, silent) = (own.clone(), Arc::clone(&silent));
@@ -100,33 +77,6 @@ fn a_record_whose_letter_was_never_written_runs_again_after_a_crash() {
     assert_eq!(shop.done_of("a"), ["0", "1", "2"]);
 }
 
-/// A store that takes no commits any more once it is told so.
-struct Full(MemoryStore, Arc<AtomicBool>);
-
-#[async_trait]
-impl OffsetStore for Full {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.0.claim(key, floor, start).await
-    }
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        match self.1.load(Ordering::SeqCst) {
-            true => Err(Error::new(ErrorKind::Unavailable, "commit")),
-            false => self.0.commit(batch).await,
-        }
-    }
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.0.list().await
-    }
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.0.forget(key).await
-    }
-}
-
 /// Found by simulation (seed 172): nothing new came, so nothing was committed, and the log kept for ever
 /// what had long been moved.
 #[test]
@@ -140,7 +90,12 @@ fn what_was_moved_before_a_crash_is_committed_by_the_next_owner() {
         for life in 0..2 {
             shop.world = Virtual::new();
             full.store(false, Ordering::SeqCst);
-            let store = Full(shop.store.clone(), Arc::clone(&full));
+            let is_full = Arc::clone(&full);
+            let store = Hooked::new(shop.store.clone()).fail_if(
+                Call::Commit,
+                ErrorKind::Unavailable,
+                move || is_full.load(Ordering::SeqCst),
+            );
             let builder = ConsumerBuilder::new("test", shop.log.clone(), store)
                 .runtime(shop.world.clone())
                 .on_exhausted(policy(log.clone()));

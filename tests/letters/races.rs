@@ -1,20 +1,17 @@
 //! Commands that race with new records, with redrives and with restarts.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
-use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::select;
-use procession::{
-    Appending, Batch, Budget, Chunk, Error, Failure, Letters, Log, LogInfo, Offset, Policy,
-    Position, Retry, Turn, Version, Want,
-};
+use procession::{Failure, Letters, Log, Policy, Retry, Turn};
 use procession_memory::MemoryLog;
 
 use crate::shop::{Shop, beside, ms};
+use crate::support::hooked::Hooked;
 use crate::support::{Virtual, fill};
-use crate::troubled::SlowLog;
+use crate::troubled::slow_log;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Command {
@@ -59,8 +56,8 @@ fn parked() -> (Shop, MemoryLog, Letters) {
 }
 
 /// The consumer reads commands late, but writes at once.
-fn slow(shop: &Shop, log: &MemoryLog) -> SlowLog {
-    SlowLog(shop.world.clone(), log.clone())
+fn slow(shop: &Shop, log: &MemoryLog) -> Hooked<MemoryLog> {
+    slow_log(&shop.world, log.clone())
 }
 
 async fn send(shop: &Shop, numbers: std::ops::Range<u32>) {
@@ -403,36 +400,22 @@ fn no_letter_starts_after_a_command_that_the_consumer_is_still_reading() {
 }
 
 /// A log that announces new records a second late, like a remote one.
-struct Distant(SlowLog);
-
-#[async_trait]
-impl Log for Distant {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
+fn distant(shop: &Shop, log: &MemoryLog) -> Hooked<MemoryLog> {
+    let world = shop.world.clone();
+    slow(shop, log).on_changed(async move |log, seen| {
         loop {
-            self.0.0.sleep(ms(1_000)).await;
-            if let Some(version) = self.0.changed(seen).now_or_never() {
+            world.sleep(ms(1_000)).await;
+            if let Some(version) = log.changed(seen).now_or_never() {
                 return version;
             }
         }
-    }
+    })
 }
 
 #[test]
 fn a_discard_during_a_pause_applies_however_soon_the_consumer_resumes() {
     let (shop, log, letters) = parked();
-    let builder = shop.builder(Policy::park(Distant(slow(&shop, &log))));
+    let builder = shop.builder(Policy::park(distant(&shop, &log)));
     beside(&shop, builder, async |shop, handle| {
         shop.world.sleep(ms(5_000)).await;
         handle.pause();

@@ -12,7 +12,7 @@ use procession_memory::MemoryLog;
 
 use crate::shop::{Shop, beside, ms, refusals};
 use crate::support::{Virtual, fill};
-use crate::troubled::{Holey, Moody, Narrow, Silent};
+use crate::troubled::{Moody, holey_log, narrow_log, silent_log};
 
 /// The groups whose letters go where nobody answers, and the others.
 fn silent_and_others(shop: &Shop) -> (Vec<&'static str>, Vec<&'static str>) {
@@ -29,7 +29,7 @@ fn silent_and_others(shop: &Shop) -> (Vec<&'static str>, Vec<&'static str>) {
 fn a_partition_that_does_not_answer_keeps_no_letter_of_another_waiting() {
     let (shop, dead) = (Shop::new(&["a:0", "b:0", "c:0"]), MemoryLog::new(2));
     let silent = Arc::new(AtomicBool::new(false));
-    let policy = Policy::dead_letter(Silent(dead, Arc::clone(&silent)));
+    let policy = Policy::dead_letter(silent_log(dead, Arc::clone(&silent)));
     beside(&shop, shop.builder(policy), |shop, handle| async move {
         // The claims are there by then.
         shop.world.sleep(ms(1)).await;
@@ -51,7 +51,7 @@ fn a_partition_that_does_not_answer_keeps_no_group_of_another_from_coming_home()
     shop.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
     shop.send(3..4);
     let silent = Arc::new(AtomicBool::new(false));
-    let policy = Policy::park(Silent(parked, Arc::clone(&silent)));
+    let policy = Policy::park(silent_log(parked, Arc::clone(&silent)));
     let own = shop.clone();
     let run = shop.builder(policy).run(move |turn| own.clone().handle(turn));
     shop.world.block_on(async {
@@ -75,7 +75,7 @@ fn a_run_ends_though_the_log_of_letters_does_not_answer() {
     shop.mend();
     shop.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
     let silent = Arc::new(AtomicBool::new(false));
-    let policy = Policy::park(Silent(parked.clone(), Arc::clone(&silent)));
+    let policy = Policy::park(silent_log(parked.clone(), Arc::clone(&silent)));
     beside(&shop, shop.builder(policy), |shop, handle| async move {
         // The letters are being read by then, and the first of them ends during the shutdown.
         shop.world.sleep(ms(1)).await;
@@ -199,13 +199,13 @@ fn a_record_that_is_too_large_for_a_letter_stays_and_so_does_what_is_behind_it()
     let big = "9".repeat(2_000);
     let records = [big.clone(), "4".to_owned()].map(|payload| ("a".to_owned(), payload));
     shop.world.block_on(fill(shop.log.clone(), records));
-    let parked = Narrow(MemoryLog::new(1), Arc::new(1_000.into()));
+    let parked = narrow_log(Arc::new(1_000.into()));
     let run = || shop.run(Policy::park(parked.clone())).unwrap();
     run();
     run();
-    assert_eq!(shop.letters(&parked.0), ["3 parked"]);
+    assert_eq!(shop.letters(&parked.inner), ["3 parked"]);
     shop.mend();
-    shop.world.block_on(Letters::new(parked.0.clone()).redrive("a")).unwrap();
+    shop.world.block_on(Letters::new(parked.inner.clone()).redrive("a")).unwrap();
     run();
     assert_eq!(shop.done_of("a"), ["0", "1", "2", &big, "4"]);
 }
@@ -214,9 +214,9 @@ fn a_record_that_is_too_large_for_a_letter_stays_and_so_does_what_is_behind_it()
 fn a_group_with_a_record_that_was_too_large_is_tried_again_when_it_is_released() {
     let shop = Shop::new(&["a:0"]);
     let limit = Arc::new(AtomicUsize::new(1_000));
-    let parked = Narrow(MemoryLog::new(1), Arc::clone(&limit));
+    let parked = narrow_log(Arc::clone(&limit));
     shop.world.block_on(fill(shop.log.clone(), [("a".to_owned(), "9".repeat(2_000))]));
-    let log = parked.0.clone();
+    let log = parked.inner.clone();
     beside(&shop, shop.builder(Policy::park(parked)), |shop, handle| async move {
         shop.world.sleep(ms(5_000)).await;
         assert_eq!(refusals(&shop), 1);
@@ -235,13 +235,14 @@ fn a_group_with_a_record_that_was_too_large_is_tried_again_when_it_is_released()
 fn a_letter_counts_for_nothing_without_the_one_before_it() {
     for end in [500, 5_000] {
         let mut shop = Shop::new(&["a:0"]);
-        let parked = Arc::new(Holey(MemoryLog::new(1), AtomicBool::new(false)));
-        let (own, log) = (shop.clone(), parked.0.clone());
+        let has_refused = Arc::new(AtomicBool::new(false));
+        let parked = Arc::new(holey_log(Arc::clone(&has_refused)));
+        let (own, log) = (shop.clone(), parked.inner.clone());
         let policy = Policy::park(Arc::clone(&parked));
         let run = shop.builder(policy).run(move |turn| own.clone().handle(turn));
         let end = shop.world.sleep(ms(end));
         shop.world.block_on(async { drop(select(pin!(run), pin!(end)).await) });
-        assert!(parked.1.load(Ordering::SeqCst), "it took everything");
+        assert!(has_refused.load(Ordering::SeqCst), "it took everything");
         shop.world = Virtual::new();
         shop.mend();
         shop.world.block_on(Letters::new(log.clone()).redrive_all()).unwrap();
@@ -299,7 +300,7 @@ fn a_group_whose_record_is_too_large_to_dead_letter_counts_as_blocked() {
     let big = "9".repeat(900);
     let shop = Shop::new(&[&format!("a:{big}")]);
     shop.world.block_on(fill(shop.log.clone(), [("a".to_owned(), big)]));
-    let dead = Narrow(MemoryLog::new(1), Arc::new(1_000.into()));
+    let dead = narrow_log(Arc::new(1_000.into()));
     let summary = shop.run(Policy::dead_letter(dead)).unwrap();
     assert_eq!((summary.records_dead, summary.groups_blocked), (0, 1));
 }
@@ -309,7 +310,7 @@ fn pending_dead_letter_writes_delay_new_turns_for_at_most_a_second() {
     let (shop, silent) = (Shop::new(&[]), Arc::new(AtomicBool::new(false)));
     let failing = || (0..5_000).map(|n| (format!("bad-{n}"), "0".to_owned()));
     shop.bad.lock().unwrap().extend(failing().map(|(group, _)| format!("{group}:0")));
-    let policy = Policy::dead_letter(Silent(MemoryLog::new(1), Arc::clone(&silent)));
+    let policy = Policy::dead_letter(silent_log(MemoryLog::new(1), Arc::clone(&silent)));
     beside(&shop, shop.builder(policy), |shop, handle| async move {
         shop.world.sleep(ms(100)).await;
         silent.store(true, Ordering::SeqCst);

@@ -16,56 +16,22 @@ use procession_memory::MemoryLog;
 
 use crate::shop::ms;
 use crate::support::Virtual;
+use crate::support::hooked::{Call, Hooked};
 
 /// A log that takes its time to say where it ends, and to be read.
-pub(crate) struct SlowLog(pub Virtual, pub MemoryLog);
-
-#[async_trait]
-impl Log for SlowLog {
-    fn info(&self) -> Arc<LogInfo> {
-        self.1.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.1.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.sleep(ms(100)).await;
-        self.1.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.sleep(ms(100)).await;
-        self.1.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.1.changed(seen).await
-    }
+pub(crate) fn slow_log(world: &Virtual, log: MemoryLog) -> Hooked<MemoryLog> {
+    Hooked::new(log).delay(Call::Read, world, ms(100)).delay(Call::Ends, world, ms(100))
 }
 
 /// A log whose first partition takes nothing any more, and does not say so, once it is told to be silent.
-pub(crate) struct Silent(pub MemoryLog, pub Arc<AtomicBool>);
-
-#[async_trait]
-impl Log for Silent {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        let mut partitions = batch.records.as_slice().iter().map(|(partition, _)| *partition);
-        let is_silent = self.1.load(Ordering::SeqCst);
-        match is_silent && partitions.any(|partition| partition == Partition::new(0)) {
+pub(crate) fn silent_log(log: MemoryLog, is_silent: Arc<AtomicBool>) -> Hooked<MemoryLog> {
+    Hooked::new(log).on_append(move |log, batch| {
+        let to_first = batch.records.as_slice().iter().any(|(partition, _)| partition.get() == 0);
+        match to_first && is_silent.load(Ordering::SeqCst) {
             true => Appending::waiting(Arc::new(Never), 0, 1),
-            false => self.0.append(batch),
+            false => log.append(batch),
         }
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+    })
 }
 
 pub(crate) struct Never;
@@ -159,61 +125,35 @@ impl Receipts for Late {
 }
 
 /// A log that takes no record of more bytes, and those behind it all the same.
-#[derive(Clone)]
-pub(crate) struct Narrow(pub MemoryLog, pub Arc<AtomicUsize>);
-
-#[async_trait]
-impl Log for Narrow {
-    fn info(&self) -> Arc<LogInfo> {
-        let record_bytes_max = self.1.load(Ordering::SeqCst);
-        Arc::new(LogInfo { record_bytes_max, ..(*self.0.info()).clone() })
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        let outcome = |(partition, record): (Partition, Record)| {
-            if record.size_bytes() > self.1.load(Ordering::SeqCst) {
-                return Outcome::Refused(record, Error::new(ErrorKind::TooLarge, "append"));
-            }
-            let stored = self.0.append(Batch::one(partition, record)).now_or_never();
-            stored.unwrap().into_iter().next().unwrap()
-        };
-        Appending::ready(batch.records.into_iter().map(outcome).collect::<OneOrMany<_>>())
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+pub(crate) fn narrow_log(bytes_max: Arc<AtomicUsize>) -> Hooked<MemoryLog> {
+    let limit = move || bytes_max.load(Ordering::SeqCst);
+    let shown = limit.clone();
+    Hooked::new(MemoryLog::new(1))
+        .on_info(move |log| {
+            Arc::new(LogInfo { record_bytes_max: shown(), ..(*log.info()).clone() })
+        })
+        .on_append(move |log, batch| {
+            let outcome = |(partition, record): (Partition, Record)| {
+                if record.size_bytes() > limit() {
+                    return Outcome::Refused(record, Error::new(ErrorKind::TooLarge, "append"));
+                }
+                let stored = log.append(Batch::one(partition, record)).now_or_never();
+                stored.unwrap().into_iter().next().unwrap()
+            };
+            Appending::ready(batch.records.into_iter().map(outcome).collect::<OneOrMany<_>>())
+        })
 }
 
 /// A log that once takes what is behind a record, and not that one.
-pub(crate) struct Holey(pub MemoryLog, pub AtomicBool);
-
-#[async_trait]
-impl Log for Holey {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
+pub(crate) fn holey_log(has_refused: Arc<AtomicBool>) -> Hooked<MemoryLog> {
+    Hooked::new(MemoryLog::new(1)).on_append(move |log, batch| {
         let mut records: Vec<_> = batch.records.into_iter().collect();
-        if records.len() < 2 || self.1.swap(true, Ordering::SeqCst) {
-            return self.0.append(Batch::many(records));
+        if records.len() < 2 || has_refused.swap(true, Ordering::SeqCst) {
+            return log.append(Batch::many(records));
         }
         let (_, first) = records.remove(0);
         let refused = Outcome::Refused(first, Error::new(ErrorKind::Full, "append"));
-        let stored = self.0.append(Batch::many(records)).now_or_never().unwrap();
+        let stored = log.append(Batch::many(records)).now_or_never().unwrap();
         Appending::ready(std::iter::once(refused).chain(stored).collect::<OneOrMany<_>>())
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+    })
 }

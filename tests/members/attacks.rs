@@ -12,10 +12,11 @@ use futures::future::{Either, join, select};
 use procession::{
     Bare, Commit, Committed, ConsumerBuilder, Deliveries, Delivery, Epoch, Error, ErrorKind, Event,
     Inlet, Key, LocalMembership, Log, LogId, Membership, Offset, OffsetStore, Partition,
-    PartitionId, Progress, Seat, Subscription, Turn,
+    PartitionId, Seat, Subscription, Turn,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, round_robin, yield_once};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -118,70 +119,10 @@ fn a_hook_that_panics_while_another_member_takes_over_does_not_end_that_one() {
     });
 }
 
-/// A store that panics, never knows a key, or does what the memory store does.
-#[derive(Clone, Default)]
-struct Odd {
-    inner: MemoryStore,
-    panics: bool,
-    forgetful: bool,
-    /// While this is set, nobody is there to claim anything.
-    away: Arc<AtomicBool>,
-    /// Commits wait for this, then are answered with "fenced".
-    gate: Option<Arc<AtomicBool>>,
-    /// While this is set, commits take half a second and find no room.
-    full: Option<(Virtual, Arc<AtomicBool>)>,
-    commits: Arc<AtomicUsize>,
-}
-
-#[async_trait]
-impl OffsetStore for Odd {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        assert!(!self.panics, "the store is broken");
-        if self.away.load(Ordering::SeqCst) {
-            return Err(Error::new(ErrorKind::Unavailable, "claim"));
-        }
-        let start = if self.forgetful { None } else { start };
-        self.inner.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        self.commits.fetch_add(1, Ordering::SeqCst);
-        if let Some((world, full)) = &self.full
-            && full.load(Ordering::SeqCst)
-        {
-            world.sleep(ms(500)).await;
-            return Err(Error::new(ErrorKind::Full, "commit"));
-        }
-        let Some(gate) = &self.gate else { return self.inner.commit(batch).await };
-        while !gate.load(Ordering::SeqCst) {
-            yield_once().await;
-        }
-        let mut answers = self.inner.commit(batch).await?;
-        for (answer, commit) in answers.iter_mut().zip(batch) {
-            if commit.key.partition == Partition::new(0) {
-                *answer = Committed::Fenced(Epoch::LAST);
-            }
-        }
-        Ok(answers)
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.inner.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.inner.forget(key).await
-    }
-}
-
 #[test]
 fn a_store_that_panics_is_no_hang_of_a_stream_without_a_runtime() {
-    let store = Odd { panics: true, ..Odd::default() };
+    let store =
+        Hooked::new(MemoryStore::new()).before(Call::Claim, async || panic!("the store is broken"));
     let mut stream = ConsumerBuilder::new("test", filled(1, 1, 3), store).stream().unwrap();
     let world = Virtual::new();
     let caught = catch_unwind(AssertUnwindSafe(|| world.block_on(stream.next()).is_some()));
@@ -192,7 +133,8 @@ fn a_store_that_panics_is_no_hang_of_a_stream_without_a_runtime() {
 
 #[test]
 fn a_store_that_never_takes_a_start_is_an_error_and_no_endless_loop() {
-    let store = Odd { forgetful: true, ..Odd::default() };
+    let store = Hooked::new(MemoryStore::new())
+        .on_claim(async |store, (key, floor, _)| store.claim(&key, floor, None).await);
     let builder = ConsumerBuilder::new("test", filled(1, 1, 3), store);
     let error = futures::executor::block_on(builder.until_end().run(nothing)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
@@ -298,8 +240,23 @@ impl Membership for Tapped {
 fn a_commit_refused_for_a_partition_that_was_lost_meanwhile_ends_nothing() {
     let world = Virtual::new();
     let gate = Arc::new(AtomicBool::new(false));
-    let store = Odd { gate: Some(Arc::clone(&gate)), ..Odd::default() };
-    let commits = Arc::clone(&store.commits);
+    let commits = Arc::new(AtomicUsize::new(0));
+    let (is_open, begun) = (Arc::clone(&gate), Arc::clone(&commits));
+    let store = Hooked::new(MemoryStore::new()).on_commit(move |store, batch| {
+        Box::pin(async move {
+            begun.fetch_add(1, Ordering::SeqCst);
+            while !is_open.load(Ordering::SeqCst) {
+                yield_once().await;
+            }
+            let mut answers = store.commit(batch).await?;
+            for (answer, commit) in answers.iter_mut().zip(batch) {
+                if commit.key.partition == Partition::new(0) {
+                    *answer = Committed::Fenced(Epoch::LAST);
+                }
+            }
+            Ok(answers)
+        })
+    });
     let tapped = Arc::new(Tapped::default());
     let consumer = ConsumerBuilder::new("test", filled(2, 8, 80), store)
         .membership(Arc::clone(&tapped))
@@ -328,9 +285,12 @@ fn a_commit_refused_for_a_partition_that_was_lost_meanwhile_ends_nothing() {
 /// claims it as soon as that is back, and is the owner still when the first would have asked again.
 #[test]
 fn a_claim_that_had_no_answer_is_given_up_with_its_partition() {
-    let (world, log, store) = (Virtual::new(), filled(1, 1, 1), Odd::default());
-    let (away, shared) = (Arc::clone(&store.away), store.inner.clone());
-    away.store(true, Ordering::SeqCst);
+    let (world, log, shared) = (Virtual::new(), filled(1, 1, 1), MemoryStore::new());
+    let away = Arc::new(AtomicBool::new(true));
+    let is_away = Arc::clone(&away);
+    let store =
+        Hooked::new(shared.clone())
+            .fail_if(Call::Claim, ErrorKind::Unavailable, move || is_away.load(Ordering::SeqCst));
     let tapped = Arc::new(Tapped::default());
     let consumer = ConsumerBuilder::new("test", log.clone(), store)
         .membership(Arc::clone(&tapped))
@@ -363,7 +323,14 @@ fn a_claim_that_had_no_answer_is_given_up_with_its_partition() {
 #[test]
 fn a_commit_that_fails_in_the_hands_of_another_member_is_made_again() {
     let (world, full) = (Virtual::new(), Arc::new(AtomicBool::new(false)));
-    let store = Odd { full: Some((world.clone(), Arc::clone(&full))), ..Odd::default() };
+    let (clock, is_full) = (world.clone(), Arc::clone(&full));
+    let store = Hooked::new(MemoryStore::new()).before(Call::Commit, async move || {
+        if !is_full.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        clock.sleep(ms(500)).await;
+        Err(Error::new(ErrorKind::Full, "commit"))
+    });
     let (log, tapped) = (filled(1, 1, 1), Arc::new(Tapped::default()));
     let consumer = ConsumerBuilder::new("test", log.clone(), store)
         .membership(Arc::clone(&tapped))

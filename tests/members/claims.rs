@@ -8,13 +8,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::StreamExt;
 use procession::{
-    BoxFuture, Claim, Commit, Committed, Consumer, ConsumerBuilder, Deliveries, Drain, Epoch,
-    Error, Event, Inlet, Key, LocalMembership, Membership, Offset, OffsetStore, PartitionId,
-    Progress, Seat, Subscription, Summary,
+    BoxFuture, Claim, Consumer, ConsumerBuilder, Deliveries, Drain, Error, Event, Inlet,
+    LocalMembership, Membership, Offset, OffsetStore, PartitionId, Seat, Subscription, Summary,
 };
 use procession_memory::MemoryStore;
 
 use crate::site::{Site, ms};
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, poll_once, round_robin};
 
 /// A consumer that never runs.
@@ -24,46 +24,19 @@ fn drop_unrun(consumer: Consumer) -> Summary {
 }
 
 /// A store that takes its time to claim, and says how many claims it has seen.
-#[derive(Clone)]
-struct Slow {
-    world: Virtual,
-    inner: MemoryStore,
-    claims: Arc<AtomicUsize>,
-}
-
-#[async_trait::async_trait]
-impl OffsetStore for Slow {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.world.sleep(ms(300)).await;
-        self.claims.fetch_add(1, Ordering::SeqCst);
-        self.inner.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        self.world.sleep(ms(20)).await;
-        self.inner.commit(batch).await
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.inner.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.inner.forget(key).await
-    }
+fn slow_store(site: &Site, claims: Arc<AtomicUsize>) -> Hooked<MemoryStore> {
+    let store = Hooked::new(site.store.clone()).delay(Call::Commit, &site.world, ms(20));
+    store.delay(Call::Claim, &site.world, ms(300)).before(Call::Claim, async move || {
+        claims.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    })
 }
 
 #[test]
 fn a_partition_taken_away_while_it_is_being_claimed_is_never_fenced_by_the_late_claim() {
     for polled in [true, false] {
         let site = Site::new(2);
-        let store =
-            Slow { world: site.world.clone(), inner: site.store.clone(), claims: Arc::default() };
+        let store = slow_store(&site, Arc::default());
         let make = || {
             ConsumerBuilder::new("test", site.log.clone(), store.clone())
                 .membership(site.membership.clone())
@@ -110,59 +83,29 @@ fn a_partition_taken_away_while_it_is_being_claimed_is_never_fenced_by_the_late_
     }
 }
 
-/// A store whose commits take their time, the first ones longer, and that looks whether one goes on
-/// beside another of the same key.
-#[derive(Clone)]
-struct Jealous {
-    world: Virtual,
-    inner: MemoryStore,
-    flying: Arc<Mutex<std::collections::BTreeSet<Key>>>,
-    commits: Arc<AtomicUsize>,
-}
-
-#[async_trait::async_trait]
-impl OffsetStore for Jealous {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.inner.claim(key, floor, start).await
-    }
-
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        for commit in batch {
-            let alone = self.flying.lock().unwrap().insert(commit.key.clone());
-            assert!(alone, "two commits of {} at a time", commit.key);
-        }
-        let earlier = self.commits.fetch_add(1, Ordering::SeqCst) as u64;
-        self.world.sleep(ms(100_u64.saturating_sub(earlier * 7))).await;
-        let answers = self.inner.commit(batch).await;
-        batch.iter().for_each(|commit| {
-            self.flying.lock().unwrap().remove(commit.key);
-        });
-        answers
-    }
-
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.inner.list().await
-    }
-
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.inner.forget(key).await
-    }
+/// Commits are slow, the first ones most of all. It panics if two commits of one key overlap.
+fn exclusive_store(site: &Site) -> Hooked<MemoryStore> {
+    let (world, commits) = (site.world.clone(), Arc::new(AtomicUsize::new(0)));
+    let flying = Arc::new(Mutex::new(std::collections::BTreeSet::new()));
+    Hooked::new(site.store.clone()).on_commit(move |store, batch| {
+        Box::pin(async move {
+            for commit in batch {
+                let alone = flying.lock().unwrap().insert(commit.key.clone());
+                assert!(alone, "two commits of {} at a time", commit.key);
+            }
+            let earlier = commits.fetch_add(1, Ordering::SeqCst) as u64;
+            world.sleep(ms(100_u64.saturating_sub(earlier * 7))).await;
+            let answers = store.commit(batch).await;
+            batch.iter().for_each(|commit| _ = flying.lock().unwrap().remove(commit.key));
+            answers
+        })
+    })
 }
 
 #[test]
 fn a_commit_of_a_member_that_gives_up_is_never_overtaken_by_the_one_of_who_takes_over() {
     let site = Site::new(4);
-    let store = Jealous {
-        world: site.world.clone(),
-        inner: site.store.clone(),
-        flying: Arc::default(),
-        commits: Arc::default(),
-    };
+    let store = exclusive_store(&site);
     let make = || {
         ConsumerBuilder::new("test", site.log.clone(), store.clone())
             .membership(site.membership.clone())
@@ -237,8 +180,8 @@ impl Seat for NoSeat {
 #[test]
 fn a_claim_whose_partition_was_lost_meanwhile_goes_no_further() {
     let site = Site::new(1);
-    let store =
-        Slow { world: site.world.clone(), inner: site.store.clone(), claims: Arc::default() };
+    let claims = Arc::default();
+    let store = slow_store(&site, Arc::clone(&claims));
     site.world.block_on(async {
         let consumer = ConsumerBuilder::new("test", site.log.clone(), store.clone())
             .membership(Fickle(site.world.clone()))
@@ -254,7 +197,7 @@ fn a_claim_whose_partition_was_lost_meanwhile_goes_no_further() {
     });
     // A new key takes two: one that finds nothing, one with a start. The second would have fenced
     // who has the partition now.
-    assert_eq!(store.claims.load(Ordering::SeqCst), 1);
+    assert_eq!(claims.load(Ordering::SeqCst), 1);
 }
 
 /// A membership whose member hears of each share only after something else has happened.

@@ -1,46 +1,27 @@
 //! The first read of a claimed partition, which ends the pause of a handoff.
 
-use std::sync::Arc;
-
-use async_trait::async_trait;
-use procession::{
-    Appending, Batch, Budget, Chunk, ConsumerBuilder, Error, Log, LogInfo, Offset, Position,
-    Version, Want,
-};
+use procession::{ConsumerBuilder, Log};
 
 use crate::site::{Site, ms};
+use crate::support::hooked::Hooked;
 use crate::support::{fill, round_robin};
 
 /// Reads of up to 64 records per partition return at once, and larger ones take a minute.
-struct SlowLargeReads(Site);
-
-#[async_trait]
-impl Log for SlowLargeReads {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.log.info()
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.log.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
+fn slow_large_reads(site: &Site) -> impl Log + use<> {
+    let world = site.world.clone();
+    Hooked::new(site.log.clone()).on_read(async move |log, wants, max| {
         if wants.iter().any(|want| want.max.records.min(max.records) > 64) {
-            self.0.world.sleep(ms(60_000)).await;
+            world.sleep(ms(60_000)).await;
         }
-        self.0.log.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.log.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.log.changed(seen).await
-    }
+        log.read(&wants, max).await
+    })
 }
 
 #[test]
 fn every_moved_partition_resumes_without_waiting_for_a_large_read() {
     let site = Site::new(4);
     let member = || {
-        ConsumerBuilder::new("test", SlowLargeReads(site.clone()), site.store.clone())
+        ConsumerBuilder::new("test", slow_large_reads(&site), site.store.clone())
             .membership(site.membership.clone())
             .runtime(site.world.clone())
             .workers(1)

@@ -6,6 +6,7 @@
 
 pub mod counting;
 pub mod growing;
+pub mod hooked;
 pub mod metered;
 
 use std::collections::BTreeMap;

@@ -4,27 +4,12 @@ use futures::executor::block_on;
 use procession::FileLog;
 
 use super::*;
+use crate::support::hooked::Hooked;
 
 /// Tells its producers the partition count from before the resize.
-struct Outdated(Arc<dyn Log>, Arc<LogInfo>);
-
-#[async_trait]
-impl Log for Outdated {
-    fn info(&self) -> Arc<LogInfo> {
-        Arc::clone(&self.1)
-    }
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
+fn outdated(log: &Arc<dyn Log>) -> Hooked<Arc<dyn Log>> {
+    let info = log.info();
+    Hooked::new(Arc::clone(log)).on_info(move |_| Arc::clone(&info))
 }
 
 #[test]
@@ -41,9 +26,8 @@ fn a_serial_record_follows_its_group_to_the_new_partition_and_a_spread_one_stays
         Arc::new(options("shared").shared().open_blocking().unwrap()),
     ];
     for log in logs {
-        let [serial, spread] = [AbsentKey::Serial, AbsentKey::Spread].map(|policy| {
-            Producer::builder(Outdated(Arc::clone(&log), log.info())).absent_key(policy).build()
-        });
+        let [serial, spread] = [AbsentKey::Serial, AbsentKey::Spread]
+            .map(|policy| Producer::builder(outdated(&log)).absent_key(policy).build());
         block_on(log.resize(3)).unwrap();
         let record = || Record::from_parts(None, None, <_>::default(), None);
         let sends = [&serial, &spread, &serial].map(|producer| producer.send(record()));

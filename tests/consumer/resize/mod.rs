@@ -14,17 +14,18 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::{join, join_all};
-use procession::backend::{Barrier, Permit};
+use procession::backend::Barrier;
 use procession::{
-    AbsentKey, Appending, Batch, Budget, Chunk, Commit, Committed, ConsumerBuilder, Epoch, Error,
-    ErrorKind, Failure, GroupCondition, GroupState, Key, Letters, Log, LogInfo, Offset,
-    OffsetStore, Order, OutOfRange, Partition, Policy, Position, Producer, Progress, Record, Retry,
-    SeekTo, Start, Summary, Turn, Version, Want, Warning, router,
+    AbsentKey, Appending, Batch, Budget, Chunk, ConsumerBuilder, Error, ErrorKind, Failure,
+    GroupCondition, GroupState, Letters, Log, LogInfo, Offset, Order, OutOfRange, Partition,
+    Policy, Position, Producer, Record, Retry, SeekTo, Start, Summary, Turn, Version, Want,
+    Warning, router,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
 use crate::common::{long_back_off, ms, run_during};
+use crate::support::hooked::Hooked;
 use crate::support::{Effects, Ledger, Virtual, fill, scale};
 
 /// Group `gN` is in partition N modulo the count.
@@ -438,41 +439,24 @@ fn a_record_that_was_routed_before_a_resize_is_stored_in_its_new_partition() {
     });
 }
 
-/// Keeps each batch's capacity until the test drops it.
-struct Slow(MemoryLog, Mutex<Vec<Permit>>);
-
-#[async_trait]
-impl Log for Slow {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.info()
-    }
-    fn append(&self, mut batch: Batch) -> Appending {
-        self.1.lock().unwrap().extend(batch.permit.take());
-        self.0.append(batch)
-    }
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        self.0.read(wants, max).await
-    }
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        self.0.ends(at).await
-    }
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.changed(seen).await
-    }
-}
-
 #[test]
 fn sends_that_wait_for_capacity_during_a_resize_go_to_the_new_partition() {
     for key in [Some("g1"), None] {
         let site = Site::new(1);
-        let log = Arc::new(Slow(site.log.clone(), Mutex::default()));
-        let producer = Producer::builder(Arc::clone(&log)).absent_key(AbsentKey::Serial);
+        // Each batch's capacity is kept until the test drops it.
+        let permits = Arc::new(Mutex::new(Vec::new()));
+        let kept = Arc::clone(&permits);
+        let log = Hooked::new(site.log.clone()).on_append(move |log, mut batch| {
+            kept.lock().unwrap().extend(batch.permit.take());
+            log.append(batch)
+        });
+        let producer = Producer::builder(log).absent_key(AbsentKey::Serial);
         let producer = producer.bytes_in_flight_max(1).build();
         let record =
             Record::from_parts(key.map(Into::into), Some("0".into()), <_>::default(), None);
         let sends = [(); 2].map(|()| producer.send(record.clone()));
         site.world.block_on(site.log.resize(2)).unwrap();
-        let permit = log.1.lock().unwrap().pop();
+        let permit = permits.lock().unwrap().pop();
         drop(permit);
         assert_eq!(sends.map(|it| site.world.block_on(it).unwrap().partition.get()), [0, 1]);
     }
@@ -552,34 +536,11 @@ fn sampled_barriers_are_retried_and_inherit_parking() {
     assert_eq!(site.effects.assert_ordered_and_complete(records), 0);
 }
 
-struct WithoutRead(MemoryStore);
-
-#[async_trait]
-impl OffsetStore for WithoutRead {
-    async fn claim(
-        &self,
-        key: &Key,
-        floor: Epoch,
-        start: Option<Offset>,
-    ) -> Result<Option<(Epoch, Progress)>, Error> {
-        self.0.claim(key, floor, start).await
-    }
-    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        self.0.commit(batch).await
-    }
-    async fn list(&self) -> Result<Vec<Key>, Error> {
-        self.0.list().await
-    }
-    async fn forget(&self, key: &Key) -> Result<(), Error> {
-        self.0.forget(key).await
-    }
-}
-
 #[test]
 fn a_wrapper_that_does_not_forward_barriers_stops_the_consumer_after_a_resize() {
     let site = Site::new(1);
     site.backlog(2, 2, &[2]);
-    let wrapper = Slow(site.log.clone(), Mutex::default());
+    let wrapper = Hooked::new(site.log.clone());
     let builder = ConsumerBuilder::new("test", wrapper, site.log.store());
     let run = site.configure(builder).until_end().run_local(|turn| site.slowly(turn));
     assert_eq!(site.world.block_on(run).unwrap_err().kind(), ErrorKind::Unsupported);
@@ -590,7 +551,7 @@ fn a_wrapper_that_does_not_forward_barriers_stops_the_consumer_after_a_resize() 
 fn a_store_that_cannot_be_read_stops_the_consumer_at_the_first_barrier() {
     let site = Site::new(1);
     site.backlog(2, 1, &[2]);
-    let builder = ConsumerBuilder::new("test", site.log.clone(), WithoutRead(MemoryStore::new()));
+    let builder = ConsumerBuilder::new("test", site.log.clone(), Hooked::new(MemoryStore::new()));
     let error =
         site.world.block_on(site.configure(builder).run_local(|it| site.slowly(it))).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported);
