@@ -1,5 +1,6 @@
 //! One handle for a file log or a Kafka topic.
 
+mod location;
 mod open;
 
 use std::any::Any;

@@ -9,6 +9,7 @@ use procession_file::{FileLog, OpenOptions};
 use procession_kafka::{KafkaLog, KafkaOptions};
 
 use super::AnyLog;
+use super::location::Location;
 
 /// The options of [`AnyLog::open`]. Await it to open the log.
 #[derive(Debug)]
@@ -101,45 +102,19 @@ impl IntoFuture for AnyLogOptions {
     }
 }
 
-/// No error repeats the location, which may contain a password.
 fn parse(location: &OsStr) -> Result<Target, Error> {
-    let file = |path: &OsStr| match path.is_empty() {
-        true => Err(malformed()),
-        false => Ok(Target::File(Box::new(FileLog::open(path)))),
-    };
-    let Some((scheme, rest)) = location.to_str().and_then(|text| text.split_once(':')) else {
-        return file(location);
-    };
-    match (scheme.to_ascii_lowercase().as_str(), rest.strip_prefix("//")) {
-        ("file", None) => file(rest.as_ref()),
-        ("file", Some(path)) if path.starts_with('/') => file(path.as_ref()),
-        ("kafka", Some(address)) => parse_kafka(address),
-        ("kafka", None) => Err(malformed()),
-        (scheme, Some(_)) if !scheme.contains('/') => Err(malformed()),
-        _ => file(location),
-    }
-}
-
-fn parse_kafka(address: &str) -> Result<Target, Error> {
-    if address.contains(['@', '?']) {
-        let hint =
-            "a Kafka URL has no user or parameters; set properties with `AnyLogOptions::kafka`";
-        return Err(error(ErrorKind::Config, hint));
-    }
-    match address.split_once('/') {
-        Some(("", _) | (_, "")) | None => Err(malformed()),
+    match Location::parse(location).map_err(|hint| error(ErrorKind::Config, hint))? {
+        Location::File(path) => Ok(Target::File(Box::new(FileLog::open(path)))),
         #[cfg(feature = "kafka")]
-        Some((brokers, topic)) => Ok(Target::Kafka(Box::new(KafkaLog::connect(brokers, topic)))),
+        Location::Kafka { brokers, topic } => {
+            Ok(Target::Kafka(Box::new(KafkaLog::connect(brokers, topic))))
+        }
         #[cfg(not(feature = "kafka"))]
-        Some(_) => Err(error(
+        Location::Kafka { .. } => Err(error(
             ErrorKind::Unsupported,
             "this build has no Kafka support; build procession with `--features kafka`",
         )),
     }
-}
-
-fn malformed() -> Error {
-    error(ErrorKind::Config, "expected the path of a folder, or kafka://HOST:PORT/TOPIC")
 }
 
 fn error(kind: ErrorKind, hint: &'static str) -> Error {

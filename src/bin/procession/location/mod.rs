@@ -1,16 +1,25 @@
 //! Names a log on the command line, and opens it for reading or writing.
 
+#[path = "../../../any_log/location.rs"]
 mod address;
 mod open;
 mod properties;
 
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use procession::AnyLog;
 
 pub(crate) use self::address::Location;
 pub(crate) use self::open::{IfMissing, Readable, open_for_writing};
 pub(crate) use self::properties::ClientArgs;
 use crate::error::CliError;
+
+impl Location {
+    /// For clap's `value_parser`.
+    pub(crate) fn parser() -> impl TypedValueParser<Value = Self> {
+        OsStringValueParser::new().try_map(|text| Self::parse(&text))
+    }
+}
 
 /// The positional `LOG` and its client properties. Flatten it into a command's arguments.
 #[derive(Debug, Args)]
