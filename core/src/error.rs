@@ -239,7 +239,7 @@ impl fmt::Display for Error {
             write!(f, ": {}", path.display())?;
         }
         if let Some(group) = &e.group {
-            write!(f, ": group \"{group}\"")?;
+            write!(f, ": key \"{group}\"")?;
         }
         if let Some(id) = e.partition {
             let logs = e.logs.as_deref().unwrap_or_default();

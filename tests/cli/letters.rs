@@ -33,7 +33,7 @@ fn run(mut command: Command, input: &str) -> Said {
 
 fn procession(words: &str, dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
-    command.env_remove("COLUMNS").args(words.split(' ')).arg("--dir").arg(dir);
+    command.env_remove("COLUMNS").args(words.split(' ')).arg("--log").arg(dir);
     command
 }
 
@@ -158,14 +158,14 @@ fn list_names_every_group_of_its_kind_and_sums_up() {
     let office = Office::with_letters();
     let list = office.ask("parked list");
     let lines: Vec<&str> = list.lines().collect();
-    assert!(lines[0].starts_with("GROUP  KIND    RECORDS  SUBSCRIPTION  PARTITION  OFFSET"));
+    assert!(lines[0].starts_with("KEY  KIND    RECORDS  SUBSCRIPTION  PARTITION  OFFSET"));
     let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(words(lines[1])[..7], ["b", "parked", "3", "archive", "0", "1", "1"]);
     assert_eq!(words(lines[2])[..7], ["a", "parked", "2", "archive", "0", "2", "1"]);
     assert!(lines[1].ends_with(" s  permanent failure: no such case"), "{list}");
-    assert_eq!(lines[3..], ["5 records in 2 groups"]);
+    assert_eq!(lines[3..], ["5 records in 2 keys"]);
     let dead = office.ask("dead list");
-    assert!(dead.contains("\nc      dead") && dead.ends_with("\n1 record in 1 group\n"), "{dead}");
+    assert!(dead.contains("\nc    dead") && dead.ends_with("\n1 record in 1 key\n"), "{dead}");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_narrow_terminal_cuts_the_error_and_nothing_else() {
     let said = run(command, "");
     let cut: Vec<&str> = said.out.lines().filter(|line| line.ends_with('…')).collect();
     assert!(cut.len() == 2 && cut.iter().all(|line| line.chars().count() == 95), "{}", said.out);
-    assert!(said.out.ends_with("\n5 records in 2 groups\n"), "{}", said.out);
+    assert!(said.out.ends_with("\n5 records in 2 keys\n"), "{}", said.out);
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn show_prints_letters_in_order_with_payloads_and_errors() {
     assert!(lines.next().unwrap().ends_with("  bad 0"), "{shown}");
     assert_eq!(lines.next().unwrap().trim(), "permanent failure: no such case");
     assert!(lines.next().unwrap().ends_with("  1") && lines.next().unwrap().ends_with("  2"));
-    assert_eq!(lines.collect::<Vec<_>>(), ["3 records of group \"b\", parked"]);
+    assert_eq!(lines.collect::<Vec<_>>(), ["3 records of key \"b\", parked"]);
 }
 
 #[test]
@@ -196,12 +196,20 @@ fn json_has_a_line_for_each_with_names_that_stay() {
     let list = office.json("parked list");
     assert_eq!((&list[0]["group"], &list[0]["letters"]), (&"b".into(), &3.into()));
     assert_eq!((list.len(), &list[0]["ordered"]), (2, &false.into()));
+    office.ask("parked redrive a");
+    for (line, is_requested) in office.json("parked list").iter().zip([false, true]) {
+        assert_eq!(line["redrive_requested"], is_requested);
+        for (name, former) in [("key", "group"), ("id", "place"), ("redrive_requested", "ordered")]
+        {
+            assert!(!line[name].is_null() && line[name] == line[former], "{line}");
+        }
+    }
     let shown = office.json("dead show c");
     let [letter] = &shown[..] else { panic!("one letter: {shown:?}") };
     let mut names: Vec<_> = letter.as_object().unwrap().keys().map(String::as_str).collect();
     names.sort_unstable();
-    let stable = "at_ms attempts class error group headers kind log offset partition payload place \
-                  skipped subscription timestamp_ms";
+    let stable = "at_ms attempts class error group headers id key kind log offset partition payload \
+                  place skipped subscription timestamp_ms";
     assert_eq!(names, stable.split(' ').collect::<Vec<_>>());
     assert_eq!((&letter["payload"], &letter["class"]), (&"torn 0".into(), &"corrupt".into()));
     assert_eq!((&letter["kind"], &letter["offset"]), (&"dead".into(), &3.into()));
@@ -223,7 +231,7 @@ fn a_log_that_is_in_use_can_be_looked_at_and_an_order_says_who_has_it() {
         }
         letters
     });
-    assert!(office.ask("parked list").ends_with("2 records in 1 group\n"));
+    assert!(office.ask("parked list").ends_with("2 records in 1 key\n"));
     assert_eq!(office.json("parked show a").len(), 2);
     for order in ["redrive a", "redrive --all", "discard a --yes", "release a", "skip 0:1"] {
         office.refuses(&format!("parked {order}"), &format!("process {}", std::process::id()));
@@ -259,19 +267,19 @@ fn a_redriven_group_comes_back_when_its_subscription_runs_next() {
     let said = office.ask("parked redrive b");
     assert_eq!(
         said,
-        "3 records of group \"b\" will be redriven when subscription \"archive\" next runs\n"
+        "3 records of key \"b\" will be redriven when subscription \"archive\" next runs\n"
     );
     assert!(office.ask("parked list").contains("parked, redrive pending"));
     office.send(&[("b", "3")]);
     assert_eq!(office.run(true), ["b bad 0", "b 1", "b 2", "b 3"]);
-    office.refuses("parked redrive b", "no parked records of group \"b\"");
+    office.refuses("parked redrive b", "no parked records of key \"b\"");
 }
 
 #[test]
 fn all_means_all_of_one_kind() {
     let office = Office::with_letters();
     let said = office.ask("parked redrive --all");
-    assert!(said.starts_with("5 records of 2 groups will be redriven when"), "{said}");
+    assert!(said.starts_with("5 records of 2 keys will be redriven when"), "{said}");
     assert_eq!(office.run(true), ["a bad 1", "a 2", "b bad 0", "b 1", "b 2"]);
     office.refuses(
         "parked list",
@@ -285,16 +293,16 @@ fn all_means_all_of_one_kind() {
 #[test]
 fn letters_are_thrown_away_only_once_a_person_has_agreed() {
     let office = Office::with_letters();
-    office.refuses("parked discard b", "Permanently discard 3 records of group \"b\"? [y/N]");
+    office.refuses("parked discard b", "Permanently discard 3 records of key \"b\"? [y/N]");
     let no = run(procession("parked discard b", &office.letters()), "no\n");
     assert_eq!(no.code, Some(1));
-    assert!(office.ask("parked list").contains("5 records in 2 groups"));
+    assert!(office.ask("parked list").contains("5 records in 2 keys"));
     let yes = run(procession("parked discard b", &office.letters()), "y\n");
     assert_eq!(
-        (yes.code, yes.out.starts_with("discarded 3 records of group \"b\";")),
+        (yes.code, yes.out.starts_with("discarded 3 records of key \"b\";")),
         (Some(0), true)
     );
-    assert_eq!(office.ask("dead discard --all --yes"), "discarded 1 record of group \"c\"\n");
+    assert_eq!(office.ask("dead discard --all --yes"), "discarded 1 record of key \"c\"\n");
     office.refuses("dead list", "no dead letters");
     office.send(&[("b", "3")]);
     assert_eq!(office.run(false), ["b 3"]);
@@ -317,7 +325,7 @@ fn single_letters_are_skipped_or_get_another_payload() {
     let places: Vec<&str> = shown.iter().map(|letter| letter["place"].as_str().unwrap()).collect();
     let said = office.ask(&format!("parked supersede {} --payload -1", places[0]));
     assert!(said.starts_with(
-        "the record of group \"b\" at partition 0, offset 1 will have a payload of 2 bytes"
+        "the record of key \"b\" at partition 0, offset 1 will have a payload of 2 bytes"
     ));
     office.ask(&format!("parked skip {}", places[1]));
     let file = office.0.path().join("mended");
@@ -395,7 +403,7 @@ fn unknown_groups_and_logs_without_letters_exit_1() {
     let office = Office::with_letters();
     office.refuses(
         "parked show z",
-        "no parked records of group \"z\" in this log; run `procession parked list`",
+        "no parked records of key \"z\" in this log; run `procession parked list`",
     );
     office.refuses("parked redrive c", "for its dead letters, run `procession dead list`");
     let quiet = Office::new(&[("a", "0")]);
@@ -471,7 +479,7 @@ fn every_example_in_the_help_is_understood() {
         for order in ["list", "show", "redrive", "discard", "release", "skip", "supersede"] {
             let help = Command::new(program).args([kind, order, "--help"]).output().unwrap();
             let help = String::from_utf8(help.stdout).unwrap();
-            let start = format!("  procession {kind} {order} --dir ");
+            let start = format!("  procession {kind} {order} --log ");
             let examples: Vec<_> = help.lines().filter(|line| line.starts_with(&start)).collect();
             assert!(!examples.is_empty(), "{help}");
             for example in examples {

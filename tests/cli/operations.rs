@@ -176,7 +176,7 @@ fn a_parked_group_is_explained_with_its_error_and_survives_a_seek() {
     assert_eq!(folder.fields("status orders", "lag has_parked_groups"), json!([0, true]));
     let text = folder.ok("explain orders a");
     assert!(
-        text.contains(": unknown\n") && text.contains("\n  Partition 0 has parked groups"),
+        text.contains(": unknown\n") && text.contains("\n  Partition 0 has parked keys"),
         "{text}"
     );
     assert_eq!(folder.fields("explain orders b --park parked", "state"), json!(["idle"]));
@@ -185,12 +185,12 @@ fn a_parked_group_is_explained_with_its_error_and_survives_a_seek() {
     assert_eq!(fields, json!(["parked", 2, 2, 1]));
     let text = folder.ok(&format!("explain orders {key} --park parked"));
     assert!(text.contains("cannot bill \\u{1b}[2J<b>"), "{text}");
-    assert!(text.contains(&format!("procession parked redrive --dir parked {key}")), "{text}");
+    assert!(text.contains(&format!("procession parked redrive --log parked {key}")), "{text}");
 
     append(&folder.open("orders"), [("a", "3")]);
     folder.ok("seek orders --subscription billing --to 6 --execute");
     let error = consume(folder.open("orders").subscribe("billing")).1.unwrap();
-    assert!(error.to_string().contains("groups are held"), "{error}");
+    assert!(error.to_string().contains("keys are held"), "{error}");
     assert_eq!(consume(park()).0, [0; 0]);
     assert_eq!(folder.fields("explain orders a --park parked", "letters"), json!([3]));
 }
@@ -207,7 +207,7 @@ fn an_isolated_group_is_shown_beside_a_running_application_and_changes_are_refus
         let deadline = Instant::now() + Duration::from_secs(60);
         while folder.fields("explain orders k999", "state") != json!(["idle"])
             || folder.fields("status orders", "end") != json!([1_000])
-            || !folder.ok("status orders").contains("group \"a\" is isolated at offset 0")
+            || !folder.ok("status orders").contains("key \"a\" is isolated at offset 0")
         {
             assert!(Instant::now() < deadline);
         }

@@ -51,7 +51,7 @@ fn a_topic_grows_only_when_its_subscriptions_are_drained() {
     folder.run(&format!("{consume} --exec exit 65")).ok();
     folder
         .run(&format!("{resize} --subscription {name}"))
-        .fails(&["has parked groups in partition 0"]);
+        .fails(&["has parked keys in partition 0"]);
     folder.pipe("k\na\n", &format!("send {log} --key k")).ok();
     folder.run(&resize).fails(&[&name, "a lag of 1 in partition 0", "Stop the producers first"]);
     folder

@@ -124,7 +124,7 @@ fn a_record_at_a_barrier_is_not_skipped_and_explain_does_not_suggest_it() {
     block_on(parked.close()).unwrap();
     block_on(log.close()).unwrap();
     let text = folder.ok(&format!("explain log {key} --subscription parks"));
-    assert!(text.contains("Partition 0 has parked groups") && text.contains("resized"), "{text}");
+    assert!(text.contains("Partition 0 has parked keys") && text.contains("resized"), "{text}");
     assert!(!text.contains("procession skip"), "{text}");
     let skip = |name, partition, offset| {
         format!(
@@ -138,7 +138,7 @@ fn a_record_at_a_barrier_is_not_skipped_and_explain_does_not_suggest_it() {
     assert!(folder.ok(&skip("blocks", moved_to, "0")).contains("will not run it"));
     let notes = folder.run("resize log --partitions 7").err;
     assert!(
-        notes.contains("\"parks\" has parked groups in partition 0") && !notes.contains("blocks"),
+        notes.contains("\"parks\" has parked keys in partition 0") && !notes.contains("blocks"),
         "{notes}"
     );
 }

@@ -8,6 +8,7 @@ use procession::{Class, Error, ErrorKind, Failure, Offset, Retry, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms, progress_of};
+use crate::logs::{assert_logged, capture};
 use crate::support::{Effects, Virtual, fill, round_robin};
 
 #[test]
@@ -84,6 +85,7 @@ fn exhausted_attempts_stop_the_run_with_an_error_that_names_everything() {
 fn with_several_logs_an_error_says_which_one_by_its_name() {
     // What a run over these logs ends with, if the records of one cannot be handled.
     let run = |names: &[&str], bad: u32| {
+        capture();
         let (world, store) = (Virtual::new(), MemoryStore::new());
         let named = |name: &&str| MemoryLog::builder().name(*name).partitions(1).build().unwrap();
         let logs: Vec<_> = names.iter().map(named).collect();
@@ -107,6 +109,10 @@ fn with_several_logs_an_error_says_which_one_by_its_name() {
         });
         let warned = warned.lock().unwrap();
         assert!(!warned.is_empty() && warned.iter().all(|at| *at == error.partition()));
+        let log = format!(" of log {:?}", names[bad as usize]);
+        let start =
+            format!("message=partition 0{}: offset 0", if names.len() > 1 { &*log } else { "" });
+        assert_logged(warned.len(), &["WARN", &start]);
         error.to_string()
     };
     let error = run(&["orders", "refunds"], 1);

@@ -13,7 +13,7 @@ use crate::logs::{assert_logged, capture};
 use crate::support::hooked::{Call, Hooked};
 use crate::support::{Virtual, fill, round_robin};
 
-const SLOW: [&str; 3] = ["WARN", "turn_slow", "group \"g3\""];
+const SLOW: [&str; 3] = ["WARN", "turn_slow", "key \"g3\""];
 
 fn setup(groups: usize) -> (Virtual, MemoryLog) {
     let (world, log) = (Virtual::new(), MemoryLog::new(1));

@@ -476,7 +476,7 @@ fn keys_that_are_nearly_unique_and_a_group_that_dominates_are_warned_of() {
                 .unwrap();
         });
         let warnings = warnings.lock().unwrap();
-        let expected = if unique { "different keys" } else { "group \"k1\" has at least" };
+        let expected = if unique { "different keys" } else { "key \"k1\" has at least" };
         assert!(warnings.len() == 1 && warnings[0].contains(expected), "{warnings:?}");
     }
 }

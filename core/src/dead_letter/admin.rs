@@ -306,7 +306,7 @@ impl Letters {
         }
         if letters == 0 {
             let error = self.error(ErrorKind::NotFound).with_hint(
-                "the group has no unfinished dead letters; list the log to see which groups do",
+                "the key has no unfinished dead letters; list the log to see which keys do",
             );
             return Err(match group {
                 Some(group) => error.in_group(group),

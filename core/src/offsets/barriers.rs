@@ -67,7 +67,7 @@ impl<'a> Planned<'a> {
                     "waits for offset {offset} of partition {partition}; finish or skip that record first"
                 ),
                 None if progress.has_parked_groups() => format!(
-                    "may wait for parked records in partition {partition}; first redrive or discard the groups that \
+                    "may wait for parked records in partition {partition}; first redrive or discard the keys that \
                      are parked there"
                 ),
                 None => continue,

@@ -178,9 +178,8 @@ impl SeekRequest {
         for &PartitionSeek { partition, to, .. } in seeks {
             if let Some(cause) = planned.seek_conflict(partition, to, &ends).await? {
                 let error = self.access.error_in(ErrorKind::Unsupported, ACTION, partition);
-                return Err(error.with_hint(format!(
-                    "it could reorder groups that a resize has moved: {cause}"
-                )));
+                return Err(error
+                    .with_hint(format!("it could reorder keys that a resize has moved: {cause}")));
             }
         }
         Ok(())

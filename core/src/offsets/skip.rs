@@ -177,7 +177,7 @@ impl SkipRequest {
         let waiting = Planned::new(&self.access, BTreeMap::new()).waiting(&chunk).await?;
         let Some((_, cause)) = waiting else { return Ok(()) };
         Err(self.error(ErrorKind::Unsupported).with_hint(format!(
-            "skipping it could reorder its group: the log was resized, and the record {cause}"
+            "skipping it could reorder its key: the log was resized, and the record {cause}"
         )))
     }
 
@@ -196,7 +196,7 @@ impl SkipRequest {
         match self.find(earlier, |stored| stored.key() == key).await? {
             None => Ok(()),
             Some(head) => Err(self.error(ErrorKind::Unsupported).with_hint(format!(
-                "its group is isolated, so only the group's first unfinished record can be skipped; that is offset {}",
+                "its key is isolated, so only the key's first unfinished record can be skipped; that is offset {}",
                 head.offset
             ))),
         }
@@ -213,8 +213,8 @@ impl SkipRequest {
             return Ok(true);
         }
         Err(self.error(ErrorKind::Unsupported).with_hint(
-            "the record is either finished or in the backlog of an isolated group; with an `ordering_key`, only \
-             the first unfinished record of a group can be skipped",
+            "the record is either finished or in the backlog of an isolated key; with an `ordering_key`, only \
+             the first unfinished record of a key can be skipped",
         ))
     }
 

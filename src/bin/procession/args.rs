@@ -15,8 +15,8 @@ use crate::output::Output;
 #[command(after_help = "Examples:
   procession send data/orders --file orders.csv --key order
   procession consume data/orders --subscription billing --exec ./bill.sh
-  procession parked list --dir letters/parked
-  procession parked redrive --dir letters/parked case-7
+  procession parked list --log letters/parked
+  procession parked redrive --log letters/parked case-7
 
 Exit codes: 0 success, 1 failed, not found or refused, 2 bad usage, 130 or 143 forced to exit by a signal.")]
 pub(crate) struct Cli {
@@ -39,7 +39,7 @@ enum Command {
     Skip(commands::skip::Args),
     Resize(commands::resize::Args),
     Verify(commands::verify::Args),
-    /// Parked groups: a failed record and the later records with its key
+    /// Parked keys: a failed record and the later records with its key
     #[command(subcommand)]
     Parked(letters::Command),
     /// Dead letters: failed records, and the records cascaded after them

@@ -106,7 +106,7 @@ fn left_to_do(progress: &[Option<Progress>], starts: &[Offset], ends: &[Offset])
     }
     let lagging = listed(&lagging).map(|it| format!("has a lag of {lag} in {it} (let it finish)"));
     let parked = listed(&parked)
-        .map(|it| format!("has parked groups in {it} (redrive or discard them, and let it run)"));
+        .map(|it| format!("has parked keys in {it} (redrive or discard them, and let it run)"));
     lagging.into_iter().chain(parked).collect()
 }
 

@@ -112,10 +112,14 @@ impl Handle {
             match target {
                 PauseTarget::Consumer => tracing::info!(subscription, "consumer {event}"),
                 PauseTarget::Partition(id) => {
-                    tracing::info!(subscription, "partition {id} {event}");
+                    tracing::info!(
+                        subscription,
+                        "partition {} {event}",
+                        engine.config.describe(*id)
+                    );
                 }
                 PauseTarget::Group(group) => {
-                    tracing::info!(subscription, "group \"{group}\" {event}");
+                    tracing::info!(subscription, "key \"{group}\" {event}");
                 }
             }
         }

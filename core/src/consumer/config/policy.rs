@@ -154,10 +154,12 @@ impl Action {
         match self {
             Self::Stop => "stops the run",
             Self::Skip => "is skipped",
-            Self::Block => "blocks its group",
+            Self::Block => "blocks its key",
             Self::Divert(LetterKind::Dead, _) => "is a dead letter",
-            Self::Divert(LetterKind::Cascaded, _) => "is a dead letter, and its group follows",
-            Self::Divert(LetterKind::Parked, _) => "is parked with its group",
+            Self::Divert(LetterKind::Cascaded, _) => {
+                "is a dead letter, and its key's later records follow"
+            }
+            Self::Divert(LetterKind::Parked, _) => "is parked with its key",
         }
     }
 }

@@ -107,6 +107,12 @@ impl Config {
         names.get(partition.log.get() as usize).map(String::as_str)
     }
 
+    /// A partition in a message: `3`, or `3 of log "refunds"` if the subscription has several logs.
+    pub(crate) fn describe(&self, id: PartitionId) -> String {
+        let number = id.partition;
+        self.log_name(id).map_or_else(|| id.to_string(), |log| format!("{number} of log \"{log}\""))
+    }
+
     /// An error of this subscription.
     pub(crate) fn error(&self, kind: ErrorKind) -> Error {
         Error::new(kind, format!("run subscription \"{}\"", self.subscription))

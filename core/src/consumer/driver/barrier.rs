@@ -187,7 +187,7 @@ async fn watch(engine: &Engine, source: PartitionId) {
             let earliest = log.end(source.partition, Position::Earliest).await?;
             Ok(view.starting_at(earliest.unwrap_or_default()))
         });
-        let read = read.map_err(|it| it.in_partition(source));
+        let read = read.map_err(|it| engine.config.in_partition(it, source));
         let apply = |view: View, now| {
             let view = (view.read_after(removals), generation);
             engine.update(|state, effects| state.set_view(source, view, now, effects))

@@ -141,7 +141,7 @@ async fn skip_trimmed(
             OutOfRange::Fail => {
                 let error = engine.config.error(ErrorKind::Trimmed).in_partition(claim.partition);
                 return Err(error.at_offset(from).with_hint(
-                    "retention deleted the backlog of an isolated group; set `out_of_range` to skip it",
+                    "retention deleted the backlog of an isolated key; set `out_of_range` to skip it",
                 ));
             }
         };

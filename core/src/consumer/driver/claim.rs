@@ -150,7 +150,8 @@ fn report_start(engine: &Engine, partition: PartitionId, earliest: Option<Offset
         None => tracing::info!(
             subscription = &*engine.config.subscription,
             log = engine.config.log_name(partition),
-            "partition {partition}: no committed offset; starting at offset {start}, the earliest"
+            "partition {}: no committed offset; starting at offset {start}, the earliest",
+            engine.config.describe(partition)
         ),
     }
 }

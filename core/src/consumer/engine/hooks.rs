@@ -52,7 +52,8 @@ impl Engine {
                     group = fields.group.map(tracing::field::display),
                     attempts = fields.attempts,
                     suppressed = admitted.filter(|&count| count > 0),
-                    "{warning}"
+                    "{}",
+                    self.describe_warning(warning)
                 )
             };
         }
@@ -64,6 +65,14 @@ impl Engine {
         if let Some(hook) = &self.options().hooks.warning {
             self.call_hook("warning", || hook(warning));
         }
+    }
+
+    /// A `Warning` has only the index of its log, so its `Display` cannot name it.
+    fn describe_warning(&self, warning: &Warning) -> String {
+        let text = warning.to_string();
+        let Some(id) = warning.partition() else { return text };
+        let named = format!("partition {}", self.config.describe(id));
+        text.replacen(&format!("partition {id}"), &named, 1)
     }
 
     pub(super) fn run_hooks(&self) {
@@ -79,7 +88,7 @@ impl Engine {
                 tracing::info!(
                     subscription = &*self.config.subscription,
                     log = self.config.log_name(claim.partition),
-                    partition = %claim.partition,
+                    partition = %claim.partition.partition,
                     epoch = %claim.epoch,
                     "partition {event}"
                 );

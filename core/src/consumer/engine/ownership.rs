@@ -91,7 +91,8 @@ impl Engine {
             tracing::warn!(
                 subscription = &*self.config.subscription,
                 log = self.config.log_name(partition),
-                "partition {partition}: lost without a complete drain; uncommitted records will be redelivered"
+                "partition {}: lost without a complete drain; uncommitted records will be redelivered",
+                self.config.describe(partition)
             );
         }
         self.notify_cancelled();
@@ -141,8 +142,9 @@ impl DrainSource for Engine {
             tracing::warn!(
                 subscription = &*self.config.subscription,
                 log = self.config.log_name(partition),
-                "partition {partition}: cancelling {turns} turns that did not end in time; their records \
-                 will be redelivered; see `drain_within`; still running: {running}"
+                "partition {}: cancelling {turns} turns that did not end in time; their records \
+                 will be redelivered; see `drain_within`; still running: {running}",
+                self.config.describe(partition)
             );
         }
         self.notify_cancelled();

@@ -26,6 +26,11 @@ pub(crate) struct CloseOnDrop(pub(crate) Arc<Engine>);
 impl Engine {
     /// Stops the consumer with an error, unless there is an earlier one.
     pub(crate) fn fail(&self, error: Error) {
+        // A log that does not know its index reports 0, so only other indexes can be named.
+        let error = match error.partition().filter(|id| id.log.get() > 0) {
+            Some(id) => self.config.in_partition(error, id),
+            None => error,
+        };
         self.update(|state, effects| state.fail(error, effects));
     }
 

@@ -463,7 +463,7 @@ impl fmt::Display for Warning {
             ),
             Self::GroupDominates { group, records, of_group } => write!(
                 f,
-                "group \"{group}\" has at least {of_group} of {records} records: a group \
+                "key \"{group}\" has at least {of_group} of {records} records: a key \
                  runs one turn at a time, so more concurrency will not help; use a finer key \
                  or `batch`"
             ),
@@ -483,10 +483,10 @@ impl fmt::Display for Warning {
                 write!(
                     f,
                     "partition {partition}: after a resize, {} has waited at offset {offset} for {for_how_long:.0?}, \
-                 behind {barrier}; groups that wait for that partition: {groups}; {}",
+                 behind {barrier}; keys that wait for that partition: {groups}; {}",
                     GroupName(group),
                     if barrier.parked {
-                        "redrive or discard the group"
+                        "redrive or discard the key"
                     } else {
                         "check why it does not advance"
                     }
@@ -531,7 +531,7 @@ impl fmt::Display for Warning {
             Self::CommitFailed { error } => write!(f, "cannot commit progress, retrying: {error}"),
             Self::GroupParked { partition, offset, group } => write!(
                 f,
-                "partition {partition}: {} is parked from offset {offset}, because waiting groups fill the \
+                "partition {partition}: {} is parked from offset {offset}, because waiting keys fill the \
                  partition; redrive it when the failure is fixed",
                 GroupName(group)
             ),
@@ -551,7 +551,7 @@ impl fmt::Display for Warning {
                     Some(time) => write!(f, "it has {records} records that take {time:?} each")?,
                     None => write!(f, "{records} records wait for that one")?,
                 }
-                f.write_str("; its backlog stays in the log, and the other groups continue")
+                f.write_str("; its backlog stays in the log, and the other keys continue")
             }
             Self::GroupRejoined { partition, group } => write!(
                 f,
@@ -560,33 +560,33 @@ impl fmt::Display for Warning {
             ),
             Self::IsolationFull { partition, at_barrier: groups @ 1.., .. } => write!(
                 f,
-                "partition {partition}: more groups lag than can be isolated, so newer records wait for them; after a \
-                 resize, {groups} groups wait at a barrier for their earlier records; redrive or discard them if they \
+                "partition {partition}: more keys lag than can be isolated, so newer records wait for them; after a \
+                 resize, {groups} keys wait at a barrier for their earlier records; redrive or discard them if they \
                  are parked, or raise `budget`"
             ),
             Self::IsolationFull { partition, isolated, isolated_max, .. } => write!(
                 f,
-                "partition {partition}: more groups lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
+                "partition {partition}: more keys lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
                  wait for them; see `Handle::status`, `isolated_groups_max` and `budget`"
             ),
             Self::IsolationDiscarded { partition, next, why } => write!(
                 f,
                 "partition {partition}: delivering every record from offset {next} again: the cursors of \
-                 isolated groups cannot be used, because {why}"
+                 isolated keys cannot be used, because {why}"
             ),
             Self::CatchUpWaits { log, error } => write!(
                 f,
-                "cannot read the backlog of isolated groups from log \"{log}\", retrying: {error}"
+                "cannot read the backlog of isolated keys from log \"{log}\", retrying: {error}"
             ),
             Self::RetentionNear { partition, group, offset } => write!(
                 f,
                 "partition {partition}: retention will soon delete the backlog of isolated {}, which is at \
-                 offset {offset}; unblock the group or increase the retention",
+                 offset {offset}; unblock the key or increase the retention",
                 GroupName(group)
             ),
             Self::ProgressFull { partition, groups } => write!(
                 f,
-                "partition {partition}: reading is paused, because {groups} blocked or retrying groups \
+                "partition {partition}: reading is paused, because {groups} blocked or retrying keys \
                  leave too many holes in its progress; fix their failures or set `park_when_full`"
             ),
             Self::Skipped { partition, from, to } => write!(
@@ -596,14 +596,14 @@ impl fmt::Display for Warning {
             ),
             Self::HeldBack { partition, groups, records } => write!(
                 f,
-                "partition {partition}: {groups} blocked or retrying groups hold {records} \
-                 records, over half of its share of the budget; other groups stall when it is full, unless \
+                "partition {partition}: {groups} blocked or retrying keys hold {records} \
+                 records, over half of its share of the budget; other keys stall when it is full, unless \
                  these can be isolated; fix the failures, raise `budget` or set `park_when_full`"
             ),
             Self::KeepsFailing { partition, offset, group, attempts, attempts_max, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;
                 if let Some(group) = group {
-                    write!(f, " of group \"{group}\"")?;
+                    write!(f, " of key \"{group}\"")?;
                 }
                 write!(f, " has failed {attempts} times")?;
                 if *attempts_max < u32::MAX {
@@ -614,7 +614,7 @@ impl fmt::Display for Warning {
             Self::Failed { partition, offset, group, becomes, error } => {
                 write!(f, "partition {partition}: offset {offset}")?;
                 if let Some(group) = group {
-                    write!(f, " of group \"{group}\"")?;
+                    write!(f, " of key \"{group}\"")?;
                 }
                 write!(f, " {becomes}: {error}")
             }
@@ -627,7 +627,7 @@ impl fmt::Display for Warning {
             Self::MemberWaits { why } => write!(f, "this member cannot start turns: {why}"),
             Self::LettersRefused { log, error } => write!(
                 f,
-                "cannot write to dead-letter log \"{log}\", so the groups of failed records \
+                "cannot write to dead-letter log \"{log}\", so the keys of failed records \
                  wait: {error}"
             ),
             Self::DeadLetterRetention { log, retain_for, retain_bytes } => {
@@ -665,13 +665,13 @@ impl fmt::Display for Warning {
             Self::TurnSlow { partition, offset, group, for_how_long } => write!(
                 f,
                 "partition {partition}: the turn of {} at offset {offset} has run for {for_how_long:.0?}, and the \
-                 group's later records wait for it; if the handler hangs, set a timeout",
+                 key's later records wait for it; if the handler hangs, set a timeout",
                 GroupName(group)
             ),
             Self::TurnStuck { partition, offset, group, for_how_long } => {
                 write!(f, "partition {partition}: the turn at offset {offset}")?;
                 if let Some(group) = group {
-                    write!(f, " of group \"{group}\"")?;
+                    write!(f, " of key \"{group}\"")?;
                 }
                 write!(
                     f,
@@ -683,14 +683,14 @@ impl fmt::Display for Warning {
     }
 }
 
-/// Formats as `group "key"`.
+/// Formats as `key "order-7"`.
 struct GroupName<'a>(&'a Option<GroupKey>);
 
 impl fmt::Display for GroupName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Some(group) => write!(f, "group \"{group}\""),
-            None => f.write_str("the group without a key"),
+            Some(group) => write!(f, "key \"{group}\""),
+            None => f.write_str("(no key)"),
         }
     }
 }

@@ -56,13 +56,13 @@ impl RunningTurns {
         (slow.into_iter().map(|turn| turn.report(now)).collect(), next)
     }
 
-    /// Names the oldest turns of a partition: `group "a" at offset 7, offset 9 and 2 more`.
+    /// Names the oldest turns of a partition: `key "a" at offset 7, offset 9 and 2 more`.
     pub(crate) fn describe(&self, partition: PartitionId) -> String {
         let mut turns: Vec<_> =
             self.turns.values().filter(|it| it.partition == partition).collect();
         turns.sort_unstable_by_key(|turn| turn.rank());
         let name = |Started { group, offset, .. }: &&Started| match group {
-            Some(group) => format!("group \"{group}\" at offset {offset}"),
+            Some(group) => format!("key \"{group}\" at offset {offset}"),
             None => format!("offset {offset}"),
         };
         let named = turns.iter().take(NAMED_MAX).map(name).collect::<Vec<_>>().join(", ");

@@ -120,7 +120,7 @@ pub(crate) async fn release(
     let mut held = letters::list(handle).await?;
     held.retain(|(_, it)| it.kind.holds() && it.group.as_ref() == Some(&key));
     if !held.is_empty() && !params.reorder {
-        let message = "the group is parked or cascading, so a release would run its newer records \
+        let message = "the key is parked or cascading, so a release would run its newer records \
                        first; redrive it, or set `reorder=true`";
         return Err(Refusal::new(StatusCode::CONFLICT, message));
     }
@@ -194,7 +194,7 @@ async fn select_letters(
     });
     if groups.is_empty() && !params.all {
         let message =
-            "the group has no unfinished dead letters; /api/dead-letters lists those that do";
+            "the key has no unfinished dead letters; /api/dead-letters lists those that do";
         return Err(Refusal::new(StatusCode::NOT_FOUND, message));
     }
     Ok(groups)

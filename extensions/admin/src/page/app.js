@@ -152,8 +152,8 @@ function renderTiles() {
     tile("Records per second", count(sample.done), `${count(counters.records_done)} since the start`),
     tile("Unfinished records", count(sample.unfinished), `${Math.round(budget * 100)} % of the budget in use`),
     tile("Oldest unfinished", duration(oldest), `in ${plural(partitions.length, "partition")}`, oldest >= SLOW_SECONDS && "warn"),
-    tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${plural(groups.active, "group")}, ${count(groups.isolated)} isolated`),
-    tile("Stuck groups", count(stuck), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked`, stuck > 0 && "bad"),
+    tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${plural(groups.active, "key")}, ${count(groups.isolated)} isolated`),
+    tile("Stuck keys", count(stuck), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked`, stuck > 0 && "bad"),
     tile("Dead letters", count(sum(partitions, "dead_letters")), `${count(counters.records_redriven)} redriven since the start`),
   );
 }
@@ -181,8 +181,8 @@ function groupsNeedingAttention() {
 }
 
 function noAttentionNote() {
-  if (status.groups.parked > 0 && !letters.error) return "Listing the parked groups…";
-  return status.health.ready ? "No group is parked, blocked, failing or behind." : "No single group is at fault. See the problem at the top of the page.";
+  if (status.groups.parked > 0 && !letters.error) return "Listing the parked keys…";
+  return status.health.ready ? "No key is parked, blocked, failing or behind." : "No single key is at fault. See the problem at the top of the page.";
 }
 
 function renderGroups() {
@@ -196,25 +196,26 @@ function renderGroups() {
   show(byId("group-actions"), letters.total > 1 && actionButton("Redrive all", "redrive", { all: true }));
   const rows = tab === "attention" ? attention : status[tab];
   const rate = (group) => status.hottest.find((it) => it.partition === group.partition && keyHex(it.key) === keyHex(group.key))?.records_per_second;
+  const hasSeveralLogs = new Set(status.partitions.map((it) => it.log)).size > 1;
   showTable(byId("groups"), [
     ["Key", "", (it) => keyLink(it.key)],
     ["State", "", (it) => [badge(...describeGroup(it)), it.isolated && badge("Isolated")]],
-    ["Partition", "number", (it) => count(it.partition)],
+    ["Partition", "number", (it) => count(it.partition) + (hasSeveralLogs && it.log ? ` of ${it.log}` : "")],
     tab === "slowest"
       ? ["Running for", "number", (it) => duration(it.state_age)]
       : ["Waiting for", "number", (it) => duration(it.head?.age), "The age of its first unfinished record"],
     ["Records", "number", (it) => count((it.records ?? 0) + (it.dead_letters ?? 0)) + (it.isolated ? "+" : ""), "Unfinished records that have been read, and dead letters"],
-    ["Rate", "number", (it) => (rate(it) ? `${compact(rate(it))}/s` : UNKNOWN), "Estimated records per second, for the hottest groups"],
+    ["Rate", "number", (it) => (rate(it) ? `${compact(rate(it))}/s` : UNKNOWN), "Estimated records per second, for the hottest keys"],
     ["Attempts", "number", (it) => count(it.attempts)],
     ["Last error", "wide", (it) => it.last_error && html("span", { title: visible(it.last_error) }, visible(it.last_error))],
     ["", "", (it) => groupActions(it, false)],
   ], rows);
   const notes = [
-    rows.length === 0 && (tab === "attention" ? noAttentionNote() : "No groups."),
+    rows.length === 0 && (tab === "attention" ? noAttentionNote() : "No keys."),
     letters.error && `Cannot list the dead letters: ${letters.error}.`,
-    tab === "attention" && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} groups with dead letters.`,
-    tab === "attention" && status.groups.blocked > status.blocked.length && `Showing ${status.blocked.length} of ${count(status.groups.blocked)} blocked groups.`,
-    tab === "attention" && status.groups.at_barrier > status.at_barrier.length && `Showing ${status.at_barrier.length} of ${count(status.groups.at_barrier)} groups at a barrier.`,
+    tab === "attention" && letters.total > letters.groups.length && `Showing ${letters.groups.length} of ${count(letters.total)} keys with dead letters.`,
+    tab === "attention" && status.groups.blocked > status.blocked.length && `Showing ${status.blocked.length} of ${count(status.groups.blocked)} blocked keys.`,
+    tab === "attention" && status.groups.at_barrier > status.at_barrier.length && `Showing ${status.at_barrier.length} of ${count(status.groups.at_barrier)} keys at a barrier.`,
   ];
   byId("groups-note").textContent = notes.filter(Boolean).join(" ");
 }
@@ -235,7 +236,7 @@ function renderPartitions() {
     ["Committed", "number", (it) => count(it.committed)],
     ["End", "number", (it) => count(it.end)],
     ["Committed lag", "number", (it) => count(it.lag), "From the committed offset to the end. One stuck record makes it grow"],
-    ["Unfinished", "number", (it) => count(it.unfinished), "Records that have not finished, without the backlog of isolated groups"],
+    ["Unfinished", "number", (it) => count(it.unfinished), "Records that have not finished, without the backlog of isolated keys"],
     ["Oldest unfinished", "number", age],
     ["Last commit", "number", (it) => `${duration(it.commit_age)} ago`],
     ["", "wide", flags],
@@ -260,7 +261,7 @@ function renderWorkers() {
     ["Leases granted", "number", (it) => count(it.leases_granted), "Since it connected"],
     ["Leases held", "number", (it) => count(it.leases_held)],
     ["Oldest lease", "number", (it) => duration(it.leases[0]?.age)],
-    ["Groups", "wide", (it) => it.leases.flatMap((lease) => [keyLink(lease.key), " "]), "Up to ten, oldest first"],
+    ["Keys", "wide", (it) => it.leases.flatMap((lease) => [keyLink(lease.key), " "]), "Up to ten, oldest first"],
   ], status.workers);
 }
 
@@ -290,7 +291,7 @@ function explanation(group) {
     group.records > 0 && ["Unfinished records", count(group.records) + (group.isolated ? "+ (isolated)" : "")],
     group.dead_letters > 0 && [group.state === "parked" ? "Parked records" : "Dead letters", count(group.dead_letters)],
     group.barrier && ["Waits for", barrierText(group.barrier)],
-    group.waits_for && ["Waits for the group", keyLink(group.waits_for.key)],
+    group.waits_for && ["Waits for the key", keyLink(group.waits_for.key)],
   ];
   const record = group.head?.record;
   const form = record && [plural(record.payload_bytes, "byte"), record.payload_encoding === "base64" && "Base64", record.truncated && "truncated"];

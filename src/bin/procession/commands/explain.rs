@@ -153,7 +153,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         if let Some(mut explanation) = merge(parts) {
             for partition in unchecked {
                 explanation.advice += &format!(
-                    "\nPartition {partition} has parked groups, and this may be one. Pass the subscription's park log as --park."
+                    "\nPartition {partition} has parked keys, and this may be one. Pass the subscription's park log as --park."
                 );
             }
             explanation.advice = explanation.advice.trim_start().to_owned();
@@ -174,7 +174,7 @@ fn merge(mut parts: Vec<Explanation<'_>>) -> Option<Explanation<'_>> {
     parts.into_iter().reduce(|mut first, later| {
         if later.unfinished > 0 {
             let (records, partition) = (count(later.unfinished, "record"), later.partition);
-            first.advice += &format!("\nThe log was resized: {records} of the group in partition {partition} must wait too.");
+            first.advice += &format!("\nThe log was resized: {records} of the key in partition {partition} must wait too.");
         }
         first.unfinished += later.unfinished;
         first.letters += later.letters;
@@ -228,13 +228,13 @@ async fn explain<'a>(
     };
     if refusal.is_some_and(|error| error.kind() == ErrorKind::Unsupported) {
         advice.push(
-            "The log was resized, and the record may wait for the group's records in an earlier partition, so it cannot be skipped. `Handle::explain` shows what it waits for."
+            "The log was resized, and the record may wait for the key's records in an earlier partition, so it cannot be skipped. `Handle::explain` shows what it waits for."
                 .to_owned(),
         );
     } else if let Some(head) = waiting {
         advice.push(match state {
             State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
-            State::Isolated => "The group is slow or stuck, and delays no other group. The application's log or `Handle::explain` shows its current turn.",
+            State::Isolated => "The key is slow or stuck, and delays no other key. The application's log or `Handle::explain` shows its current turn.",
             _ if found.records >= LONG_BACKLOG => "If the head record advances between two calls, the key is hot: slow down its producer or speed up its turns. Otherwise check that a member is running; its admin page or log shows retries and pauses.",
             _ => "Check that a member is running. The application's log or `Handle::explain` shows retries and pauses.",
         }.to_owned());
@@ -298,7 +298,7 @@ fn redrive_advice((location, group): &Entry<'_>) -> String {
     let (log, key) = (quote(&location.to_string()), names::of_group(group.group.as_ref()));
     let separator = if key.starts_with('-') { "-- " } else { "" };
     format!(
-        "Fix the cause, then run: procession {kind} redrive --dir {log} {separator}{}",
+        "Fix the cause, then run: procession {kind} redrive --log {log} {separator}{}",
         quote(&key)
     )
 }

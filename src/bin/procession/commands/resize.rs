@@ -13,7 +13,7 @@ use crate::output::{Output, note, phrases};
 /// A file log grows or shrinks while it is in use, and keeps the order of every key.
 ///
 /// A Kafka topic can only grow, and that cannot be undone. Stop its producers first, and restart them afterwards.
-/// The command refuses unless the subscriptions have finished every record and have no parked groups, and no
+/// The command refuses unless the subscriptions have finished every record and have no parked keys, and no
 /// transaction is open.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -60,7 +60,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         && to != from
         && let Err(error) = note_parked(&args).await
     {
-        note(&format!("the subscriptions were not checked for parked groups: {error}"));
+        note(&format!("the subscriptions were not checked for parked keys: {error}"));
     }
 
     let (name, count) = (&log.info().name, phrases::count(to.into(), "partition"));
@@ -89,8 +89,8 @@ async fn note_parked(args: &Args) -> Result<(), CliError> {
         }
         if !parked.is_empty() {
             note(&format!(
-                "subscription {name:?} has parked groups in {}; the new records of those that have moved wait or \
-                 are parked too, until you redrive or discard the groups",
+                "subscription {name:?} has parked keys in {}; the new records of those that have moved wait or \
+                 are parked too, until you redrive or discard those keys",
                 listed(&parked)
             ));
         }

@@ -9,7 +9,7 @@ use crate::location::LogArgs;
 use crate::output::table::{Side, Table};
 use crate::output::{Output, json, names, phrases};
 
-/// Show each partition's offsets, and each subscription's committed offset, lag and isolated groups
+/// Show each partition's offsets, and each subscription's committed offset, lag and isolated keys
 ///
 /// Works while the application runs. Lag is the number of offsets that the committed progress does not cover.
 #[derive(Debug, clap::Args)]
@@ -131,7 +131,7 @@ async fn describe(
     Ok(Isolated {
         key: key.flatten().map(|key| names::text(key.as_ref())),
         cursor: cursor.next.get(),
-        name: key.map_or_else(|| "a group".to_owned(), names::quoted),
+        name: key.map_or_else(|| "a key".to_owned(), names::quoted),
     })
 }
 
@@ -144,7 +144,7 @@ fn text(subscription: Option<&str>, members: &[Member], rows: &[Row<'_>]) -> Str
             [Some(row.partition.into()), Some(row.earliest), Some(row.end), row.committed, row.lag];
         let [a, b, c, d, e] =
             numbers.map(|number| number.map_or_else(|| "-".to_owned(), |it| it.to_string()));
-        let notes = [(row.is_retired, "retired"), (row.has_parked_groups, "has parked groups")];
+        let notes = [(row.is_retired, "retired"), (row.has_parked_groups, "has parked keys")];
         let notes: Vec<_> = notes.into_iter().filter_map(|(is, note)| is.then_some(note)).collect();
         let isolated = |it: &Isolated| format!("{} is isolated at offset {}", it.name, it.cursor);
         let open = row.open_transaction.map(|start| {

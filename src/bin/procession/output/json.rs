@@ -9,7 +9,8 @@ use super::names::text;
 #[derive(Debug, Serialize)]
 struct Group<'a> {
     letters: u64,
-    /// A redrive is pending.
+    redrive_requested: bool,
+    /// The former name of `redrive_requested`.
     ordered: bool,
     #[serde(flatten)]
     first: Common<'a>,
@@ -32,9 +33,13 @@ struct Record<'a> {
 #[derive(Debug, Serialize)]
 struct Common<'a> {
     /// `null` for records without a key.
+    key: Option<String>,
+    /// The former name of `key`.
     group: Option<String>,
     kind: String,
     /// The position in the dead-letter log, as `skip` and `supersede` take it.
+    id: String,
+    /// The former name of `id`.
     place: String,
     subscription: &'a str,
     /// `log`, `partition` and `offset` are the record's position in the source log.
@@ -54,10 +59,14 @@ fn common<'a>(
     (partition, offset): (Partition, Offset),
     letter: &'a Letter,
 ) -> Common<'a> {
+    let key = entry.group.as_ref().map(|group| text(group.as_ref()));
+    let id = format!("{partition}:{offset}");
     Common {
-        group: entry.group.as_ref().map(|group| text(group.as_ref())),
+        group: key.clone(),
+        key,
         kind: entry.kind.to_string(),
-        place: format!("{partition}:{offset}"),
+        place: id.clone(),
+        id,
         subscription: &letter.origin.subscription,
         log: letter.origin.log.to_string(),
         partition: letter.origin.partition.get(),
@@ -70,8 +79,8 @@ fn common<'a>(
 }
 
 pub(crate) fn group(entry: &GroupLetters) -> String {
-    let GroupLetters { letters, ordered, first, head, .. } = entry;
-    line(&Group { letters: *letters, ordered: *ordered, first: common(entry, *first, head) })
+    let GroupLetters { letters, ordered, first, ref head, .. } = *entry;
+    line(&Group { letters, redrive_requested: ordered, ordered, first: common(entry, first, head) })
 }
 
 pub(crate) fn letter(entry: &GroupLetters, place: (Partition, Offset), letter: &Letter) -> String {

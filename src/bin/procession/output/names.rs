@@ -15,7 +15,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     }
 }
 
-/// A group key that is safe to print and is accepted as `GROUP`.
+/// A group key that is safe to print and is accepted as `KEY`.
 pub(crate) fn of_group(group: Option<&GroupKey>) -> String {
     let Some(group) = group else { return "(no key)".to_owned() };
     let name = text(group.as_ref());
@@ -25,8 +25,8 @@ pub(crate) fn of_group(group: Option<&GroupKey>) -> String {
 /// The name of a group in a sentence.
 pub(crate) fn quoted(group: Option<&GroupKey>) -> String {
     match group {
-        Some(_) => format!("group \"{}\"", of_group(group)),
-        None => "the keyless group".to_owned(),
+        Some(_) => format!("key \"{}\"", of_group(group)),
+        None => "(no key)".to_owned(),
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Parses a `GROUP`.
+/// Parses a `KEY`.
 pub(crate) fn group(name: &str) -> Result<GroupKey, String> {
     let Some(digits) = name.strip_prefix(HEX) else { return Ok(name.into()) };
     let wrong = || format!("{digits:?} is not valid hex; use two digits per byte");
@@ -67,9 +67,7 @@ pub(crate) fn place(name: &str) -> Result<(Partition, Offset), String> {
     let place = name.split_once(':').and_then(|(partition, offset)| {
         Some((Partition::new(partition.parse().ok()?), Offset::new(offset.parse().ok()?)))
     });
-    place.ok_or_else(|| {
-        "expected two numbers such as 0:5, from the PLACE column of `show`".to_owned()
-    })
+    place.ok_or_else(|| "expected two numbers such as 0:5, from the ID column of `show`".to_owned())
 }
 
 #[cfg(test)]

@@ -17,13 +17,13 @@ pub(crate) fn records(list: &[GroupLetters]) -> String {
     count(letters, "record")
 }
 
-/// `group "case-7"`, `2 groups`
+/// `key "case-7"`, `2 keys`
 pub(crate) fn groups(list: &[GroupLetters]) -> String {
     match list.split_first() {
         Some((first, rest)) if rest.iter().all(|other| other.group == first.group) => {
             names::quoted(first.group.as_ref())
         }
-        _ => count(list.len() as u64, "group"),
+        _ => count(list.len() as u64, "key"),
     }
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn next_run(list: &[GroupLetters]) -> String {
 pub(crate) fn on_redrive(group: GroupLetters) -> String {
     match group.ordered {
         true => next_run(&[group]),
-        false => "when you redrive the group".to_owned(),
+        false => "when you redrive the key".to_owned(),
     }
 }
 

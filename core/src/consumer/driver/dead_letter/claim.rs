@@ -56,7 +56,7 @@ pub(crate) fn check_held_logs(config: &Config, progress: &Progress) -> Result<()
     match Marks::from_bytes(&progress.marks)?.letters.into_iter().find(|name| !used.contains(name)) {
         None => Ok(()),
         Some(name) => Err(config.error(ErrorKind::Config).with_hint(format!(
-            "groups are held in dead-letter log {name}, which no configured policy uses; continuing would \
+            "keys are held in dead-letter log {name}, which no configured policy uses; continuing would \
              reorder their records; configure that log, or call `abandon_letters()` if it is gone"
         ))),
     }
@@ -147,8 +147,9 @@ async fn load_index(
                 if count > 0 {
                     tracing::warn!(
                         subscription = &*engine.config.subscription,
-                        "partition {partition}: a seek skipped the replay of {count} dead letters; they are back in \
+                        "partition {}: a seek skipped the replay of {count} dead letters; they are back in \
                          log \"{}\"; redrive or discard them",
+                        engine.config.describe(partition),
                         info.name
                     );
                     // A claim loads only the letters before it.

@@ -19,7 +19,7 @@ pub(super) fn log_retry(engine: &Engine, log: usize, error: &Error) {
     if engine.locked(|state| state.dead_letters().should_log_retry(log, now)) {
         tracing::warn!(
             subscription = &*engine.config.subscription,
-            "cannot access dead-letter log \"{}\", so redrives and failed groups wait; retrying: {error}",
+            "cannot access dead-letter log \"{}\", so redrives and failed keys wait; retrying: {error}",
             engine.config.dead_letter_logs[log].info().name
         );
     }
@@ -36,7 +36,7 @@ pub(super) fn report_loss(
     let log = log.info().name.clone();
     if loss == Loss::HeldRecords && !engine.options().abandons_letters {
         return Err(engine.config.error(ErrorKind::Trimmed).in_partition(partition).with_hint(format!(
-            "parked records are missing from log \"{log}\", and newer records of their groups would overtake \
+            "parked records are missing from log \"{log}\", and newer records of their keys would overtake \
              them; seek to an earlier offset (`procession seek`) to replay them, or run once with \
              `abandon_letters()` to accept the loss"
         )));

@@ -26,7 +26,9 @@ pub(crate) async fn read_earlier(
             let (source, cache) =
                 (PartitionId::new(log, partition), cache.entry(partition).or_default());
             let view = read_view(engine, source, cache).await;
-            earlier.views.insert(partition, view.map_err(|error| error.in_partition(source))?);
+            earlier
+                .views
+                .insert(partition, view.map_err(|it| engine.config.in_partition(it, source))?);
         }
     }
     Ok(earlier)

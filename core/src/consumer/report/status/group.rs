@@ -192,7 +192,11 @@ impl fmt::Display for GroupStatus {
             Some(key) => write!(f, "\"{key}\"")?,
             None => f.write_str("(no key)")?,
         }
-        write!(f, " in partition {}: {}", self.partition, self.state)?;
+        write!(f, " in partition {}", self.partition.partition)?;
+        if self.partition.log.get() > 0 {
+            write!(f, " of log \"{}\"", self.log)?;
+        }
+        write!(f, ": {}", self.state)?;
         if let Some(age) = self.state_age {
             write!(f, " for {age:.0?}")?;
         }

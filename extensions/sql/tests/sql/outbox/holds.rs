@@ -32,7 +32,7 @@ crate::on_each_database! {
             assert!(status.oldest_age > Duration::ZERO && status.oldest_age < Duration::from_secs(600));
             let [held] = &outbox.held(&db.pool, 10).await.unwrap()[..] else { panic!() };
             assert_eq!((held.key.as_str(), held.sequence, &*held.error), (Some("a"), 2, "append: exceeds the size limit"));
-            assert!(warnings.contain(&format!("group \"a\": the key is held until record {} is", held.id)));
+            assert!(warnings.contain(&format!("key \"a\": the key is held until record {} is", held.id)));
 
             assert!(!outbox.retry(&db.pool, held.id + 1).await.unwrap());
             assert!(outbox.retry(&db.pool, held.id).await.unwrap());

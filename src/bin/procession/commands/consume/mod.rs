@@ -217,7 +217,7 @@ fn report(summary: &Summary, interrupted: usize, args: &Args) -> Result<(), CliE
         (0, blocked) => {
             let cause =
                 "by a record that cannot be parked, or by parked records from before a resize";
-            Err(format!("groups blocked {cause}: {blocked}").into())
+            Err(format!("keys blocked {cause}: {blocked}").into())
         }
         (open, _) => Err(format!(
             "records that did not finish within the shutdown timeout, and will run again: {open}"

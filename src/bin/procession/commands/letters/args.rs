@@ -44,75 +44,75 @@ impl Kind {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the groups, each with its first error
+    /// List the keys, each with its first error
     #[command(after_help = "Examples:
-  procession parked list --dir letters/parked
-  procession parked list --dir letters/parked --json | jq -r .group")]
+  procession parked list --log letters/parked
+  procession parked list --log letters/parked --json | jq -r .key")]
     List {
         #[command(flatten)]
-        log: LogDir,
+        log: LetterLog,
     },
-    /// Print a group's records in order, with payloads and errors
+    /// Print a key's records in order, with payloads and errors
     #[command(after_help = "Examples:
-  procession parked show --dir letters/parked case-7
-  procession parked show --dir letters/parked hex:00ff --json")]
+  procession parked show --log letters/parked case-7
+  procession parked show --log letters/parked hex:00ff --json")]
     Show {
         #[command(flatten)]
-        log: LogDir,
+        log: LetterLog,
         #[command(flatten)]
         group: OneGroup,
     },
-    /// Process a group's records again, in order, before its pending records
+    /// Process a key's records again, in order, before its pending records
     #[command(after_help = "Examples:
-  procession parked redrive --dir letters/parked case-7
-  procession parked redrive --dir letters/parked --all")]
+  procession parked redrive --log letters/parked case-7
+  procession parked redrive --log letters/parked --all")]
     Redrive {
         #[command(flatten)]
-        log: LogDir,
+        log: LetterLog,
         #[command(flatten)]
         groups: Groups,
     },
-    /// Drop a group's records permanently and let its newer records run
+    /// Drop a key's records permanently and let its newer records run
     #[command(after_help = "Examples:
-  procession parked discard --dir letters/parked case-7
-  procession parked discard --dir letters/parked --all --yes")]
+  procession parked discard --log letters/parked case-7
+  procession parked discard --log letters/parked --all --yes")]
     Discard {
         #[command(flatten)]
-        log: LogDir,
+        log: LetterLog,
         #[command(flatten)]
         groups: Groups,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Keep a group's records as dead letters and let its newer records run
+    /// Keep a key's records as dead letters and let its newer records run
     #[command(after_help = "Example:
-  procession parked release --dir letters/parked case-7")]
+  procession parked release --log letters/parked case-7")]
     Release {
         #[command(flatten)]
-        log: LogDir,
+        log: LetterLog,
         #[command(flatten)]
         group: OneGroup,
     },
-    /// Omit one record from its group's redrive
+    /// Omit one record from its key's redrive
     #[command(after_help = "Example:
-  procession parked skip --dir letters/parked 0:5")]
+  procession parked skip --log letters/parked 0:5")]
     Skip {
         #[command(flatten)]
-        log: LogDir,
-        /// The record's position in this log: the PLACE column of `show`
-        #[arg(value_name = "PARTITION:OFFSET", value_parser = names::place)]
+        log: LetterLog,
+        /// The record's ID from `show`, such as 0:5
+        #[arg(value_name = "ID", value_parser = names::place)]
         place: (Partition, Offset),
     },
-    /// Replace one record's payload for its group's redrive
+    /// Replace one record's payload for its key's redrive
     #[command(after_help = "Examples:
-  procession parked supersede --dir letters/parked 0:5 --payload '{\"state\":\"closed\"}'
-  procession parked supersede --dir letters/parked 0:5 --file fixed.json")]
+  procession parked supersede --log letters/parked 0:5 --payload '{\"state\":\"closed\"}'
+  procession parked supersede --log letters/parked 0:5 --file fixed.json")]
     Supersede {
         #[command(flatten)]
-        log: LogDir,
-        /// The record's position in this log: the PLACE column of `show`
-        #[arg(value_name = "PARTITION:OFFSET", value_parser = names::place)]
+        log: LetterLog,
+        /// The record's ID from `show`, such as 0:5
+        #[arg(value_name = "ID", value_parser = names::place)]
         place: (Partition, Offset),
         #[command(flatten)]
         new: Payload,
@@ -120,10 +120,10 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct LogDir {
+pub(crate) struct LetterLog {
     /// The dead-letter or park log: a folder, or kafka://HOST:PORT/TOPIC
-    #[arg(long, visible_alias = "log", value_name = "LOG", value_parser = Location::parser())]
-    pub(super) dir: Location,
+    #[arg(long = "log", alias = "dir", value_name = "LOG", value_parser = Location::parser())]
+    pub(super) location: Location,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
@@ -131,8 +131,8 @@ pub(crate) struct LogDir {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct OneGroup {
-    /// The group's key as `list` prints it: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "GROUP", value_parser = names::group)]
+    /// The key as `list` prints it: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "KEY", value_parser = names::group)]
     group: Option<GroupKey>,
     /// Select the records without a key
     #[arg(long)]
@@ -142,13 +142,13 @@ pub(crate) struct OneGroup {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Groups {
-    /// The group's key as `list` prints it: text, or bytes such as `hex:00ff`
-    #[arg(value_name = "GROUP", value_parser = names::group)]
+    /// The key as `list` prints it: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "KEY", value_parser = names::group)]
     group: Option<GroupKey>,
     /// Select the records without a key
     #[arg(long)]
     no_key: bool,
-    /// Select every group that `list` prints
+    /// Select every key that `list` prints
     #[arg(long)]
     all: bool,
 }

@@ -10,7 +10,7 @@ use procession::{
 };
 use serde::Serialize;
 
-use super::args::{Kind, LogDir, Selection};
+use super::args::{Kind, LetterLog, Selection};
 use super::open;
 use crate::error::CliError;
 use crate::output::phrases::{count, groups, next_run, on_redrive, records, source};
@@ -18,6 +18,8 @@ use crate::output::phrases::{count, groups, next_run, on_redrive, records, sourc
 /// The groups and records that a command applied to. Field names are stable.
 #[derive(Debug, Serialize)]
 pub(super) struct Change {
+    keys: usize,
+    /// The former name of `keys`.
     groups: usize,
     records: u64,
     pub(super) message: String,
@@ -25,20 +27,21 @@ pub(super) struct Change {
 
 impl Change {
     fn of(list: &[GroupLetters], message: String) -> Self {
-        Self { groups: list.len(), records: list.iter().map(|group| group.letters).sum(), message }
+        let records = list.iter().map(|group| group.letters).sum();
+        Self { keys: list.len(), groups: list.len(), records, message }
     }
 
     const fn of_one(message: String) -> Self {
-        Self { groups: 1, records: 1, message }
+        Self { keys: 1, groups: 1, records: 1, message }
     }
 }
 
 pub(super) async fn redrive(
     kind: Kind,
-    dir: &LogDir,
+    at: &LetterLog,
     selection: &Selection,
 ) -> Result<Change, CliError> {
-    let log = open::for_writing(dir).await?;
+    let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
     let list = open::select(&letters, kind, selection).await?;
     finish(try_join_all(list.iter().map(|entry| letters.redrive(entry))).await, &log).await?;
@@ -49,11 +52,11 @@ pub(super) async fn redrive(
 /// Asks for confirmation unless `yes` is set.
 pub(super) async fn discard(
     kind: Kind,
-    dir: &LogDir,
+    at: &LetterLog,
     selection: &Selection,
     yes: bool,
 ) -> Result<Change, CliError> {
-    let log = open::for_writing(dir).await?;
+    let log = open::for_writing(at).await?;
     let list = open::select(&Letters::new(log.clone()), kind, selection).await?;
     let (total, group) = (records(&list), groups(&list));
     let log = if yes {
@@ -64,7 +67,7 @@ pub(super) async fn discard(
         if !confirm(&format!("Permanently discard {total} of {group}?")) {
             return Err("nothing was discarded; answer `y` or pass `--yes` to confirm".into());
         }
-        open::for_writing(dir).await?
+        open::for_writing(at).await?
     };
     let letters = Letters::new(log.clone());
     if !yes {
@@ -90,10 +93,10 @@ pub(super) async fn discard(
 
 pub(super) async fn release(
     kind: Kind,
-    dir: &LogDir,
+    at: &LetterLog,
     selection: &Selection,
 ) -> Result<Change, CliError> {
-    let log = open::for_writing(dir).await?;
+    let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
     let mut list = open::select(&letters, kind, selection).await?;
     let group = groups(&list);
@@ -112,10 +115,10 @@ pub(super) async fn release(
 
 pub(super) async fn skip(
     kind: Kind,
-    dir: &LogDir,
+    at: &LetterLog,
     place: (Partition, Offset),
 ) -> Result<Change, CliError> {
-    let log = open::for_writing(dir).await?;
+    let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
     let (entry, letter) = find(&log, &letters, kind, place).await?;
     finish(letters.skip(place).await, &log).await?;
@@ -125,11 +128,11 @@ pub(super) async fn skip(
 /// A `payload` of `None` is a tombstone.
 pub(super) async fn supersede(
     kind: Kind,
-    dir: &LogDir,
+    at: &LetterLog,
     place: (Partition, Offset),
     payload: Option<Vec<u8>>,
 ) -> Result<Change, CliError> {
-    let log = open::for_writing(dir).await?;
+    let log = open::for_writing(at).await?;
     let letters = Letters::new(log.clone());
     let (entry, letter) = find(&log, &letters, kind, place).await?;
     let what = match &payload {
@@ -164,7 +167,7 @@ async fn find(
             return Ok((found, letter));
         }
     }
-    let hint = format!("use a PLACE from `procession {word} show GROUP`");
+    let hint = format!("use an ID from `procession {word} show KEY`");
     Err(format!("no {word} record at {partition}:{from}; {hint}").into())
 }
 

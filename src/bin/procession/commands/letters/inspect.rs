@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use procession::{Letter, Letters, Timestamp};
 
-use super::args::{Kind, LogDir, Selection};
+use super::args::{Kind, LetterLog, Selection};
 use super::open;
 use crate::error::CliError;
 use crate::output::table::Side::{Left, Right};
@@ -12,14 +12,14 @@ use crate::output::table::{Table, width};
 use crate::output::{json, names, phrases};
 
 /// One line per group, then the totals.
-pub(super) async fn list(kind: Kind, dir: &LogDir, json: bool) -> Result<String, CliError> {
-    let letters = Letters::new(open::read_only(dir).await?);
+pub(super) async fn list(kind: Kind, at: &LetterLog, json: bool) -> Result<String, CliError> {
+    let letters = Letters::new(open::read_only(at).await?);
     let list = open::select(&letters, kind, &Selection::All).await?;
     if json {
         return Ok(list.iter().map(json::group).collect());
     }
     let mut table = Table::new([
-        ("GROUP", Left),
+        ("KEY", Left),
         ("KIND", Left),
         ("RECORDS", Right),
         ("SUBSCRIPTION", Left),
@@ -45,25 +45,21 @@ pub(super) async fn list(kind: Kind, dir: &LogDir, json: bool) -> Result<String,
         table.row(row, Vec::new());
     }
     let total = phrases::records(&list);
-    Ok(format!(
-        "{}{total} in {}\n",
-        table.print(width()),
-        phrases::count(list.len() as u64, "group")
-    ))
+    Ok(format!("{}{total} in {}\n", table.print(width()), phrases::count(list.len() as u64, "key")))
 }
 
 /// A group's records in order, with payloads and errors.
 pub(super) async fn show(
     kind: Kind,
-    dir: &LogDir,
+    at: &LetterLog,
     selection: &Selection,
     json: bool,
 ) -> Result<String, CliError> {
-    let letters = Letters::new(open::read_only(dir).await?);
+    let letters = Letters::new(open::read_only(at).await?);
     let list = open::select(&letters, kind, selection).await?;
     let (mut lines, mut count) = (String::new(), 0);
     let mut table = Table::new([
-        ("PLACE", Left),
+        ("ID", Left),
         ("SUBSCRIPTION", Left),
         ("PARTITION", Right),
         ("OFFSET", Right),

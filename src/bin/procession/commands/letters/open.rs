@@ -6,32 +6,32 @@ use procession::{
     AnyLog, Budget, Error, GroupLetters, LETTER_HEADER, Letters, Log, Partition, Position, Want,
 };
 
-use super::args::{Kind, LogDir, Selection};
+use super::args::{Kind, LetterLog, Selection};
 use crate::error::CliError;
 use crate::location::{IfMissing, Readable, open_for_writing};
 use crate::output::names;
 
 /// Works while a consumer has the log open. Never creates files.
-pub(super) async fn read_only(at: &LogDir) -> Result<Arc<dyn Log>, CliError> {
-    let log = Readable::open(&at.dir, &at.client).await?.log();
+pub(super) async fn read_only(at: &LetterLog) -> Result<Arc<dyn Log>, CliError> {
+    let log = Readable::open(&at.location, &at.client).await?.log();
     if holds_letters(&log).await? {
         return Ok(log);
     }
     Err(format!(
-        "{} is not a dead-letter or park log; set --dir to the log that the consumer \
+        "{} is not a dead-letter or park log; set --log to the log that the consumer \
          passes to `Policy::Park`, `Policy::Cascade` or `Policy::DeadLetter`",
-        at.dir
+        at.location
     )
     .into())
 }
 
 /// Takes the lock of a file log, or connects to the process that has it.
-pub(super) async fn for_writing(at: &LogDir) -> Result<AnyLog, CliError> {
+pub(super) async fn for_writing(at: &LetterLog) -> Result<AnyLog, CliError> {
     // Check first: opening another log for writing would run its recovery.
     drop(read_only(at).await?);
     let if_locked = "If that is a running consumer, stop it first, or call `Letters` on this log \
                      from inside it. `list` and `show` work without the lock.";
-    open_for_writing(&at.dir, &at.client, IfMissing::Fail, if_locked).await
+    open_for_writing(&at.location, &at.client, IfMissing::Fail, if_locked).await
 }
 
 /// Every record in a dead-letter log has the header, so checking one per partition is enough.
@@ -73,7 +73,7 @@ pub(super) async fn select(
                 &format!("; for its {}, run `procession {other} list`", kind.other().plural());
         }
         (Selection::Group(_), true) => {
-            message += &format!("; run `procession {word} list` to see its groups");
+            message += &format!("; run `procession {word} list` to see its keys");
         }
         (Selection::All, true) => {}
     }

@@ -12,7 +12,7 @@ use crate::output::Output;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession plan --rate 500 --service-ms 40 --skew 0.02
-  procession plan --groups 2000 --wait-ms 200 --service-ms 10 --cores 12")]
+  procession plan --keys 2000 --wait-ms 200 --service-ms 10 --cores 12")]
 #[command(group = clap::ArgGroup::new("load").args(["rate", "wait_ms", "partitions"]).required(true).multiple(true))]
 pub(crate) struct Args {
     /// The mean time that the handler takes for one record, in milliseconds
@@ -21,10 +21,10 @@ pub(crate) struct Args {
     /// The peak rate, in records per second
     #[arg(long, value_name = "N", value_parser = positive)]
     rate: Option<f64>,
-    /// The peak number of active groups: keys with a record waiting or running
-    #[arg(long, value_name = "N")]
+    /// The peak number of active keys: those with a record waiting or running
+    #[arg(long = "keys", alias = "groups", value_name = "N")]
     groups: Option<NonZeroU32>,
-    /// The time in which every active group must get a turn, in milliseconds
+    /// The time in which every active key must get a turn, in milliseconds
     #[arg(long, value_name = "MS", value_parser = positive, requires = "groups")]
     wait_ms: Option<f64>,
     /// The busiest key's share of the records, from 0 to 1
@@ -74,7 +74,7 @@ fn text(plan: &Plan) -> String {
     }));
     lines.extend(plan.threads.as_ref().map(|threads| {
         format!(
-            "Threads      {} by partitions x groups per partition x 1.5, but {} by 4 x cores",
+            "Threads      {} by partitions x keys per partition x 1.5, but {} by 4 x cores",
             threads.by_groups, threads.by_cores
         )
     }));

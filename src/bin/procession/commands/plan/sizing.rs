@@ -87,7 +87,7 @@ impl Plan {
             ));
         } else if let Some(groups) = load.groups.filter(|groups| busy >= *groups as f64) {
             warnings.push(format!(
-                "The rate needs {} turns at once, and only {groups} groups are active. Batch \
+                "The rate needs {} turns at once, and only {groups} keys are active. Batch \
                  records, or use a finer key.",
                 round(busy)
             ));
@@ -104,7 +104,7 @@ impl Plan {
             self.threads.as_ref().filter(|threads| threads.conflict).zip(load.wait_ms)
         {
             warnings.push(format!(
-                "The thread rules conflict: {} against {}. On {1} threads a group waits {:.0} ms, \
+                "The thread rules conflict: {} against {}. On {1} threads a key waits {:.0} ms, \
                  and the budget is {budget} ms. Async handlers need no thread per turn: set the \
                  concurrency instead.",
                 threads.by_groups, threads.by_cores, threads.wait_ms
@@ -155,8 +155,8 @@ impl Workload {
             )
         }));
         list.push(match self.groups {
-            Some(groups) => format!("{groups} groups are active at once."),
-            None => "There are more active groups than turns (--groups).".to_owned(),
+            Some(groups) => format!("{groups} keys are active at once."),
+            None => "There are more active keys than turns (--keys).".to_owned(),
         });
         list.extend(self.wait_ms.map(|wait_ms| {
             format!("Each must get a turn within {wait_ms} ms, on {} cores.", self.cores)
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn the_two_thread_rules_are_printed_and_their_conflict_is_flagged() {
         let plan = Plan::new(&groups());
-        assert!(plan.warnings[0].contains("3840 against 48. On 48 threads a group waits 417 ms"));
+        assert!(plan.warnings[0].contains("3840 against 48. On 48 threads a key waits 417 ms"));
         assert!(Plan::new(&Workload { cores: 960, ..groups() }).warnings.is_empty());
     }
 
@@ -242,6 +242,6 @@ mod tests {
         assert!(hot.warnings[0].contains("gets 50 records/s, but one key is limited to 25"));
         let few = Plan::new(&Workload { groups: Some(10), ..orders() });
         assert_eq!((few.concurrency, few.capacity), (10, 250.0));
-        assert!(few.warnings[0].contains("only 10 groups"));
+        assert!(few.warnings[0].contains("only 10 keys"));
     }
 }
