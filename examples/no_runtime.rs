@@ -6,7 +6,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use procession::{FileLog, Record, Turn};
+use procession::{AnyLog, Record, Turn};
 
 const ORDERS: u32 = 20;
 const STATES: [&str; 4] = ["placed", "paid", "packed", "shipped"];
@@ -14,7 +14,7 @@ const STATES: [&str; 4] = ["placed", "paid", "packed", "shipped"];
 fn main() -> Result<(), Box<dyn Error>> {
     let folder = tempfile::tempdir()?;
     futures::executor::block_on(async {
-        let log = FileLog::open(folder.path().join("orders")).await?;
+        let log = AnyLog::open(folder.path().join("orders")).await?;
 
         let consumer = log.subscribe("warehouse").build()?;
         let handle = consumer.handle();

@@ -3,14 +3,14 @@
 //! `cargo run --features sqlite --example outbox_to_inbox`
 
 use procession::sql::{Inbox, Outbox, migrate};
-use procession::{BoxError, FileLog, Record, SeekTo};
+use procession::{AnyLog, BoxError, Record, SeekTo};
 use sqlx::SqlitePool;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteJournalMode, SqlitePoolOptions};
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let folder = tempfile::tempdir()?;
-    let log = FileLog::open(folder.path().join("orders")).await?;
+    let log = AnyLog::open(folder.path().join("orders")).await?;
     let options = SqliteConnectOptions::new()
         .filename(folder.path().join("shop.db"))
         .create_if_missing(true)
@@ -40,7 +40,7 @@ async fn main() -> Result<(), BoxError> {
     Ok(())
 }
 
-async fn bill(pool: &SqlitePool, log: &FileLog) -> Result<(), BoxError> {
+async fn bill(pool: &SqlitePool, log: &AnyLog) -> Result<(), BoxError> {
     let inbox = Inbox::new(pool.clone());
     let run = inbox.run(log.subscribe("billing").until_end(), |tx, turn| {
         Box::pin(async move {

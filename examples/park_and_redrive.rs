@@ -2,13 +2,13 @@
 //!
 //! `cargo run --example park_and_redrive`
 
-use procession::{BoxError, Failure, FileLog, Letters, Policy, Record, Turn};
+use procession::{AnyLog, BoxError, Failure, Letters, Policy, Record, Turn};
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let folder = tempfile::tempdir()?;
-    let log = FileLog::open(folder.path().join("orders")).await?;
-    let parked = FileLog::open(folder.path().join("parked")).await?;
+    let log = AnyLog::open(folder.path().join("orders")).await?;
+    let parked = AnyLog::open(folder.path().join("parked")).await?;
     for event in ["placed", "paid", "shipped"] {
         for order in ["order-1", "order-2"] {
             log.producer().send(Record::new(order, event)).await?;

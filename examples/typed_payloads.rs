@@ -2,7 +2,7 @@
 //!
 //! `cargo run --features json --example typed_payloads`
 
-use procession::{BoxError, FileLog, Json, Record, typed};
+use procession::{AnyLog, BoxError, Json, Record, typed};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ struct Payment {
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let folder = tempfile::tempdir()?;
-    let log = FileLog::open(folder.path().join("payments")).await?;
+    let log = AnyLog::open(folder.path().join("payments")).await?;
 
     // Version 1 was a bare amount in euros.
     log.producer().send(Record::encode("order-7", &950, &Json::<u64>::version(1))?).await?;
