@@ -13,7 +13,7 @@ groups:
           summary: >-
             Partition {{ $labels.messaging_destination_partition_id }} of {{ $labels.messaging_destination_name }}
             has waited for one record for {{ $value | humanizeDuration }} in {{ $labels.messaging_consumer_group_name }}
-          description: The oldest groups on the admin page or in the status name the key. Explain it to see why it waits.
+          description: Find the oldest key on the admin page or in the status. Explain it to see why it waits.
 
       - alert: ProcessionPartitionBehind
         expr: procession_partition_oldest_age > 900
@@ -74,7 +74,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.messaging_consumer_group_name }} has {{ $labels.procession_state }} groups: {{ $value }}"
+          summary: "{{ $labels.messaging_consumer_group_name }} has {{ $labels.procession_state }} keys: {{ $value }}"
           description: Fix the cause, then redrive or release them.
 
       - alert: ProcessionDeadLetters
@@ -92,5 +92,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.messaging_consumer_group_name }} has groups near their retry limit: {{ $value }}"
+          summary: "{{ $labels.messaging_consumer_group_name }} has keys near their retry limit: {{ $value }}"
           description: The failure policy applies when their attempts are used up. The process's log has the errors.

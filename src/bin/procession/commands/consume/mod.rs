@@ -33,7 +33,18 @@ const ABANDON_CALL: &str = "`abandon_letters()`";
 /// Print a subscription's records or run a command for each, in order per key
 ///
 /// Progress is committed, so the next run continues where this one stopped. Ctrl-C or SIGTERM lets
-/// running commands finish for up to 30 s; a second one ends them.
+/// running commands finish for up to 30 s; a second one ends them. With --until-end, the exit
+/// code is 1 if a key is left blocked.
+///
+/// On Linux, a record that is printed to a pipe is done once it has been read. To survive a crash of
+/// the reader, use --exec.
+///
+/// Records without a key run in order per partition, with PROCESSION_KEY unset. A key that contains
+/// NUL is passed in `hex:` form.
+///
+/// A command has its own process group, so it cannot read the terminal. It does not inherit
+/// PROCESSION_ADMIN_TOKEN. On Linux, its children in other process groups are ended with it.
+/// Background processes of a successful command end with the consumer, unless started with `setsid`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession consume data/orders --subscription export --until-end --json
