@@ -41,7 +41,8 @@ mod unix {
 
     /// Programs such as `timeout` start a group of their own. They are found where `/proc` lists children.
     fn with_subgroups(groups: &[Group]) -> Vec<Group> {
-        let (mut found, mut processes) = (Vec::new(), groups.to_vec());
+        // Parents stay before their children: a shell that outlives its child runs its next command.
+        let (mut found, mut processes) = (Vec::new(), Vec::from_iter(groups.iter().rev().copied()));
         while let Some(process) = processes.pop() {
             if process.exists() && !found.contains(&process) {
                 found.push(process);
