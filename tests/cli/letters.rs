@@ -55,9 +55,12 @@ impl Office {
 
     /// With letters of the groups a (2, parked), b (3, parked) and c (1, dead).
     fn with_letters() -> Self {
-        let sent = [("a", "0"), ("b", "bad 0"), ("a", "bad 1"), ("c", "torn 0"), ("b", "1")];
-        let office = Self::new(&[&sent[..], &[("a", "2"), ("c", "1"), ("b", "2")]].concat());
-        assert_eq!(office.run(false), ["a 0", "c 1"]);
+        // Keys have no order within one run, so a first run parks b before a.
+        let office = Self::new(&[("a", "0"), ("b", "bad 0")]);
+        assert_eq!(office.run(false), ["a 0"]);
+        office.send(&[("a", "bad 1"), ("c", "torn 0"), ("b", "1")]);
+        office.send(&[("a", "2"), ("c", "1"), ("b", "2")]);
+        assert_eq!(office.run(false), ["c 1"]);
         office
     }
 
