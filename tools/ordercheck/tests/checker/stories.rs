@@ -3,8 +3,6 @@
 //! An event with `~ A3:7,9` behind it is not in the sound story; with it, the story shows exactly
 //! that. An event with `- A3:7,9` is in the sound story; without it, the story shows exactly that.
 
-mod support;
-
 use procession_ordercheck::{Checker, Options};
 
 const PLAIN: Options = Options {
@@ -17,7 +15,7 @@ const PLAIN: Options = Options {
 
 fn found(options: Options, history: &str) -> String {
     let mut checker = Checker::new(options);
-    for line in support::lines(history) {
+    for line in crate::support::lines(history) {
         checker.line(&line).unwrap_or_else(|error| panic!("{error}\n{line}"));
     }
     let anomalies = checker.finish().anomalies;

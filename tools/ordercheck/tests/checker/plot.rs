@@ -1,16 +1,12 @@
 //! The page that a history is drawn on.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
-mod support;
-
 use std::process::Command;
 
 use procession_ordercheck::{Options, Plot};
 
 fn page(history: &str) -> String {
     let mut plot = Plot::new(Options::default());
-    support::lines(history).iter().for_each(|line| plot.line(line).unwrap());
+    crate::support::lines(history).iter().for_each(|line| plot.line(line).unwrap());
     plot.finish("</title><b>&").1
 }
 
@@ -73,8 +69,11 @@ fn groups_with_anomalies_come_first_and_point_at_their_tickets() {
 fn the_program_writes_the_page_and_needs_nothing_else_for_it() {
     let dir = tempfile::tempdir().unwrap();
     let (history, out) = (dir.path().join("history"), dir.path().join("page.html"));
-    std::fs::write(&history, support::lines("own m=x ep=1\n stored o=1 g=a\n finish").join("\n"))
-        .unwrap();
+    std::fs::write(
+        &history,
+        crate::support::lines("own m=x ep=1\n stored o=1 g=a\n finish").join("\n"),
+    )
+    .unwrap();
     let program = || Command::new(env!("CARGO_BIN_EXE_ordercheck"));
     let output = program().arg("plot").arg(&history).arg("--out").arg(&out).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "A14, as `check` says");

@@ -2,8 +2,6 @@
 //!
 //! A case names what is to be found: codes with their lines, or nothing.
 
-mod support;
-
 use procession_ordercheck::{Checker, Malformed, Options, Report};
 
 const PLAIN: Options = Options {
@@ -20,7 +18,7 @@ const TWO: &str = "stored o=0 g=a seq=0\n stored o=1 g=a seq=1\n";
 
 fn judge(options: Options, history: &str) -> Result<Report, Malformed> {
     let mut checker = Checker::new(options);
-    for line in support::lines(history) {
+    for line in crate::support::lines(history) {
         checker.line(&line)?;
     }
     Ok(checker.finish())

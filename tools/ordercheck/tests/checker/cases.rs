@@ -1,4 +1,3 @@
-#![allow(clippy::unwrap_used, reason = "a case that cannot be read is a failed test")]
 //! Goal: every hand-made history of the folder `cases` is judged as its file says.
 //! Method: `NAME.jsonl` is the history, `NAME.expect` its options, the last line of the verdict, and
 //! why. Most were written from the text of the format alone.

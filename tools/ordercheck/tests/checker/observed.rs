@@ -1,8 +1,6 @@
 //! Goal: what procession tells its observers becomes a history that is sound and full.
 //! Method: members and a producer of a real run over memory, with handoffs, retries and skips.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::Mutex;
