@@ -1,5 +1,6 @@
 //! A file log that runs on the calling thread.
 
+use std::fs::File;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ use crate::disk::CountingDisk;
 use crate::support::Virtual;
 use crate::support::counting::ALLOCATIONS;
 
+const SEGMENT_BYTES: u64 = 4 << 20;
+
 pub(crate) struct Rig {
     pub(crate) world: Virtual,
     pub(crate) log: FileLog,
@@ -25,9 +28,14 @@ pub(crate) struct Rig {
 impl Rig {
     pub(crate) fn new() -> Self {
         let (world, folder) = (Virtual::new(), tempfile::tempdir().unwrap());
-        let options = FileLog::open(folder.path().join("log")).partitions(8).segment_bytes(4 << 20);
+        let path = folder.path().join("log");
+        let options = FileLog::open(&path).partitions(8).segment_bytes(SEGMENT_BYTES).entropy(1);
+        // The costs are those of a log whose first segment has grown to its full size.
+        drop(options.clone().open_blocking().unwrap());
+        let first = File::options().write(true).open(path.join("00000000000000000001.seg"));
+        first.unwrap().set_len(SEGMENT_BYTES).unwrap();
         let clock = Arc::new(VirtualClock(world.clone()));
-        let options = options.disk(Arc::new(CountingDisk)).clock(clock).entropy(1);
+        let options = options.disk(Arc::new(CountingDisk)).clock(clock);
         let (log, mut steps) = options.open_stepped().unwrap();
         while step(&mut steps) {}
         Self { world, log, steps, _folder: folder }
