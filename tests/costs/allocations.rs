@@ -24,7 +24,8 @@ fn turns_do_not_allocate() {
     let (turns, at_from, at_to) = (AtomicU64::new(0), Arc::default(), Arc::default());
     let (seen_from, seen_to): (Arc<AtomicU64>, Arc<AtomicU64>) =
         (Arc::clone(&at_from), Arc::clone(&at_to));
-    let consumer = log.subscribe("test").until_end();
+    // Commits allocate, and their number would depend on the speed of the machine.
+    let consumer = log.subscribe("test").commit_every(Duration::from_secs(3600)).until_end();
     let run = consumer.run(move |_| {
         let now = ALLOCATIONS.with(Cell::get);
         match turns.fetch_add(1, Ordering::SeqCst) {
