@@ -83,8 +83,11 @@ mod unix {
 
     fn closes_within(timeout: Option<&Timespec>) -> bool {
         let stdout = io::stdout();
-        // Errors and hang-ups are reported without being requested.
-        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
+        // Linux reports a hang-up without being asked, but macOS does not. There, a socket whose peer has only stopped
+        // writing would hang up too, so it is requested only for a pipe.
+        let mut requested = PollFlags::empty();
+        requested.set(PollFlags::HUP, cfg!(target_vendor = "apple") && is_stdout_a_pipe());
+        let mut watched = [PollFd::new(&stdout, requested)];
         let polled = rustix::io::retry_on_intr(|| poll(&mut watched, timeout));
         polled.is_ok() && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
     }
