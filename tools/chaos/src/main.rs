@@ -11,29 +11,46 @@
 //! What it does not show: a killed process leaves the page cache behind, so nothing here depends on a
 //! sync. Power loss is a matter for the simulation.
 
+#[cfg(unix)]
 mod barriers;
+#[cfg(unix)]
 mod clock;
+#[cfg(unix)]
 mod deck;
+#[cfg(unix)]
 mod driver;
+#[cfg(unix)]
 mod ground;
+#[cfg(unix)]
 mod interrupt;
+#[cfg(unix)]
 mod joint;
-#[cfg(feature = "kafka")]
+#[cfg(all(unix, feature = "kafka"))]
 mod kafka;
+#[cfg(unix)]
 mod process;
+#[cfg(unix)]
 mod proof;
+#[cfg(unix)]
 mod shared;
+#[cfg(unix)]
 mod sink;
+#[cfg(unix)]
 mod story;
+#[cfg(unix)]
 mod tally;
+#[cfg(unix)]
 mod verdict;
+#[cfg(unix)]
 mod worker;
 
 use std::process::ExitCode;
 
+#[cfg(unix)]
 use clap::{Parser, Subcommand};
 
 /// Real processes, killed and stopped, on a disk that fills up; the order of it all is checked.
+#[cfg(unix)]
 #[derive(Debug, Parser)]
 #[command(name = "procession-chaos", version)]
 struct Cli {
@@ -41,6 +58,7 @@ struct Cli {
     command: Command,
 }
 
+#[cfg(unix)]
 #[derive(Debug, Subcommand)]
 enum Command {
     /// On a file log. Exit 0: sound; 1: an anomaly, or too little happened to mean anything; 2: it
@@ -72,6 +90,7 @@ enum Command {
     KafkaLife(kafka::Life),
 }
 
+#[cfg(unix)]
 fn main() -> ExitCode {
     let ended = match Cli::parse().command {
         Command::Life(life) => worker::live(life).map(|()| true),
@@ -98,4 +117,10 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+#[cfg(not(unix))]
+fn main() -> ExitCode {
+    eprintln!("procession-chaos stops and kills processes with signals, so it needs Unix");
+    ExitCode::from(2)
 }

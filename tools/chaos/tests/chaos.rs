@@ -1,5 +1,6 @@
 //! Runs of the driver, short ones: that they find nothing, and that they can find something.
 
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 use std::collections::HashMap;

@@ -1,9 +1,8 @@
 //! The log: one text file per partition, with an in-memory index of line positions.
 
 use std::fs::{File, OpenOptions};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::num::NonZeroU32;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
@@ -94,7 +93,8 @@ impl Lines {
             end += text.len() as u64;
             text.clear();
         }
-        file.set_len(end)?;
+        // Windows cannot truncate a file that is open for appending.
+        OpenOptions::new().write(true).open(path)?.set_len(end)?;
         Ok(Self { file, starts, end })
     }
 
@@ -103,7 +103,10 @@ impl Lines {
         let end = self.starts.get(offset + 1).map_or(self.end, |(next, _)| *next);
         let mut bytes = vec![0; (end - start) as usize];
         let failed = || Error::new(ErrorKind::Unavailable, "read a line of the log");
-        self.file.read_exact_at(&mut bytes, start).map_err(|e| failed().caused_by(e))?;
+        // The position is free to move: all access is under one lock, and writes always append.
+        let mut file = &self.file;
+        let read = file.seek(SeekFrom::Start(start)).and_then(|_| file.read_exact(&mut bytes));
+        read.map_err(|e| failed().caused_by(e))?;
         line::read(std::str::from_utf8(&bytes).map_err(|e| failed().caused_by(e))?)
     }
 }
