@@ -111,6 +111,5 @@ async fn run(args: &Args) -> Result<ExitCode, BoxError> {
 }
 
 async fn open(paths: &Paths, name: &str) -> Result<FileLog, BoxError> {
-    // Small segments: the example does not need 128 MiB of disk for each.
-    Ok(FileLog::open(paths.dir.join(name)).segment_bytes(8 << 20).await?)
+    Ok(FileLog::open(paths.dir.join(name)).await?)
 }

@@ -19,7 +19,7 @@ pub(crate) async fn others_slowdown(
     interrupt: &Interrupt,
 ) -> Result<Option<f64>, BoxError> {
     let folder = tempfile::Builder::new().prefix("poison-measure-").tempdir()?;
-    let open = |name: &str| FileLog::open(folder.path().join(name)).segment_bytes(8 << 20);
+    let open = |name: &str| FileLog::open(folder.path().join(name));
     let (log, letters) = (open("events.log").await?, open("letters.log").await?);
     append::missing_rows(&log, data).await?;
     let out = Output::open(&folder.path().join("out.csv"))?;

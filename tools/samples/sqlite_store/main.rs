@@ -93,8 +93,7 @@ async fn run(
     dir: &Path,
     on_start: impl FnOnce(Handle) -> Result<(), BoxError>,
 ) -> Result<(u64, Verdict), BoxError> {
-    // Small segments: the example does not need 128 MiB of disk.
-    let log = FileLog::open(dir.join("transfers.log")).segment_bytes(8 << 20).await?;
+    let log = FileLog::open(dir.join("transfers.log")).await?;
     transfers::append_missing(&log, args.records, args.groups).await?;
 
     let store = SqliteStore::open(dir.join("bank.db")).await?;
