@@ -21,6 +21,8 @@
 // Layers, lowest first. A module imports only from earlier layers:
 // `sync`, `errors`, `format` < `disk`, `worker` < `segment` < `retention` < `requests`
 // < `progress` < `append` < `recovery` < `read`, `maintenance`, `socket`, `verify` < `api`, `leases`.
+#![cfg_attr(not(unix), allow(dead_code, reason = "sharing a log needs Unix"))]
+
 mod api;
 mod append;
 pub mod disk;

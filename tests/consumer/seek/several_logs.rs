@@ -16,7 +16,11 @@ fn files(shared: bool) -> (tempfile::TempDir, FileLog, FileLog) {
     let folder = tempfile::tempdir().unwrap();
     let open = |name| {
         let options = FileLog::open(folder.path().join(name)).partitions(1).segment_bytes(4 << 20);
-        if shared { options.shared().open_blocking() } else { options.open_blocking() }.unwrap()
+        match shared {
+            #[cfg(unix)]
+            true => options.shared().open_blocking().unwrap(),
+            _ => options.open_blocking().unwrap(),
+        }
     };
     let (orders, payments) = (open("orders"), open("payments"));
     block_on(fill(payments.clone(), round_robin(3, 10)));

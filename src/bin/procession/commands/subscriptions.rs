@@ -85,6 +85,7 @@ impl Subscriptions {
     }
 
     /// The members that hold leases on a file log. If its primary cannot be asked, that is noted and there are none.
+    #[cfg_attr(not(unix), expect(unused_variables, reason = "sharing a log needs Unix"))]
     pub(super) async fn members(&self, name: &str) -> Vec<Member> {
         #[cfg(unix)]
         #[allow(irrefutable_let_patterns, reason = "without the feature `kafka`")]
