@@ -39,8 +39,7 @@ impl Shop {
         dir: &Path,
         interrupt: Interrupt,
     ) -> Result<Self, BoxError> {
-        // Small segments: the example does not need 128 MiB of disk for each.
-        let open = |name| FileLog::open(dir.join(name)).partitions(4).segment_bytes(8 << 20);
+        let open = |name| FileLog::open(dir.join(name)).partitions(4);
         let database = dir.join("orders.db");
         let store = SqliteStore::open_waiting(&database, LOCK_WAIT_MAX).await?;
         let desk = store.connect().await?;
