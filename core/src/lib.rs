@@ -24,6 +24,7 @@ mod inspect;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
 mod log;
+mod log_info;
 mod membership;
 #[cfg(feature = "metrics")]
 mod metrics;

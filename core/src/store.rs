@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
-use crate::log::LogInfo;
+use crate::log_info::LogInfo;
 use crate::types::{Epoch, LogUuid, Offset, Partition, Progress};
 use crate::{Error, ErrorKind};
 

@@ -1,7 +1,14 @@
 //! The warnings and metrics of half messages.
 
 use super::message::{HalfId, HalfMessage};
-use super::table::Counts;
+
+/// Numbers of messages. Those that are unresolved are not counted as undecided.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
+    pub(super) undecided: usize,
+    pub(super) unresolved: usize,
+    pub(super) committed: usize,
+}
 
 /// Logs a message that has used up its check-backs. The token is omitted, because it may be personal data.
 pub(super) fn unresolved(spool: &str, message: &HalfMessage) {

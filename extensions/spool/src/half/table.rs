@@ -9,7 +9,7 @@ use procession_core::{Error, ErrorKind, GroupKey, Record, Timestamp};
 use super::doubts::Doubts;
 use super::entry::{Entry, OVERHEAD_BYTES};
 use super::message::{HalfId, HalfMessage};
-use super::report;
+use super::report::{self, Counts};
 use crate::spool::Holds;
 use crate::sync::lock;
 
@@ -38,14 +38,6 @@ pub(super) struct Now {
 pub(super) enum Decision {
     Commit,
     Rollback,
-}
-
-/// Numbers of messages. Those that are unresolved are not counted as undecided.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
-    pub(super) undecided: usize,
-    pub(super) unresolved: usize,
-    pub(super) committed: usize,
 }
 
 #[derive(Debug)]
