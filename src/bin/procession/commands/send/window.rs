@@ -75,10 +75,12 @@ pub(super) async fn send(mut rows: Rows, producer: &Producer) -> Result<Outcome,
                 match result {
                     Ok(_) => {
                         outcome.sent += 1;
-                        failed.iter_mut().for_each(|failed| failed.sent_after += 1);
+                        failed.iter_mut().for_each(|failed| failed.add_stored(line));
                     }
                     Err(error) => {
-                        failed.get_or_insert_with(|| Failed::new(line, &error)).add(error);
+                        failed
+                            .get_or_insert_with(|| Failed::new(line, error.error().clone()))
+                            .add(error.record().is_none());
                     }
                 }
             }
@@ -99,26 +101,54 @@ struct Failed {
     /// The sends that may have been stored all the same.
     unknown: usize,
     sent_after: usize,
+    /// The first and last line of each run of those that were stored.
+    stored_lines: Vec<(u64, u64)>,
+    is_last_stored: bool,
 }
 
 impl Failed {
-    fn new(first_line: u64, error: &SendError) -> Self {
-        let first_error = error.error().clone();
-        Self { first_line, first_error, unknown: 0, sent_after: 0 }
+    const fn new(first_line: u64, first_error: Error) -> Self {
+        Self {
+            first_line,
+            first_error,
+            unknown: 0,
+            sent_after: 0,
+            stored_lines: Vec::new(),
+            is_last_stored: false,
+        }
     }
 
-    fn add(&mut self, error: SendError) {
-        self.unknown += usize::from(error.into_record().is_none());
+    fn add(&mut self, is_unknown: bool) {
+        self.unknown += usize::from(is_unknown);
+        self.is_last_stored = false;
+    }
+
+    fn add_stored(&mut self, line: u64) {
+        self.sent_after += 1;
+        match self.stored_lines.last_mut() {
+            Some((_, last)) if self.is_last_stored => *last = line,
+            _ => self.stored_lines.push((line, line)),
+        }
+        self.is_last_stored = true;
     }
 
     fn message(&self) -> String {
-        let Self { first_line, first_error, unknown, sent_after } = self;
+        let Self { first_line, first_error, unknown, sent_after, stored_lines, .. } = self;
         let text = format!("cannot send line {first_line}: {first_error}");
         if sent_after + unknown == 0 {
             return text;
         }
-        format!(
+        let text = format!(
             "{text}\nOf the records from that line on, {sent_after} were stored and {unknown} more may have been."
+        );
+        if stored_lines.is_empty() {
+            return text;
+        }
+        let runs: Vec<_> =
+            stored_lines.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+        format!(
+            "{text}\nStored ahead of that line: lines {}. Sending them again repeats them.",
+            runs.join(", ")
         )
     }
 }
@@ -132,4 +162,25 @@ fn read_ahead(rows: Rows) -> Result<mpsc::Receiver<<Rows as Iterator>::Item>, Cl
     });
     reading.map_err(|e| format!("cannot start a thread: {e}"))?;
     Ok(receiver)
+}
+
+#[cfg(test)]
+mod tests {
+    use procession::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn the_error_names_the_lines_that_were_stored_after_a_refused_one() {
+        let mut failed = Failed::new(4, Error::new(ErrorKind::Full, "append"));
+        for line in 4..12 {
+            match line {
+                6 | 7 | 8 | 10 => failed.add_stored(line),
+                _ => failed.add(false),
+            }
+        }
+        let message = failed.message();
+        assert!(message.contains("4 were stored and 0 more"), "{message}");
+        assert!(message.contains("lines 6-8, 10-10."), "{message}");
+    }
 }
