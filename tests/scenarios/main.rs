@@ -90,7 +90,9 @@ fn check(seeds: Range<u64>, kafka: bool) -> BTreeMap<&'static str, u64> {
             drop(totals);
             println!("seed {seed}: {}: {}", fault.rule, fault.detail);
             if is_first {
-                report(scenario, outcome, seeds.end - seeds.start == 1);
+                // A run on real threads may never fail in the same way again.
+                let with_history = seeds.end - seeds.start == 1 || !scenario.is_simulated();
+                report(scenario, outcome, with_history);
             }
         }
     };
