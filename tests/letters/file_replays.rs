@@ -129,7 +129,7 @@ fn a_replay_of_records_before_parked_ones_across_a_retention_gap_is_refused() {
         assert!(error.to_string().contains("a later record with key \"key\" is parked"), "{error}");
         if discards {
             block_on(Letters::new(logs.parked.clone()).discard("key")).unwrap();
-            assert_eq!(logs.run(""), "yzc");
+            assert_eq!(logs.run(""), "yzac");
         } else {
             let (partition, offset) = (error.partition().unwrap(), error.offset().unwrap());
             let seek = seek(SeekTo::Offset(offset.after())).partition(partition.partition);
@@ -137,6 +137,14 @@ fn a_replay_of_records_before_parked_ones_across_a_retention_gap_is_refused() {
             assert_eq!(logs.redrive(), "abc");
         }
     }
+}
+
+#[test]
+fn a_seek_across_a_retention_gap_replays_records_whose_discard_is_pending() {
+    let logs = park_across_a_gap("z");
+    block_on(Letters::new(logs.parked.clone()).discard("key")).unwrap();
+    block_on(logs.source.offsets("test").seek(SeekTo::Earliest).execute()).unwrap();
+    assert_eq!(logs.run(""), "zac");
 }
 
 #[test]

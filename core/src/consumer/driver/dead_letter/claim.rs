@@ -179,7 +179,7 @@ async fn load_index(
             }
             let complete = || with_predecessors(engine, partition, progress, &absorbed).boxed();
             let mut uncovered = retry(engine, wanted, waits, complete).await?;
-            uncovered.extend(not_replayed);
+            uncovered.extend(not_replayed.into_iter().filter(|it| !is_leaving(&loaded, it)));
             uncovered.sort_by_key(|record| record.stored.offset);
             return Ok(LoadedIndex { uncovered, ..loaded });
         }
@@ -249,13 +249,11 @@ async fn check_replay(
     engine: &Engine,
     partition: PartitionId,
     progress: &Progress,
-    LoadedIndex { index, .. }: &LoadedIndex,
+    loaded: &LoadedIndex,
     held: &[Uncovered],
 ) -> Result<(), Error> {
     let stays = |letter: &&Uncovered| {
-        let group = letter.stored.key().cloned();
-        let is_leaving = index.is_redriving(&group) && index.is_dropped(letter.at, &group);
-        index.holds(&group).is_some() && !is_leaving
+        loaded.index.holds(&letter.stored.key().cloned()).is_some() && !is_leaving(loaded, letter)
     };
     let held: Vec<_> = held.iter().filter(stays).cloned().collect();
     let all = with_predecessors(engine, partition, progress, &held).await?;
@@ -270,6 +268,12 @@ async fn check_replay(
          the source of that one; seek to offset {} or later and redrive the key first, or discard its parked records",
         offset.after()
     )))
+}
+
+/// Whether a command is about to drop the letter. A replay then delivers its source like any other record.
+fn is_leaving(LoadedIndex { index, .. }: &LoadedIndex, letter: &Uncovered) -> bool {
+    let group = letter.stored.key().cloned();
+    index.is_redriving(&group) && index.is_dropped(letter.at, &group)
 }
 
 /// The part of an unfinished replay that a seek has skipped, and the part that is still to come.
