@@ -39,7 +39,7 @@ pub(super) fn poll(
 }
 
 fn woken(by: &Receiver<&'static str>) -> &'static str {
-    by.recv_timeout(PATIENCE).expect("the timer wakes somebody")
+    by.recv_timeout(PATIENCE).expect("the timer calls its waker")
 }
 
 #[test]

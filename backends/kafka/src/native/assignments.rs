@@ -1,18 +1,16 @@
 //! Asks a group's coordinator which partitions its members own.
 
-use std::ffi::CString;
 use std::time::Duration;
 
+use rdkafka::bindings;
 use rdkafka::bindings::rd_kafka_consumer_group_state_t::RD_KAFKA_CONSUMER_GROUP_STATE_STABLE as STABLE;
-use rdkafka::bindings::{self, rd_kafka_admin_op_t};
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::admin::{response, send_to_coordinator};
 use super::code;
 use super::event::{PartitionOffset, locations};
-use super::ffi::{array, result};
-use super::queue::Queue;
+use super::ffi::result;
+use super::groups::describe_group;
 
 /// The partitions of all members. Fails with [`Code::RebalanceInProgress`] unless the group is stable.
 pub(crate) fn assigned_partitions<C: ClientContext>(
@@ -20,23 +18,9 @@ pub(crate) fn assigned_partitions<C: ClientContext>(
     group: &str,
     within: Duration,
 ) -> Result<Vec<PartitionOffset>, Code> {
-    let group = CString::new(group).map_err(|_| Code::InvalidArgument)?;
-    let queue = Queue::new(client);
-    let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS;
-    // SAFETY: the call copies its arguments.
-    send_to_coordinator(client, &queue, operation, |client, options, queue| unsafe {
-        bindings::rd_kafka_DescribeConsumerGroups(client, &mut group.as_ptr(), 1, options, queue);
-    });
-    let event = response(&queue, within)?;
-    // SAFETY: the event is alive, and owns the result, its descriptions, their members and their lists.
-    unsafe {
-        let answer = bindings::rd_kafka_event_DescribeConsumerGroups_result(event.0.as_ptr());
-        if answer.is_null() {
-            return Err(Code::Fail);
-        }
-        let mut count = 0;
-        let groups = bindings::rd_kafka_DescribeConsumerGroups_result_groups(answer, &mut count);
-        let group = *array(groups, count).first().ok_or(Code::Fail)?;
+    // SAFETY: the descriptions are alive during this call, and so are their members and their lists.
+    describe_group(client, group, within, |groups| unsafe {
+        let group = *groups.first().ok_or(Code::Fail)?;
         let error = bindings::rd_kafka_ConsumerGroupDescription_error(group);
         if !error.is_null() {
             result(code::rd_kafka_error_code(error))?;
@@ -52,5 +36,5 @@ pub(crate) fn assigned_partitions<C: ClientContext>(
             assigned.extend(partitions.into_iter().map(|(location, _)| location));
         }
         Ok(assigned)
-    }
+    })
 }

@@ -14,6 +14,7 @@ use super::admin::{response, send_to_coordinator};
 use super::code;
 use super::consumer::Consumer;
 use super::event::{CommittedOffset, Event, found};
+use super::ffi::array;
 use super::queue::Queue;
 use crate::support::time_left;
 
@@ -77,6 +78,23 @@ pub(crate) fn is_simple_group<C: ClientContext>(
     group: &str,
     within: Duration,
 ) -> Result<bool, Code> {
+    describe_group(client, group, within, |groups| {
+        let &[group] = groups else { return Ok(false) };
+        // SAFETY: the description is alive during this call.
+        Ok(unsafe {
+            bindings::rd_kafka_ConsumerGroupDescription_state(group) == EMPTY
+                && bindings::rd_kafka_ConsumerGroupDescription_is_simple_consumer_group(group) != 0
+        })
+    })
+}
+
+/// Asks the coordinator about a group. The descriptions in the response are alive while `read` runs.
+pub(super) fn describe_group<C: ClientContext, T>(
+    client: &Client<C>,
+    group: &str,
+    within: Duration,
+    read: impl FnOnce(&[*const bindings::rd_kafka_ConsumerGroupDescription_t]) -> Result<T, Code>,
+) -> Result<T, Code> {
     let group = CString::new(group).map_err(|_| Code::InvalidArgument)?;
     let queue = Queue::new(client);
     let operation = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS;
@@ -93,8 +111,6 @@ pub(crate) fn is_simple_group<C: ClientContext>(
         }
         let mut count = 0;
         let groups = bindings::rd_kafka_DescribeConsumerGroups_result_groups(answer, &mut count);
-        Ok(count == 1
-            && bindings::rd_kafka_ConsumerGroupDescription_state(*groups) == EMPTY
-            && bindings::rd_kafka_ConsumerGroupDescription_is_simple_consumer_group(*groups) != 0)
+        read(array(groups, count))
     }
 }
