@@ -21,6 +21,8 @@ pub(crate) struct Model<'a> {
     /// Each pause, with the keys that have started a turn since.
     pauses: BTreeMap<(Member, Option<Key>), BTreeSet<Key>>,
     released: BTreeSet<Key>,
+    /// Their letters were discarded. Until the consumer has read that command, it may write more.
+    discarded: BTreeSet<Key>,
     resized: bool,
     /// A seek has asked for a record that precedes a parked one whose source is gone.
     replay_is_blocked: bool,
@@ -75,6 +77,7 @@ impl<'a> Model<'a> {
             running: BTreeMap::new(),
             pauses: BTreeMap::new(),
             released: BTreeSet::new(),
+            discarded: BTreeSet::new(),
             resized: false,
             replay_is_blocked: false,
             refused: false,
@@ -189,6 +192,7 @@ impl<'a> Model<'a> {
 
     fn turn_began(&mut self, member: Member, first: Id) -> Result<(), Fault> {
         let key = self.record(first).key;
+        self.discarded.remove(&key);
         if self.running.insert(key, member).is_some() {
             return Err(Fault::new("overlap", format!("record {first} of key {key}")));
         }
@@ -317,7 +321,12 @@ impl<'a> Model<'a> {
             }
             _ => return,
         };
-        let mut held = BTreeSet::new();
+        let mut held = match reply {
+            Reply::Discarded { count, .. } if *count > letters.len() as u64 => {
+                self.discarded.clone()
+            }
+            _ => BTreeSet::new(),
+        };
         for (id, record) in
             self.records.iter_mut().filter(|it| key.is_none_or(|key| it.1.key == key))
         {
@@ -343,9 +352,14 @@ impl<'a> Model<'a> {
 
     fn returned(&mut self, reply: &Reply) {
         match reply {
-            Reply::Discarded { letters, .. } => self.change(letters, |it| {
-                (it.need, it.failed) = (Need::Never("ran after a discard"), false);
-            }),
+            Reply::Discarded { letters, .. } => {
+                if self.scenario.policy != OnFailure::DeadLetter {
+                    self.discarded.extend(letters.iter().map(|letter| letter.key));
+                }
+                self.change(letters, |it| {
+                    (it.need, it.failed) = (Need::Never("ran after a discard"), false);
+                });
+            }
             Reply::LetterSkipped(letter) => self.change(&[*letter], |it| it.need = LETTER_SKIPPED),
             Reply::Superseded(letter, version) => {
                 self.change(&[*letter], |it| it.version = *version);
