@@ -5,7 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures::StreamExt;
 use procession::{
@@ -18,6 +18,7 @@ use procession_slots::{Slots, SlotsOptions};
 
 use crate::common::{builder, ms, run_during};
 use crate::support::Virtual;
+use crate::support::hooked::{Call, Hooked};
 
 const SMALL: Budget = Budget::new(400, 1 << 20);
 
@@ -461,6 +462,49 @@ fn an_isolated_group_resumes_under_the_same_extractor_without_repeats() {
     let it = isolated();
     assert_eq!(finish(&it, it.builder()), (vec![], 0));
     assert!(it.done("a").split(' ').eq((0..2000).map(|n| format!("a:{n}"))));
+}
+
+#[test]
+fn cursors_stay_valid_after_a_claim_has_absorbed_dead_letters() {
+    let it = isolated();
+    let is_down = Arc::new(AtomicBool::new(false));
+    let fails = Arc::clone(&is_down);
+    let store =
+        Hooked::new(it.store.clone())
+            .fail_if(Call::Commit, ErrorKind::Unavailable, move || fails.load(Ordering::SeqCst));
+    let crashing = ConsumerBuilder::new("test", it.log.clone(), store).runtime(it.world.clone());
+    let crashing = crashing.ordering_key("prefix", prefix).budget(SMALL).on_exhausted(it.park());
+    it.bad.set("y:bad");
+    let script = async {
+        it.world.sleep(ms(500)).await;
+        is_down.store(true, Ordering::SeqCst);
+        it.send("y:bad y:next").await;
+        it.world.sleep(ms(500)).await;
+    };
+    let run = crashing.run_local(|turn| it.handle(turn));
+    drop(it.world.block_on(futures::future::select(Box::pin(run), Box::pin(script))));
+    it.running.take();
+    assert_eq!(it.world.block_on(it.letters().discard_all()).unwrap(), 2);
+    let builder = || it.builder().on_exhausted(it.park());
+    it.during(builder().budget(SMALL), async |_| it.world.sleep(ms(500)).await);
+    assert_eq!(finish(&it, builder()).0, [""; 0]);
+    assert_eq!((it.done("y"), it.waiting()), (String::new(), vec![]));
+}
+
+#[test]
+fn cursors_are_valid_before_the_reader_has_passed_the_ranges_of_an_earlier_claim() {
+    let payloads = (0..2100).map(|n| if n < 2000 { format!("a:{n} ") } else { format!("z{n}:0 ") });
+    let it = Fixture::new(&payloads.collect::<String>());
+    let second = async |_: &Handle| it.world.sleep(ms(1000)).await;
+    assert_eq!(it.during(it.builder(), second).isolations, 0);
+    let log = Hooked::new(it.log.clone()).on_read(async |log, wants, max| match wants[0].from {
+        from if from.get() > 1000 => std::future::pending().await,
+        _ => log.read(&wants, max).await,
+    });
+    let stalled = ConsumerBuilder::new("test", log, it.store.clone()).runtime(it.world.clone());
+    let stalled = stalled.ordering_key("prefix", prefix).budget(SMALL);
+    assert_eq!(it.during(stalled, second).isolations, 1);
+    assert_eq!(finish(&it, it.builder()), (vec![], 0));
 }
 
 #[test]

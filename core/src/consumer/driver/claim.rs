@@ -104,7 +104,7 @@ async fn claim(
                  subscription with `OffsetStore::forget`"
             )));
         }
-        let keys;
+        let mut keys;
         (progress, keys) = cursors::check(&engine, partition, &progress, wanted).await?;
         let mut highest = epoch;
         for fence in &config.options.fences {
@@ -123,6 +123,11 @@ async fn claim(
                     }
                     progress = progress
                         .and_records(diverted.map(|it| (it.stored.offset, it.stored.key())));
+                    if let Some(known) = keys.as_ref().filter(|it| it.end() < progress.end()) {
+                        let extended =
+                            cursors::extend(&engine, partition, (&progress, known), wanted);
+                        keys = Some(extended.await?);
+                    }
                     engine.locked(|state| state.dead_letters().set_loaded(claim, indexes));
                 }
                 Indexes::Conflict(epoch) => conflict = Some(epoch),

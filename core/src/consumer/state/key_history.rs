@@ -29,6 +29,10 @@ impl KeyHistory {
         Self { points: [(from, 0)].into(), end: from, sum: 0, spacing: 1 }
     }
 
+    pub(crate) const fn end(&self) -> Offset {
+        self.end
+    }
+
     /// Adds the records that it does not have yet. They have their ordering keys, and no other is below `next`.
     pub(crate) fn add(&mut self, records: &[Stored], next: Offset) {
         let known = records.partition_point(|it| it.offset < self.end);

@@ -47,6 +47,24 @@ pub(super) async fn check(
     Ok((progress, None))
 }
 
+/// Adds the keys of the records that dead letters have added to the progress, so that its next digest covers them.
+pub(super) async fn extend(
+    engine: &Engine,
+    partition: PartitionId,
+    (progress, keys): (&Progress, &KeyHistory),
+    wanted: impl Fn() -> bool + Sync,
+) -> Result<KeyHistory, Error> {
+    let read = async || {
+        let offset_at = |position| engine.log(partition).end(partition.partition, position);
+        let from = keys.end().max(offset_at(Position::Earliest).await?.unwrap_or_default());
+        let to = progress.end().min(offset_at(Position::End).await?.unwrap_or_default());
+        let mut keys = keys.clone();
+        read_keys(engine, partition, from..to, &mut keys, &wanted).await.map(|()| keys)
+    };
+    let waits = |error| Warning::ClaimWaits { partition, error };
+    retry(engine, &wanted, waits, || read().boxed()).await
+}
+
 pub(super) fn discard(
     engine: &Engine,
     partition: PartitionId,
@@ -77,12 +95,13 @@ fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) 
     discard(engine, partition, progress, why)
 }
 
-/// Whether only skipped records count as finished beyond the digest. An earlier version does not update it.
+/// Whether only records that are finished in any group count as finished beyond the digest. An earlier version does
+/// not update it.
 fn reaches_end(digest: &KeyDigest, progress: &Progress, isolated: &IsolatedProgress) -> bool {
     let skipped = progress.skipped().range(digest.to..).count() as u64;
     let end = isolated.others.end().max(digest.to);
-    let finished = end.get() - digest.to.get() - isolated.others.lag(digest.to, end);
-    finished <= skipped
+    let finished = |it: &Progress| end.get() - digest.to.get() - it.lag(digest.to, end);
+    finished(&isolated.others) <= skipped.max(finished(progress))
         && isolated
             .cursors
             .iter()
