@@ -12,7 +12,8 @@ use procession::{
 };
 use procession::{
     Budget, ConsumerBuilder, ErrorKind, Failure, FileLog, GroupState, Handle, Letters, Log, LogId,
-    Offset, Order, OutOfRange, Partition, PartitionId, Policy, Stall, Summary, Turn, Warning,
+    Offset, Order, OutOfRange, Partition, PartitionId, Policy, Retry, Stall, Summary, Turn,
+    Warning,
 };
 use procession_memory::{MemoryLog, MemoryStore};
 
@@ -387,8 +388,6 @@ fn beyond_the_limit_the_partition_waits_and_says_for_which_group() {
         });
     assert_eq!((summary.isolations, site.effects.assert_ordered_and_complete(3_001)), (0, 0));
     assert_eq!(site.warned(|it| matches!(it, Warning::IsolationFull { isolated: 0, .. })).len(), 1);
-    let refused = site.builder().isolated_groups_max(251).build().unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Config);
 }
 
 /// Handles 60,000 records of `groups` groups with turns of `millis(group, offset)`, and returns how many times the log was read.
@@ -430,9 +429,102 @@ fn fifty_lagging_groups_share_their_reads() {
 }
 
 #[test]
-fn nothing_is_read_twice_while_all_workers_are_busy() {
-    let (times, summary) = times_read(50, 32, |_, offset| 8 + offset % 5);
+fn a_backlog_of_very_many_groups_that_keeps_the_workers_busy_is_read_once() {
+    let (times, summary) = times_read(1_000, 32, |_, offset| 8 + offset % 5);
     assert!(summary.isolations == 0 && times <= 1.0, "read {times} times; {summary:?}");
+}
+
+#[test]
+fn long_groups_that_keep_the_workers_busy_share_their_reads() {
+    for groups in [50, 200] {
+        let (times, summary) = times_read(groups, 32, |_, offset| 8 + offset % 5);
+        println!("read {times} times; {} isolations", summary.isolations);
+        assert!(summary.isolations >= groups as u64 && times <= 4.0);
+    }
+}
+
+/// Runs for a second in which the groups of `round_robin` fail, and checks that this many others finish.
+fn healthy_groups_pass_failing_ones(
+    site: &Site,
+    builder: ConsumerBuilder,
+    healthy: usize,
+) -> Summary {
+    let handler = async |turn: Turn| {
+        if turn.group().unwrap().as_ref().starts_with(b"g") {
+            return Err(Failure::transient("endpoint is down").retry_after(ms(5_000)));
+        }
+        site.effects.add(&turn);
+        Ok(())
+    };
+    let builder = builder.retry(Retry::unlimited());
+    run_during(&site.world, builder, handler, async |_| {
+        site.world.sleep(ms(1_000)).await;
+        assert_eq!(site.healthy_done(), healthy);
+    })
+}
+
+#[test]
+fn thousands_of_failing_groups_delay_no_other_and_recover_after_a_restart() {
+    for (groups, each) in [(500, 60), (3_000, 10)] {
+        let healthy = (0..100).map(|n| (format!("healthy{n}"), "0".to_owned()));
+        let site = Site::new(round_robin(groups, groups * each).chain(healthy));
+        let builder = || site.builder().budget(Budget::new(12_000, 64 << 20));
+        let summary = healthy_groups_pass_failing_ones(&site, builder(), 100);
+        assert_eq!(summary.isolations, groups as u64);
+        site.finish(builder()).unwrap();
+        assert_eq!(site.effects.assert_ordered_and_complete(groups * each + 100), 0);
+        let progress = site.world.block_on(progress_of(&site.log, &site.store, 0));
+        assert_eq!(
+            (progress.next.get() as usize, progress.isolated()),
+            (groups * each + 100, None)
+        );
+    }
+}
+
+#[test]
+fn a_hundred_failing_groups_among_healthy_ones_fit_the_commit_metadata_of_kafka() {
+    let mut is_failing = [vec![true; 4_000], vec![false; 20_000]].concat();
+    fastrand::Rng::with_seed(1).shuffle(&mut is_failing);
+    let mut failing = round_robin(100, 4_000);
+    let record = |(n, is_failing)| match is_failing {
+        true => failing.next().unwrap(),
+        false => (format!("healthy{n}"), "0".to_owned()),
+    };
+    let site = Site::new(is_failing.into_iter().enumerate().map(record));
+    let builder =
+        || site.builder().budget(Budget::new(100_000, 64 << 20)).progress_bytes_max(3_000);
+    healthy_groups_pass_failing_ones(&site, builder(), 20_000);
+    site.finish(builder()).unwrap();
+    assert_eq!(site.effects.assert_ordered_and_complete(24_000), 0);
+}
+
+#[test]
+fn new_groups_run_at_once_behind_a_busy_backlog_that_exceeds_the_budget() {
+    for (partitions, bytes_max) in [(1, usize::MAX), (4, usize::MAX), (4, 3_000)] {
+        let (world, log) = (Virtual::new(), MemoryLog::new(partitions));
+        world.block_on(fill(log.clone(), round_robin(200, 100_000)));
+        let (sent_at, longest, count) = (Cell::new(ms(0)), Cell::new(ms(0)), Cell::new(0));
+        let handler = async |turn: Turn| {
+            if turn.group().unwrap().as_ref().starts_with(b"new") {
+                longest.set(longest.get().max(world.elapsed() - sent_at.get()));
+                count.set(count.get() + 1);
+            }
+            world.sleep(ms(10)).await;
+            Ok(())
+        };
+        let builder = builder(&world, &log, &MemoryStore::new()).concurrency(32);
+        let builder = builder.budget(Budget::new(20_000, 64 << 20)).progress_bytes_max(bytes_max);
+        run_during(&world, builder, handler, async |_| {
+            world.sleep(ms(1_000)).await;
+            for n in 1..=10 {
+                sent_at.set(world.elapsed());
+                fill(log.clone(), [(format!("new{n}"), "0".to_owned())]).await;
+                world.sleep(ms(200)).await;
+                assert_eq!(count.get(), n, "{partitions} partitions, {bytes_max} bytes");
+            }
+        });
+        assert!(longest.get() <= ms(150), "{:?} with {partitions} partitions", longest.get());
+    }
 }
 
 #[test]

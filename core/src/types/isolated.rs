@@ -33,7 +33,7 @@ const WITNESS_DISTANCE_MAX: u64 = (1 << 21) - 2;
 pub struct IsolatedProgress {
     /// The progress of all groups that have no cursor. It has no marks.
     pub others: Progress,
-    /// One for each isolated group.
+    /// One for each isolated group, sorted by [`group`](GroupCursor::group).
     pub cursors: Vec<GroupCursor>,
     /// Identifies the rule that assigned records to groups. The cursors are meaningless under another.
     pub(crate) ordering: u32,
@@ -67,6 +67,11 @@ impl IsolatedProgress {
     /// The most that the mark and the enclosing progress take beside the cursors and `others`.
     pub(crate) const HEAD_BYTES_MAX: usize = 12 + (1 + 3) + 4 + 4 + 10 + 2;
 
+    /// How much of a progress of `bytes` it may take beside `others`, whose ranges need the rest.
+    pub(crate) fn part_of(bytes: usize) -> usize {
+        bytes - (bytes / 8).max(512).min(bytes / 2)
+    }
+
     /// The most that it takes beside `others`.
     pub(crate) const fn bytes_max(&self) -> usize {
         Self::HEAD_BYTES_MAX + self.cursors.len() * GroupCursor::BYTES_MAX
@@ -96,7 +101,7 @@ impl IsolatedProgress {
 
     fn position(&self, key: Option<&GroupKey>) -> Option<usize> {
         let group = GroupCursor::hash(key.map(AsRef::as_ref));
-        self.cursors.iter().position(|cursor| cursor.group == group)
+        self.cursors.binary_search_by_key(&group, |cursor| cursor.group).ok()
     }
 
     /// Encodes it in front of the other `marks`. The enclosing progress keeps the finished ranges `kept`.
@@ -138,6 +143,7 @@ impl IsolatedProgress {
             let group = u64::from_be_bytes(*group);
             cursors.push(GroupCursor { group, next: Offset::new(offset), witness });
         }
+        cursors.sort_by_key(|cursor| cursor.group);
         let mut others = Progress::from_bytes(rest).ok()?;
         let covered = take_varint(&mut &std::mem::take(&mut others.marks)[..]).unwrap_or(0);
         Some((

@@ -82,9 +82,9 @@ impl KafkaLog {
     /// - The committed offset is the first unfinished record of any group. The cursors and the
     ///   progress of the other keys are in the commit metadata. Kafka's tools and `lag` count every
     ///   offset from there; `Handle::explain_partition` lists the isolated groups.
-    /// - The default 4,096 characters of metadata hold 87 isolated groups per partition, or about
-    ///   70 with a policy other than `Stop`. For more, raise `offset.metadata.max.bytes` on the
-    ///   brokers and `KafkaOptions::progress_bytes_max`; above 128, also `isolated_groups_max`.
+    /// - The default 4,096 characters of metadata hold about 140 isolated groups per partition, or
+    ///   110 with a policy other than `Stop`. For more, raise `offset.metadata.max.bytes` on the
+    ///   brokers and `KafkaOptions::progress_bytes_max`.
     /// - A second client per topic fetches the backlog again. It joins no consumer group, needs no
     ///   further ACL, and closes after 10 idle seconds. It keeps up to 32 MiB of records, beside
     ///   librdkafka's 4 MiB and one response per broker.

@@ -37,7 +37,7 @@ type OwnStore = (Arc<dyn OffsetStore>, Option<Announce>);
 /// | [`start`](Self::start) | [`Start::Earliest`] | |
 /// | [`concurrency`](Self::concurrency) | 256 turns | Ready groups wait, and run in rotation |
 /// | [`budget`](Self::budget) | 100,000 records, 64 MiB | Lagging groups are isolated; otherwise the partition is not read, and others continue |
-/// | [`isolated_groups_max`](Self::isolated_groups_max) | 128 per partition | A warning; further lagging groups can stall their partition |
+/// | [`isolated_groups_max`](Self::isolated_groups_max) | What the budget and the progress allow | A warning; further lagging groups can stall their partition |
 /// | [`progress_bytes_max`](Self::progress_bytes_max) | No limit | Records that would enlarge the progress wait |
 /// | [`retry`](Self::retry) | 8 attempts; 100 ms doubling up to 30 s, with jitter | The policy applies |
 /// | [`on_exhausted`](Self::on_exhausted) | [`Policy::Stop`] | |
@@ -304,8 +304,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Limits how many lagging groups of a partition are isolated at once. The default is 128, and 0 disables
-    /// isolation; [`build`](Self::build) rejects more than 250.
+    /// Limits how many lagging groups of a partition are isolated at once. By default, only the budget and the size
+    /// of the progress limit that. 0 disables isolation.
     ///
     /// A group lags if it is hot, slow, hung, backing off, blocked or paused. When such groups fill their
     /// partition's [`budget`](Self::budget) or [progress](Self::progress_bytes_max) while workers are idle, they
@@ -314,11 +314,15 @@ impl ConsumerBuilder {
     /// when it has caught up. See [`Warning::GroupIsolated`] and
     /// [`Handle::status`](crate::Handle::status).
     ///
+    /// While workers are busy, groups are isolated too, so that new groups do not wait for their backlog. That
+    /// requires that they hold 64 records each on average, and that the member finishes at most 50,000 records a
+    /// second.
+    ///
     /// The cursors are committed, so a restart or handoff repeats no more than usual. The committed offset stays at
     /// the oldest unfinished record, so lag counts everything above it.
     ///
-    /// A cursor takes up to 17 bytes of at most half of the progress after its other marks, which allows about 85 on
-    /// Kafka. A member isolates at most one group per 8 records, or 8 batches, of its budget. Beyond these limits it
+    /// A cursor takes up to 17 bytes of every commit of its partition, which allows about 140 on Kafka. A member
+    /// isolates at most one group per 2 records, or 8 batches, of its budget, and at most 200,000. Beyond these limits it
     /// reports [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the
     /// default executor.
     ///

@@ -11,7 +11,7 @@ mod retry;
 pub use breaker::CircuitBreaker;
 pub(super) use memory::{limit_records, with_overhead};
 pub use options::Start;
-pub(super) use options::{Announce, ISOLATED_GROUPS_MAX, Options};
+pub(super) use options::{Announce, Options};
 pub(super) use policy::Action;
 pub use policy::Policy;
 pub(super) use resolved::{Config, Rekeyed};

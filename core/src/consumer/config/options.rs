@@ -21,9 +21,6 @@ use crate::{AbsentKey, Error, ErrorKind};
 /// Makes a subscription count as running in a log, until the result is dropped.
 pub(crate) type Announce = Arc<dyn Fn(&Arc<str>) -> Box<dyn Send + Sync> + Send + Sync>;
 
-/// The highest value of `isolated_groups_max`.
-pub(crate) const ISOLATED_GROUPS_MAX: usize = 250;
-
 /// Where a subscription starts in a log for which it has no progress. The position is resolved once
 /// and stored by the first claim; later runs resume from the stored progress and ignore this
 /// setting.
@@ -99,7 +96,7 @@ impl Default for Options {
             policies: Policies::default(),
             budget: Budget::new(100_000, 64 << 20),
             progress_bytes_max: None,
-            isolated_groups_max: 128,
+            isolated_groups_max: usize::MAX,
             commit_every: Duration::from_millis(100),
             drain_within: Duration::from_secs(30),
             runtime: None,
@@ -234,9 +231,6 @@ impl Options {
         }
         if self.circuit_breaker.is_some_and(|it| it.probe_every.is_zero()) {
             return refuse("`probe_every` of the circuit breaker is zero; set a positive interval");
-        }
-        if self.isolated_groups_max > ISOLATED_GROUPS_MAX {
-            return refuse("`isolated_groups_max` must be at most 250");
         }
         if self.budget.is_spent() {
             return refuse("`budget` must allow at least 1 record and 1 byte");

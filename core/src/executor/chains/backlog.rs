@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::Chains;
-use super::cursors::Need;
+use super::cursors::{Feed, Need};
 use super::flow::Lookup;
 use super::live_claim::LiveClaim;
 use super::timers::Nanos;
@@ -34,9 +34,7 @@ impl Chains {
         let refill = self.claims.pool().refill_quarters();
         let claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
         let claims = claims.filter(|live| !live.draining && live.claim.partition.log == log);
-        let need = |live: &LiveClaim, quarters| {
-            live.cursors.next_read(live.window.fetch_position(), max, quarters, now)
-        };
+        let need = |live: &LiveClaim, quarters| live.cursors.next_read(max, quarters, now);
         let needs: Vec<_> = claims.map(|live| (live, need(live, refill))).collect();
         if !needs.iter().any(|(_, need)| matches!(need, Need::Read(..))) {
             return needs.iter().any(|(_, need)| *need == Need::Waiting).then(Vec::new);
@@ -53,12 +51,14 @@ impl Chains {
     pub(crate) fn admit_backlog(&mut self, claim: Claim, from: Offset, chunk: Chunk, now: Instant) {
         let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
+        let max = self.claims.pool().per_group();
         let Some(live) = self.claims.live_mut(slot).filter(|live| !live.draining) else { return };
         let (before, end) = (live.held, chunk.next.min(live.window.fetch_position()));
-        live.cursors.begin_pass(from);
+        live.cursors.set_max(max);
+        live.cursors.begin_pass(from, end);
         for mut stored in chunk.records.into_iter().take_while(|stored| stored.offset < end) {
             let lookup = self.look_up(slot, stored.key());
-            self.offer_isolated(slot, &mut stored, lookup, now);
+            self.offer_isolated(slot, Feed::Pass, &mut stored, lookup, now);
         }
         let Some(live) = self.claims.live_mut(slot) else { return };
         live.cursors.end_pass(end);
@@ -73,22 +73,22 @@ impl Chains {
         end: Offset,
         now: Nanos,
     ) {
+        let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
         let Some(live) = self.claims.live_mut(slot) else { return };
-        live.cursors.begin_pass(live.window.fetch_position());
+        live.cursors.set_max(max);
+        live.cursors.advance(end);
         let mut isolated = Budget::ZERO;
         for stored in records {
             let (lookup, bytes) = (self.look_up(slot, stored.key()), stored.record.size_bytes());
-            if self.offer_isolated(slot, stored, lookup, now) {
+            if self.offer_isolated(slot, Feed::Main, stored, lookup, now) {
                 isolated = isolated.plus(Budget::new(1, bytes as u64));
             } else {
                 self.admit_record(slot, stored, lookup, now);
             }
         }
-        let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
         let Some(live) = self.claims.live_mut(slot) else { return };
         live.delivered = live.delivered.plus(isolated);
-        live.cursors.end_pass(end);
-        self.backlog_wanted |= live.cursors.is_any_short(end, max, refill);
+        self.backlog_wanted |= live.cursors.is_any_short(max, refill);
     }
 
     /// Returns false if the record's group is not isolated.
@@ -96,15 +96,17 @@ impl Chains {
     fn offer_isolated(
         &mut self,
         slot: u32,
+        reader: Feed,
         stored: &mut Stored,
         lookup: Lookup,
         now: Nanos,
     ) -> bool {
         let known = lookup.chain().filter(|chain| self.groups.get(*chain).is_isolated());
         let Some(chain) = known.or_else(|| self.resolve(slot, stored.key())) else { return false };
-        let (max, bytes) = (self.claims.pool().per_group(), stored.record.size_bytes() as u64);
+        let (index, bytes) =
+            (self.groups.get(chain).cursor_index(), stored.record.size_bytes() as u64);
         let Some(live) = self.claims.live_mut(slot) else { return true };
-        if live.cursors.offer(self.groups.get(chain).isolated, (stored.offset, bytes), max, now) {
+        if live.cursors.offer(index, reader, (stored.offset, bytes), now) {
             let entry = live.window.deliver_detached(stored.offset);
             self.append(slot, entry, stored, lookup, bytes, now);
         }
@@ -118,7 +120,7 @@ impl Chains {
         let index = self.claims.live(slot)?.cursors.find_unresolved(hash)?;
         let chain = self.find_or_add_empty(slot, key);
         self.claims.live_mut(slot)?.cursors.resolve(index, chain);
-        self.groups.get_mut(chain).isolated = index;
+        self.groups.get_mut(chain).set_cursor_index(Some(index));
         Some(chain)
     }
 
@@ -138,7 +140,7 @@ impl Chains {
     /// Whether an isolated group has no record in memory, and more in the log.
     pub(crate) fn awaits_backlog(&self) -> bool {
         let mut claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
-        claims.any(|live| live.cursors.is_any_short(live.window.fetch_position(), Budget::MAX, 0))
+        claims.any(|live| live.cursors.is_any_short(Budget::MAX, 0))
     }
 
     /// The claims that have isolated groups.

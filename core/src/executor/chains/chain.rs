@@ -8,12 +8,13 @@ use siphasher::sip::SipHasher13;
 use crate::executor::Hold;
 use crate::types::{GroupKey, PartitionId};
 
-use super::cursors::NOT_ISOLATED;
 use super::entries::NIL;
 use super::timers::Nanos;
 
-/// [`Chain::finished`] of a chain that was never sampled, or has finished too many records since.
-pub(super) const UNCOUNTED: u16 = u16::MAX;
+/// [`Chain::lag`] of a chain that was never sampled, or has finished too many records since.
+const UNCOUNTED: u32 = u16::MAX as u32;
+/// Set in [`Chain::lag`] while the chain is isolated.
+const ISOLATED: u32 = 1 << 31;
 
 /// One active scope: its unfinished records and the state of its head.
 ///
@@ -40,18 +41,23 @@ pub(super) struct Chain {
     pub(super) link: (u32, u32),
     /// When ready, the index of its queue. When timed, the id of its timer.
     pub(super) stamp: u32,
-    /// Records finished since the lag monitor sampled it.
-    pub(super) finished: u16,
-    /// Its index among the claim's cursors.
-    pub(super) isolated: u8,
+    /// The records finished since the lag monitor sampled it, or with [`ISOLATED`] its index among the claim's cursors.
+    lag: u32,
     pub(super) state: State,
     pub(super) hold: Option<Hold>,
     /// The head does not linger, because it is a retry or its group was diverted.
     pub(super) skip_linger: bool,
-    /// The scope of a single record, which is not in the hash table.
-    standalone: bool,
-    /// A long key has been copied out of the first record's buffer.
-    detached: bool,
+    kind: NameKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NameKind {
+    /// A long key may share the first record's buffer.
+    Shared,
+    /// A long key has been copied out of that buffer.
+    Detached,
+    /// The scope of a single record, which has no key and is not in the hash table.
+    Standalone,
 }
 
 /// What the head of a chain is doing.
@@ -88,13 +94,11 @@ impl Chain {
         len: 0,
         link: (NIL, NIL),
         stamp: 0,
-        finished: UNCOUNTED,
-        isolated: NOT_ISOLATED,
+        lag: UNCOUNTED,
         state: State::Waiting,
         hold: None,
         skip_linger: false,
-        standalone: false,
-        detached: false,
+        kind: NameKind::Shared,
     };
 
     pub(super) fn key(&self) -> Option<GroupKey> {
@@ -106,7 +110,28 @@ impl Chain {
     }
 
     pub(super) const fn is_isolated(&self) -> bool {
-        self.isolated != NOT_ISOLATED
+        self.lag >= ISOLATED
+    }
+
+    /// The index of an isolated chain among the claim's cursors.
+    pub(super) const fn cursor_index(&self) -> u32 {
+        self.lag & !ISOLATED
+    }
+
+    pub(super) fn set_cursor_index(&mut self, index: Option<u32>) {
+        self.lag = index.map_or(UNCOUNTED, |index| index | ISOLATED);
+    }
+
+    /// Counts a finished record for the lag monitor, unless the chain is isolated.
+    #[inline]
+    pub(super) const fn count_finished(&mut self) {
+        self.lag += (self.lag < UNCOUNTED) as u32;
+    }
+
+    /// The records that a chain that is not isolated has finished since the last call, if they were counted.
+    pub(super) fn take_finished(&mut self) -> Option<u16> {
+        let finished = std::mem::take(&mut self.lag);
+        (finished < UNCOUNTED).then_some(finished as u16)
     }
 
     /// Whether it stays in the table without records.
@@ -133,14 +158,14 @@ impl Chain {
     }
 
     pub(super) const fn is_standalone(&self) -> bool {
-        self.standalone
+        matches!(self.kind, NameKind::Standalone)
     }
 
     /// Copies a long key once the chain outlives the record whose buffer the key may share.
     #[inline]
     pub(super) fn detach_name(&mut self) {
         if let ChainKey::Long(name) = &mut self.name
-            && !std::mem::replace(&mut self.detached, true)
+            && std::mem::replace(&mut self.kind, NameKind::Detached) == NameKind::Shared
         {
             *name = Bytes::copy_from_slice(name);
         }
@@ -272,7 +297,7 @@ impl ChainTable {
         let index = self.allocate(slot, now);
         let chain = &mut self.chains[index as usize];
         chain.name.set(key);
-        (chain.hash, chain.bucket_next, chain.standalone) = (hash, bucket_next, false);
+        (chain.hash, chain.bucket_next, chain.kind) = (hash, bucket_next, NameKind::Shared);
         self.buckets[bucket] = index;
         index
     }
@@ -282,7 +307,7 @@ impl ChainTable {
         let index = self.allocate(slot, now);
         let chain = &mut self.chains[index as usize];
         chain.name.set(None);
-        chain.standalone = true;
+        chain.kind = NameKind::Standalone;
         index
     }
 
@@ -293,7 +318,8 @@ impl ChainTable {
         }
         chain.link = (self.free, NIL);
         chain.state = State::Waiting;
-        let (hash, bucket_next, standalone) = (chain.hash, chain.bucket_next, chain.standalone);
+        let (hash, bucket_next, standalone) =
+            (chain.hash, chain.bucket_next, chain.is_standalone());
         self.free = index;
         self.live -= 1;
         if !standalone {
@@ -360,8 +386,7 @@ impl ChainTable {
         chain.slot = slot;
         (chain.tail, chain.len) = (NIL, 0);
         chain.hold = None;
-        chain.finished = UNCOUNTED;
-        chain.detached = false;
+        chain.lag = UNCOUNTED;
         index
     }
 }

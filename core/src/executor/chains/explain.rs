@@ -28,7 +28,7 @@ impl Chains {
         let live = self.claims.live(chain.slot)?;
         if chain.len == 0 {
             // Otherwise only a hold or an interval is left.
-            let index = chain.is_isolated().then_some(chain.isolated)?;
+            let index = chain.is_isolated().then_some(chain.cursor_index())?;
             let state = chain.hold.map_or(GroupState::Loading, GroupState::Held);
             return self.explain_unread(live, index, state);
         }
@@ -52,12 +52,12 @@ impl Chains {
         };
         let offset = live.window.offset(head);
         let explain = Explain::new(live.claim, offset, state, since, attempts, chain.len as usize);
-        let cursor = chain.is_isolated().then(|| live.cursors.cursor(chain.isolated));
+        let cursor = chain.is_isolated().then(|| live.cursors.cursor(chain.cursor_index()));
         Some(Explain { cursor, ..explain })
     }
 
     /// An isolated group without records in memory; `None` if it has none in the log either.
-    fn explain_unread(&self, live: &LiveClaim, index: u8, state: GroupState) -> Option<Explain> {
+    fn explain_unread(&self, live: &LiveClaim, index: u32, state: GroupState) -> Option<Explain> {
         let (head, since) = (live.cursors.head(index), self.time.instant(self.time.now())?);
         let explain = Explain::new(live.claim, head, state, since, 0, 0);
         (head < live.window.fetch_position()).then_some(Explain { cursor: Some(head), ..explain })

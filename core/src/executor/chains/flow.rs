@@ -287,11 +287,12 @@ impl Chains {
         if self.aside != 0 {
             live.collect_neighbors(it.tail, terminal, &mut self.neighbors);
         }
-        let quarters = it.is_isolated().then(|| live.cursors.quarters(it.isolated, per_group));
+        let quarters =
+            it.is_isolated().then(|| live.cursors.quarters(it.cursor_index(), per_group));
         live.finish(it, terminal, &mut self.held, now);
         self.finished += u64::from(terminal);
-        self.backlog_wanted |=
-            quarters.is_some_and(|before| live.cursors.quarters(it.isolated, per_group) != before);
+        self.backlog_wanted |= quarters
+            .is_some_and(|before| live.cursors.quarters(it.cursor_index(), per_group) != before);
         let mut completed = Completed { progressed: terminal > 0, ..Completed::default() };
         it.state = State::Waiting;
         if terminal < turn.records && verdict.rest == Rest::Hold {
@@ -365,11 +366,11 @@ impl LiveClaim {
             let gone = Budget::new(1, self.entries.clear(head));
             if chain.is_isolated() {
                 self.window.release(head);
-                self.cursors.finish(chain.isolated, gone.bytes, now);
+                self.cursors.finish(chain.cursor_index(), gone.bytes, now);
             } else {
                 self.window.finish(head);
             }
-            chain.finished = chain.finished.saturating_add(1);
+            chain.count_finished();
             self.held = self.held.minus(gone);
             *held = held.minus(gone);
         }

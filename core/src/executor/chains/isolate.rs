@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use super::Chains;
 use super::chain::State;
-use super::cursors::NOT_ISOLATED;
 use super::timers::Nanos;
 use crate::executor::LagEvent;
 use crate::types::{Budget, Claim, GroupCursor, Offset};
+
+/// The most groups per commit that try to rejoin alone.
+const REJOIN_ATTEMPTS_MAX: usize = 128;
 
 impl Chains {
     /// What happened since the last call.
@@ -30,7 +32,7 @@ impl Chains {
     /// How many more groups of the claim can be isolated.
     pub(super) fn isolation_room(&self, slot: u32) -> usize {
         let Some(live) = self.claims.live(slot) else { return 0 };
-        let max = usize::from(self.isolated_max).min(live.limit.cursors_max());
+        let max = self.isolated_max.min(live.limit.cursors_max());
         let in_budget =
             self.claims.pool().isolation_room(live.held.bytes / live.held.records.max(1));
         (max.saturating_sub(live.cursors.indexes().len()) as u64).min(in_budget) as usize
@@ -88,9 +90,10 @@ impl Chains {
         let bytes = entries().map(|entry| live.entries.bytes(entry)).sum();
         entries().for_each(|entry| live.window.detach(entry));
         let hash = GroupCursor::hash(scope.key.as_ref().map(AsRef::as_ref));
-        it.isolated =
+        let index =
             live.cursors.add((hash, chain), (offsets, bytes), live.window.fetch_position(), now);
-        let (offset, records) = (live.cursors.head(it.isolated), it.len.into());
+        it.set_cursor_index(Some(index));
+        let (offset, records) = (live.cursors.head(index), it.len.into());
         self.lag_events.push(LagEvent::Isolated { scope, offset, records, service_time });
     }
 
@@ -101,7 +104,9 @@ impl Chains {
         }
         self.isolating.insert(slot);
         self.claims.pool_mut().add_isolated(groups);
+        let max = self.claims.pool().per_group();
         for slot in self.isolating.clone() {
+            self.claims.live_mut(slot).into_iter().for_each(|live| live.cursors.set_max(max));
             for chain in self.isolated_chains(slot) {
                 self.truncate(chain, now);
             }
@@ -145,7 +150,7 @@ impl Chains {
         }
         (it.tail, it.len) = (tail, keep);
         live.truncated = true;
-        live.cursors.truncate(it.isolated, keep as usize, dropped.bytes);
+        live.cursors.truncate(it.cursor_index(), keep as usize, dropped.bytes);
         (live.held, self.held) = (live.held.minus(dropped), self.held.minus(dropped));
         if was_ready {
             self.make_ready(chain, now);
@@ -157,9 +162,16 @@ impl Chains {
         let Some(live) = self.claims.live(slot).filter(|live| !live.cursors.is_empty()) else {
             return;
         };
+        let caught_up = |index| Some((index, live.cursors.caught_up(index)?));
+        let caught_up: Vec<_> = live.cursors.indexes().rev().filter_map(caught_up).collect();
         let ranges_max = self.claims.ranges_max();
-        for index in live.cursors.indexes().rev() {
-            if self.claims.live_mut(slot).is_some_and(|it| it.cover_caught_up(index, ranges_max)) {
+        let cover = |chains: &mut Self, end| {
+            chains.claims.live_mut(slot).is_some_and(|it| it.cover_caught_up(end, ranges_max))
+        };
+        // Each attempt walks the window, so only some groups get their own.
+        let all = caught_up.iter().map(|(_, end)| *end).max().is_some_and(|end| cover(self, end));
+        for (attempt, (index, end)) in caught_up.into_iter().enumerate() {
+            if all || attempt < REJOIN_ATTEMPTS_MAX && cover(self, end) {
                 self.remove_isolated(slot, index, true);
             }
         }
@@ -174,7 +186,7 @@ impl Chains {
         indexes.rev().for_each(|index| self.remove_isolated(slot, index, false));
     }
 
-    fn remove_isolated(&mut self, slot: u32, index: u8, report: bool) {
+    fn remove_isolated(&mut self, slot: u32, index: u32, report: bool) {
         let Some(live) = self.claims.live_mut(slot) else { return };
         let chain = live.cursors.chain(index);
         live.cursors.remove(index);
@@ -182,7 +194,7 @@ impl Chains {
         if live.cursors.indexes().contains(&index)
             && let Some(moved) = live.cursors.chain(index)
         {
-            self.groups.get_mut(moved).isolated = index;
+            self.groups.get_mut(moved).set_cursor_index(Some(index));
         }
         if live.cursors.is_empty() {
             self.isolating.remove(&slot);
@@ -190,7 +202,7 @@ impl Chains {
         self.claims.pool_mut().remove_isolated(1);
         let Some(chain) = chain else { return };
         self.lag_events.extend(report.then(|| self.scope_of(chain)).map(LagEvent::Rejoined));
-        self.groups.get_mut(chain).isolated = NOT_ISOLATED;
+        self.groups.get_mut(chain).set_cursor_index(None);
         self.remove_if_unused(chain);
     }
 }

@@ -24,6 +24,11 @@ const HOT_GROWTH_MIN: u32 = 16;
 /// How many consecutive intervals or windows must agree.
 const STREAK: u8 = 2;
 
+/// Whether a member that finished this many records in this time can afford a second read.
+pub(super) const fn is_member_slow(finished: u64, interval: Nanos) -> bool {
+    finished.saturating_mul(MEMBER_SLOW) <= interval
+}
+
 /// When all claims are checked next.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LagCheck {
@@ -114,12 +119,14 @@ impl LagMonitor {
         now: Nanos,
     ) -> Vec<Hot> {
         let interval = now.saturating_sub(self.sampled_at.replace(now).unwrap_or(now));
-        let is_member_slow = (member_finished - self.member_finished) * MEMBER_SLOW <= interval;
+        let is_member_slow = is_member_slow(member_finished - self.member_finished, interval);
         self.was_active = self.changes != changes;
         (self.member_finished, self.changes, self.pending) = (member_finished, changes, true);
-        let (before, mut hot) = (std::mem::take(&mut self.samples), Vec::new());
+        let (mut before, mut hot) = (std::mem::take(&mut self.samples), Vec::new());
+        before.sort_unstable_by_key(|old| old.chain);
         for &Reading { chain, len, finished } in readings {
-            let old = before.iter().find(|old| old.chain == chain);
+            let old =
+                before.binary_search_by_key(&chain, |old| old.chain).ok().map(|at| &before[at]);
             let Some((mut sample, finished)) = old.copied().zip(finished) else {
                 self.samples.push(Sample::new(chain, len, old.is_some(), now));
                 continue;
@@ -147,7 +154,8 @@ impl LagMonitor {
         let first_undecided = groups.first().is_some_and(|it| it.is_undecided());
         let too_many = any_slow && groups.len() > room;
         // Short groups free too little. They are chosen later if the claim stays full.
-        groups.retain(|it| u64::from(it.len) >= (longest / 16).max(held / 256));
+        let shortest = (longest / 16).max(held / (room as u64).saturating_mul(2).max(256));
+        groups.retain(|it| u64::from(it.len) >= shortest);
         // Isolating some of many equal groups would only let the rest fill the claim.
         let excluded = groups.get(room).map(|it| it.len.saturating_mul(4));
         groups.retain(|it| it.len >= excluded.unwrap_or(0));

@@ -11,7 +11,7 @@ use super::progress_limit::ProgressLimit;
 use super::ready::Queue;
 use super::timers::Nanos;
 use crate::executor::{OffsetWindow, Stall};
-use crate::types::{Budget, Claim, IsolatedProgress, Progress};
+use crate::types::{Budget, Claim, IsolatedProgress, Offset, Progress};
 
 /// With batched credit, a window moves by this much or by an eighth of the share, whichever is less.
 const CREDIT_BATCH: Budget = Budget::new(2048, 1 << 20);
@@ -104,7 +104,7 @@ impl LiveClaim {
             claim,
             window: OffsetWindow::new(others),
             entries: Entries::default(),
-            cursors: Cursors::restore(cursors, others.done.clone(), kept),
+            cursors: Cursors::restore(cursors, others.next, others.done.clone(), kept),
             monitor: LagMonitor::default(),
             draining: false,
             truncated: false,
@@ -283,10 +283,9 @@ impl LiveClaim {
         (!self.draining && self.announced.minus(self.delivered).is_spent()).then_some(Stall::Budget)
     }
 
-    /// Whether the claim holds this many quarters of what it can get, or its progress is two thirds as full.
+    /// Whether the claim holds this many quarters of `ceiling`, or its progress is two thirds as full.
     /// Progress fills within moments, so it needs the wider margin.
-    pub(super) fn is_filled(&self, quarters: u64, pool: &Pool, ranges_max: usize) -> bool {
-        let ceiling = self.ceiling(pool);
+    pub(super) fn is_filled(&self, quarters: u64, ceiling: Budget, ranges_max: usize) -> bool {
         let limit = ceiling.each(ceiling, |max, _| max - max / 4 * (4 - quarters));
         let ranges = self.window.ranges() * 6 / quarters as usize;
         let is_progress_filled =
@@ -305,11 +304,12 @@ impl LiveClaim {
         }
     }
 
-    /// If this isolated group has caught up, makes the window cover its finished records and returns true.
-    pub(super) fn cover_caught_up(&mut self, index: u8, ranges_max: usize) -> bool {
-        let end = self.cursors.caught_up(index, self.window.fetch_position());
-        // Ranges that were committed while it was isolated cover its unfinished records too.
-        let Some(end) = end.filter(|_| !self.window.has_ranges_ahead()) else { return false };
+    /// Makes the window cover the finished records below `end` of groups that have caught up, if that fits.
+    pub(super) fn cover_caught_up(&mut self, end: Offset, ranges_max: usize) -> bool {
+        // Ranges that were committed while they were isolated cover their unfinished records too.
+        if self.window.has_ranges_ahead() {
+            return false;
+        }
         let (limit, running, span) = (self.limit, self.running, self.window.span());
         // The margin keeps the new ranges from filling the claim.
         let fit = |ranges| 2 * ranges < ranges_max && limit.fits(2 * ranges + running, span);

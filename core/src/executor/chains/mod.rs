@@ -116,13 +116,15 @@ pub struct Chains {
     /// The number of calls that added records.
     admissions: u64,
     /// The limit of isolated groups per claim.
-    isolated_max: u8,
+    isolated_max: usize,
     ordering_id: u32,
     /// The slots of the claims that have isolated groups.
     isolating: BTreeSet<u32>,
     /// An isolated group has run short of records.
     backlog_wanted: bool,
     lag_check: LagCheck,
+    /// When the claims were last checked while turns were ready, and the finished records then.
+    busy_check: (Nanos, u64),
     lag_events: Vec<LagEvent>,
 }
 
@@ -169,6 +171,7 @@ impl Chains {
             isolating: BTreeSet::new(),
             backlog_wanted: false,
             lag_check: LagCheck::default(),
+            busy_check: (0, 0),
             lag_events: Vec::new(),
         }
     }

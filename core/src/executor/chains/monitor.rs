@@ -1,14 +1,21 @@
-//! Samples the claims while workers are idle, and isolates the groups that fill them.
+//! Samples the claims, and isolates the groups that fill them.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 use std::time::Instant;
 
 use super::Chains;
-use super::chain::{State, UNCOUNTED};
-use super::lag::{Choice, LagCheck, Reading, SAMPLE_SOON};
+use super::chain::State;
+use super::lag::{Choice, LagCheck, Reading, SAMPLE_SOON, is_member_slow};
 use super::timers::Nanos;
 use crate::executor::{LagEvent, Scope};
 use crate::types::{Budget, Claim};
+
+/// While workers are busy, groups are isolated only if they hold this many records on average. A backlog of more
+/// groups delays none of them for another, and reading it twice would gain nothing.
+const BUSY_RECORDS_MIN: u64 = 64;
+/// How many groups of a claim that is not full are sampled, to find the hot ones.
+const SAMPLES_MIN: usize = 128;
 
 impl Chains {
     /// Call this when a worker has room and no turn is ready. Returns when to call it again, if there are no other
@@ -30,12 +37,36 @@ impl Chains {
             return self.time.instant(if changes == before { due? } else { not_before });
         }
         let not_before = now.saturating_add(SAMPLE_SOON);
-        let due =
-            (0..self.claims.len()).filter_map(|slot| self.check_claim(slot, now, &may_isolate));
+        let due = (0..self.claims.len())
+            .filter_map(|slot| self.check_claim(slot, false, now, &may_isolate));
         let due = due.min().map(|due| due.max(not_before));
         self.lag_check = LagCheck { not_before, due, changes };
         // The checks may have deferred credit.
         self.time.instant(due.into_iter().chain(self.claims.release_deferred(now)).min()?)
+    }
+
+    /// Whether [`check_backlogs`](Self::check_backlogs) is due.
+    #[inline]
+    pub(crate) const fn is_backlog_check_due(&self) -> bool {
+        self.time.now().saturating_sub(self.busy_check.0) >= SAMPLE_SOON
+    }
+
+    /// While turns are ready and slow, isolates the long groups that fill a claim, so that newer groups are read.
+    #[cold]
+    pub(crate) fn check_backlogs(&mut self, may_isolate: impl Fn(&Scope) -> bool) {
+        let now = self.time.now();
+        let (since, finished) = std::mem::replace(&mut self.busy_check, (now, self.finished));
+        if !self.has_ready() || !is_member_slow(self.finished - finished, now - since) {
+            return;
+        }
+        for slot in 0..self.claims.len() {
+            if self.claims.live(slot).is_some_and(|live| {
+                live.main_held().records
+                    >= BUSY_RECORDS_MIN * (live.ready + live.open).max(1) as u64
+            }) {
+                self.check_claim(slot, true, now, &may_isolate);
+            }
+        }
     }
 
     /// The most that the claim can hold now.
@@ -53,6 +84,7 @@ impl Chains {
     fn check_claim(
         &mut self,
         slot: u32,
+        is_busy: bool,
         now: Nanos,
         may_isolate: &dyn Fn(&Scope) -> bool,
     ) -> Option<Nanos> {
@@ -60,14 +92,18 @@ impl Chains {
         // Other claims may have freed some of the budget.
         self.claims.check_credit(slot);
         let (live, claims) = (self.claims.live(slot)?, &self.claims);
-        let is_filled = |quarters| live.is_filled(quarters, claims.pool(), claims.ranges_max());
+        // A claim with ready groups gets no more than an equal share.
+        let share = if is_busy && live.ready > 0 { claims.pool().share() } else { Budget::MAX };
+        let ceiling = live.ceiling(claims.pool()).each(share, u64::min);
+        let is_filled = |quarters| live.is_filled(quarters, ceiling, claims.ranges_max());
         let (is_full, has_room) = (is_filled(3) && self.isolated_max > 0, !is_filled(1));
         let monitor = &mut self.claims.live_mut(slot)?.monitor;
         if has_room {
             monitor.has_room();
         }
         if monitor.due_at(is_full) <= now {
-            self.sample(slot, now);
+            let room = if is_full { self.isolation_room(slot) } else { 0 };
+            self.sample(slot, room.max(SAMPLES_MIN) + 1, now);
             if is_full {
                 self.isolate_lagging(slot, now, may_isolate);
             }
@@ -76,14 +112,15 @@ impl Chains {
         (is_full && live.monitor.needs_timer(live.changes())).then(|| live.monitor.due_at(true))
     }
 
-    fn sample(&mut self, slot: u32, now: Nanos) {
+    fn sample(&mut self, slot: u32, count: usize, now: Nanos) {
         let Some(live) = self.claims.live_mut(slot) else { return };
         let mut long: Vec<_> = live.chains(&self.groups).filter(|(_, len)| *len > 1).collect();
         long.sort_by_key(|(_, len)| Reverse(*len));
-        long.truncate(usize::from(self.isolated_max).max(16) + 1);
-        let reading = |(chain, len)| {
-            let finished = std::mem::take(&mut self.groups.get_mut(chain).finished);
-            Reading { chain, len, finished: (finished != UNCOUNTED).then_some(finished) }
+        long.truncate(count);
+        let reading = |(chain, len)| Reading {
+            chain,
+            len,
+            finished: self.groups.get_mut(chain).take_finished(),
         };
         let readings: Vec<_> = long.into_iter().map(reading).collect();
         for hot in live.monitor.sample(&readings, (self.finished, live.changes()), now) {
@@ -108,8 +145,8 @@ impl Chains {
             let slow = monitor.slow_groups(|chain| {
                 self.groups.get(chain).state != State::Aside && may_isolate(chain)
             });
-            let is_slow =
-                |entry| slow.iter().any(|(chain, _)| *chain == live.entries.chain_of(entry));
+            let chains: HashSet<_> = slow.iter().map(|(chain, _)| *chain).collect();
+            let is_slow = |entry| chains.contains(&live.entries.chain_of(entry));
             let ranges = live.window.ranges();
             if (1..=room).contains(&slow.len())
                 && live.window.ranges_without(is_slow) < ranges - ranges / 8

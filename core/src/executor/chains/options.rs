@@ -23,7 +23,7 @@ pub struct ChainsOptions {
     pub(super) rereadable: bool,
     pub(super) batch_credit: bool,
     pub(super) lends: bool,
-    pub(super) isolated_max: u8,
+    pub(super) isolated_max: usize,
     pub(super) ordering_id: u32,
     pub(super) ranges_max: usize,
     pub(super) progress_bytes_max: usize,
@@ -110,7 +110,7 @@ impl ChainsOptions {
 
     /// Lets claims borrow the budget that others do not use, and isolates up to `groups_max` groups of each. The
     /// caller must check for lag and read their backlog. `ordering_id` is stored with their cursors.
-    pub(crate) const fn isolating(mut self, groups_max: u8, ordering_id: u32) -> Self {
+    pub(crate) const fn isolating(mut self, groups_max: usize, ordering_id: u32) -> Self {
         (self.lends, self.isolated_max, self.ordering_id) = (true, groups_max, ordering_id);
         self
     }

@@ -6,8 +6,10 @@ use crate::types::Budget;
 const RESERVE_PARTS: u64 = 4;
 /// The most that one isolated group holds, without batches.
 const GROUP_MAX: Budget = Budget::new(8192, 4 << 20);
-/// An isolated group may hold at least this many turns, which limits their number.
+/// An isolated group may hold at least this many batches, which limits their number.
 const GROUP_TURNS_MIN: u64 = 4;
+/// The most isolated groups, whatever the budget. Their cursors fit one request to a shared file log.
+const ISOLATED_MAX: u64 = 200_000;
 
 /// The budget, and how much of it is in use.
 ///
@@ -106,12 +108,11 @@ impl Pool {
     /// How many more groups can be isolated, if their records have `record_bytes` each.
     pub(super) fn isolation_room(&self, record_bytes: u64) -> u64 {
         let Budget { records, bytes } = part(self.budget, 2);
-        let group = GROUP_TURNS_MIN * self.turn_records_max;
-        // Without batches, one large record is enough.
-        let group_bytes =
-            record_bytes.max(1).saturating_mul(if self.turn_records_max > 1 { group } else { 1 });
-        let fit = (records / group).min(bytes / group_bytes);
-        fit.max(2).saturating_sub(self.isolated)
+        // Without batches, one record is enough.
+        let group =
+            if self.turn_records_max > 1 { GROUP_TURNS_MIN * self.turn_records_max } else { 1 };
+        let fit = (records / group).min(bytes / record_bytes.max(1).saturating_mul(group));
+        fit.clamp(2, ISOLATED_MAX).saturating_sub(self.isolated)
     }
 
     pub(super) fn add_isolated(&mut self, groups: usize) {
@@ -185,7 +186,7 @@ mod tests {
         let (mut pool, [charge]) = idle_claims();
         pool.add_isolated(50);
         assert_eq!((pool.per_group(), pool.ceiling(charge)), (both(1_000), both(50_000)));
-        assert_eq!([1, 500, 5_000].map(|bytes| pool.isolation_room(bytes)), [12_450, 50, 0]);
+        assert_eq!([1, 500, 5_000].map(|bytes| pool.isolation_room(bytes)), [49_950, 50, 0]);
         pool.remove_isolated(50);
         assert_eq!(pool.ceiling(charge), both(100_000));
     }

@@ -59,9 +59,9 @@ impl ProgressLimit {
         self.total == usize::MAX
     }
 
-    /// Cursors get half of the bytes.
-    pub(super) const fn cursors_max(&self) -> usize {
-        (self.total / 2).saturating_sub(IsolatedProgress::HEAD_BYTES_MAX) / GroupCursor::BYTES_MAX
+    pub(super) fn cursors_max(&self) -> usize {
+        let bytes = IsolatedProgress::part_of(self.total);
+        bytes.saturating_sub(IsolatedProgress::HEAD_BYTES_MAX) / GroupCursor::BYTES_MAX
     }
 
     pub(super) const fn ranges_safe(&self) -> usize {

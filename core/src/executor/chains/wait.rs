@@ -44,8 +44,9 @@ impl Chains {
     fn must_linger(&self, chain: u32) -> bool {
         let it = self.groups.get(chain);
         // The next records of a group that is behind the reader have arrived already.
-        let is_behind =
-            |live: &LiveClaim| live.cursors.cursor(it.isolated) < live.window.fetch_position();
+        let is_behind = |live: &LiveClaim| {
+            live.cursors.cursor(it.cursor_index()) < live.window.fetch_position()
+        };
         let has_backlog = it.is_isolated() && self.claims.live(it.slot).is_some_and(is_behind);
         it.len < self.turn_records_max && !it.skip_linger && !it.is_standalone() && !has_backlog
     }

@@ -89,8 +89,8 @@ fn each_topic_of_a_subscription_catches_up_from_its_own_log() {
     topics.iter().for_each(Topic::assert_complete);
 }
 
-/// The most groups whose cursors fit half of the default commit metadata.
-const GROUPS_MAX: usize = 87;
+/// The most groups whose cursors fit the default commit metadata.
+const GROUPS_MAX: usize = 145;
 
 /// Pauses these hot keys, and appends `each` records of each, with a cold record after every fifth.
 fn append_lagging(topic: &Topic, member: &Member, groups: Range<usize>, each: usize) -> usize {

@@ -138,7 +138,7 @@ impl ConsumerBuilder {
             .batch(self.options.batch.0, self.options.batch.1)
             .group_interval(self.options.group_interval)
             .progress_bytes_max(self.options.progress_bytes_max.unwrap_or(usize::MAX))
-            .isolating(self.options.isolated_groups_max as u8, self.options.ordering_id())
+            .isolating(self.options.isolated_groups_max, self.options.ordering_id())
             // Other logs stream records ahead, so credit causes no read there.
             .batch_credit(rereadable)
             .rereadable(rereadable);

@@ -4,7 +4,6 @@ use std::ops::Range;
 
 use futures::FutureExt;
 
-use crate::consumer::config::ISOLATED_GROUPS_MAX;
 use crate::consumer::driver::wait::retry;
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
@@ -83,10 +82,9 @@ fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) 
         "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
     } else if isolated.ordering != options.ordering_id() {
         "they were written under another rule for assigning records to groups"
-    } else if isolated.cursors.len() > ISOLATED_GROUPS_MAX {
-        "there are too many"
     } else if options.progress_bytes_max.is_some_and(|max| {
-        isolated.bytes_max() > max / 2 || progress.done.covered() > progress.skipped().len() as u64
+        isolated.bytes_max() > IsolatedProgress::part_of(max)
+            || progress.done.covered() > progress.skipped().len() as u64
     }) {
         "they were written under a higher size limit of the progress"
     } else {

@@ -7,7 +7,7 @@ use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Explain, LagEvent, PartitionExplain, Scope};
+use crate::executor::{Chains, Explain, LagEvent, PartitionExplain, Scope};
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, LogId, Offset, PartitionId};
 
@@ -15,10 +15,33 @@ impl State {
     /// A worker has room and no turn is ready. Returns true if an isolation has changed that.
     #[inline]
     pub(super) fn check_lag(&mut self, now: Instant, effects: &mut Effects) -> bool {
-        if self.admission.wait_of_all().is_some_and(|wait| !wait.rules().may_isolate) {
-            return false;
+        let check = |chains: &mut Chains, may_isolate: &dyn Fn(&Scope) -> bool| {
+            (chains.check_lag(now, may_isolate), chains.has_ready())
+        };
+        let Some((again_at, has_ready)) = self.with_isolation_rule(check) else { return false };
+        if let Some(at) = again_at {
+            self.wake_workers_at(at, effects);
         }
-        let Some(chains) = self.executor.chains_mut() else { return false };
+        has_ready
+    }
+
+    /// Reads past long groups while they keep the workers busy.
+    #[inline]
+    pub(super) fn check_backlogs(&mut self) {
+        if self.executor.chains().is_some_and(Chains::is_backlog_check_due) {
+            self.with_isolation_rule(|chains, may_isolate| chains.check_backlogs(may_isolate));
+        }
+    }
+
+    /// Calls `check` with a test for the groups that may be isolated, unless none may.
+    #[inline]
+    fn with_isolation_rule<T>(
+        &mut self,
+        check: impl FnOnce(&mut Chains, &dyn Fn(&Scope) -> bool) -> T,
+    ) -> Option<T> {
+        if self.admission.wait_of_all().is_some_and(|wait| !wait.rules().may_isolate) {
+            return None;
+        }
         let may_isolate = |scope: &Scope| {
             let rules =
                 || self.waits.of(scope).chain(self.admission.waits_of(scope)).map(Wait::rules);
@@ -27,11 +50,7 @@ impl State {
                 && rules().all(|it| it.may_park);
             !is_parked_instead && rules().all(|it| it.may_isolate)
         };
-        let (again_at, has_ready) = (chains.check_lag(now, may_isolate), chains.has_ready());
-        if let Some(at) = again_at {
-            self.wake_workers_at(at, effects);
-        }
-        has_ready
+        Some(check(self.executor.chains_mut()?, &may_isolate))
     }
 
     #[inline]

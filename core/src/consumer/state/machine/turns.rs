@@ -48,6 +48,7 @@ impl State {
             }
             // The executor finds out that progress is full only when it tries to start a turn.
             self.check_waiting_groups(now, effects);
+            self.check_backlogs();
         }
         effects.wake_driver |= self.dead_letters.take_job_wake_up();
         idle

@@ -94,7 +94,7 @@ impl World {
             .progress_bytes_max(bytes_max)
             .batch(rng.u32(1..4), Duration::from_millis(rng.u64(..2) * 5))
             .group_interval(Duration::from_millis(rng.u64(..2) * 3))
-            .isolating(rng.u8(3..8), 0)
+            .isolating(rng.u8(3..8).into(), 0)
             .seed((seed, 1));
         let options =
             if rng.u8(..4) == 0 { options.rereadable(true).bodies_max(4) } else { options };
