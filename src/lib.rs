@@ -143,9 +143,9 @@ pub mod consumer {
         AbsentKey, BarrierWait, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer,
         ConsumerBuilder, Deliveries, Delivery, Drain, Failure, GroupCondition, GroupCounts,
         GroupStatus, Handle, HeadRecord, Health, HealthProblem, MemberStatus, Order, OutOfRange,
-        PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status, Summary, Turn,
-        Typed, TypedBatch, UNKEYED_GROUP, Unfinished, Usage, Warning, typed, typed_batch,
-        typed_blocking,
+        PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status, Summary,
+        TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, Typed, TypedBatch,
+        UNKEYED_GROUP, Unfinished, Usage, Warning, typed, typed_batch, typed_blocking,
     };
     // Documented in `executor`.
     #[cfg_attr(not(procession_api), doc(hidden))]

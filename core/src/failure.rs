@@ -74,6 +74,7 @@ pub struct Failure {
     /// Whether the class was set explicitly. If not, `classify` may change it.
     classified: bool,
     unavailable: bool,
+    postponed: bool,
 }
 
 impl Failure {
@@ -91,6 +92,17 @@ impl Failure {
         Self { unavailable: true, ..Self::transient(error) }
     }
 
+    /// Runs the record again after `delay`, at least a millisecond. This is not a failure: it spends no attempt, does
+    /// not count for the [circuit breaker](crate::CircuitBreaker), and logs no warning. The later records of the
+    /// group wait, and a retry time limit starts again.
+    ///
+    /// Use it when the record is fine but cannot run yet, as after an HTTP 429. The delay is not stored, so the record
+    /// runs at once after a restart or a handoff.
+    #[must_use]
+    pub fn postpone(delay: Duration) -> Self {
+        Self { postponed: true, ..Self::transient("postponed").retry_after(delay) }
+    }
+
     /// Converts a handler's error as the consumer would, but makes it [`unavailable`](Self::unavailable) if it is
     /// transient and `is_outage` returns true for it. For handler wrappers that know their dependency's errors.
     ///
@@ -101,7 +113,8 @@ impl Failure {
         is_outage: impl FnOnce(&(dyn StdError + 'static)) -> bool,
     ) -> Self {
         let failure = Self::from_error(error.into());
-        match failure.class == Class::Transient && is_outage(&*failure.error) {
+        match failure.class == Class::Transient && !failure.postponed && is_outage(&*failure.error)
+        {
             true => Self { unavailable: true, classified: true, ..failure },
             false => failure,
         }
@@ -118,7 +131,15 @@ impl Failure {
     }
 
     fn new(class: Class, error: BoxError) -> Self {
-        Self { class, error, after: None, done: 0, classified: true, unavailable: false }
+        Self {
+            class,
+            error,
+            after: None,
+            done: 0,
+            classified: true,
+            unavailable: false,
+            postponed: false,
+        }
     }
 
     /// Marks the first `records` of a [batch](crate::ConsumerBuilder::batch) as done, and the next
@@ -168,6 +189,12 @@ impl Failure {
         self.unavailable
     }
 
+    /// Whether it was created by [`postpone`](Self::postpone).
+    #[must_use]
+    pub const fn is_postponed(&self) -> bool {
+        self.postponed
+    }
+
     /// Returns the wrapped error.
     #[must_use]
     pub fn into_inner(self) -> BoxError {
@@ -209,8 +236,8 @@ impl Failure {
         match error.downcast::<Self>() {
             Ok(failure) => *failure,
             Err(error) => match Metadata::find(&*error) {
-                Some(Metadata { class, after, done, classified, unavailable }) => {
-                    Self { class, error, after, done, classified, unavailable }
+                Some(Metadata { class, after, done, classified, unavailable, postponed }) => {
+                    Self { class, error, after, done, classified, unavailable, postponed }
                 }
                 None => Self { classified: false, ..Self::transient(error) },
             },
@@ -236,6 +263,7 @@ struct Metadata {
     done: u32,
     classified: bool,
     unavailable: bool,
+    postponed: bool,
 }
 
 thread_local! {
@@ -296,8 +324,8 @@ impl fmt::Debug for Failure {
 
 impl StdError for Failure {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        let Self { class, after, done, classified, unavailable, .. } = *self;
-        VISITED.set(Some(Metadata { class, after, done, classified, unavailable }));
+        let Self { class, after, done, classified, unavailable, postponed, .. } = *self;
+        VISITED.set(Some(Metadata { class, after, done, classified, unavailable, postponed }));
         Some(&*self.error)
     }
 }

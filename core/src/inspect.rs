@@ -48,7 +48,7 @@ impl Unfinished {
         key: &GroupKey,
         rekey: impl Fn(&mut Chunk),
     ) -> Result<Self, Error> {
-        let progress = progress.of_group(Some(key));
+        let progress = progress.of_group(Some(key), None);
         let mut from = progress.next.max(offset_at(log, partition, Position::Earliest).await?);
         // Queried first, so that it exceeds the readable end only if a transaction is open.
         let view = log.uncommitted();

@@ -56,7 +56,8 @@ pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whos
 pub use error::{Error, ErrorKind};
 pub use executor::{
     BarrierWait, Chains, ChainsOptions, Completed, Explain, GroupExecutor, GroupState, Hold, Load,
-    Next, OffsetWindow, Order, PartitionExplain, Rest, Revoke, Scope, Stall, Turn, TurnId, Verdict,
+    Next, OffsetWindow, Order, PartitionExplain, Rest, Revoke, Scope, Stall, TenantCounts,
+    TenantLimits, TenantState, TenantStatus, Turn, TurnId, Verdict,
 };
 pub use failure::{BoxError, Class, Failure};
 pub use ids::FencingToken;

@@ -114,6 +114,8 @@ pub enum TurnEnd {
     Cancelled,
     /// The delivery was dropped unacknowledged.
     Released,
+    /// The handler [postponed](crate::Failure::postpone) the record. Does not count as an attempt.
+    Postponed,
 }
 
 /// How a commit ended.

@@ -158,7 +158,8 @@ impl Running {
         (Ended { id: self.id, verdict: Verdict { terminal, rest }, end, exhausted: None }, warning)
     }
 
-    /// A transient failure during an outage. The circuit breaker paces the retry, which is not an attempt.
+    /// A postponement, or a transient failure during an outage, whose retry the circuit breaker paces. Neither is an
+    /// attempt.
     pub(crate) fn excused(&self, failure: &Failure, end: TurnEnd, now: Instant) -> Ended {
         let rest =
             Rest::Again { at: later(now, failure.delay().unwrap_or_default()), counted: false };
@@ -235,6 +236,7 @@ pub(crate) fn failure_of<E: Into<BoxError>>(
 /// Pairs a failure that the handler returned with the way its turn ended.
 pub(crate) const fn with_end(failure: Failure) -> (Failure, TurnEnd) {
     let end = match failure.class() {
+        Class::Transient if failure.is_postponed() => TurnEnd::Postponed,
         Class::Transient => TurnEnd::Transient,
         Class::Permanent | Class::Corrupt => TurnEnd::Permanent,
     };

@@ -58,10 +58,10 @@ pub(crate) fn record_failure(span: &Span, end: TurnEnd, error: &str) {
     let _ = error;
 }
 
-/// The `error.type` of a turn in spans and metrics. `None` if it succeeded.
+/// The `error.type` of a turn in spans and metrics. `None` if it has not failed.
 pub(crate) const fn failure_name(end: TurnEnd) -> Option<&'static str> {
     Some(match end {
-        TurnEnd::Done => return None,
+        TurnEnd::Done | TurnEnd::Postponed => return None,
         TurnEnd::Transient => "transient",
         TurnEnd::Permanent => "permanent",
         TurnEnd::Panicked => "panic",

@@ -17,7 +17,7 @@ use super::letter::Letter;
 use crate::Error;
 use crate::types::{
     Checkpoint, Epoch, GroupKey, Headers, IsolatedProgress, LetterKind, LogName, Marks, Offset,
-    Oldest, Partition, Progress, Record, Stored,
+    Oldest, Partition, Progress, Record, Stored, TenantRule,
 };
 
 /// A dead letter whose source record the progress does not cover.
@@ -116,6 +116,7 @@ impl Loss {
 pub(crate) struct Reconciler {
     progress: Progress,
     isolated: Option<IsolatedProgress>,
+    tenants: Option<TenantRule>,
     skipped: BTreeSet<Offset>,
     checkpoint: Option<Checkpoint>,
     closed_cleanly: bool,
@@ -147,6 +148,7 @@ impl Reconciler {
         Ok(Self {
             progress: progress.clone(),
             isolated: progress.isolated(),
+            tenants: None,
             skipped: progress.skipped(),
             checkpoint,
             closed_cleanly: !marks.open,
@@ -154,6 +156,15 @@ impl Reconciler {
             continues_from,
             uncovered: Vec::new(),
         })
+    }
+
+    /// Sets the tenant function, which the cursors of tenants need.
+    pub(crate) fn with_tenants(self, rule: Option<&TenantRule>) -> Self {
+        Self { isolated: self.progress.isolated_under(rule), tenants: rule.cloned(), ..self }
+    }
+
+    pub(super) const fn tenants(&self) -> Option<&TenantRule> {
+        self.tenants.as_ref()
     }
 
     /// Whether the progress says that the log has unfinished dead letters. Call it before [`see`](Self::see).

@@ -42,7 +42,7 @@ pub(crate) async fn restore_skipped(
         }
     })
     .await?;
-    let isolated = left.isolated();
+    let isolated = left.isolated_under(request.reconciler.tenants());
     let is_missing = |letter: &Letter| {
         let source = letter.stored.offset;
         (skipped.from..skipped.to).contains(&source)

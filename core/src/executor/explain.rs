@@ -60,6 +60,11 @@ impl fmt::Display for Explain {
                 let left = until.saturating_duration_since(now).as_millis();
                 write!(f, "backing off for another {left} ms")?;
             }
+            GroupState::Postponed { until } => {
+                let left = until.saturating_duration_since(now).as_millis();
+                write!(f, "postponed for another {left} ms")?;
+            }
+            GroupState::TenantLimit => f.write_str("waiting for the limits of its tenant")?,
             GroupState::Lingering { until } => {
                 let left = until.saturating_duration_since(now).as_millis();
                 write!(f, "waiting up to {left} ms to fill a batch")?;
@@ -129,7 +134,7 @@ pub enum GroupState {
     Committing,
     /// Blocked, parked or cascading.
     Held(Hold),
-    /// Waiting because the consumer, its partition or the group is [paused](crate::Handle::pause).
+    /// Waiting because the consumer, its partition, its tenant or the group is [paused](crate::Handle::pause).
     Paused,
     /// Waiting because the [circuit breaker](crate::CircuitBreaker) is open.
     CircuitOpen,
@@ -139,6 +144,13 @@ pub enum GroupState {
     Redriving,
     /// It was running when a process crashed, and waits to run alone.
     Suspect,
+    /// Its handler has [postponed](crate::Failure::postpone) it.
+    Postponed {
+        /// When it runs again.
+        until: Instant,
+    },
+    /// Waiting for the [limits](crate::TenantLimits) of its tenant.
+    TenantLimit,
 }
 
 /// What a group waits for in another partition, after a [resize](crate::Log::resize).

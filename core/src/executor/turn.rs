@@ -114,6 +114,16 @@ impl Turn {
         self
     }
 
+    /// A turn with the same id and the records at these positions, at least one.
+    pub(crate) fn select(&self, positions: &[u32]) -> Self {
+        let record = |position: &u32| self.records()[*position as usize].clone();
+        let records = match positions {
+            [one] => OneOrMany::One(record(one)),
+            _ => OneOrMany::Many(positions.iter().map(record).collect()),
+        };
+        Self { records, ..*self }
+    }
+
     /// The partition and group of the turn.
     pub(crate) fn scope(&self) -> Scope {
         Scope { partition: self.partition(), key: self.group().cloned() }

@@ -346,6 +346,39 @@ impl OffsetWindow {
         ranges
     }
 
+    /// For each of `count` owners, the gaps after its unfinished records that contain finished ones.
+    pub(super) fn finished_gaps(
+        &self,
+        count: usize,
+        owner_of: impl Fn(u32) -> Option<usize>,
+    ) -> Vec<Ranges> {
+        // Each owner's last record, and the number of ranges below it.
+        let (mut gaps, mut last) = (vec![Ranges::default(); count], vec![None; count]);
+        let mut reach = |owner: usize, offset: Offset, ranges: usize| {
+            let before: Option<(Offset, usize)> = last[owner].replace((offset, ranges));
+            if let Some((from, _)) =
+                before.filter(|(from, below)| *below < ranges && from.after() < offset)
+            {
+                gaps[owner].push(from.after(), offset);
+            }
+        };
+        let mut ranges = 0;
+        for slot in self.slots() {
+            ranges += usize::from(self.is_done_below(slot));
+            owner_of(slot).into_iter().for_each(|owner| reach(owner, self.offset(slot), ranges));
+        }
+        (0..count).for_each(|owner| reach(owner, self.next, ranges + usize::from(self.done_above)));
+        gaps
+    }
+
+    /// The ranges from the fetch position on that were finished before the claim.
+    pub(super) fn ranges_ahead(&self) -> impl Iterator<Item = (Offset, Offset)> {
+        self.ahead
+            .iter()
+            .map(|(from, to)| (self.next.max(*from), *to))
+            .filter(|(from, to)| from < to)
+    }
+
     /// Turns the gaps above the unfinished records below `end` into finished ranges, so that snapshots cover the
     /// detached records in them. Changes nothing and returns false unless that many ranges `fit`.
     pub(super) fn cover_gaps(&mut self, end: Offset, fit: impl FnOnce(usize) -> bool) -> bool {

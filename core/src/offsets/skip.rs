@@ -205,16 +205,19 @@ impl SkipRequest {
     /// The record's group is unknown here, so this can decide only for the first unfinished record of a group, and
     /// for records below every cursor.
     fn is_finished_under_extractor(&self, isolated: &IsolatedProgress) -> Result<bool, Error> {
-        let IsolatedProgress { others, cursors, .. } = isolated;
-        if !others.covers(self.offset) || cursors.iter().any(|cursor| cursor.next == self.offset) {
+        let IsolatedProgress { others, cursors, tenants, .. } = isolated;
+        let mut heads =
+            cursors.iter().map(|it| it.next).chain(tenants.iter().map(|it| it.progress.next));
+        if !others.covers(self.offset) || heads.any(|head| head == self.offset) {
             return Ok(false);
         }
         if cursors.iter().all(|cursor| cursor.next > self.offset) {
-            return Ok(true);
+            // It may belong to a tenant that has not finished it. Skipping it is harmless otherwise.
+            return Ok(tenants.iter().all(|cursor| cursor.progress.covers(self.offset)));
         }
         Err(self.error(ErrorKind::Unsupported).with_hint(
-            "the record is either finished or in the backlog of an isolated key; with an `ordering_key`, only \
-             the first unfinished record of a key can be skipped",
+            "the record is either finished or in the backlog of an isolated key; with an `ordering_key` or \
+             isolated tenants, only the first unfinished record of such a key can be skipped",
         ))
     }
 
@@ -238,7 +241,7 @@ fn finished(old: &Progress, offset: Offset, key: Option<&GroupKey>) -> Result<Pr
         None => Progress { marks, ..old.and([offset]) },
         Some(mut isolated) => {
             if isolated.uses_record_keys() {
-                isolated = old.and_records([(offset, key)]).isolated().unwrap_or(isolated);
+                isolated = old.and_records([(offset, key)], None).isolated().unwrap_or(isolated);
             }
             // Each step covers only this offset, so it is harmless for the groups that do not have the record.
             let at_record = isolated.cursors.iter_mut().filter(|cursor| cursor.next == offset);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use procession_fuzz::Fuzzer;
 
 use super::checkpoint::{Checkpoint, LogName, Oldest};
-use super::isolated::{GroupCursor, IsolatedProgress, checksum};
+use super::isolated::{GroupCursor, IsolatedProgress, TenantCursor, checksum};
 use super::marks::Marks;
 use super::progress::{put_varint, take_varint};
 use super::{Epoch, Offset, Partition, Progress, Ranges};
@@ -44,7 +44,7 @@ fn check(progress: &Progress) {
     assert!(end <= progress.end());
     assert!(progress.lag(Offset::ZERO, Offset::new(1000)) <= 1000);
     let _ = (progress.crashes(progress.next), progress.has_parked_groups());
-    let _ = (progress.of_group(None), progress.covers_heads()(end));
+    let _ = (progress.of_group(Some(&"hot".into()), None), progress.covers_heads()(end));
     assert_eq!(progress.with_other_marks(&progress.other_marks()), *progress);
 }
 
@@ -83,7 +83,9 @@ fn fuzz_isolated_groups() {
         witness: witness.map(Offset::new),
     };
     let cursors = vec![cursor(Some(b"hot"), 10, Some(7)), cursor(None, 40, None)];
-    let isolated = IsolatedProgress { others: progress(100, &[(101, 200)]), cursors, ordering: 5 };
+    let tenants = vec![TenantCursor { tenant: 7, progress: progress(50, &[(60, 70)]) }];
+    let others = progress(100, &[(101, 200)]);
+    let isolated = IsolatedProgress { others, cursors, ordering: 5, tenants, rule: None };
     let enclosing = progress(10, &[(20, 30)]);
     let marks = isolated.into_progress(&enclosing.done, &Bytes::new()).marks;
     let mut value = &marks[1..];
@@ -95,12 +97,12 @@ fn fuzz_isolated_groups() {
         check(&isolated.others);
         let hot = "hot".into();
         let finished = [(Offset::new(10), Some(&hot)), (Offset::new(100), None)];
-        check(&progress.and_records(finished));
+        check(&progress.and_records(finished, None));
         let again = isolated.clone().into_progress(&Ranges::default(), &Bytes::new());
         // The encoding drops distant witnesses.
         let facts = |it: IsolatedProgress| {
             let cursors: Vec<_> = it.cursors.iter().map(|it| (it.group, it.next)).collect();
-            (it.others, it.ordering, cursors)
+            (it.others, it.ordering, cursors, it.tenants)
         };
         assert_eq!(facts(again.isolated().unwrap()), facts(isolated));
         true

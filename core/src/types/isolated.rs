@@ -3,13 +3,18 @@
 //! It is the first of the [marks](super::Progress::marks), with tag 0:
 //!
 //! ```text
-//! 0: u8 | length: varint | checksum: u32 | ordering: u32 | next: varint | count: varint | count x cursor | others | [covered: varint]
+//! 0: u8 | length: varint | checksum: u32 | ordering: u32 | next: varint | count: varint | count x cursor | others | [covered: varint] | [tenants]
 //! cursor: group: u64 | offset - next: varint | witness: varint
+//! tenants: count: varint | count x (ranges: varint | ranges x (gap: varint, length: varint))
 //! ```
 //!
 //! Fixed-size numbers are big-endian, and the checksum covers what follows it. `witness` is one more than the
 //! distance back from the cursor to a record of the group, or 0 if none is known. `others` is encoded like
 //! progress without marks.
+//!
+//! The last cursors belong to the isolated tenants, if there are any, and `tenants` has the finished ranges above each.
+//! `ordering` then identifies the tenant function too. So a reader that does not know tenants uses none of the
+//! cursors, and still does not move `next` beyond them.
 //!
 //! The enclosing progress has the same `next`, which is the lowest unfinished offset of any group. Its finished
 //! ranges are none, or those from before the isolation; `covered` is their total length, if there are any. A reader
@@ -19,8 +24,8 @@
 use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
-use super::progress::{put_varint, take_varint};
-use super::{GroupKey, Offset, Progress, Ranges};
+use super::progress::{put_varint, take_ranges, take_varint};
+use super::{GroupKey, Offset, Progress, Ranges, TenantRule};
 
 const TAG: u8 = 0;
 /// A witness further back than this is not stored, so that it takes at most three bytes.
@@ -31,12 +36,26 @@ const WITNESS_DISTANCE_MAX: u64 = (1 << 21) - 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IsolatedProgress {
-    /// The progress of all groups that have no cursor. It has no marks.
+    /// The progress of all groups that have no cursor, unless their [tenant](Self::isolated_tenants) has one. It has
+    /// no marks.
     pub others: Progress,
     /// One for each isolated group, sorted by [`group`](GroupCursor::group).
     pub cursors: Vec<GroupCursor>,
     /// Identifies the rule that assigned records to groups. The cursors are meaningless under another.
     pub(crate) ordering: u32,
+    /// One for each isolated tenant, sorted. The cursor of a group takes precedence.
+    pub(crate) tenants: Vec<TenantCursor>,
+    /// The reader's tenant function. It is not stored.
+    pub(crate) rule: Option<TenantRule>,
+}
+
+/// The progress of one isolated tenant. Records without a key are never under it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TenantCursor {
+    /// The [hash](TenantRule::hash) of its name.
+    pub(crate) tenant: u64,
+    /// It has no marks.
+    pub(crate) progress: Progress,
 }
 
 /// The progress of one isolated group.
@@ -73,21 +92,46 @@ impl IsolatedProgress {
     }
 
     /// The most that it takes beside `others`.
-    pub(crate) const fn bytes_max(&self) -> usize {
-        Self::HEAD_BYTES_MAX + self.cursors.len() * GroupCursor::BYTES_MAX
+    pub(crate) fn bytes_max(&self) -> usize {
+        let ranges: usize = self.tenants.iter().map(|it| it.progress.to_bytes().len()).sum();
+        let cursors = self.cursors.len() + self.tenants.len();
+        Self::HEAD_BYTES_MAX + cursors * GroupCursor::BYTES_MAX + ranges
     }
 
-    /// Whether the record at `offset`, of the group `key`, is finished.
+    /// Whether the record at `offset`, of the group `key`, is finished. While [tenants](Self::isolated_tenants) are
+    /// isolated, some finished records count as unfinished.
     #[must_use]
     pub fn covers(&self, offset: Offset, key: Option<&GroupKey>) -> bool {
         match self.position(key) {
             Some(index) => offset < self.cursors[index].next,
-            None => self.others.covers(offset),
+            None => self.shared_by(key).all(|progress| progress.covers(offset)),
         }
     }
 
+    /// The number of isolated [tenants](crate::ConsumerBuilder::tenant). Only a consumer with the tenant function can
+    /// tell which groups belong to them.
+    #[must_use]
+    pub const fn isolated_tenants(&self) -> usize {
+        self.tenants.len()
+    }
+
+    /// The progress that a group without a cursor shares with others. Without the tenant function, each that it may.
+    pub(crate) fn shared_by(
+        &self,
+        key: Option<&GroupKey>,
+    ) -> impl Iterator<Item = &Progress> + use<'_> {
+        let own = self.tenant_position(key).map(|index| &self.tenants[index].progress);
+        let candidates = if key.is_some() && self.rule.is_none() { &self.tenants[..] } else { &[] };
+        candidates.iter().map(|it| &it.progress).chain([own.unwrap_or(&self.others)])
+    }
+
+    fn tenant_position(&self, key: Option<&GroupKey>) -> Option<usize> {
+        let tenant = self.rule.as_ref().filter(|_| !self.tenants.is_empty())?.hash_of(key?);
+        self.tenants.binary_search_by_key(&tenant, |cursor| cursor.tenant).ok()
+    }
+
     /// Whether groups are the records' own keys. If not, a [key extractor](crate::ConsumerBuilder::ordering_key)
-    /// assigned them, and the cursors have the hashes of its keys.
+    /// assigned them, and the cursors have the hashes of its keys. It is also false while tenants are isolated.
     #[must_use]
     pub const fn uses_record_keys(&self) -> bool {
         // The higher bits identify the extractor.
@@ -96,7 +140,8 @@ impl IsolatedProgress {
 
     /// The offset below which every record of the group `key` is finished.
     pub(crate) fn next_of(&self, key: Option<&GroupKey>) -> Offset {
-        self.position(key).map_or(self.others.next, |index| self.cursors[index].next)
+        let shared = || self.shared_by(key).map(|it| it.next).min().unwrap_or_default();
+        self.position(key).map_or_else(shared, |index| self.cursors[index].next)
     }
 
     fn position(&self, key: Option<&GroupKey>) -> Option<usize> {
@@ -106,12 +151,20 @@ impl IsolatedProgress {
 
     /// Encodes it in front of the other `marks`. The enclosing progress keeps the finished ranges `kept`.
     pub(crate) fn into_progress(self, kept: &Ranges, marks: &Bytes) -> Progress {
-        let lowest = self.cursors.iter().map(|it| it.next).fold(self.others.next, Offset::min);
+        let heads = self.tenants.iter().map(|it| it.progress.next);
+        let heads = self.cursors.iter().map(|it| it.next).chain(heads);
+        let lowest = heads.fold(self.others.next, Offset::min);
         let Progress { next, done, .. } = Progress::with_done(lowest, kept.clone()).and([]);
         let mut value = self.ordering.to_be_bytes().to_vec();
         put_varint(&mut value, next.get());
-        put_varint(&mut value, self.cursors.len() as u64);
-        for cursor in &self.cursors {
+        let (mut cursors, mut ranges) = (self.cursors, Vec::new());
+        for TenantCursor { tenant, progress } in &self.tenants {
+            let progress = progress.and_ranges([(Offset::ZERO, next)].into_iter());
+            cursors.push(GroupCursor { group: *tenant, next: progress.next, witness: None });
+            progress.put_ranges(&mut ranges);
+        }
+        put_varint(&mut value, cursors.len() as u64);
+        for cursor in &cursors {
             value.extend_from_slice(&cursor.group.to_be_bytes());
             let offset = cursor.next.max(next).get();
             put_varint(&mut value, offset - next.get());
@@ -120,8 +173,12 @@ impl IsolatedProgress {
             put_varint(&mut value, distance.map_or(0, |distance| distance + 1));
         }
         value.extend(Progress::with_done(self.others.next, self.others.done).to_bytes());
-        if !done.is_empty() {
+        if !done.is_empty() || !self.tenants.is_empty() {
             put_varint(&mut value, done.covered());
+        }
+        if !self.tenants.is_empty() {
+            put_varint(&mut value, self.tenants.len() as u64);
+            value.extend(ranges);
         }
         let mut out = vec![TAG];
         put_varint(&mut out, 4 + value.len() as u64);
@@ -143,11 +200,21 @@ impl IsolatedProgress {
             let group = u64::from_be_bytes(*group);
             cursors.push(GroupCursor { group, next: Offset::new(offset), witness });
         }
-        cursors.sort_by_key(|cursor| cursor.group);
         let mut others = Progress::from_bytes(rest).ok()?;
-        let covered = take_varint(&mut &std::mem::take(&mut others.marks)[..]).unwrap_or(0);
+        let marks = std::mem::take(&mut others.marks);
+        let mut rest = &marks[..];
+        let covered = take_varint(&mut rest).unwrap_or(0);
+        let count = if cursors.is_empty() { 0 } else { take_varint(&mut rest).unwrap_or(0) };
+        let mut tenants = Vec::new();
+        for cursor in cursors.split_off(cursors.len().checked_sub(count.try_into().ok()?)?) {
+            let progress = Progress::with_done(cursor.next, take_ranges(cursor.next, &mut rest)?);
+            tenants.push(TenantCursor { tenant: cursor.group, progress });
+        }
+        cursors.sort_by_key(|cursor| cursor.group);
+        tenants.sort_by_key(|cursor| cursor.tenant);
+        let ordering = u32::from_be_bytes(*ordering);
         Some((
-            Self { others, cursors, ordering: u32::from_be_bytes(*ordering) },
+            Self { others, cursors, ordering, tenants, rule: None },
             (Offset::new(next), covered),
         ))
     }
@@ -162,26 +229,45 @@ impl Progress {
         (enclosing == (self.next, self.done.covered())).then_some(isolated)
     }
 
+    /// Like [`isolated`](Self::isolated), for a reader with this tenant function.
+    pub(crate) fn isolated_under(&self, rule: Option<&TenantRule>) -> Option<IsolatedProgress> {
+        Some(IsolatedProgress { rule: rule.cloned(), ..self.isolated()? })
+    }
+
     /// Returns a test for whether a record that was once the first of its group is finished.
     pub(crate) fn covers_heads(&self) -> impl Fn(Offset) -> bool {
         let isolated = self.isolated();
         move |offset| {
-            let is_head =
-                |it: &IsolatedProgress| it.cursors.iter().any(|cursor| cursor.next == offset);
+            let is_head = |it: &IsolatedProgress| {
+                it.cursors.iter().any(|cursor| cursor.next == offset)
+                    || it.tenants.iter().any(|cursor| !cursor.progress.covers(offset))
+            };
             self.covers(offset)
                 || isolated.as_ref().is_some_and(|it| it.others.covers(offset) && !is_head(it))
         }
     }
 
-    /// The progress of one group, without marks.
-    pub(crate) fn of_group(&self, key: Option<&GroupKey>) -> Self {
-        let Some(isolated) = self.isolated() else {
+    /// The progress of one group, without marks. Without the tenant function, it may lack finished records.
+    pub(crate) fn of_group(&self, key: Option<&GroupKey>, rule: Option<&TenantRule>) -> Self {
+        let Some(isolated) = self.isolated_under(rule) else {
             return Self::with_done(self.next, self.done.clone());
         };
-        match isolated.position(key) {
-            Some(index) => Self::with_done(isolated.cursors[index].next, self.done.clone()).and([]),
-            None => isolated.others,
-        }
+        let own = match isolated.position(key) {
+            Some(index) => Self::at(isolated.cursors[index].next),
+            None => isolated.shared_by(key).cloned().reduce(Self::common).unwrap_or_default(),
+        };
+        own.and_ranges(self.done.iter())
+    }
+
+    /// What both cover.
+    fn common(self, other: Self) -> Self {
+        let all = |it: &Self| [(Offset::ZERO, it.next)].into_iter().chain(it.done.iter()).collect();
+        let (first, second): (Vec<_>, Vec<_>) = (all(&self), all(&other));
+        let overlaps = first.iter().flat_map(|&(from, to)| {
+            let rest = second[second.partition_point(|it| it.1 <= from)..].iter();
+            rest.take_while(move |it| it.0 < to).map(move |it| (from.max(it.0), to.min(it.1)))
+        });
+        Self::default().and_ranges(overlaps.filter(|(from, to)| from < to))
     }
 
     /// The marks other than that of the isolated groups.
@@ -207,19 +293,24 @@ impl Progress {
     pub(crate) fn and_records<'a>(
         &self,
         finished: impl IntoIterator<Item = (Offset, Option<&'a GroupKey>)>,
+        rule: Option<&TenantRule>,
     ) -> Self {
-        let Some(mut isolated) = self.isolated() else {
+        let Some(mut isolated) = self.isolated_under(rule) else {
             return self.and(finished.into_iter().map(|(offset, _)| offset));
         };
-        let mut others = Vec::new();
+        let (mut others, mut tenants) = (Vec::new(), vec![Vec::new(); isolated.tenants.len()]);
         for (offset, key) in finished {
+            let shared = isolated.tenant_position(key).map_or(&mut others, |it| &mut tenants[it]);
             match isolated.position(key).map(|index| &mut isolated.cursors[index]) {
                 Some(cursor) if cursor.next <= offset => {
                     (cursor.next, cursor.witness) = (offset.after(), Some(offset));
                 }
                 Some(_) => {}
-                None => others.push(offset),
+                None => shared.push(offset),
             }
+        }
+        for (cursor, finished) in isolated.tenants.iter_mut().zip(tenants) {
+            cursor.progress = cursor.progress.and(finished);
         }
         isolated.others = isolated.others.and(others);
         isolated.into_progress(&self.done, &self.other_marks())
@@ -255,6 +346,8 @@ mod tests {
             others: Progress::with_done(Offset::new(100), done),
             cursors,
             ordering: 5,
+            tenants: Vec::new(),
+            rule: None,
         }
     }
 
@@ -320,7 +413,8 @@ mod tests {
         let (hot, cold) = ("hot".into(), "cold".into());
         let records = [(30, &hot), (20, &hot), (100, &cold)];
         let records = records.map(|(offset, key)| (Offset::new(offset), Some(key)));
-        let progress = sample().into_progress(&Ranges::default(), &MARKS).and_records(records);
+        let progress =
+            sample().into_progress(&Ranges::default(), &MARKS).and_records(records, None);
         assert_eq!((progress.next, progress.other_marks()), (Offset::new(31), MARKS));
         assert_eq!(progress.isolated().unwrap().others, Progress::at(Offset::new(200)));
     }

@@ -4,6 +4,7 @@ mod budget;
 mod checkpoint;
 mod extra_marks;
 mod extractor;
+mod filter;
 #[cfg(test)]
 mod fuzz;
 mod isolated;
@@ -13,12 +14,15 @@ mod one_or_many;
 mod progress;
 mod ranges;
 mod record;
+mod tenant;
 
 pub use budget::{Budget, Credit, Permit};
 pub(crate) use checkpoint::{Checkpoint, LogName, Oldest, Replay};
 pub(crate) use extra_marks::{Fingerprint, KeyDigest};
 pub(crate) use extractor::KeyExtractor;
 pub use extractor::UNKEYED_GROUP;
+pub(crate) use filter::Filter;
+pub(crate) use isolated::TenantCursor;
 pub use isolated::{GroupCursor, IsolatedProgress};
 pub use kinds::{AbsentKey, LetterKind};
 pub(crate) use marks::Marks;
@@ -26,6 +30,7 @@ pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};
 pub use progress::Progress;
 pub use ranges::Ranges;
 pub use record::{EVENT_ID_HEADER, Headers, HeadersIter, LETTER_HEADER, Record, Stored};
+pub(crate) use tenant::TenantRule;
 
 pub use crate::ids::{
     Claim, Epoch, GroupKey, LogId, LogUuid, Offset, Partition, PartitionId, ProducerId, RecordId,

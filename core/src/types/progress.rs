@@ -45,8 +45,13 @@ impl Progress {
     /// A copy in which these records are finished too.
     #[must_use]
     pub(crate) fn and(&self, finished: impl IntoIterator<Item = Offset>) -> Self {
-        let one = |offset: Offset| (offset, offset.after());
-        let mut all: Vec<_> = finished.into_iter().map(one).chain(self.done.iter()).collect();
+        self.and_ranges(finished.into_iter().map(|offset| (offset, offset.after())))
+    }
+
+    /// A copy in which these ranges are finished too.
+    #[must_use]
+    pub(crate) fn and_ranges(&self, finished: impl Iterator<Item = (Offset, Offset)>) -> Self {
+        let mut all: Vec<_> = finished.chain(self.done.iter()).collect();
         all.sort_unstable();
         let (mut next, mut done) = (self.next, Ranges::default());
         for (from, to) in all {
@@ -82,7 +87,9 @@ impl Progress {
     pub fn end(&self) -> Offset {
         let end = self.done.iter().last().map_or(self.next, |(_, to)| to);
         let Some(isolated) = self.isolated() else { return end };
-        isolated.cursors.iter().map(|it| it.next).fold(end.max(isolated.others.end()), Offset::max)
+        let tenants = isolated.tenants.iter().map(|it| it.progress.end());
+        let cursors = isolated.cursors.iter().map(|it| it.next).chain(tenants);
+        cursors.fold(end.max(isolated.others.end()), Offset::max)
     }
 
     /// Encodes the progress in the versioned format.
@@ -90,15 +97,19 @@ impl Progress {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         put_varint(&mut out, self.next.get());
-        put_varint(&mut out, self.done.len() as u64);
-        let mut end = self.next;
-        for (from, to) in self.done.iter() {
-            put_varint(&mut out, from.get() - end.get());
-            put_varint(&mut out, to.get() - from.get());
-            end = to;
-        }
+        self.put_ranges(&mut out);
         out.extend_from_slice(&self.marks);
         out
+    }
+
+    pub(super) fn put_ranges(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.done.len() as u64);
+        let mut end = self.next;
+        for (from, to) in self.done.iter() {
+            put_varint(out, from.get() - end.get());
+            put_varint(out, to.get() - from.get());
+            end = to;
+        }
     }
 
     /// An upper bound for the length of [`to_bytes`](Self::to_bytes), without marks, for `ranges`
@@ -154,22 +165,21 @@ impl Progress {
             );
             return Err(Error::new(ErrorKind::Version, "decode progress").with_hint(hint));
         }
-        let next = take_varint(&mut rest).ok_or_else(corrupt)?;
-        let count = take_varint(&mut rest).ok_or_else(corrupt)?;
-        let mut done = Ranges::default();
-        let mut end = next;
-        for _ in 0..count {
-            let gap = take_varint(&mut rest).ok_or_else(corrupt)?;
-            let length = take_varint(&mut rest).ok_or_else(corrupt)?;
-            let from = end.checked_add(gap).ok_or_else(corrupt)?;
-            end = from.checked_add(length).ok_or_else(corrupt)?;
-            if gap == 0 || length == 0 {
-                return Err(corrupt());
-            }
-            done.push(Offset::new(from), Offset::new(end));
-        }
-        Ok(Self { next: Offset::new(next), done, marks: Bytes::copy_from_slice(rest) })
+        let next = Offset::new(take_varint(&mut rest).ok_or_else(corrupt)?);
+        let done = take_ranges(next, &mut rest).ok_or_else(corrupt)?;
+        Ok(Self { next, done, marks: Bytes::copy_from_slice(rest) })
     }
+}
+
+/// Reads the output of [`Progress::put_ranges`].
+pub(super) fn take_ranges(next: Offset, rest: &mut &[u8]) -> Option<Ranges> {
+    let (mut done, mut end) = (Ranges::default(), next.get());
+    for _ in 0..take_varint(rest)? {
+        let from = end.checked_add(take_varint(rest).filter(|gap| *gap > 0)?)?;
+        end = from.checked_add(take_varint(rest).filter(|length| *length > 0)?)?;
+        done.push(Offset::new(from), Offset::new(end));
+    }
+    Some(done)
 }
 
 /// The maximum length of a varint.

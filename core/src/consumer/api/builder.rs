@@ -4,6 +4,7 @@ mod copies;
 mod external;
 mod finish;
 mod pins;
+mod selection;
 #[cfg(feature = "serde")]
 mod settings;
 
@@ -67,7 +68,7 @@ pub struct ConsumerBuilder {
     own_stores: Vec<(LogUuid, OwnStore)>,
     membership: Arc<dyn Membership>,
     executor: Option<Box<dyn GroupExecutor>>,
-    options: Options,
+    pub(super) options: Options,
 }
 
 impl ConsumerBuilder {

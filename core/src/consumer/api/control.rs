@@ -97,10 +97,7 @@ impl Handle {
     fn set_paused(&self, target: &PauseTarget, paused: bool) -> bool {
         let Some(engine) = self.engine().filter(|engine| !engine.is_closed()) else { return false };
         if !paused {
-            // Commands that were given during the pause apply to the first turn after it.
-            for log in 0..engine.loaders.len() {
-                engine.locked(|state| state.dead_letters().unread(log)).request_read();
-            }
+            engine.request_commands();
         }
         let now = engine.runtime.now();
         let changed =

@@ -11,6 +11,7 @@ mod lease;
 mod service;
 mod status;
 mod stream;
+mod tenants;
 
 pub use builder::ConsumerBuilder;
 #[cfg(feature = "serde")]

@@ -19,6 +19,9 @@ use std::time::Duration;
 /// The failures before the breaker opens are attempts. Allow at least two, or return
 /// `Failure::unavailable`. That is also needed if fewer than `min_groups` groups are active.
 ///
+/// With [tenants](crate::ConsumerBuilder::tenant), each has a breaker of its own, which follows these rules and probes
+/// its groups in rotation. The consumer's breaker then opens only when `min_groups` tenants fail.
+///
 /// While the breaker is open, the consumer still reads up to its budget, commits, hands over partitions
 /// and shuts down. Each member has its own breaker. Its opening is reported as
 /// `Warning::CircuitOpened`, and `park_when_full` parks nothing until it closes.

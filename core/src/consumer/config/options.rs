@@ -1,6 +1,6 @@
 //! The consumer's options, their defaults and their validation.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +9,15 @@ use super::breaker::CircuitBreaker;
 use super::hooks::Hooks;
 use super::policy::{Policies, Policy};
 use super::retry::Retry;
-use crate::executor::Order;
+use crate::executor::{Order, TenantLimits, TenantOptions};
 use crate::failure::Classify;
 use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::runtime::Runtime;
 use crate::store::Fence;
-use crate::types::{Budget, KeyExtractor, Progress, Timestamp};
+use crate::types::{
+    Budget, Filter, GroupKey, IsolatedProgress, KeyExtractor, Progress, TenantRule, Timestamp,
+};
 use crate::{AbsentKey, Error, ErrorKind};
 
 /// Makes a subscription count as running in a log, until the result is dropped.
@@ -65,6 +67,11 @@ pub(crate) struct Options {
     pub(crate) absent_key: AbsentKey,
     pub(crate) extractor: Option<KeyExtractor>,
     pub(crate) allows_split_groups: bool,
+    pub(crate) tenant: Option<TenantRule>,
+    pub(crate) tenant_limits: TenantLimits,
+    pub(crate) tenant_overrides: HashMap<GroupKey, TenantLimits>,
+    pub(crate) filter: Option<Filter>,
+    pub(crate) keeps_newest: bool,
     /// One for each further log whose store has a copy of the progress.
     pub(crate) guest_of: Vec<Announce>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
@@ -105,6 +112,11 @@ impl Default for Options {
             absent_key: AbsentKey::Reject,
             extractor: None,
             allows_split_groups: false,
+            tenant: None,
+            tenant_limits: TenantLimits::new(),
+            tenant_overrides: HashMap::new(),
+            filter: None,
+            keeps_newest: false,
             guest_of: Vec::new(),
             fences: Vec::new(),
             hooks: Hooks::default(),
@@ -140,6 +152,28 @@ impl Options {
         let Some(extractor) = &self.extractor else { return spread };
         // With an extractor, `Reject` and `Serial` put a record without a key into different groups.
         extractor.id() << 2 | u32::from(self.absent_key == AbsentKey::Serial) << 1 | spread
+    }
+
+    /// Whether these cursors were written under the same rules for groups and tenants.
+    pub(crate) fn can_use(&self, isolated: &IsolatedProgress) -> bool {
+        let groups = self.ordering_id();
+        let tenants = || self.tenant.as_ref().map(|rule| rule.ordering_id(groups));
+        Some(isolated.ordering)
+            == if isolated.tenants.is_empty() { Some(groups) } else { tenants() }
+    }
+
+    /// Whether cursors depend on a function of the user, which may change.
+    pub(crate) const fn checks_keys(&self) -> bool {
+        self.extractor.is_some() || self.tenant.is_some()
+    }
+
+    pub(crate) fn tenant_options(&self) -> Option<TenantOptions> {
+        Some(TenantOptions {
+            rule: self.tenant.clone()?,
+            defaults: self.tenant_limits,
+            overrides: self.tenant_overrides.clone(),
+            breaker: self.circuit_breaker.map(|it| (it.min_groups, it.probe_every)),
+        })
     }
 
     /// Whether the consumer stops if a resize spreads an extracted key over several partitions.
@@ -199,6 +233,19 @@ impl Options {
         }
         if self.extractor.as_ref().is_some_and(|it| !(1..=255).contains(&it.name().len())) {
             return refuse("the name given to `ordering_key` must be 1 to 255 bytes long");
+        }
+        if self.tenant.as_ref().is_some_and(|it| !(1..=255).contains(&it.name().len())) {
+            return refuse("the name given to `tenant` must be 1 to 255 bytes long");
+        }
+        let mut limits = self.tenant_overrides.values().chain([&self.tenant_limits]);
+        if self.tenant.is_none() && limits.clone().any(|it| *it != TenantLimits::new()) {
+            return refuse("`tenant_limits` has no effect without tenants; set `tenant`");
+        }
+        if let Some(hint) = limits.find_map(|it| it.refusal()) {
+            return refuse(hint);
+        }
+        if self.keeps_newest && self.batch.0 > 1 {
+            return refuse("`keep_newest` runs one record of a key; remove it or `batch`");
         }
         if self.concurrency == 0 {
             return refuse("`concurrency` must be at least 1");

@@ -8,7 +8,7 @@ use crate::dead_letter::ControlRecord;
 use crate::failure::Class;
 use crate::log::Log;
 use crate::types::{
-    AbsentKey, Budget, KeyExtractor, LETTER_HEADER, LogUuid, PartitionId, Record, Stored,
+    AbsentKey, Budget, Filter, KeyExtractor, LETTER_HEADER, LogUuid, PartitionId, Record, Stored,
 };
 use crate::{Error, ErrorKind};
 
@@ -18,6 +18,8 @@ pub(crate) struct Config {
     pub(crate) options: Options,
     /// The logs of all policies. [`Action::Divert`] holds an index into this list.
     pub(crate) dead_letter_logs: Vec<Arc<dyn Log>>,
+    /// Whether a setting needs a look at each turn before it starts.
+    pub(crate) checks_turns: bool,
     log_names: Arc<[String]>,
     log_uuids: Vec<LogUuid>,
 }
@@ -38,7 +40,16 @@ impl Config {
     ) -> Self {
         let (names, log_uuids): (Vec<_>, _) = logs.into_iter().unzip();
         let dead_letter_logs = options.policies.logs();
-        Self { subscription, options, dead_letter_logs, log_names: names.into(), log_uuids }
+        let checks_turns =
+            options.checks_keys() || options.filter.is_some() || options.keeps_newest;
+        Self {
+            subscription,
+            options,
+            dead_letter_logs,
+            checks_turns,
+            log_names: names.into(),
+            log_uuids,
+        }
     }
 
     /// What happens to a record whose failure of this class is not retried.
@@ -54,8 +65,8 @@ impl Config {
         }
     }
 
-    /// Gives records from a source log their ordering keys, and removes the control records of a dead-letter log. It
-    /// calls the key extractor, so the engine must not be locked.
+    /// Gives records from a source log their ordering keys, marks those that the filter rejects, and removes the control
+    /// records of a dead-letter log. It calls the user's functions, so the engine must not be locked.
     pub(crate) fn rekey(&self, records: &mut Vec<Stored>) -> Rekeyed {
         let mut rekeyed = Rekeyed::default();
         // Every record of a dead-letter log has the header, so other logs pay for one record of a chunk.
@@ -66,10 +77,13 @@ impl Config {
                 rekeyed.removed = rekeyed.removed.plus(Budget::new(1, record.size_bytes() as u64));
             }
         }
-        if self.options.extractor.is_some() {
+        if self.options.extractor.is_some() || self.options.filter.is_some() {
             for Stored { record, .. } in records {
                 let size = record.size_bytes();
-                *record = self.rekeyed(record);
+                self.options.filter.iter().for_each(|filter| filter.apply(record));
+                if self.options.extractor.is_some() {
+                    *record = self.rekeyed(record);
+                }
                 rekeyed.added_bytes += (record.size_bytes() - size) as u64;
             }
         }
@@ -82,6 +96,11 @@ impl Config {
             Some(it) => it.rekey(record, self.options.absent_key != AbsentKey::Reject),
             None => record.clone(),
         }
+    }
+
+    /// Whether the filter has rejected a record that was [rekeyed](Self::rekey).
+    pub(crate) fn is_filtered(&self, stored: &Stored) -> bool {
+        self.options.filter.is_some() && Filter::has_rejected(stored)
     }
 
     pub(crate) fn extractor_name(&self) -> Option<&str> {

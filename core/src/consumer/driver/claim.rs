@@ -121,8 +121,8 @@ async fn claim(
                         let why = "a consumer with another `ordering_key` has run since";
                         progress = cursors::discard(&engine, partition, &progress, why);
                     }
-                    progress = progress
-                        .and_records(diverted.map(|it| (it.stored.offset, it.stored.key())));
+                    let records = diverted.map(|it| (it.stored.offset, it.stored.key()));
+                    progress = progress.and_records(records, config.options.tenant.as_ref());
                     if let Some(known) = keys.as_ref().filter(|it| it.end() < progress.end()) {
                         let extended =
                             cursors::extend(&engine, partition, (&progress, known), wanted);

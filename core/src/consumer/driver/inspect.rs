@@ -66,7 +66,8 @@ pub(crate) async fn explain_group(
     let (routed, now) = (engine.routed(key), engine.now());
     let (mut groups, positions) = engine.locked(|state| {
         let scopes = state.scopes_of(key, &routed);
-        let positions: Vec<_> = routed.iter().map(|it| state.assignment().admitted(*it)).collect();
+        let unread = |partition: &PartitionId| state.unread(&Scope::new(*partition, key.clone()));
+        let positions: Vec<_> = routed.iter().map(unread).collect();
         (scopes.iter().map(|scope| state.group_status(scope, now)).collect::<Vec<_>>(), positions)
     });
     for group in &mut groups {
@@ -83,7 +84,7 @@ pub(crate) async fn explain_group(
         if groups.iter().any(|it| in_log(it) && it.state != GroupCondition::Idle) {
             continue;
         }
-        let found = search(engine, partition, key, position.map(Progress::at)).await?;
+        let found = search(engine, partition, key, position).await?;
         groups.retain(|it| it.partition != partition);
         groups.push(found);
     }
@@ -146,26 +147,27 @@ async fn search(
     read: Option<Progress>,
 ) -> Result<GroupStatus, Error> {
     let (scope, is_owned) = (Scope::new(partition, key.clone()), read.is_some());
-    let progress = match read {
-        Some(progress) => Some(progress),
-        None => engine
-            .store
-            .read(&store_key(engine, partition))
-            .await
-            .ok()
-            .map(Option::unwrap_or_default),
-    };
+    let progress =
+        match read {
+            Some(progress) => Some(progress),
+            None => engine.store.read(&store_key(engine, partition)).await.ok().map(|it| {
+                it.unwrap_or_default().of_group(Some(key), engine.options().tenant.as_ref())
+            }),
+        };
     let mut found = Unfinished::default();
     if let Some(progress) = &progress {
-        let rekey = |chunk: &mut Chunk| _ = engine.config.rekey(&mut chunk.records);
+        let rekey = |chunk: &mut Chunk| {
+            engine.config.rekey(&mut chunk.records);
+            chunk.records.retain(|stored| !engine.config.is_filtered(stored));
+        };
         found =
             Unfinished::find_with(engine.log(partition), partition.partition, progress, key, rekey)
                 .await?;
     }
     let now = engine.now();
     let (mut status, cause) = engine.locked(|state| {
-        let cause = found.head.as_ref().and_then(|_| state.explain_partition(partition)?.cause);
-        (state.group_status(&scope, now), cause.map(|(scope, _)| state.group_status(&scope, now)))
+        let cause = found.head.as_ref().and_then(|_| state.read_waits_for(&scope));
+        (state.group_status(&scope, now), cause.map(|scope| state.group_status(&scope, now)))
     });
     if status.state != GroupCondition::Idle {
         // Its record was read during the search.

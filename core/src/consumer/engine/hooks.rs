@@ -34,9 +34,10 @@ impl Engine {
             Warning::KeepsFailing { .. } => admit(0),
             Warning::CircuitOpened { .. } => admit(1),
             Warning::GroupHot { .. } => admit(2),
-            Warning::GroupIsolated { .. } => admit(3),
+            Warning::GroupIsolated { .. } | Warning::TenantIsolated { .. } => admit(3),
             Warning::IsolationFull { .. } => admit(4),
             Warning::TurnSlow { .. } => admit(5),
+            Warning::GroupRejoined { .. } | Warning::TenantRejoined { .. } => admit(6),
             _ => Some(0),
         };
         let fields = WarningFields::of(warning);
@@ -50,6 +51,7 @@ impl Engine {
                     partition = warning.partition().map(|id| id.number()),
                     offset = fields.offset.map(|offset| offset.get()),
                     group = fields.group.map(tracing::field::display),
+                    tenant = fields.tenant.map(tracing::field::display),
                     attempts = fields.attempts,
                     suppressed = admitted.filter(|&count| count > 0),
                     "{}",
@@ -58,7 +60,14 @@ impl Engine {
             };
         }
         match admitted {
-            _ if matches!(warning, Warning::GroupRejoined { .. }) => emit!(info),
+            Some(_)
+                if matches!(
+                    warning,
+                    Warning::GroupRejoined { .. } | Warning::TenantRejoined { .. }
+                ) =>
+            {
+                emit!(info)
+            }
             Some(_) => emit!(warn),
             None => emit!(debug),
         }

@@ -61,7 +61,7 @@ pub(crate) struct Engine {
     cancellations: AtomicU64,
     hooks: HookQueue,
     /// One for each kind of warning that can come in floods.
-    log_limiters: Mutex<[LogLimiter; 6]>,
+    log_limiters: Mutex<[LogLimiter; 7]>,
     key_sampler: Mutex<KeySampler>,
     rates: Mutex<Rates>,
     watchdog: Watchdog,
@@ -169,8 +169,10 @@ impl Engine {
             self.reader.wake();
         }
         effects.warnings.iter().for_each(|warning| self.warn(warning));
-        if effects.circuit_closed {
-            tracing::info!(subscription = &*self.config.subscription, "circuit breaker closed");
+        let subscription = &*self.config.subscription;
+        for tenant in effects.circuits_closed {
+            let tenant = tenant.as_ref().map(tracing::field::display);
+            tracing::info!(subscription, tenant, "circuit breaker closed");
         }
         effects.drained.into_iter().for_each(|(drain, drained)| drain.report(drained));
         effects.wake_consumers.iter().for_each(|consumer| consumer.notify());

@@ -62,6 +62,7 @@ impl Engine {
     fn reject_absent_key(&self, claim: Claim, chunk: &mut Chunk) {
         let is_rejected = |stored: &Stored| {
             stored.key().is_none()
+                && !self.config.is_filtered(stored)
                 && self.locked(|state| state.is_keyless_unfinished(claim, stored.offset))
         };
         if self.options().absent_key == AbsentKey::Reject

@@ -1,15 +1,18 @@
 //! The calls of workers and deliveries.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Engine;
 use crate::consumer::attempt::{Ended, Panic, Running, error_chain, failure_of};
-use crate::consumer::report::Warning;
 use crate::consumer::span;
 use crate::consumer::state::Blame;
 use crate::executor::{Scope, Turn, TurnId};
 use crate::failure::{BoxError, Failure};
 use crate::observe::TurnEnd;
+use crate::runtime::later;
+
+/// Keeps a handler that always postpones from running without pause.
+const POSTPONE_MIN: Duration = Duration::from_millis(1);
 
 impl Engine {
     /// A worker hands in its ended turns, and takes up to `room` new ones.
@@ -65,6 +68,9 @@ impl Engine {
         failure: (Failure, TurnEnd),
         random: &mut fastrand::Rng,
     ) -> Ended {
+        if failure.1 == TurnEnd::Postponed {
+            return self.postpone(running, failure.0);
+        }
         let (now, error) = (self.runtime.now(), error_chain(&failure.0));
         let _entered = running.enter();
         if let Some(span) = &running.span {
@@ -73,7 +79,9 @@ impl Engine {
         if let Some(ended) = self.excuse(running, &failure, &error, now) {
             return ended;
         }
-        let timed = |attempt, limit| self.locked(|state| state.timed_retry(attempt, limit, now));
+        let timed = |attempt, limit| {
+            self.locked(|state| state.timed_retry(running.id, attempt, limit, now))
+        };
         let (ended, warning) = running.failed(&self.config, failure, now, random, timed);
         if ended.exhausted.is_none() {
             let scope = Scope { partition: running.claim.partition, key: running.group.clone() };
@@ -86,6 +94,14 @@ impl Engine {
         }
         warning.iter().for_each(|warning| self.warn(warning));
         ended
+    }
+
+    fn postpone(&self, running: &Running, failure: Failure) -> Ended {
+        let (now, delay) =
+            (self.runtime.now(), failure.delay().unwrap_or_default().max(POSTPONE_MIN));
+        let offset = running.offset_of(running.records_done(&failure));
+        self.locked(|state| state.postponed(running, offset, later(now, delay)));
+        running.excused(&failure.retry_after(delay), TurnEnd::Postponed, now)
     }
 
     /// The outcome of a failed turn if the circuit breaker attributes it to an outage.
@@ -101,19 +117,19 @@ impl Engine {
             return None;
         }
         let offset = running.offset_of(running.records_done(failure));
-        let blame = self.locked(|state| {
-            let blame = state.blame(running, offset, failure, now);
-            if blame != Blame::Record {
-                state.admission().set_circuit_error(error);
-            }
-            blame
-        });
-        match blame {
-            Blame::Record => return None,
-            Blame::NewOutage => self.warn(&Warning::CircuitOpened { error: error.to_owned() }),
-            Blame::Outage => {}
+        let blame = self
+            .update(|state, effects| state.blame(running, offset, (failure, error), now, effects));
+        if blame == Blame::Record {
+            return None;
         }
         Some(running.excused(failure, *end, now))
+    }
+
+    /// Makes the dead-letter commands that were given during a pause apply to the first turn after it.
+    pub(crate) fn request_commands(&self) {
+        for log in 0..self.loaders.len() {
+            self.locked(|state| state.dead_letters().unread(log)).request_read();
+        }
     }
 
     pub(crate) fn set_concurrency(&self, turns: usize) {

@@ -9,6 +9,7 @@ pub(crate) struct WarningFields<'a> {
     /// The variant's name in snake case.
     pub(crate) kind: &'static str,
     pub(crate) group: Option<&'a GroupKey>,
+    pub(crate) tenant: Option<&'a GroupKey>,
     pub(crate) offset: Option<Offset>,
     pub(crate) attempts: Option<u32>,
 }
@@ -49,7 +50,15 @@ impl<'a> WarningFields<'a> {
             Warning::ProgressGrows { next, .. } => at("progress_grows", next),
             Warning::DeadLettersRetired { first, .. } => at("dead_letters_retired", first),
             Warning::KeysNearlyUnique { .. } => plain("keys_nearly_unique"),
-            Warning::CircuitOpened { .. } => plain("circuit_opened"),
+            Warning::CircuitOpened { tenant, .. } => {
+                Self { tenant: tenant.as_ref(), ..plain("circuit_opened") }
+            }
+            Warning::TenantIsolated { tenant, offset, .. } => {
+                Self { tenant: Some(tenant), ..at("tenant_isolated", offset) }
+            }
+            Warning::TenantRejoined { tenant, .. } => {
+                Self { tenant: Some(tenant), ..plain("tenant_rejoined") }
+            }
             Warning::IsolationFull { .. } => plain("isolation_full"),
             Warning::CatchUpWaits { .. } => plain("catch_up_waits"),
             Warning::ClaimWaits { .. } => plain("claim_waits"),

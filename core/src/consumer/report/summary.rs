@@ -20,6 +20,8 @@ pub struct Summary {
     pub turns_cancelled: u64,
     /// Cancelled turns whose delivery was dropped unacknowledged.
     pub deliveries_abandoned: u64,
+    /// Turns that the handler [postponed](crate::Failure::postpone).
+    pub turns_postponed: u64,
     /// Commits that the store acknowledged, one per partition and interval.
     pub commits: u64,
     /// Commits that failed and were retried, for example because the disk was full or the outcome
@@ -27,6 +29,10 @@ pub struct Summary {
     pub commits_failed: u64,
     /// Records that [`Policy::Skip`](crate::Policy::Skip) dropped.
     pub records_skipped: u64,
+    /// Records that the [`filter`](crate::ConsumerBuilder::filter) rejected.
+    pub records_filtered: u64,
+    /// Records that [`keep_newest`](crate::ConsumerBuilder::keep_newest) finished with a newer one.
+    pub records_outdated: u64,
     /// Records that moved to a dead-letter log, including cascaded successors.
     pub records_dead: u64,
     /// Records that moved to a park log.
@@ -37,9 +43,9 @@ pub struct Summary {
     /// [`until_end`](crate::ConsumerBuilder::until_end) left waiting at a barrier, once for each partition in which
     /// they wait.
     pub groups_blocked: usize,
-    /// How many times a lagging group was [isolated](crate::ConsumerBuilder::isolated_groups_max).
+    /// How many times a lagging group or tenant was [isolated](crate::ConsumerBuilder::isolated_groups_max).
     pub isolations: u64,
-    /// How many times an isolated group caught up and rejoined the others.
+    /// How many times an isolated group or tenant caught up and rejoined the others.
     pub rejoins: u64,
     /// Turns that could not be cancelled when the consumer stopped: handlers blocked inside a poll,
     /// and each [`Delivery`](crate::Delivery) that the application still held.

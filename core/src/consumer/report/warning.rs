@@ -6,15 +6,18 @@ use std::time::Duration;
 use crate::executor::BarrierWait;
 use crate::types::{GroupKey, Offset, PartitionId};
 
+/// What helps if more groups lag than can be isolated.
+pub(super) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget`, or set `tenant`, `park_when_full` or, on Kafka, `progress_overflow`";
+
 /// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;
 /// match on the variant. The event has the variant's name in snake case as its field `warning`, and `subscription`,
-/// `partition`, `offset`, `group` and `attempts` where they apply.
+/// `partition`, `offset`, `group`, `tenant` and `attempts` where they apply.
 /// It also has `log` if the subscription reads several logs.
 ///
-/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `GroupIsolated`, `IsolationFull` and `TurnSlow` are each logged at
-/// `WARN` at most five times a minute, and at `DEBUG` after that. The next `WARN` event has the number in its
-/// `suppressed` field. `on_warning` gets them all.
+/// `KeepsFailing`, `CircuitOpened`, `GroupHot`, `IsolationFull`, `TurnSlow`, isolations and rejoins are each logged at
+/// most five times a minute, and at `DEBUG` after that. The next such event has the number in its `suppressed` field.
+/// `on_warning` gets them all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Warning {
@@ -31,6 +34,8 @@ pub enum Warning {
     CircuitOpened {
         /// The failure that opened it, with its sources.
         error: String,
+        /// The [tenant](crate::ConsumerBuilder::tenant) whose breaker it is; `None` for that of the consumer.
+        tenant: Option<GroupKey>,
     },
     /// One group has so many of the records that it limits throughput, because a group runs one
     /// turn at a time.
@@ -404,6 +409,27 @@ pub enum Warning {
         /// What happened.
         cause: String,
     },
+    /// A [tenant](crate::ConsumerBuilder::tenant) was isolated: its backlog stays in the log, and the other tenants
+    /// continue.
+    #[non_exhaustive]
+    TenantIsolated {
+        /// The partition.
+        partition: PartitionId,
+        /// The tenant.
+        tenant: GroupKey,
+        /// Its first unfinished record.
+        offset: Offset,
+        /// Its unfinished records that had been read. The log may have more.
+        records: u64,
+    },
+    /// An isolated tenant has caught up. Logged at `INFO`.
+    #[non_exhaustive]
+    TenantRejoined {
+        /// The partition.
+        partition: PartitionId,
+        /// The tenant.
+        tenant: GroupKey,
+    },
 }
 
 impl Warning {
@@ -420,6 +446,8 @@ impl Warning {
             | Self::GroupHot { partition, .. }
             | Self::GroupIsolated { partition, .. }
             | Self::GroupRejoined { partition, .. }
+            | Self::TenantIsolated { partition, .. }
+            | Self::TenantRejoined { partition, .. }
             | Self::IsolationFull { partition, .. }
             | Self::IsolationDiscarded { partition, .. }
             | Self::RetentionNear { partition, .. }
@@ -567,7 +595,7 @@ impl fmt::Display for Warning {
             Self::IsolationFull { partition, isolated, isolated_max, .. } => write!(
                 f,
                 "partition {partition}: more keys lag than can be isolated ({isolated} of {isolated_max} are), so newer records \
-                 wait for them; see `Handle::status`, `isolated_groups_max` and `budget`"
+                 wait for them; {ISOLATION_REMEDIES}"
             ),
             Self::IsolationDiscarded { partition, next, why } => write!(
                 f,
@@ -657,7 +685,21 @@ impl fmt::Display for Warning {
                  many records have finished above unfinished offset {next}; the partition \
                  stalls at the limit; check that record or set `park_when_full`"
             ),
-            Self::CircuitOpened { error } => write!(
+            Self::TenantIsolated { partition, tenant, offset, records } => write!(
+                f,
+                "partition {partition}: tenant \"{tenant}\" is isolated at offset {offset}, because {records} or \
+                 more of its records wait; its backlog stays in the log, and the other tenants continue"
+            ),
+            Self::TenantRejoined { partition, tenant } => write!(
+                f,
+                "partition {partition}: tenant \"{tenant}\" has caught up and is no longer isolated"
+            ),
+            Self::CircuitOpened { error, tenant: Some(tenant) } => write!(
+                f,
+                "circuit breaker of tenant \"{tenant}\" opened: it runs only probes, and its failures spend no \
+                 attempts, until its turns succeed again; last error: {error}"
+            ),
+            Self::CircuitOpened { error, tenant: None } => write!(
                 f,
                 "circuit breaker opened: only probes run, and failures spend no attempts, until turns \
                  succeed again; last error: {error}"

@@ -10,13 +10,13 @@ use crate::types::{Offset, PartitionId, Progress};
 pub(super) struct ClaimedProgress {
     /// What was finished at the claim, for records without a key.
     keyless: BTreeMap<PartitionId, Progress>,
-    /// Empty unless groups can be isolated under a key extractor.
+    /// Empty unless groups can be isolated under a key extractor or a tenant function.
     keys: BTreeMap<PartitionId, KeyHistory>,
 }
 
 impl ClaimedProgress {
     pub(super) fn own(&mut self, id: PartitionId, progress: &Progress, keys: Option<KeyHistory>) {
-        self.keyless.insert(id, progress.of_group(None));
+        self.keyless.insert(id, progress.of_group(None, None));
         self.keys.extend(keys.map(|keys| (id, keys)));
     }
 

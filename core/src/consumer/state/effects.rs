@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::consumer::report::Warning;
 use crate::membership::{DrainState, Drained, Seat};
 use crate::signal::Signal;
-use crate::types::{Budget, Claim, Offset};
+use crate::types::{Budget, Claim, GroupKey, Offset};
 
 /// The effects of one state change. The engine runs them in the order of the fields.
 #[derive(Default)]
@@ -18,7 +18,8 @@ pub(crate) struct Effects {
     /// The byte budget allows more records.
     pub(crate) wake_reader: bool,
     pub(crate) warnings: Vec<Warning>,
-    pub(crate) circuit_closed: bool,
+    /// The tenants whose circuit breakers have closed; `None` is the consumer's.
+    pub(crate) circuits_closed: Vec<Option<GroupKey>>,
     pub(crate) drained: Vec<(Arc<DrainState>, Drained)>,
     /// Other consumers of this process that waited for a crash suspect to finish.
     pub(crate) wake_consumers: Vec<Arc<Signal>>,
@@ -46,16 +47,17 @@ impl Effects {
             credits: _,
             wake_reader,
             warnings,
-            circuit_closed,
+            circuits_closed,
             drained,
             wake_consumers,
             wake_workers,
             wake_driver,
         } = self;
-        !(*wake_reader | *circuit_closed | *wake_workers | *wake_driver)
+        !(*wake_reader | *wake_workers | *wake_driver)
             && hook.is_none()
             && seat.is_none()
             && warnings.is_empty()
+            && circuits_closed.is_empty()
             && drained.is_empty()
             && wake_consumers.is_empty()
     }

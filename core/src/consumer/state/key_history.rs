@@ -1,13 +1,13 @@
 //! Sums the ordering keys of a partition's records, so that the next owner can tell whether its extractor agrees.
 //!
 //! A cursor stands for "the records with this key". Under an extractor that returns another key for one of them, that
-//! record would count as finished.
+//! record would count as finished. The same holds for a tenant's cursor and the tenant function.
 
 use std::collections::VecDeque;
 
 use siphasher::sip::SipHasher13;
 
-use crate::types::{GroupKey, KeyDigest, Offset, Stored};
+use crate::types::{GroupKey, KeyDigest, Offset, Stored, TenantRule};
 
 /// There is a point after each record, because retention may delete everything below the committed offset. Beyond
 /// this many points, every second one is dropped.
@@ -22,11 +22,17 @@ pub(crate) struct KeyHistory {
     sum: u32,
     /// The minimum distance between points.
     spacing: u64,
+    tenants: Option<TenantRule>,
 }
 
 impl KeyHistory {
     pub(crate) fn new(from: Offset) -> Self {
-        Self { points: [(from, 0)].into(), end: from, sum: 0, spacing: 1 }
+        Self { points: [(from, 0)].into(), end: from, sum: 0, spacing: 1, tenants: None }
+    }
+
+    /// Makes the sums depend on the tenant of each key too.
+    pub(crate) fn with_tenants(self, rule: Option<&TenantRule>) -> Self {
+        Self { tenants: rule.cloned(), ..self }
     }
 
     pub(crate) const fn end(&self) -> Offset {
@@ -49,7 +55,11 @@ impl KeyHistory {
 
     #[inline]
     fn push(&mut self, offset: Offset, key: Option<&GroupKey>) {
-        let hasher = SipHasher13::new_with_keys(offset.get(), key.is_none().into());
+        let tenant = self.tenants.as_ref().zip(key).map(|(rule, key)| rule.hash_of(key));
+        let hasher = SipHasher13::new_with_keys(
+            offset.get(),
+            tenant.unwrap_or_else(|| key.is_none().into()),
+        );
         self.sum = self.sum.wrapping_add(hasher.hash(key.map_or(&[], AsRef::as_ref)) as u32);
         self.advance(offset.after());
     }

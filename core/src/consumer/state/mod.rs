@@ -14,6 +14,7 @@ mod effects;
 mod executor;
 #[cfg(test)]
 pub(super) mod fixtures;
+mod hidden;
 mod holds;
 mod key_history;
 mod key_sampler;

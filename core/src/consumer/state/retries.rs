@@ -1,10 +1,10 @@
 //! Tracks how long records have been failing, and how often their deliveries were dropped.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use crate::consumer::attempt::{Attempt, NextRetry, WARN_AFTER};
-use crate::executor::TurnId;
+use crate::executor::{Scope, Turn, TurnId};
 use crate::types::{Claim, Offset};
 
 type RecordKey = (Claim, Offset);
@@ -16,6 +16,8 @@ pub(super) struct Retries {
     running: HashMap<TurnId, RecordKey>,
     /// How many deliveries of a record in a row were dropped without a verdict.
     abandoned: HashMap<RecordKey, u32>,
+    /// The groups whose last turn was postponed.
+    postponed: HashSet<Scope>,
 }
 
 struct Failing {
@@ -80,7 +82,35 @@ impl Retries {
 
     pub(super) fn restart_one(&mut self, record: RecordKey, now: Instant) {
         if let Some(failing) = self.failing.get_mut(&record) {
-            failing.since = now;
+            failing.since = failing.since.max(now);
+        }
+    }
+
+    /// Whether the time limit of any record runs.
+    pub(super) fn is_any_failing(&self) -> bool {
+        !self.failing.is_empty()
+    }
+
+    /// The `new` record runs instead of the `old` one, under the same time limit.
+    pub(super) fn replace(&mut self, old: RecordKey, new: RecordKey) {
+        if let Some(failing) = self.failing.remove(&old) {
+            self.failing.insert(new, failing);
+        }
+    }
+
+    pub(super) fn postpone(&mut self, scope: Scope) {
+        self.postponed.insert(scope);
+    }
+
+    pub(super) fn is_postponed(&self, scope: &Scope) -> bool {
+        self.postponed.contains(scope)
+    }
+
+    /// A turn leaves the executor, so its group is not postponed.
+    #[inline]
+    pub(super) fn turn_taken(&mut self, turn: &Turn) {
+        if !self.postponed.is_empty() {
+            self.postponed.remove(&turn.scope());
         }
     }
 
@@ -101,6 +131,7 @@ impl Retries {
         self.failing.retain(|(of, _), _| *of != claim);
         self.abandoned.retain(|(of, _), _| *of != claim);
         self.running.retain(|_, (of, _)| *of != claim);
+        self.postponed.retain(|scope| scope.partition != claim.partition);
     }
 }
 

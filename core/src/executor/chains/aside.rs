@@ -9,13 +9,19 @@ use crate::executor::window::RangeEffect;
 
 /// The maximum number of records in one divert. They share one durable write.
 const DIVERTED_MAX: u32 = 64;
+/// The same for a turn that takes all waiting records. Each retry copies them.
+const TAKEN_MAX: u32 = 4096;
 
 impl Chains {
     /// How many records the chain's next turn may have; 0 if it must be set aside.
     #[inline]
     pub(super) fn records_allowed(&self, chain: u32) -> u32 {
         let it = self.groups.get(chain);
-        let records_max = if it.is_diverted() { DIVERTED_MAX } else { self.turn_records_max };
+        let records_max = match it.is_diverted() {
+            true => DIVERTED_MAX,
+            false if self.takes_all => TAKEN_MAX,
+            false => self.turn_records_max,
+        };
         if self.progress_bytes_max == usize::MAX || it.is_isolated() {
             return records_max;
         }
@@ -27,6 +33,12 @@ impl Chains {
         let records = it.len.min(records_max);
         match self.claims.live(it.slot) {
             Some(live) if live.ranges_worst() + records as usize > live.limit.ranges_safe() => {
+                let mut records = records;
+                let fits =
+                    |records| live.limit.fits(live.ranges_worst() + records, live.window.span());
+                while self.takes_all && records > 1 && !fits(records as usize) {
+                    records /= 2;
+                }
                 live.records_near_limit(&self.groups, chain, records)
             }
             _ => records,

@@ -8,7 +8,7 @@ use super::flow::Lookup;
 use super::live_claim::LiveClaim;
 use super::timers::Nanos;
 use crate::log::Chunk;
-use crate::types::{Budget, Claim, GroupCursor, GroupKey, LogId, Offset, Stored};
+use crate::types::{Budget, Claim, GroupCursor, GroupKey, LogId, Offset, Stored, TenantRule};
 
 impl Chains {
     /// Returns true once after a change that may call for a read.
@@ -51,10 +51,11 @@ impl Chains {
     pub(crate) fn admit_backlog(&mut self, claim: Claim, from: Offset, chunk: Chunk, now: Instant) {
         let now = self.time.observe(now);
         let Some(slot) = self.claims.find_live(claim) else { return };
-        let max = self.claims.pool().per_group();
+        let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
+        self.admissions += 1;
         let Some(live) = self.claims.live_mut(slot).filter(|live| !live.draining) else { return };
         let (before, end) = (live.held, chunk.next.min(live.window.fetch_position()));
-        live.cursors.set_max(max);
+        live.cursors.set_max(max, refill);
         live.cursors.begin_pass(from, end);
         for mut stored in chunk.records.into_iter().take_while(|stored| stored.offset < end) {
             let lookup = self.look_up(slot, stored.key());
@@ -75,7 +76,7 @@ impl Chains {
     ) {
         let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
         let Some(live) = self.claims.live_mut(slot) else { return };
-        live.cursors.set_max(max);
+        live.cursors.set_max(max, refill);
         live.cursors.advance(end);
         let mut isolated = Budget::ZERO;
         for stored in records {
@@ -102,15 +103,44 @@ impl Chains {
         now: Nanos,
     ) -> bool {
         let known = lookup.chain().filter(|chain| self.groups.get(*chain).is_isolated());
-        let Some(chain) = known.or_else(|| self.resolve(slot, stored.key())) else { return false };
-        let (index, bytes) =
-            (self.groups.get(chain).cursor_index(), stored.record.size_bytes() as u64);
-        let Some(live) = self.claims.live_mut(slot) else { return true };
-        if live.cursors.offer(index, reader, (stored.offset, bytes), now) {
-            let entry = live.window.deliver_detached(stored.offset);
-            self.append(slot, entry, stored, lookup, bytes, now);
+        let chain = known.or_else(|| self.resolve(slot, stored.key()));
+        let own = chain.map(|chain| (self.groups.get(chain).cursor_index(), None));
+        let Some((index, tenant)) = own.or_else(|| self.find_tenant_cursor(slot, stored, lookup))
+        else {
+            return false;
+        };
+        let (offset, bytes) = (stored.offset, stored.record.size_bytes() as u64);
+        if !self
+            .claims
+            .live_mut(slot)
+            .is_some_and(|it| it.cursors.offer(index, reader, (offset, bytes), now))
+        {
+            return true;
         }
+        let chain = chain.unwrap_or_else(|| self.find_or_add_empty(slot, stored.key()));
+        if tenant.is_some() {
+            self.groups.get_mut(chain).set_tenant_cursor(index);
+        }
+        let Some(live) = self.claims.live_mut(slot) else { return true };
+        live.cursors.took(index, offset, chain, tenant.as_ref());
+        let entry = live.window.deliver_detached(offset);
+        self.append(slot, entry, stored, lookup, bytes, now);
         true
+    }
+
+    /// The cursor of the record's tenant, and its name, if that is isolated.
+    #[inline]
+    fn find_tenant_cursor(
+        &mut self,
+        slot: u32,
+        stored: &Stored,
+        lookup: Lookup,
+    ) -> Option<(u32, Option<GroupKey>)> {
+        let (tenants, cursors) = (self.tenants.as_mut()?, &self.claims.live(slot)?.cursors);
+        let is_in_window = lookup.chain().is_some_and(|chain| self.groups.get(chain).len > 0);
+        let key = stored.key().filter(|_| cursors.tenant_count() > 0 && !is_in_window)?;
+        let name = tenants.name_of(Some(key));
+        Some((cursors.find_tenant(TenantRule::hash(&name))?, Some(name)))
     }
 
     /// The chain of a group that was isolated before the claim, if this is its first record since.
@@ -137,10 +167,11 @@ impl Chains {
         Some((live.cursors.skip(earliest, to)?, to))
     }
 
-    /// Whether an isolated group has no record in memory, and more in the log.
+    /// Whether an isolated group has no record in memory and more in the log, or an isolated tenant has more there.
     pub(crate) fn awaits_backlog(&self) -> bool {
         let mut claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
-        claims.any(|live| live.cursors.is_any_short(Budget::MAX, 0))
+        claims
+            .any(|it| it.cursors.is_any_short(Budget::MAX, 0) || it.cursors.is_any_tenant_behind())
     }
 
     /// The claims that have isolated groups.

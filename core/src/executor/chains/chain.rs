@@ -15,6 +15,8 @@ use super::timers::Nanos;
 const UNCOUNTED: u32 = u16::MAX as u32;
 /// Set in [`Chain::lag`] while the chain is isolated.
 const ISOLATED: u32 = 1 << 31;
+/// Set as well if the cursor is that of its tenant. Such a chain is isolated only while it has records.
+const OF_TENANT: u32 = 1 << 30;
 
 /// One active scope: its unfinished records and the state of its head.
 ///
@@ -115,11 +117,29 @@ impl Chain {
 
     /// The index of an isolated chain among the claim's cursors.
     pub(super) const fn cursor_index(&self) -> u32 {
-        self.lag & !ISOLATED
+        self.lag & !(ISOLATED | OF_TENANT)
     }
 
     pub(super) fn set_cursor_index(&mut self, index: Option<u32>) {
         self.lag = index.map_or(UNCOUNTED, |index| index | ISOLATED);
+    }
+
+    pub(super) const fn is_under_tenant_cursor(&self) -> bool {
+        self.lag >= ISOLATED | OF_TENANT
+    }
+
+    pub(super) const fn set_tenant_cursor(&mut self, index: u32) {
+        self.lag = index | ISOLATED | OF_TENANT;
+    }
+
+    pub(super) const fn leave_tenant_cursor(&mut self) {
+        if self.is_under_tenant_cursor() {
+            self.lag = UNCOUNTED;
+        }
+    }
+
+    pub(super) const fn has_key(&self) -> bool {
+        !matches!(self.name, ChainKey::Short { len: ABSENT, .. })
     }
 
     /// Counts a finished record for the lag monitor, unless the chain is isolated.

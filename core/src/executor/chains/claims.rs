@@ -222,7 +222,7 @@ impl Claims {
             self.credit_queue.push_back(slot);
             return;
         }
-        live.awaits_threshold = live.ready == 0;
+        live.awaits_threshold = live.is_starved();
         if !std::mem::replace(&mut it.deferred, true) {
             self.deferred.push(slot);
         }

@@ -10,19 +10,23 @@
 //! up.
 
 mod reads;
+mod tenant;
 #[cfg(test)]
 mod tests;
 
 pub(super) use reads::Need;
+pub(super) use tenant::NewTenant;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
 
+use self::tenant::TenantPart;
 use super::entries::NIL;
 use super::pace::Pace;
 use super::timers::Nanos;
 use crate::types::{Budget, GroupCursor, Offset, Ranges};
 
-/// The isolated groups of one claim, by an index that their chains store.
+/// The isolated groups of one claim, by an index that their chains store. An isolated tenant is read like a group.
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
     groups: Vec<Group>,
@@ -30,18 +34,21 @@ pub(super) struct Cursors {
     held: Budget,
     /// The groups without a chain, by hash.
     unresolved: HashMap<u64, u32>,
+    /// The tenants, by hash.
+    tenants: BTreeMap<u64, u32>,
     /// The fetch position of the claim.
     position: Offset,
-    /// What each group may hold.
+    /// What each group may hold, and the quarters of that at which it needs a read.
     max: Budget,
+    refill: u64,
     /// The groups whose cursors are below `position`, by cursor. A pass takes out those that it crosses.
     behind: BTreeSet<(Offset, u32)>,
-    /// Those of them that hold at most half of `max`, by the pass since which they do and their cursor.
+    /// Those of them that need a read, by the pass since which they do and their cursor.
     low: BTreeSet<(u64, Offset, u32)>,
     /// The groups that the current pass of the second reader crosses.
     crossed: Vec<u32>,
     /// Finished before the claim, in groups that were not isolated then.
-    finished_before: Ranges,
+    finished_before: Arc<Ranges>,
     /// Finished in any group: before the first was isolated, or by a skip.
     kept: Ranges,
     /// Skipped by an operator. A cursor cannot express that, so they are always kept.
@@ -55,8 +62,9 @@ struct Group {
     hash: u64,
     /// `NIL` after a claim, until a record reveals the key.
     chain: u32,
-    /// It was isolated before the claim.
-    restored: bool,
+    /// Finished before it was isolated, or before the claim. `None` if it was isolated then.
+    finished_before: Option<Arc<Ranges>>,
+    tenant: Option<Box<TenantPart>>,
     /// The offsets of its records in memory. Those that a drain drops stay here.
     unfinished: VecDeque<Offset>,
     bytes: u64,
@@ -95,17 +103,11 @@ impl Cursors {
         finished_before: Ranges,
         kept: Ranges,
     ) -> Self {
+        let finished_before = Arc::new(finished_before);
         let mut all = Self { position, finished_before, kept, ..Self::default() };
-        for (index, it) in (0..).zip(cursors) {
+        for it in cursors {
             let group = Group::new(it.group, NIL, it.next);
-            all.groups.push(Group {
-                restored: true,
-                last: it.witness,
-                finished_below: it.next,
-                ..group
-            });
-            all.unresolved.insert(it.group, index);
-            all.list(index);
+            all.insert(Group { last: it.witness, finished_below: it.next, ..group });
         }
         all
     }
@@ -119,9 +121,22 @@ impl Cursors {
         0..self.groups.len() as u32
     }
 
+    pub(super) fn group_count(&self) -> usize {
+        self.groups.len() - self.tenants.len()
+    }
+
     #[inline]
     pub(super) const fn held(&self) -> Budget {
         self.held
+    }
+
+    pub(super) fn held_by(&self, index: u32) -> Budget {
+        self.get(index).held()
+    }
+
+    /// What was finished before the claim, in the groups that were not isolated then.
+    pub(super) fn finished_before(&self) -> Arc<Ranges> {
+        Arc::clone(&self.finished_before)
     }
 
     /// Increases whenever the [`snapshot`](Self::snapshot) may have changed.
@@ -134,7 +149,7 @@ impl Cursors {
             let witness = it.unfinished.front().copied().or(it.last);
             GroupCursor { group: it.hash, next: it.head(self.position), witness }
         };
-        self.groups.iter().map(cursor).collect()
+        self.groups.iter().filter(|it| it.tenant.is_none()).map(cursor).collect()
     }
 
     pub(super) const fn kept(&self) -> &Ranges {
@@ -168,21 +183,29 @@ impl Cursors {
         self.get(index).head(self.position)
     }
 
-    /// Isolates a group that holds these records, all that it has below `position`.
+    /// Isolates a group that holds these records, all that it has below `cursor` or among them.
     pub(super) fn add(
         &mut self,
         (hash, chain): (u64, u32),
         (unfinished, bytes): (VecDeque<Offset>, u64),
-        position: Offset,
+        (cursor, finished_before): (Offset, &Arc<Ranges>),
         now: Nanos,
     ) -> u32 {
-        self.position = position;
-        self.held = self.held.plus(Budget::new(unfinished.len() as u64, bytes));
-        let mut group = Group { unfinished, bytes, ..Group::new(hash, chain, position) };
+        let cursor = unfinished.back().map_or(cursor, |last| cursor.max(last.after()));
+        let finished_before = Some(Arc::clone(finished_before));
+        let mut group =
+            Group { unfinished, bytes, finished_before, ..Group::new(hash, chain, cursor) };
         group.pace.start(now);
+        self.insert(group)
+    }
+
+    fn insert(&mut self, group: Group) -> u32 {
+        self.held = self.held.plus(group.held());
         self.groups.push(group);
         self.version += 1;
-        self.indexes().end - 1
+        let index = self.indexes().end - 1;
+        self.register(index);
+        index
     }
 
     /// Removes a group without records. The last group takes its index.
@@ -191,22 +214,28 @@ impl Cursors {
         self.unlist(index);
         self.unlist(last);
         let group = self.groups.swap_remove(index as usize);
-        if group.chain == NIL {
+        if group.tenant.is_some() {
+            self.tenants.remove(&group.hash);
+        } else if group.chain == NIL {
             self.unresolved.remove(&group.hash);
         }
         if index != last {
-            self.list(index);
-            let hash = self.get(index).hash;
-            self.unresolved
-                .get_mut(&hash)
-                .filter(|it| **it == last)
-                .into_iter()
-                .for_each(|it| *it = index);
+            self.register(index);
         }
         if self.groups.is_empty() {
             self.kept = Ranges::default();
         }
         self.version += 1;
+    }
+
+    fn register(&mut self, index: u32) {
+        let group = &self.groups[index as usize];
+        if group.tenant.is_some() {
+            self.tenants.insert(group.hash, index);
+        } else if group.chain == NIL {
+            self.unresolved.insert(group.hash, index);
+        }
+        self.list(index);
     }
 
     /// The group with this key hash, if its chain is not known yet.
@@ -233,23 +262,26 @@ impl Cursors {
         self.list(index);
     }
 
-    /// The group's first record in memory is finished.
-    pub(super) fn finish(&mut self, index: u32, bytes: u64, now: Nanos) {
+    /// A record in memory is finished. Except in a tenant, it is the first.
+    pub(super) fn finish(&mut self, index: u32, (offset, bytes): (Offset, u64), now: Nanos) {
         let group = &mut self.groups[index as usize];
-        let before = std::mem::replace(&mut group.last, group.unfinished.pop_front());
-        let step =
-            group.last.zip(before).map(|(last, before)| last.get().saturating_sub(before.get()));
+        let step = if group.tenant.is_some() {
+            group.finish_in_tenant(offset, group.cursor(self.position))
+        } else {
+            let before = std::mem::replace(&mut group.last, group.unfinished.pop_front());
+            before.map(|before| offset.get().saturating_sub(before.get()))
+        };
         group.pace.finish(step.unwrap_or(1), !group.unfinished.is_empty(), now);
-        group.finished_below = group.last.map_or(group.finished_below, Offset::after);
+        group.finished_below = group.finished_below.max(offset.after());
         group.bytes -= bytes;
         self.held = self.held.minus(Budget::new(1, bytes));
         self.version += 1;
         self.note_if_low(index);
     }
 
-    /// Each group may hold `max` from now on, and one record beyond its bytes.
-    pub(super) const fn set_max(&mut self, max: Budget) {
-        self.max = max;
+    /// Each group may hold `max` from now on, and one record beyond its bytes. It is read at `refill` quarters of that.
+    pub(super) const fn set_max(&mut self, max: Budget, refill: u64) {
+        (self.max, self.refill) = (max, refill);
     }
 
     /// The claim's reader is about to [offer](Self::offer) every record from its position up to `end`.
@@ -286,18 +318,27 @@ impl Cursors {
         if group.feed != reader || offset < group.cursor {
             return false;
         }
-        if self.kept.contains(offset) || (!group.restored && self.finished_before.contains(offset))
-        {
+        let was_finished = group.finished_before.as_ref().is_some_and(|it| it.contains(offset));
+        if self.kept.contains(offset) || was_finished || group.tenant_has(offset) {
             return false;
         }
         group.misses = 0;
-        if self.max.minus(group.held()).is_spent() {
+        let is_full = match group.tenant {
+            Some(_) => group.tenant_refuses(offset),
+            None => self.max.minus(group.held()).is_spent(),
+        };
+        if is_full {
             group.cursor = offset;
             self.list(index);
             return false;
         }
         group.cursor = offset.after();
-        group.unfinished.push_back(offset);
+        match group.unfinished.back().filter(|last| offset < **last) {
+            Some(_) => {
+                group.unfinished.insert(group.unfinished.partition_point(|it| *it < offset), offset)
+            }
+            None => group.unfinished.push_back(offset),
+        }
         group.pace.start(now);
         group.bytes += bytes;
         self.held = self.held.plus(Budget::new(1, bytes));
@@ -336,13 +377,14 @@ impl Cursors {
     /// If the group is finished up to the fetch position, the offset below which its finished records are.
     pub(super) fn caught_up(&self, index: u32) -> Option<Offset> {
         let (group, position) = (self.get(index), self.position);
-        (group.unfinished.is_empty() && group.cursor(position) == position)
-            .then_some(group.finished_below)
+        let is_read = group.cursor(position) == position && !group.is_finished_above(position);
+        (group.unfinished.is_empty() && is_read).then_some(group.finished_below)
     }
 
     /// Decides which reader feeds a group that is in neither set, and adds it to those where it belongs.
     fn list(&mut self, index: u32) {
         let group = &mut self.groups[index as usize];
+        group.forget_passed(group.cursor);
         group.feed = if group.cursor < self.position { Feed::Behind } else { Feed::Main };
         if group.feed == Feed::Behind {
             self.behind.insert((group.cursor, index));
@@ -362,7 +404,9 @@ impl Cursors {
 
     fn note_if_low(&mut self, index: u32) {
         let group = &mut self.groups[index as usize];
-        if group.feed == Feed::Behind && group.low_since.is_none() && group.quarters(self.max) <= 2
+        if group.feed == Feed::Behind
+            && group.low_since.is_none()
+            && group.quarters(self.max) <= self.refill
         {
             group.low_since = Some(self.passes);
             self.low.insert((self.passes, group.cursor, index));
@@ -379,7 +423,8 @@ impl Group {
         Self {
             hash,
             chain,
-            restored: false,
+            finished_before: None,
+            tenant: None,
             unfinished: VecDeque::new(),
             bytes: 0,
             cursor,
@@ -398,7 +443,8 @@ impl Group {
     }
 
     fn head(&self, position: Offset) -> Offset {
-        self.unfinished.front().copied().unwrap_or_else(|| self.cursor(position))
+        let cursor = self.cursor(position);
+        self.unfinished.front().map_or(cursor, |first| cursor.min(*first))
     }
 
     fn held(&self) -> Budget {
@@ -406,6 +452,9 @@ impl Group {
     }
 
     fn quarters(&self, max: Budget) -> u64 {
+        if let Some(part) = &self.tenant {
+            return self.tenant_quarters(part);
+        }
         let quarters = self.held().each(max, |held, max| (held * 4).div_ceil(max.max(1)));
         quarters.records.max(quarters.bytes)
     }

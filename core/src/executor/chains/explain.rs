@@ -3,7 +3,7 @@
 use super::Chains;
 use super::chain::State;
 use super::live_claim::LiveClaim;
-use crate::executor::{Explain, GroupState, PartitionExplain, Scope, Stall};
+use crate::executor::{Explain, GroupState, Hold, PartitionExplain, Scope, Stall, TenantState};
 use crate::types::{Claim, GroupCursor};
 
 impl Chains {
@@ -13,11 +13,17 @@ impl Chains {
         }
         let live = self.claims.live(self.claims.find(scope.partition)?)?;
         let hash = || GroupCursor::hash(scope.key.as_ref().map(AsRef::as_ref));
-        self.explain_unread(live, live.cursors.find_unresolved(hash)?, GroupState::Loading)
+        if let Some(index) = live.cursors.find_unresolved(hash) {
+            return self.explain_unread(live, index, GroupState::Loading);
+        }
+        // Whether another group has records in its tenant's backlog is known only from the log.
+        self.find(scope).filter(|chain| self.groups.get(*chain).is_blocked())?;
+        let index = self.tenant_cursor_of(live, scope.key.as_ref())?;
+        self.explain_unread(live, index, GroupState::Held(Hold::Blocked))
     }
 
-    fn explain_chain(&self, chain: u32) -> Option<Explain> {
-        let chain = self.groups.get(chain);
+    fn explain_chain(&self, index: u32) -> Option<Explain> {
+        let chain = self.groups.get(index);
         let since = self.time.instant(chain.since)?;
         if chain.len == 0 && chain.state == State::Shut {
             let turn = self.turns.zombie(chain.link.0)?;
@@ -48,7 +54,14 @@ impl Chains {
             }
             (State::Loading, None) => GroupState::Loading,
             (State::Aside, None) => GroupState::Aside,
-            (State::Ready | State::Waiting, None) => GroupState::Ready,
+            (State::Ready | State::Waiting, None) => {
+                match self.tenants.as_ref().map(|tenants| tenants.state(tenants.of(index))) {
+                    None | Some(TenantState::Active) => GroupState::Ready,
+                    Some(TenantState::Limited) => GroupState::TenantLimit,
+                    Some(TenantState::Paused) => GroupState::Paused,
+                    Some(TenantState::CircuitOpen) => GroupState::CircuitOpen,
+                }
+            }
         };
         let offset = live.window.offset(head);
         let explain = Explain::new(live.claim, offset, state, since, attempts, chain.len as usize);
@@ -58,7 +71,7 @@ impl Chains {
 
     /// An isolated group without records in memory; `None` if it has none in the log either.
     fn explain_unread(&self, live: &LiveClaim, index: u32, state: GroupState) -> Option<Explain> {
-        let (head, since) = (live.cursors.head(index), self.time.instant(self.time.now())?);
+        let (head, since) = (live.cursors.cursor(index), self.time.instant(self.time.now())?);
         let explain = Explain::new(live.claim, head, state, since, 0, 0);
         (head < live.window.fetch_position()).then_some(Explain { cursor: Some(head), ..explain })
     }
@@ -86,11 +99,21 @@ impl Chains {
         })
     }
 
+    /// The chains with cursors of their own, and the oldest of each isolated tenant.
+    pub(super) fn lagging_chains(&self, slot: u32) -> Vec<u32> {
+        let Some(live) = self.claims.live(slot).filter(|live| !live.draining) else {
+            return self.isolated_chains(slot);
+        };
+        let first =
+            |index| live.cursors.chain(index).or_else(|| live.cursors.tenant_chains(index).next());
+        live.cursors.indexes().filter_map(first).collect()
+    }
+
     /// The isolated group of the claim that is furthest behind, among those with a backlog in the log.
     pub(crate) fn oldest_isolated(&self, claim: Claim) -> Option<(Scope, Explain)> {
         let slot = self.claims.find_live(claim)?;
         let position = self.claims.live(slot)?.window.fetch_position();
-        let groups = self.isolated_chains(slot).into_iter();
+        let groups = self.lagging_chains(slot).into_iter();
         let groups = groups.filter_map(|chain| Some((chain, self.explain_chain(chain)?)));
         let behind = groups.filter(|(_, it)| it.cursor.is_some_and(|cursor| cursor < position));
         let (chain, explain) = behind.min_by_key(|(_, it)| it.head)?;

@@ -120,6 +120,8 @@ impl Chains {
         // Records finished before the claim get no entry.
         if let Some(id) = live.window.deliver(stored.offset) {
             self.append(slot, id, stored, lookup, bytes, now);
+        } else if let Some(tenants) = &mut self.tenants {
+            tenants.finished_before(slot, stored.offset, stored.key());
         }
         true
     }
@@ -137,6 +139,9 @@ impl Chains {
     ) {
         let chain = self.chain_of(slot, stored, lookup, now);
         let keep = self.keeps_body(chain);
+        if let Some(tenants) = &mut self.tenants {
+            tenants.attach(chain, stored.key());
+        }
         let Some(live) = self.claims.live_mut(slot) else { return };
         let it = self.groups.get_mut(chain);
         live.entries.put(id, stored, chain, keep);
@@ -146,7 +151,10 @@ impl Chains {
         live.held = live.held.plus(Budget::new(1, if keep { bytes } else { 0 }));
         if it.state == State::Ready {
             let work = self.work();
-            self.ready.grown(&mut self.groups, chain, work);
+            match &mut self.tenants {
+                None => self.ready.grown(&mut self.groups, chain, work),
+                Some(all) => all.with_ready(chain, |it| it.grown(&mut self.groups, chain, work)),
+            }
         } else if it.state == State::Waiting && it.len == 1 {
             self.schedule_head(chain, 0, now);
         } else if it.is_timed() {
@@ -183,6 +191,9 @@ impl Chains {
         let it = self.groups.get_mut(chain);
         if self.aside != 0 {
             live.collect_neighbors(it.tail, 1, &mut self.neighbors);
+        }
+        if let Some(tenants) = &mut self.tenants {
+            tenants.finished(tenants.of(chain), slot, offset);
         }
         live.finish(it, 1, &mut self.held, now);
         it.state = State::Waiting;
@@ -289,6 +300,11 @@ impl Chains {
         }
         let quarters =
             it.is_isolated().then(|| live.cursors.quarters(it.cursor_index(), per_group));
+        if let Some(tenants) = &mut self.tenants
+            && let Some(last) = live.entries.ring(it.tail, terminal).last()
+        {
+            tenants.finished(tenants.of(chain), slot, live.window.offset(last));
+        }
         live.finish(it, terminal, &mut self.held, now);
         self.finished += u64::from(terminal);
         self.backlog_wanted |= quarters
@@ -365,8 +381,9 @@ impl LiveClaim {
             chain.len -= 1;
             let gone = Budget::new(1, self.entries.clear(head));
             if chain.is_isolated() {
+                let offset = self.window.offset(head);
                 self.window.release(head);
-                self.cursors.finish(chain.cursor_index(), gone.bytes, now);
+                self.cursors.finish(chain.cursor_index(), (offset, gone.bytes), now);
             } else {
                 self.window.finish(head);
             }

@@ -4,13 +4,16 @@
 //! them are finished.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Chains;
 use super::chain::State;
+use super::entries::NIL;
+use super::live_claim::LiveClaim;
 use super::timers::Nanos;
 use crate::executor::LagEvent;
-use crate::types::{Budget, Claim, GroupCursor, Offset};
+use crate::types::{Budget, Claim, GroupCursor, Offset, Ranges};
 
 /// The most groups per commit that try to rejoin alone.
 const REJOIN_ATTEMPTS_MAX: usize = 128;
@@ -33,8 +36,7 @@ impl Chains {
     pub(super) fn isolation_room(&self, slot: u32) -> usize {
         let Some(live) = self.claims.live(slot) else { return 0 };
         let max = self.isolated_max.min(live.limit.cursors_max());
-        let in_budget =
-            self.claims.pool().isolation_room(live.held.bytes / live.held.records.max(1));
+        let in_budget = self.claims.pool().isolation_room(live.record_bytes());
         (max.saturating_sub(live.cursors.indexes().len()) as u64).min(in_budget) as usize
     }
 
@@ -61,60 +63,67 @@ impl Chains {
         if !limit.fits(ranges, live.window.span()) {
             return false;
         }
-        if let Some(live) = self.claims.live_mut(slot) {
-            live.keep_ranges();
-            live.cursors.keep_skipped();
+        let Some(live) = self.claims.live_mut(slot).filter(|_| !chains.is_empty()) else {
+            return true;
+        };
+        live.begin_isolation();
+        (live.limit, live.running) = (limit, live.running - running);
+        let (position, finished) = (live.window.fetch_position(), live.cursors.finished_before());
+        for &(chain, _) in &chains {
+            let it = self.groups.get(chain);
+            live.entries.ring(it.tail, it.len).for_each(|entry| live.window.detach(entry));
         }
         for &(chain, service_time) in &chains {
-            self.detach(slot, chain, service_time, now);
+            self.add_cursor(chain, (position, &finished), service_time, now);
         }
-        let Some(live) = self.claims.live_mut(slot) else { return true };
-        (live.limit, live.running) = (limit, live.running - running);
-        self.add_isolated(slot, chains.len(), now);
+        self.claims.pool_mut().add_isolated(chains.len());
+        self.share_with_isolated(slot, now);
         self.resume_all_aside(slot, now);
         true
     }
 
     /// The number of records in the chain's turn under its current claim.
-    fn running(&self, chain: u32) -> usize {
+    pub(super) fn running(&self, chain: u32) -> usize {
         let it = self.groups.get(chain);
         if it.state == State::Running { self.turns.records(it.link.0) as usize } else { 0 }
     }
 
-    fn detach(&mut self, slot: u32, chain: u32, service_time: Option<Duration>, now: Nanos) {
-        let scope = self.scope_of(chain);
-        let Some(live) = self.claims.live_mut(slot) else { return };
-        let it = self.groups.get_mut(chain);
+    /// Gives a chain whose records are not in the window a cursor. See [`Cursors::add`](super::cursors::Cursors::add).
+    pub(super) fn add_cursor(
+        &mut self,
+        chain: u32,
+        start: (Offset, &Arc<Ranges>),
+        service_time: Option<Duration>,
+        now: Nanos,
+    ) {
+        let (scope, it) = (self.scope_of(chain), self.groups.get_mut(chain));
+        let Some(live) = self.claims.live_mut(it.slot) else { return };
         let entries = || live.entries.ring(it.tail, it.len);
         let offsets = entries().map(|entry| live.window.offset(entry)).collect();
         let bytes = entries().map(|entry| live.entries.bytes(entry)).sum();
-        entries().for_each(|entry| live.window.detach(entry));
         let hash = GroupCursor::hash(scope.key.as_ref().map(AsRef::as_ref));
-        let index =
-            live.cursors.add((hash, chain), (offsets, bytes), live.window.fetch_position(), now);
+        let index = live.cursors.add((hash, chain), (offsets, bytes), start, now);
         it.set_cursor_index(Some(index));
         let (offset, records) = (live.cursors.head(index), it.len.into());
         self.lag_events.push(LagEvent::Isolated { scope, offset, records, service_time });
     }
 
-    /// The claim has this many more isolated groups, so each group of the member may hold less.
-    pub(super) fn add_isolated(&mut self, slot: u32, groups: usize, now: Nanos) {
-        if groups == 0 {
-            return;
-        }
+    /// The claim has more cursors, so each isolated group and tenant of the member may hold less.
+    pub(super) fn share_with_isolated(&mut self, slot: u32, now: Nanos) {
         self.isolating.insert(slot);
-        self.claims.pool_mut().add_isolated(groups);
-        let max = self.claims.pool().per_group();
+        let (max, refill) = (self.claims.pool().per_group(), self.claims.pool().refill_quarters());
         for slot in self.isolating.clone() {
-            self.claims.live_mut(slot).into_iter().for_each(|live| live.cursors.set_max(max));
+            self.claims.live_mut(slot).into_iter().for_each(|it| it.cursors.set_max(max, refill));
             for chain in self.isolated_chains(slot) {
                 self.truncate(chain, now);
             }
+            self.limit_tenants(slot, now);
         }
         self.backlog_wanted = true;
         self.claims.force_credit(slot);
     }
 
+    /// The chains that have cursors of their own.
     pub(super) fn isolated_chains(&self, slot: u32) -> Vec<u32> {
         let cursors = self.claims.live(slot).map(|live| &live.cursors).into_iter();
         cursors.flat_map(|it| it.indexes().filter_map(|index| it.chain(index))).collect()
@@ -131,30 +140,51 @@ impl Chains {
             fits
         };
         let keep = live.entries.ring(it.tail, it.len).take_while(fits).count().max(running) as u32;
-        if keep == it.len {
-            return;
+        let (slot, index) = (it.slot, it.cursor_index());
+        if let Some((dropped, live)) =
+            self.drop_after(chain, keep, now).zip(self.claims.live_mut(slot))
+        {
+            live.cursors.truncate(index, keep as usize, dropped.bytes);
         }
-        // The ready queues are ordered by length.
-        let was_ready = it.state == State::Ready;
-        if was_ready {
+    }
+
+    /// Leaves the records of an isolated chain after the first `keep` in the log. Returns them, if there were any.
+    pub(super) fn drop_after(&mut self, chain: u32, keep: u32, now: Nanos) -> Option<Budget> {
+        let it = Some(self.groups.get(chain)).filter(|it| keep < it.len)?;
+        let (slot, len, state, until) = (it.slot, it.len, it.state, it.until());
+        if keep == 0 {
+            // Its backoff still applies when the head is read again.
+            let backs_off = if state == State::BackingOff { until } else { 0 };
+            return self.drop_all(chain, backs_off, now);
+        }
+        // The ready queues count a chain by its length.
+        if state == State::Ready {
             self.remove_ready(chain);
         }
-        let it = self.groups.get_mut(chain);
-        let Some(live) = self.claims.live_mut(it.slot) else { return };
-        let (tail, mut entry) = live.entries.cut(it.tail, keep);
-        let mut dropped = Budget::new((it.len - keep).into(), 0);
-        for _ in keep..it.len {
-            dropped.bytes += live.entries.clear(entry);
-            live.window.release(entry);
-            entry = live.entries.next_of(entry);
-        }
-        (it.tail, it.len) = (tail, keep);
-        live.truncated = true;
-        live.cursors.truncate(it.cursor_index(), keep as usize, dropped.bytes);
-        (live.held, self.held) = (live.held.minus(dropped), self.held.minus(dropped));
-        if was_ready {
+        let (it, live) = (self.groups.get_mut(chain), self.claims.live_mut(slot)?);
+        let first;
+        ((it.tail, first), it.len) = (live.entries.cut(it.tail, keep), keep);
+        let dropped = live.release_detached(first, len - keep);
+        self.held = self.held.minus(dropped);
+        if state == State::Ready {
             self.make_ready(chain, now);
         }
+        Some(dropped)
+    }
+
+    fn drop_all(&mut self, chain: u32, not_before: Nanos, now: Nanos) -> Option<Budget> {
+        let free_at = self.stop(chain).max(not_before);
+        let it = self.groups.get_mut(chain);
+        let live = self.claims.live_mut(it.slot)?;
+        let first = live.entries.first(std::mem::replace(&mut it.tail, NIL));
+        self.loading.remove(&(it.slot, live.window.offset(first)));
+        let dropped = live.release_detached(first, std::mem::take(&mut it.len));
+        self.held = self.held.minus(dropped);
+        it.leave_tenant_cursor();
+        if !it.has_open_turn() {
+            self.retire(chain, free_at, now);
+        }
+        Some(dropped)
     }
 
     /// Ends the isolation of the claim's groups that have caught up.
@@ -171,13 +201,31 @@ impl Chains {
         // Each attempt walks the window, so only some groups get their own.
         let all = caught_up.iter().map(|(_, end)| *end).max().is_some_and(|end| cover(self, end));
         for (attempt, (index, end)) in caught_up.into_iter().enumerate() {
-            if all || attempt < REJOIN_ATTEMPTS_MAX && cover(self, end) {
+            if (all || attempt < REJOIN_ATTEMPTS_MAX && cover(self, end))
+                && self.cover_in_tenant(slot, index, end)
+            {
                 self.remove_isolated(slot, index, true);
             }
+        }
+        if self.tenants.is_some() {
+            self.limit_tenants(slot, self.time.now());
         }
         if self.aside != 0 {
             self.resume_aside(slot, self.time.now());
         }
+    }
+
+    /// Whether a group that is finished below `end` can rejoin its tenant, if that is isolated.
+    fn cover_in_tenant(&mut self, slot: u32, index: u32, end: Offset) -> bool {
+        let Some(live) = self.claims.live(slot) else { return false };
+        if live.cursors.tenant_count() == 0 || live.cursors.is_tenant(index) {
+            return true;
+        }
+        let tenants = match live.cursors.chain(index).map(|chain| self.groups.get(chain).key()) {
+            Some(key) => self.tenant_cursor_of(live, key.as_ref()).into_iter().collect(),
+            None => live.cursors.tenant_indexes(),
+        };
+        self.claims.live_mut(slot).is_some_and(|live| live.cursors.cover_in_tenants(&tenants, end))
     }
 
     /// Removes all cursors of a claim that is being fenced.
@@ -187,22 +235,48 @@ impl Chains {
     }
 
     fn remove_isolated(&mut self, slot: u32, index: u32, report: bool) {
+        let Some(cursors) = self.claims.live(slot).map(|live| &live.cursors) else { return };
+        let (chain, last) = (cursors.chain(index), cursors.indexes().end - 1);
+        let (is_tenant, tenant) = (cursors.is_tenant(index), cursors.tenant_name(index).cloned());
+        for chain in self.chains_of_tenant(slot, index) {
+            self.groups.get_mut(chain).leave_tenant_cursor();
+        }
+        for chain in self.chains_of_tenant(slot, last) {
+            self.groups.get_mut(chain).set_tenant_cursor(index);
+        }
         let Some(live) = self.claims.live_mut(slot) else { return };
-        let chain = live.cursors.chain(index);
-        live.cursors.remove(index);
-        live.limit = live.limit.with_cursors(live.cursors.indexes().len());
-        if live.cursors.indexes().contains(&index)
-            && let Some(moved) = live.cursors.chain(index)
-        {
+        if let Some(moved) = live.cursors.chain(last) {
             self.groups.get_mut(moved).set_cursor_index(Some(index));
         }
+        live.cursors.remove(index);
+        live.limit = live.limit.with_cursors(live.cursors.indexes().len());
         if live.cursors.is_empty() {
             self.isolating.remove(&slot);
+        }
+        if is_tenant {
+            let partition = live.claim.partition;
+            let event = tenant.map(|tenant| LagEvent::TenantRejoined { partition, tenant });
+            self.lag_events.extend(event.filter(|_| report));
+            return self.claims.pool_mut().remove_tenant();
         }
         self.claims.pool_mut().remove_isolated(1);
         let Some(chain) = chain else { return };
         self.lag_events.extend(report.then(|| self.scope_of(chain)).map(LagEvent::Rejoined));
         self.groups.get_mut(chain).set_cursor_index(None);
         self.remove_if_unused(chain);
+    }
+}
+
+impl LiveClaim {
+    /// Frees `count` records that are not in the window, from `entry` on along their chain.
+    fn release_detached(&mut self, mut entry: u32, count: u32) -> Budget {
+        let mut dropped = Budget::new(count.into(), 0);
+        for _ in 0..count {
+            dropped.bytes += self.entries.clear(entry);
+            self.window.release(entry);
+            entry = self.entries.next_of(entry);
+        }
+        (self.held, self.truncated) = (self.held.minus(dropped), true);
+        dropped
     }
 }

@@ -181,6 +181,11 @@ impl LagMonitor {
         groups().filter(|it| it.slow >= STREAK).map(|it| (it.chain, it.service_time)).collect()
     }
 
+    /// The records of the sampled groups.
+    pub(super) fn records(&self) -> u64 {
+        self.samples.iter().map(|it| u64::from(it.len)).sum()
+    }
+
     /// The slow groups cannot be isolated. Returns true if that must be reported.
     pub(super) const fn limit_reached(&mut self) -> bool {
         self.pending = false;

@@ -28,6 +28,14 @@ pub(super) struct LiveClaim {
     pub(super) entries: Entries,
     pub(super) cursors: Cursors,
     pub(super) monitor: LagMonitor,
+    /// How many consecutive checks for tenants to isolate have found it full.
+    pub(super) full_checks: u32,
+    /// Since when groups that cannot be isolated fill it.
+    pub(super) blocked_since: Option<Nanos>,
+    /// Its ready chains wait for their tenants, while workers are idle.
+    pub(super) is_throttled: bool,
+    /// The end of the progress with which it began, if that had cursors. Any tenant may have finished records below.
+    pub(super) cursors_end: Offset,
     /// The marks of the progress, other than the cursors.
     marks: Bytes,
     pub(super) draining: bool,
@@ -100,17 +108,24 @@ impl LiveClaim {
         let (others, cursors) =
             isolated.as_ref().map_or((progress, &[][..]), |it| (&it.others, &it.cursors));
         let kept = isolated.as_ref().map(|_| progress.done.clone()).unwrap_or_default();
+        let mut cursors = Cursors::restore(cursors, others.next, others.done.clone(), kept);
+        isolated.iter().flat_map(|it| &it.tenants).for_each(|it| cursors.restore_tenant(it));
+        let limit = ProgressLimit::new(progress_bytes_max, marks.len());
         Self {
             claim,
+            limit: limit.with_cursors(cursors.indexes().len()),
             window: OffsetWindow::new(others),
             entries: Entries::default(),
-            cursors: Cursors::restore(cursors, others.next, others.done.clone(), kept),
+            cursors,
             monitor: LagMonitor::default(),
+            full_checks: 0,
+            blocked_since: None,
+            is_throttled: false,
+            cursors_end: isolated.as_ref().map_or(Offset::ZERO, |_| progress.end()),
             draining: false,
             truncated: false,
             open: 0,
             running: 0,
-            limit: ProgressLimit::new(progress_bytes_max, marks.len()).with_cursors(cursors.len()),
             marks,
             aside: Queue::EMPTY,
             ready: 0,
@@ -135,6 +150,21 @@ impl LiveClaim {
     #[inline]
     pub(super) const fn main_held(&self) -> Budget {
         self.held.minus(self.cursors.held())
+    }
+
+    /// The average size of its records.
+    pub(super) fn record_bytes(&self) -> u64 {
+        self.held.bytes / self.held.records.max(1)
+    }
+
+    pub(super) const fn allowance(&self) -> Budget {
+        self.allowance
+    }
+
+    /// Whether it has nothing that could run.
+    #[inline]
+    pub(super) const fn is_starved(&self) -> bool {
+        self.ready == 0 || self.is_throttled
     }
 
     /// The chains that are not isolated, with their lengths, by the offsets of their heads.
@@ -168,7 +198,7 @@ impl LiveClaim {
 
     /// Asks the pool what the claim may hold, and caps that by the current read-ahead.
     fn allowed(&self, pool: &Pool) -> Budget {
-        let allowance = pool.allowance(self.charge, self.main_held(), self.ready == 0);
+        let allowance = pool.allowance(self.charge, self.main_held(), self.is_starved());
         let held = self.main_held().records;
         let past_backlog = if self.has_narrow_backlog() {
             held.saturating_add(self.ahead_min.max(held / 4))
@@ -240,7 +270,7 @@ impl LiveClaim {
     /// Whether nothing is ready to run, or enough was returned for the window to move.
     #[inline]
     pub(super) const fn is_credit_due(&self) -> bool {
-        (self.ready == 0 && !self.awaits_threshold)
+        (self.is_starved() && !self.awaits_threshold)
             || self.credit_threshold.minus(self.returned()).is_spent()
     }
 
@@ -258,7 +288,7 @@ impl LiveClaim {
         if self.draining {
             return None;
         }
-        if self.ready == 0 {
+        if self.is_starved() {
             // Every held record waits for a turn or a timer. Double the read-ahead to find other
             // groups.
             self.ahead = self.main_held().records.saturating_mul(2).max(self.ahead_min);
@@ -298,10 +328,12 @@ impl LiveClaim {
 
     /// Call this before groups are isolated. Without a size limit, the progress keeps its present ranges, because a
     /// store may have deleted its own record of what they cover.
-    pub(super) fn keep_ranges(&mut self) {
+    pub(super) fn begin_isolation(&mut self) {
         if self.cursors.is_empty() && self.limit.is_unlimited() {
             self.cursors.keep(self.window.snapshot().done);
         }
+        self.cursors.keep_skipped();
+        self.cursors.advance(self.window.fetch_position());
     }
 
     /// Makes the window cover the finished records below `end` of groups that have caught up, if that fits.
@@ -339,7 +371,8 @@ impl LiveClaim {
         let progress = if self.cursors.is_empty() {
             Progress { marks: self.marks.clone(), ..others }
         } else {
-            IsolatedProgress { others, cursors: self.cursors.snapshot(), ordering }
+            let (cursors, tenants) = (self.cursors.snapshot(), self.cursors.tenant_snapshot());
+            IsolatedProgress { others, cursors, ordering, tenants, rule: None }
                 .into_progress(self.cursors.kept(), &self.marks)
         };
         let extent = Extent::of(&progress);

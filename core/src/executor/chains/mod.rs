@@ -11,6 +11,7 @@ mod explain;
 mod flow;
 mod hold;
 mod isolate;
+mod isolate_tenants;
 mod lag;
 mod live_claim;
 mod monitor;
@@ -23,11 +24,14 @@ mod progress_limit;
 mod read_ahead;
 mod ready;
 mod revoke;
+mod tenant_monitor;
+mod tenants;
 mod timers;
 mod turns;
 mod wait;
 
 pub use options::ChainsOptions;
+pub(crate) use tenants::TenantFailure;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -41,10 +45,12 @@ use self::ordering_key::{OrderingKey, OrderingRule};
 use self::pool::Pool;
 use self::read_ahead::ReadAhead;
 use self::ready::{Ready, Work};
+use self::tenants::Tenants;
 use self::timers::{Nanos, Timeline, TimerHeap};
 use self::turns::Turns;
 use super::{
-    Completed, Explain, GroupExecutor, Hold, LagEvent, Load, Next, Revoke, Scope, TurnId, Verdict,
+    Completed, Explain, GroupExecutor, Hold, LagEvent, Load, Next, Revoke, Scope, TenantOptions,
+    TurnId, Verdict,
 };
 use crate::log::Chunk;
 use crate::types::{Budget, Claim, Offset, Progress};
@@ -84,6 +90,7 @@ pub struct Chains {
     bodies_max: u32,
     bodies_strict: bool,
     turn_records_max: u32,
+    takes_all: bool,
     linger: Nanos,
     interval: Nanos,
     groups: ChainTable,
@@ -103,7 +110,9 @@ pub struct Chains {
     neighbors: Vec<u32>,
     /// The claim of the last started turn, until its set-aside chains have been checked again.
     started: Option<u32>,
+    /// Unused with tenants, which have their own.
     ready: Ready,
+    tenants: Option<Box<Tenants>>,
     read_ahead: ReadAhead,
     timers: TimerHeap,
     /// Removes empty chains once their interval ends. These timers need no wake-up.
@@ -137,6 +146,7 @@ impl Chains {
             bodies_strict: options.bodies_strict,
             bodies_max: if options.rereadable { options.bodies_max } else { u32::MAX },
             turn_records_max: options.turn_records_max,
+            takes_all: options.takes_all,
             linger: Timeline::span(options.linger),
             interval: Timeline::span(options.group_interval),
             groups: ChainTable::new(options.seed),
@@ -157,8 +167,11 @@ impl Chains {
             neighbors: Vec::new(),
             started: None,
             ready: Ready::new(),
+            tenants: None,
             // Batches fill up only if the reader is far ahead.
-            read_ahead: ReadAhead::new(options.batch_credit && options.turn_records_max == 1),
+            read_ahead: ReadAhead::new(
+                options.batch_credit && options.turn_records_max == 1 && !options.takes_all,
+            ),
             timers: TimerHeap::default(),
             expiry: TimerHeap::default(),
             turns: Turns::new(),
@@ -174,6 +187,11 @@ impl Chains {
             busy_check: (0, 0),
             lag_events: Vec::new(),
         }
+    }
+
+    /// Shares the workers among tenants. The caller must report when turns start and end.
+    pub(crate) fn with_tenants(self, options: Option<TenantOptions>) -> Self {
+        Self { tenants: options.map(|it| Box::new(Tenants::new(it))), ..self }
     }
 
     fn find(&self, scope: &Scope) -> Option<u32> {
@@ -214,10 +232,14 @@ impl GroupExecutor for Chains {
         let isolated = progress.isolated().filter(|_| self.isolated_max > 0);
         let live =
             LiveClaim::new(claim, progress, isolated, self.progress_bytes_max, self.ahead_min);
-        let restored = live.cursors.indexes().len();
+        let (groups, tenants) = (live.cursors.group_count(), live.cursors.tenant_count());
         self.claims.get_mut(slot).live = Some(live);
         self.claims.divide_budget(true);
-        self.add_isolated(slot, restored, now);
+        if groups + tenants > 0 {
+            self.claims.pool_mut().add_isolated(groups);
+            self.claims.pool_mut().add_tenants(tenants);
+            self.share_with_isolated(slot, now);
+        }
     }
 
     fn admit(&mut self, claim: Claim, chunk: Chunk, now: Instant) {
@@ -243,7 +265,7 @@ impl GroupExecutor for Chains {
         {
             self.resume_aside(slot, now);
         }
-        while let Some(chain) = self.ready.pop(&mut self.groups) {
+        while let Some(chain) = self.pop_ready(now) {
             match self.records_allowed(chain) {
                 0 => self.set_aside_popped(chain, now),
                 records => return self.start(chain, records, now),
@@ -251,8 +273,9 @@ impl GroupExecutor for Chains {
         }
         let groups = &self.groups;
         let timer = self.timers.peek(|timer| groups.waits_for(timer));
-        let until =
-            timer.map(|timer| timer.at).into_iter().chain(self.claims.release_deferred(now)).min();
+        let tenant = self.tenants.as_ref().and_then(|tenants| tenants.next_timer());
+        let until = [timer.map(|timer| timer.at), tenant, self.claims.release_deferred(now)];
+        let until = until.into_iter().flatten().min();
         Next::Idle { until: until.and_then(|at| self.time.instant(at)) }
     }
 
@@ -284,12 +307,15 @@ impl GroupExecutor for Chains {
     }
 
     fn progress(&mut self, claim: Claim) -> Option<Progress> {
-        let slot = self.claims.find_live(claim)?;
+        let slot = self.claims.find_live(claim).filter(|_| self.tenant_panic().is_none())?;
         self.rejoin(slot);
         let share = self.claims.pool().share();
         let live = self.claims.live_mut(slot)?;
         live.compact(share, &mut self.groups);
-        live.progress(self.ordering_id)
+        let tenants = self.tenants.as_ref().filter(|_| live.cursors.tenant_count() > 0);
+        live.progress(
+            tenants.map_or(self.ordering_id, |it| it.rule().ordering_id(self.ordering_id)),
+        )
     }
 
     fn committed(&mut self, claim: Claim, progress: &Progress) {
@@ -310,7 +336,7 @@ impl GroupExecutor for Chains {
 
     #[inline]
     fn is_over_budget(&mut self) -> bool {
-        self.read_ahead.is_enough(self.ready.records(), self.held)
+        self.read_ahead.is_enough(self.ready_records(), self.held)
             || self.claims.is_over_budget(self.held, |live| bodies::is_active(live, &self.groups))
     }
 

@@ -16,6 +16,10 @@ use crate::types::{Budget, Claim};
 const BUSY_RECORDS_MIN: u64 = 64;
 /// How many groups of a claim that is not full are sampled, to find the hot ones.
 const SAMPLES_MIN: usize = 128;
+/// Fewer groups of one record fill no claim, unless the budget or the progress is small.
+const SINGLES_MIN: u64 = 512;
+/// A claim counts as blocked after this time.
+const BLOCKED_AFTER: Nanos = 1_000_000_000;
 
 impl Chains {
     /// Call this when a worker has room and no turn is ready. Returns when to call it again, if there are no other
@@ -27,8 +31,12 @@ impl Chains {
         may_isolate: impl Fn(&Scope) -> bool,
     ) -> Option<Instant> {
         let now = self.time.observe(now);
-        // Every group has a single record.
-        if self.held.records <= (self.groups.len() - self.empty_chains) as u64 {
+        // A few groups have a single record each.
+        let few = SINGLES_MIN.min(self.claims.pool().budget().records / 2);
+        if self.held.records <= few.min((self.groups.len() - self.empty_chains) as u64)
+            && self.aside == 0
+            && self.tenants.is_none()
+        {
             return None;
         }
         let changes = self.finished + self.admissions;
@@ -37,9 +45,11 @@ impl Chains {
             return self.time.instant(if changes == before { due? } else { not_before });
         }
         let not_before = now.saturating_add(SAMPLE_SOON);
-        let due = (0..self.claims.len())
-            .filter_map(|slot| self.check_claim(slot, false, now, &may_isolate));
-        let due = due.min().map(|due| due.max(not_before));
+        let due = (0..self.claims.len()).flat_map(|slot| {
+            let tenants = self.check_tenants(slot, false, now, &may_isolate);
+            [tenants, self.check_claim(slot, false, now, &may_isolate)]
+        });
+        let due = due.flatten().min().map(|due| due.max(not_before));
         self.lag_check = LagCheck { not_before, due, changes };
         // The checks may have deferred credit.
         self.time.instant(due.into_iter().chain(self.claims.release_deferred(now)).min()?)
@@ -56,17 +66,31 @@ impl Chains {
     pub(crate) fn check_backlogs(&mut self, may_isolate: impl Fn(&Scope) -> bool) {
         let now = self.time.now();
         let (since, finished) = std::mem::replace(&mut self.busy_check, (now, self.finished));
-        if !self.has_ready() || !is_member_slow(self.finished - finished, now - since) {
+        if !self.has_ready() {
             return;
         }
+        let is_slow = is_member_slow(self.finished - finished, now - since);
         for slot in 0..self.claims.len() {
-            if self.claims.live(slot).is_some_and(|live| {
-                live.main_held().records
-                    >= BUSY_RECORDS_MIN * (live.ready + live.open).max(1) as u64
-            }) {
+            if is_slow {
+                self.check_tenants(slot, true, now, &may_isolate);
+            }
+            let Some(live) = self.claims.live_mut(slot) else { continue };
+            let groups = (live.ready + live.open).max(1) as u64;
+            live.is_throttled = false;
+            if live.main_held().records < BUSY_RECORDS_MIN * groups {
+                live.blocked_since = None;
+            } else if is_slow {
                 self.check_claim(slot, true, now, &may_isolate);
             }
         }
+    }
+
+    /// Whether the claim is not read, because more groups lag than can be isolated.
+    pub(crate) fn is_blocked(&self, claim: Claim, now: Instant) -> bool {
+        let live = self.claims.find_live(claim).and_then(|slot| self.claims.live(slot));
+        let since = live.filter(|it| it.stall(self.claims.ranges_max()).is_some());
+        let from = since.and_then(|it| self.time.instant(it.blocked_since? + BLOCKED_AFTER));
+        from.is_some_and(|from| from <= now)
     }
 
     /// The most that the claim can hold now.
@@ -75,8 +99,9 @@ impl Chains {
     }
 
     /// Whether a turn is ready, which an isolation can cause.
-    pub(crate) const fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
+    #[inline]
+    pub(crate) fn has_ready(&self) -> bool {
+        self.ready_records() > 0
     }
 
     /// Returns when the claim needs its next check.
@@ -97,11 +122,12 @@ impl Chains {
         let ceiling = live.ceiling(claims.pool()).each(share, u64::min);
         let is_filled = |quarters| live.is_filled(quarters, ceiling, claims.ranges_max());
         let (is_full, has_room) = (is_filled(3) && self.isolated_max > 0, !is_filled(1));
-        let monitor = &mut self.claims.live_mut(slot)?.monitor;
+        let live = self.claims.live_mut(slot)?;
+        live.blocked_since.take_if(|_| !is_full);
         if has_room {
-            monitor.has_room();
+            live.monitor.has_room();
         }
-        if monitor.due_at(is_full) <= now {
+        if live.monitor.due_at(is_full) <= now {
             let room = if is_full { self.isolation_room(slot) } else { 0 };
             self.sample(slot, room.max(SAMPLES_MIN) + 1, now);
             if is_full {
@@ -113,8 +139,12 @@ impl Chains {
     }
 
     fn sample(&mut self, slot: u32, count: usize, now: Nanos) {
+        let ranges_max = self.claims.ranges_max();
         let Some(live) = self.claims.live_mut(slot) else { return };
-        let mut long: Vec<_> = live.chains(&self.groups).filter(|(_, len)| *len > 1).collect();
+        // A cursor takes more of the progress than the hole of a single record, but is no range.
+        let least =
+            if live.limit.is_unlimited() && live.window.ranges() >= ranges_max / 2 { 1 } else { 2 };
+        let mut long: Vec<_> = live.chains(&self.groups).filter(|(_, len)| *len >= least).collect();
         long.sort_by_key(|(_, len)| Reverse(*len));
         long.truncate(count);
         let reading = |(chain, len)| Reading {
@@ -156,6 +186,9 @@ impl Chains {
         }
         let refused = !choice.chains.is_empty() && !self.isolate(slot, &choice.chains, now);
         let Some(live) = self.claims.live_mut(slot) else { return };
+        let is_blocked =
+            choice.too_many || refused || choice.chains.is_empty() && monitor.records() < held / 2;
+        live.blocked_since = is_blocked.then(|| live.blocked_since.unwrap_or(now));
         if (choice.too_many || refused) && monitor.limit_reached() {
             let (partition, isolated) = (live.claim.partition, live.cursors.indexes().len());
             self.lag_events.push(LagEvent::Limit {

@@ -25,6 +25,7 @@ pub struct ChainsOptions {
     pub(super) lends: bool,
     pub(super) isolated_max: usize,
     pub(super) ordering_id: u32,
+    pub(super) takes_all: bool,
     pub(super) ranges_max: usize,
     pub(super) progress_bytes_max: usize,
     pub(super) turn_records_max: u32,
@@ -46,6 +47,7 @@ impl Default for ChainsOptions {
             lends: false,
             isolated_max: 0,
             ordering_id: 0,
+            takes_all: false,
             ranges_max: 16_384,
             progress_bytes_max: usize::MAX,
             turn_records_max: 1,
@@ -112,6 +114,12 @@ impl ChainsOptions {
     /// caller must check for lag and read their backlog. `ordering_id` is stored with their cursors.
     pub(crate) const fn isolating(mut self, groups_max: usize, ordering_id: u32) -> Self {
         (self.lends, self.isolated_max, self.ordering_id) = (true, groups_max, ordering_id);
+        self
+    }
+
+    /// Whether a turn takes all waiting records of its group, of which the caller runs one.
+    pub(crate) const fn takes_all(mut self, yes: bool) -> Self {
+        self.takes_all = yes;
         self
     }
 

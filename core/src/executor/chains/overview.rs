@@ -17,7 +17,7 @@ impl Chains {
     pub(crate) fn overview(&self, count: usize) -> Overview {
         let claims: Vec<_> =
             (0..self.claims.len()).filter_map(|slot| self.claims.live(slot)).collect();
-        let isolated = self.isolating.iter().flat_map(|slot| self.isolated_chains(*slot));
+        let isolated = self.isolating.iter().flat_map(|slot| self.lagging_chains(*slot));
         let isolated: Vec<_> =
             isolated.filter(|chain| self.groups.get(*chain).len > 0).take(VISITS_MAX).collect();
         let head_time = |chain| self.head_time_of(chain);
@@ -78,18 +78,16 @@ impl Chains {
     }
 
     pub(crate) fn claim_overview(&self, claim: Claim) -> Option<ClaimOverview> {
-        let live: &LiveClaim = self.claims.live(self.claims.find_live(claim)?)?;
+        let slot = self.claims.find_live(claim)?;
+        let live: &LiveClaim = self.claims.live(slot)?;
         let first = live.window.slots().next().map(|entry| live.entries.get(entry).log_time());
-        let isolated = live
-            .cursors
-            .indexes()
-            .filter_map(|index| self.head_time_of(live.cursors.chain(index)?));
+        let isolated = self.lagging_chains(slot).into_iter().filter_map(|it| self.head_time_of(it));
         let heads = live.cursors.indexes().map(|index| live.cursors.head(index));
         let lowest = heads.fold(live.window.watermark(), Ord::min);
         Some(ClaimOverview {
             oldest_offset: (lowest < live.window.fetch_position()).then_some(lowest),
             oldest: isolated.chain(first).min(),
-            isolated: live.cursors.indexes().len(),
+            isolated: live.cursors.group_count(),
             stall: live.stall(self.claims.ranges_max()),
         })
     }

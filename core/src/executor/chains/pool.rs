@@ -8,6 +8,8 @@ const RESERVE_PARTS: u64 = 4;
 const GROUP_MAX: Budget = Budget::new(8192, 4 << 20);
 /// An isolated group may hold at least this many batches, which limits their number.
 const GROUP_TURNS_MIN: u64 = 4;
+/// An isolated tenant gets as much of the budget as this many groups.
+const TENANT_GROUPS: u64 = 16;
 /// The most isolated groups, whatever the budget. Their cursors fit one request to a shared file log.
 const ISOLATED_MAX: u64 = 200_000;
 
@@ -25,7 +27,10 @@ pub(super) struct Pool {
     share: Budget,
     charged: Budget,
     isolated: u64,
+    tenants: u64,
     per_group: Budget,
+    /// What isolated groups and tenants may hold together.
+    reserved: Budget,
 }
 
 impl Pool {
@@ -38,7 +43,9 @@ impl Pool {
             share: budget,
             charged: Budget::ZERO,
             isolated: 0,
+            tenants: 0,
             per_group: Budget::ZERO,
+            reserved: Budget::ZERO,
         }
     }
 
@@ -71,8 +78,7 @@ impl Pool {
         if !self.lends {
             return self.share;
         }
-        let groups = self.per_group.each(self.budget, |each, _| each * self.isolated);
-        let free = self.budget.minus(groups).minus(self.charged.minus(charge));
+        let free = self.budget.minus(self.reserved).minus(self.charged.minus(charge));
         free.each(self.share, |free, share| {
             free.min(share).max(free - free / 4).max(share / RESERVE_PARTS).max(1)
         })
@@ -100,34 +106,69 @@ impl Pool {
         }
     }
 
-    /// What each isolated group may hold. Together they get at most half of the budget.
+    /// What each isolated group may hold. With the tenants they get half of the budget, or one record each.
     pub(super) const fn per_group(&self) -> Budget {
         self.per_group
     }
 
+    /// What each isolated tenant may hold, once there are this many `more`.
+    pub(super) fn per_tenant_with(&self, more: usize) -> Budget {
+        let parts = 2 * (self.parts() + more as u64 * TENANT_GROUPS);
+        let whole = self.budget.each(self.budget, |all, _| all.saturating_mul(TENANT_GROUPS));
+        part(whole, parts).each(self.group_max(), u64::min)
+    }
+
     /// How many more groups can be isolated, if their records have `record_bytes` each.
     pub(super) fn isolation_room(&self, record_bytes: u64) -> u64 {
-        let Budget { records, bytes } = part(self.budget, 2);
-        // Without batches, one record is enough.
-        let group =
-            if self.turn_records_max > 1 { GROUP_TURNS_MIN * self.turn_records_max } else { 1 };
-        let fit = (records / group).min(bytes / record_bytes.max(1).saturating_mul(group));
-        fit.clamp(2, ISOLATED_MAX).saturating_sub(self.isolated)
+        self.free_parts(record_bytes).max(2_u64.saturating_sub(self.isolated))
+    }
+
+    /// The same for tenants.
+    pub(super) fn tenant_room(&self, record_bytes: u64) -> usize {
+        (self.free_parts(record_bytes) / TENANT_GROUPS).max(2_u64.saturating_sub(self.tenants))
+            as usize
     }
 
     pub(super) fn add_isolated(&mut self, groups: usize) {
-        self.set_isolated(self.isolated + groups as u64);
+        self.set_isolated(self.isolated + groups as u64, self.tenants);
     }
 
     pub(super) fn remove_isolated(&mut self, groups: usize) {
-        self.set_isolated(self.isolated - groups as u64);
+        self.set_isolated(self.isolated - groups as u64, self.tenants);
     }
 
-    fn set_isolated(&mut self, groups: u64) {
+    pub(super) fn add_tenants(&mut self, tenants: usize) {
+        self.set_isolated(self.isolated, self.tenants + tenants as u64);
+    }
+
+    pub(super) fn remove_tenant(&mut self) {
+        self.set_isolated(self.isolated, self.tenants - 1);
+    }
+
+    fn set_isolated(&mut self, groups: u64, tenants: u64) {
+        (self.isolated, self.tenants) = (groups, tenants);
+        self.per_group = part(self.budget, 2 * self.parts()).each(self.group_max(), u64::min);
+        let total = |group: u64, tenant: u64| group * groups + tenant * tenants;
+        self.reserved = self.per_group.each(self.per_tenant_with(0), total);
+    }
+
+    const fn parts(&self) -> u64 {
+        self.isolated + self.tenants * TENANT_GROUPS
+    }
+
+    fn free_parts(&self, record_bytes: u64) -> u64 {
+        // Without batches one record is enough, and such groups may take three quarters of the records.
+        let (records, group) = match self.turn_records_max {
+            1 => (self.budget.records - self.budget.records / 4, 1),
+            batch => (self.budget.records / 2, GROUP_TURNS_MIN * batch),
+        };
+        let in_bytes = self.budget.bytes / 2 / record_bytes.max(1).saturating_mul(group);
+        (records / group).min(in_bytes).min(ISOLATED_MAX).saturating_sub(self.parts())
+    }
+
+    fn group_max(&self) -> Budget {
         let records = GROUP_MAX.records.max(GROUP_TURNS_MIN * self.turn_records_max);
-        let max = Budget::new(records, GROUP_MAX.bytes * self.turn_records_max);
-        self.isolated = groups;
-        self.per_group = part(self.budget, 2 * groups).each(max, u64::min);
+        Budget::new(records, GROUP_MAX.bytes * self.turn_records_max)
     }
 }
 

@@ -10,7 +10,10 @@ use crate::types::{GroupCursor, IsolatedProgress, Progress};
 pub(super) struct ProgressLimit {
     /// The bytes available, after marks and the reserve for a gap.
     total: usize,
-    /// What the cursors of isolated groups leave of them.
+    /// The isolated groups and tenants, and what the ranges of those tenants can take.
+    cursors: usize,
+    tenant_bytes: usize,
+    /// What they leave.
     bytes: usize,
     /// This many ranges fit at any offsets.
     ranges_safe: usize,
@@ -22,6 +25,8 @@ const GAP_BYTES: usize = 9;
 /// The maximum encoded size of one range, and of everything other than ranges.
 const RANGE_BYTES: usize = 20;
 const HEAD_BYTES: usize = 21;
+/// With isolated tenants: two more numbers in their mark, and the checksum of the keys.
+const TENANTS_HEAD_BYTES: usize = 40;
 
 /// Records read far ahead run far ahead, and each may add a range. With a progress limit, a claim
 /// holds this many turns' worth of records, and more only while nothing is ready to run or they
@@ -42,26 +47,63 @@ impl ProgressLimit {
         let is_unlimited = bytes_max == usize::MAX;
         let total =
             if is_unlimited { usize::MAX } else { bytes_max.saturating_sub(marks + GAP_BYTES) };
-        Self { total, bytes: usize::MAX, ranges_safe: usize::MAX }.with_cursors(0)
+        let (bytes, ranges_safe) = (usize::MAX, usize::MAX);
+        Self { total, cursors: 0, tenant_bytes: 0, bytes, ranges_safe }.with_cursors(0)
     }
 
-    /// The limit while this many groups are isolated.
+    /// The limit while this many groups and tenants are isolated.
     pub(super) const fn with_cursors(self, cursors: usize) -> Self {
         if self.is_unlimited() {
             return self;
         }
-        let head = if cursors == 0 { 0 } else { IsolatedProgress::HEAD_BYTES_MAX };
-        let bytes = self.total.saturating_sub(head + cursors * GroupCursor::BYTES_MAX);
-        Self { bytes, ranges_safe: bytes.saturating_sub(HEAD_BYTES) / RANGE_BYTES, ..self }
+        let bytes = self.total.saturating_sub(Self { cursors, ..self }.taken());
+        Self { cursors, bytes, ranges_safe: bytes.saturating_sub(HEAD_BYTES) / RANGE_BYTES, ..self }
+    }
+
+    /// The limit while the ranges of isolated tenants can take this many bytes.
+    pub(super) const fn with_tenants(self, tenant_bytes: usize) -> Self {
+        if self.is_unlimited() {
+            self
+        } else {
+            Self { tenant_bytes, ..self }.with_cursors(self.cursors)
+        }
     }
 
     pub(super) const fn is_unlimited(&self) -> bool {
         self.total == usize::MAX
     }
 
+    /// The bytes of everything that is isolated.
+    const fn taken(&self) -> usize {
+        let head = if self.cursors == 0 { 0 } else { IsolatedProgress::HEAD_BYTES_MAX };
+        let tenants = if self.tenant_bytes == 0 { 0 } else { TENANTS_HEAD_BYTES };
+        head + self.cursors * GroupCursor::BYTES_MAX + tenants + self.tenant_bytes
+    }
+
     pub(super) fn cursors_max(&self) -> usize {
         let bytes = IsolatedProgress::part_of(self.total);
-        bytes.saturating_sub(IsolatedProgress::HEAD_BYTES_MAX) / GroupCursor::BYTES_MAX
+        let others = Self { cursors: 1, ..*self }.taken() - GroupCursor::BYTES_MAX;
+        bytes.saturating_sub(others) / GroupCursor::BYTES_MAX
+    }
+
+    /// What the ranges of each of this many tenants may take. They leave room for the cursors of groups.
+    pub(super) fn per_tenant(&self, tenants: usize) -> usize {
+        if self.is_unlimited() {
+            return usize::MAX;
+        }
+        let cursors = Self { cursors: self.cursors.max(tenants), tenant_bytes: 1, ..*self }.taken();
+        let free = IsolatedProgress::part_of(self.total).saturating_sub(cursors);
+        (free - free / 4).min(self.total / 2) / tenants.max(1)
+    }
+
+    /// How many tenants can be isolated, if the ranges of each need `bytes`.
+    pub(super) fn tenants_max(&self, bytes: usize) -> usize {
+        self.per_tenant(1) / bytes
+    }
+
+    /// Like [`fits`](Self::fits), if what is isolated stays within its part too.
+    pub(super) fn fits_beside_cursors(&self, ranges: usize, span: u64) -> bool {
+        self.taken() <= IsolatedProgress::part_of(self.total) && self.fits(ranges, span)
     }
 
     pub(super) const fn ranges_safe(&self) -> usize {

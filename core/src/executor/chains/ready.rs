@@ -126,6 +126,12 @@ impl Ready {
     }
 }
 
+impl Default for Ready {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Work {
     /// Whether a chain of this length is longer than the average, and could be the last to finish.
     #[inline]

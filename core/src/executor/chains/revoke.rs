@@ -82,13 +82,15 @@ impl Chains {
 
     fn chains_with_records(&self, slot: u32) -> Vec<u32> {
         let mut isolated = self.isolated_chains(slot);
+        let tenants = self.claims.live(slot).into_iter().flat_map(|it| it.cursors.tenant_indexes());
+        isolated.extend(tenants.flat_map(|index| self.chains_of_tenant(slot, index)));
         isolated.retain(|chain| self.groups.get(*chain).len > 0);
         let others = self.claims.live(slot).into_iter().flat_map(|live| live.chains(&self.groups));
         others.map(|(chain, _)| chain).chain(isolated).collect()
     }
 
     /// Unschedules the head, unless its turn is open. Returns the earliest start of the next turn.
-    fn stop(&mut self, chain: u32) -> Nanos {
+    pub(super) fn stop(&mut self, chain: u32) -> Nanos {
         let it = self.groups.get(chain);
         let mut free = 0;
         match it.state {

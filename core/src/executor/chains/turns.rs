@@ -86,6 +86,11 @@ impl Turns {
         self.slots[index as usize].records
     }
 
+    /// The chain of an open turn.
+    pub(super) fn chain(&self, index: u32) -> u32 {
+        self.slots[index as usize].link
+    }
+
     /// Marks an open turn whose claim was fenced.
     pub(super) fn mark_zombie(&mut self, index: u32, zombie: Zombie) {
         self.slots[index as usize].zombie = true;

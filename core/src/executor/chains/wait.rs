@@ -80,7 +80,7 @@ impl Chains {
         it.state = State::Ready;
         let slot = it.slot;
         let work = self.work();
-        self.ready.push(&mut self.groups, chain, work);
+        self.push_ready(chain, work);
         if let Some(live) = self.claims.live_mut(slot) {
             live.ready += 1;
         }
@@ -187,6 +187,10 @@ impl Chains {
     /// future.
     #[inline]
     pub(super) fn retire(&mut self, chain: u32, free_at: Nanos, now: Nanos) {
+        if let Some(tenants) = &mut self.tenants {
+            tenants.detach(chain);
+            self.groups.get_mut(chain).leave_tenant_cursor();
+        }
         let it = self.groups.get(chain);
         if free_at <= now && !it.is_kept() || it.is_standalone() {
             self.groups.remove(chain);
@@ -216,7 +220,10 @@ impl Chains {
     pub(super) fn remove_ready(&mut self, chain: u32) {
         let it = self.groups.get(chain);
         let (slot, len) = (it.slot, it.len);
-        self.ready.remove(&mut self.groups, chain, len);
+        match &mut self.tenants {
+            None => self.ready.remove(&mut self.groups, chain, len),
+            Some(all) => all.with_ready(chain, |it| it.remove(&mut self.groups, chain, len)),
+        }
         if let Some(live) = self.claims.live_mut(slot) {
             live.ready -= 1;
         }

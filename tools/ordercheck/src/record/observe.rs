@@ -208,7 +208,8 @@ fn covered(progress: &Progress) -> (i64, Vec<(i64, i64)>) {
 }
 
 fn isolated(progress: &Progress, partition: i64) -> Option<Isolated> {
-    let exact = progress.isolated()?;
+    // The history does not say which groups belong to a tenant, so only the enclosing progress is recorded then.
+    let exact = progress.isolated().filter(|it| it.isolated_tenants() == 0)?;
     let (next, done) = covered(&exact.others);
     let cursors = exact.cursors.iter().map(|it| (it.group, int(it.next.get()))).collect();
     Some(Isolated { next, done, cursors, prefix: prefix((partition / PARTITIONS) as usize) })
@@ -237,7 +238,7 @@ const fn verdict(end: TurnEnd) -> Verdict {
         TurnEnd::Permanent => Verdict::NotOk("permanent"),
         TurnEnd::Panicked => Verdict::NotOk("panic"),
         TurnEnd::TimedOut => Verdict::NotOk("timeout"),
-        TurnEnd::Cancelled => Verdict::NotOk("cancelled"),
+        TurnEnd::Cancelled | TurnEnd::Postponed => Verdict::NotOk("cancelled"),
         _ => Verdict::NotOk("released"),
     }
 }

@@ -73,6 +73,7 @@ tagged! {
         1 Unavailable,
         2 Permanent,
         3 Corrupt,
+        4 Postponed,
     }
 }
 
@@ -84,6 +85,7 @@ impl Outcome {
         let kind = match failure.class() {
             Class::Permanent => FailureKind::Permanent,
             Class::Corrupt => FailureKind::Corrupt,
+            _ if failure.is_postponed() => FailureKind::Postponed,
             _ if failure.is_unavailable() => FailureKind::Unavailable,
             _ => FailureKind::Transient,
         };
@@ -113,6 +115,7 @@ impl From<Outcome> for LeaseEnd {
                     FailureKind::Unavailable => Failure::unavailable(error),
                     FailureKind::Permanent => Failure::permanent(error),
                     FailureKind::Corrupt => Failure::corrupt(error),
+                    FailureKind::Postponed => Failure::postpone(Duration::ZERO),
                 };
                 let failure = delay.into_iter().fold(failure, Failure::retry_after);
                 Self::Returned(Err(failure.after_first(records_done)))

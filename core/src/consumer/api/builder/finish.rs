@@ -32,6 +32,13 @@ impl ConsumerBuilder {
                  set them on the custom executor instead",
             ));
         }
+        let needs_groups = self.options.tenant.is_some() || self.options.keeps_newest;
+        if needs_groups && (self.executor.is_some() || self.options.order != Order::PerGroup) {
+            return Err(self.options.refusal(
+                &self.subscription.name,
+                "`tenant` and `keep_newest` require `Order::PerGroup` and the default executor",
+            ));
+        }
         if self.executor.is_none() {
             self.options.budget = limit_records(self.options.budget);
         }
@@ -136,6 +143,7 @@ impl ConsumerBuilder {
             .absent_key(self.options.absent_key)
             .order(self.options.order)
             .batch(self.options.batch.0, self.options.batch.1)
+            .takes_all(self.options.keeps_newest)
             .group_interval(self.options.group_interval)
             .progress_bytes_max(self.options.progress_bytes_max.unwrap_or(usize::MAX))
             .isolating(self.options.isolated_groups_max, self.options.ordering_id())
@@ -145,6 +153,8 @@ impl ConsumerBuilder {
         if let Some(seed) = self.options.seed {
             options = options.seed((seed, seed.rotate_left(32)));
         }
-        Executor::Default(Box::new(Chains::new(options)))
+        Executor::Default(Box::new(
+            Chains::new(options).with_tenants(self.options.tenant_options()),
+        ))
     }
 }

@@ -17,8 +17,7 @@ use crate::types::{
 };
 use crate::{Error, ErrorKind};
 
-const CHANGED: &str =
-    "the `ordering_key` function has changed but kept its name, or compaction has removed records";
+const CHANGED: &str = "the `ordering_key` or `tenant` function has changed but kept its name, or compaction has removed records";
 const CUT: &str = "retention has removed records that the checksum of their ordering keys covers";
 const UNVERIFIED: &str = "they lack a checksum of the ordering keys that covers their records";
 
@@ -34,7 +33,7 @@ pub(super) async fn check(
 ) -> Result<(Progress, Option<KeyHistory>), Error> {
     let (options, digest) = (engine.options(), progress.key_digest());
     let mut progress = check_settings(engine, partition, &progress.with_key_digest(None));
-    if let Some(isolated) = progress.isolated().filter(|_| options.extractor.is_some()) {
+    if let Some(isolated) = progress.isolated().filter(|_| options.checks_keys()) {
         let digest = digest.filter(|digest| reaches_end(digest, &progress, &isolated));
         let waits = |error| Warning::ClaimWaits { partition, error };
         let verify = || verify(engine, partition, (&progress, &isolated), digest, &wanted).boxed();
@@ -80,8 +79,8 @@ fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) 
     let options = engine.options();
     let why = if options.isolated_groups_max == 0 {
         "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
-    } else if isolated.ordering != options.ordering_id() {
-        "they were written under another rule for assigning records to groups"
+    } else if !options.can_use(&isolated) {
+        "they were written under another rule for assigning records to groups or tenants"
     } else if options.progress_bytes_max.is_some_and(|max| {
         isolated.bytes_max() > IsolatedProgress::part_of(max)
             || progress.done.covered() > progress.skipped().len() as u64
@@ -97,9 +96,10 @@ fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) 
 /// not update it.
 fn reaches_end(digest: &KeyDigest, progress: &Progress, isolated: &IsolatedProgress) -> bool {
     let skipped = progress.skipped().range(digest.to..).count() as u64;
-    let end = isolated.others.end().max(digest.to);
+    let shared = || isolated.tenants.iter().map(|it| &it.progress).chain([&isolated.others]);
+    let end = shared().map(Progress::end).fold(digest.to, Offset::max);
     let finished = |it: &Progress| end.get() - digest.to.get() - it.lag(digest.to, end);
-    finished(&isolated.others) <= skipped.max(finished(progress))
+    shared().all(|it| finished(it) <= skipped.max(finished(progress)))
         && isolated
             .cursors
             .iter()
@@ -114,7 +114,9 @@ async fn verify(
     digest: Option<KeyDigest>,
     wanted: &(impl Fn() -> bool + Sync),
 ) -> Result<Result<KeyHistory, &'static str>, Error> {
-    if !witnesses_match(engine, partition, &isolated.cursors).await? {
+    if engine.options().extractor.is_some()
+        && !witnesses_match(engine, partition, &isolated.cursors).await?
+    {
         return Ok(Err(CHANGED));
     }
     let (log, number) = (engine.log(partition), partition.partition);
@@ -128,7 +130,8 @@ async fn verify(
     let is_harmless = digest.to <= earliest
         || progress.next < earliest && engine.options().out_of_range == OutOfRange::Latest;
     let from = digest.from.max(earliest);
-    let mut keys = KeyHistory::new(if is_harmless { from } else { digest.from });
+    let mut keys = KeyHistory::new(if is_harmless { from } else { digest.from })
+        .with_tenants(engine.options().tenant.as_ref());
     if !is_harmless && digest.from < from {
         if from.get() - digest.from.get() > ASSUMED_MAX {
             return Ok(Err(CUT));

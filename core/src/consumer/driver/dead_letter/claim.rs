@@ -96,6 +96,7 @@ async fn load_index(
     let waits = |error| Warning::ClaimWaits { partition, error };
 
     let reconciler = Reconciler::new(progress, info.uuid.into())?;
+    let reconciler = reconciler.with_tenants(engine.options().tenant.as_ref());
     // `locate` also refreshes a partition count that is out of date.
     let readable = log.readable_partitions().get();
     let target = match reconciler.partition().filter(|target| target.get() < readable) {
@@ -220,7 +221,10 @@ async fn with_predecessors(
     let Some(to) = last.values().map(|letter| letter.stored.offset).max() else { return Ok(all) };
     let known: HashSet<_> = absorbed.iter().map(|letter| letter.stored.offset).collect();
     // The cursor of an isolated group passes its predecessors anyway.
-    let from = progress.isolated().map_or(progress.next, |isolated| isolated.others.next);
+    let isolated = progress.isolated_under(engine.options().tenant.as_ref());
+    let shared =
+        isolated.iter().flat_map(|it| last.keys().flat_map(|key| it.shared_by(key.as_ref())));
+    let from = shared.map(|it| it.next).min().unwrap_or(progress.next);
     let (source, number) = (engine.log(partition), partition.partition);
     let from = from.max(end_of(source, number, Position::Earliest).await?);
     let mut spans = [(number, from..to)].into();
@@ -232,6 +236,7 @@ async fn with_predecessors(
                     && stored.offset < letter.stored.offset
                     && !known.contains(&stored.offset)
                     && !progress.covers(stored.offset)
+                    && !isolated.as_ref().is_some_and(|it| it.covers(stored.offset, stored.key()))
                 {
                     let mut predecessor = letter.clone();
                     (predecessor.stored.offset, predecessor.waits) = (stored.offset, false);

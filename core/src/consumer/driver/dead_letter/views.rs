@@ -60,5 +60,7 @@ pub(crate) async fn read_view(
         held.push(groups.as_ref().map(|it| Arc::clone(&it.groups)).unwrap_or_default());
         cache.extend(groups.map(|it| (number, it)));
     }
-    Ok(View::new(&progress, options.ordering_id(), held))
+    let isolated =
+        progress.isolated_under(options.tenant.as_ref()).filter(|it| options.can_use(it));
+    Ok(View::new(&progress, isolated, held))
 }

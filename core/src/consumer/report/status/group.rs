@@ -20,6 +20,8 @@ pub struct GroupStatus {
     pub partition: PartitionId,
     /// Its key; `None` for records without one.
     pub key: Option<GroupKey>,
+    /// Its [tenant](crate::ConsumerBuilder::tenant), if the consumer has tenants.
+    pub tenant: Option<GroupKey>,
     /// Its state.
     pub state: GroupCondition,
     /// The time in that state, if it is known.
@@ -86,7 +88,7 @@ pub enum GroupCondition {
     Waiting,
     /// It waits because the progress of its partition is at the size limit.
     ProgressFull,
-    /// The consumer, its partition or the group is paused.
+    /// The consumer, its partition, its tenant or the group is paused.
     Paused,
     /// It waits for the circuit breaker.
     CircuitOpen,
@@ -104,6 +106,10 @@ pub enum GroupCondition {
     BehindTransaction,
     /// Its head was running when a process crashed, and waits to run alone.
     Suspect,
+    /// Its handler has [postponed](crate::Failure::postpone) its head.
+    Postponed,
+    /// It waits for the [limits](crate::TenantLimits) of its tenant.
+    TenantLimit,
 }
 
 impl GroupStatus {
@@ -112,6 +118,7 @@ impl GroupStatus {
             log,
             partition,
             key,
+            tenant: None,
             state: GroupCondition::Idle,
             state_age: None,
             head: None,
@@ -152,6 +159,8 @@ impl From<GroupState> for GroupCondition {
             GroupState::AtBarrier(_) => Self::AtBarrier,
             GroupState::Redriving => Self::Redriving,
             GroupState::Suspect => Self::Suspect,
+            GroupState::Postponed { .. } => Self::Postponed,
+            GroupState::TenantLimit => Self::TenantLimit,
             GroupState::Paused => Self::Paused,
             GroupState::CircuitOpen => Self::CircuitOpen,
         }
@@ -171,6 +180,8 @@ impl fmt::Display for GroupCondition {
             Self::BackingOff => "backing off",
             Self::Waiting => "waiting",
             Self::ProgressFull => "waiting for room in the progress",
+            Self::Postponed => "postponed",
+            Self::TenantLimit => "waiting for the limits of its tenant",
             Self::Paused => "paused",
             Self::CircuitOpen => "waiting for the circuit breaker",
             Self::Blocked => "blocked",
@@ -191,6 +202,9 @@ impl fmt::Display for GroupStatus {
         match &self.key {
             Some(key) => write!(f, "\"{key}\"")?,
             None => f.write_str("(no key)")?,
+        }
+        if let Some(tenant) = &self.tenant {
+            write!(f, " of tenant \"{tenant}\"")?;
         }
         write!(f, " in partition {}", self.partition.partition)?;
         if self.partition.log.get() > 0 {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::consumer::report::warning::ISOLATION_REMEDIES;
+
 /// Whether a consumer works; see [`Handle::health`](crate::Handle::health).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
@@ -11,11 +13,11 @@ pub struct Health {
     pub live: bool,
     /// Whether it processes records, or is on standby. A stuck group does not change it.
     pub ready: bool,
-    /// The reasons why it is not ready.
+    /// The reasons why it is not ready, and [`PartitionsBlocked`](HealthProblem::PartitionsBlocked).
     pub problems: Vec<HealthProblem>,
 }
 
-/// A reason why a consumer is not ready. It serializes as `{"kind": "…"}`, with the variant's fields.
+/// A reason why a consumer does not process records. It serializes as `{"kind": "…"}`, with the variant's fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
     feature = "serde",
@@ -51,13 +53,29 @@ pub enum HealthProblem {
     /// Some partitions of the subscription are not being read; see
     /// [`Warning::PartitionsUnread`](crate::Warning::PartitionsUnread).
     PartitionsUnread,
+    /// More groups lag than can be [isolated](crate::ConsumerBuilder::isolated_groups_max), so newer records wait for
+    /// them. The consumer stays ready, because another member would have the same problem.
+    #[non_exhaustive]
+    PartitionsBlocked {
+        /// How many partitions of this member are affected.
+        partitions: usize,
+        /// What helps.
+        remedy: &'static str,
+    },
 }
 
 impl Health {
     pub(crate) fn of(problems: Vec<HealthProblem>) -> Self {
         let is_fatal =
             |it| matches!(it, &HealthProblem::Stopped { .. } | &HealthProblem::NotPolled);
-        Self { live: !problems.iter().any(is_fatal), ready: problems.is_empty(), problems }
+        let ready = problems.iter().all(|it| matches!(it, HealthProblem::PartitionsBlocked { .. }));
+        Self { live: !problems.iter().any(is_fatal), ready, problems }
+    }
+}
+
+impl HealthProblem {
+    pub(crate) const fn blocked(partitions: usize) -> Self {
+        Self::PartitionsBlocked { partitions, remedy: ISOLATION_REMEDIES }
     }
 }
 
@@ -66,6 +84,9 @@ impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stopped { error: Some(error) } => return write!(f, "stopped: {error}"),
+            Self::PartitionsBlocked { partitions, remedy } => {
+                return write!(f, "lagging keys block {partitions} of its partitions; {remedy}");
+            }
             Self::Stopped { error: None } => "stopped",
             Self::NotPolled => "the consumer's future is not polled, or its thread is blocked",
             Self::Joining => "waiting for the first assignment",

@@ -16,7 +16,7 @@ pub use worker::{LeaseStatus, WorkerStatus};
 use std::time::Duration;
 
 use super::summary::Summary;
-use crate::executor::Stall;
+use crate::executor::{Stall, TenantCounts, TenantStatus};
 use crate::membership::MemberStatus;
 use crate::types::{GroupKey, Offset, PartitionId};
 
@@ -59,6 +59,12 @@ pub struct Status {
     pub at_barrier: Vec<GroupStatus>,
     /// Up to 100 of the keys that are [paused](crate::Handle::pause_group), whether or not they have records.
     pub paused_groups: Vec<GroupKey>,
+    /// Up to ten [tenants](crate::ConsumerBuilder::tenant): first those that wait, then those with the most groups.
+    pub tenants: Vec<TenantStatus>,
+    /// How many tenants are in each state.
+    pub tenant_counts: TenantCounts,
+    /// Up to 100 of the tenants that are [paused](crate::Handle::pause_tenant), whether or not they have records.
+    pub paused_tenants: Vec<GroupKey>,
 }
 
 /// A member's use of its limits.
@@ -89,9 +95,9 @@ pub struct GroupCounts {
     pub active: usize,
     /// With a running turn.
     pub running: usize,
-    /// Waiting for a concurrency slot, or for room in the progress.
+    /// Waiting for a concurrency slot, for their tenant, or for room in the progress.
     pub ready: usize,
-    /// Waiting for a backoff, a linger or the group interval to end.
+    /// Waiting for a backoff, a postponement, a linger or the group interval to end.
     pub waiting: usize,
     /// Waiting for a paused partition or group, the circuit breaker, or crash-loop detection.
     pub deferred: usize,
@@ -147,6 +153,8 @@ pub struct PartitionStatus {
     pub dead_letters: u64,
     /// Why it is not read further. A partition whose groups all run is often at its budget, which is normal.
     pub stall: Option<Stall>,
+    /// Whether it is [blocked](HealthProblem::PartitionsBlocked) by groups that cannot be isolated.
+    pub blocked: bool,
     /// Whether it is [paused](crate::Handle::pause_partition).
     pub paused: bool,
     /// Whether it is being handed over.

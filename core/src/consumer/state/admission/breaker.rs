@@ -8,7 +8,7 @@ use crate::consumer::config::CircuitBreaker;
 use crate::executor::{Scope, Turn, TurnId};
 use crate::failure::{Failure, truncate};
 use crate::runtime::later;
-use crate::types::{Claim, GroupKey, Offset};
+use crate::types::{Claim, GroupKey, LogId, Offset, Partition, PartitionId};
 
 /// Two successes this far apart close the breaker, so that it also closes under light traffic.
 const RECOVERY: Duration = Duration::from_secs(5);
@@ -89,10 +89,30 @@ impl Breaker {
         }
     }
 
-    /// The record at `offset` had a transient failure.
+    /// Whether the transient failure of the record at `offset` counts towards opening a breaker.
+    pub(super) fn is_evidence(&self, running: &Running, offset: Offset, failure: &Failure) -> bool {
+        let has_failed = running.attempt > 1 || self.retrying.contains(&running.id);
+        // A requested delay says when this record can run, which tells nothing about the others.
+        (!has_failed || offset != running.offset)
+            && (failure.is_unavailable() || failure.delay().is_none())
+    }
+
+    /// The failure of this record was no attempt.
+    pub(super) fn excuse(&mut self, record: (Claim, Offset)) {
+        self.excused.insert(record);
+    }
+
+    /// The `new` record runs instead of the `old` one.
+    pub(super) fn replace(&mut self, old: (Claim, Offset), new: (Claim, Offset)) {
+        if !self.excused.is_empty() && self.excused.remove(&old) {
+            self.excuse(new);
+        }
+    }
+
+    /// The record at `offset` had a transient failure. With tenants, it counts for its `tenant` instead of its group.
     pub(super) fn failed(
         &mut self,
-        running: &Running,
+        (running, tenant): (&Running, Option<&GroupKey>),
         offset: Offset,
         failure: &Failure,
         now: Instant,
@@ -102,17 +122,20 @@ impl Breaker {
             self.excused.insert(record);
             return Blame::Outage;
         }
-        let unavailable = failure.is_unavailable();
-        if !unavailable && failure.delay().is_some() {
-            // The handler has said when this record can run, which tells nothing about the others.
-            return Blame::Record;
-        }
-        let has_failed = running.attempt > 1 || self.retrying.contains(&running.id);
-        let is_first = !has_failed || offset != running.offset;
-        let key = running.group.as_ref().map(GroupKey::detached);
-        let scope = Scope { partition: running.claim.partition, key };
+        let unavailable = failure.is_unavailable() && tenant.is_none();
+        let scope = match tenant {
+            Some(tenant) => {
+                Scope::new(PartitionId::new(LogId::new(0), Partition::new(0)), tenant.clone())
+            }
+            None => Scope {
+                partition: running.claim.partition,
+                key: running.group.as_ref().map(GroupKey::detached),
+            },
+        };
         // Records without a key are counted one by one.
-        if is_first && (scope.key.is_none() || !self.evidence.contains(&scope)) {
+        if self.is_evidence(running, offset, failure)
+            && (scope.key.is_none() || !self.evidence.contains(&scope))
+        {
             self.evidence.push_back(scope);
         }
         if !unavailable && self.evidence.len() < self.config.min_groups {
@@ -222,7 +245,7 @@ mod tests {
 
     fn fail(breaker: &mut Breaker, offset: u64, group: &str, now: Instant) -> Blame {
         breaker.failed(
-            &Running::of(&turn(offset, group)),
+            (&Running::of(&turn(offset, group)), None),
             Offset::new(offset),
             &Failure::transient("bad"),
             now,
@@ -245,7 +268,7 @@ mod tests {
         breaker.succeeded(8, now);
         let retry = Running { attempt: 2, ..Running::of(&turn(4, "c")) };
         assert_eq!(
-            breaker.failed(&retry, retry.offset, &Failure::transient("bad"), now),
+            breaker.failed((&retry, None), retry.offset, &Failure::transient("bad"), now),
             Blame::Record
         );
         assert_eq!(fail(&mut breaker, 5, "d", now), Blame::Record);
@@ -258,7 +281,7 @@ mod tests {
         let (mut breaker, now) = (Breaker::new(CONFIG), Instant::now());
         let first = Running::of(&turn(0, "bad"));
         assert_eq!(
-            breaker.failed(&first, first.offset, &Failure::unavailable("down"), now),
+            breaker.failed((&first, None), first.offset, &Failure::unavailable("down"), now),
             Blame::NewOutage
         );
         (0..5).for_each(|offset| breaker.defer(turn(offset, "any")));

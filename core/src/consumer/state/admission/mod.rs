@@ -116,7 +116,7 @@ impl Admission {
         self.breaker.as_ref()?.error()
     }
 
-    pub(crate) fn set_circuit_error(&mut self, error: &str) {
+    pub(super) fn set_circuit_error(&mut self, error: &str) {
         if let Some(breaker) = &mut self.breaker {
             breaker.set_error(error);
         }
@@ -171,12 +171,25 @@ impl Admission {
 
     pub(super) fn turn_failed(
         &mut self,
-        running: &Running,
+        turn: (&Running, Option<&GroupKey>),
         offset: Offset,
         failure: &Failure,
         now: Instant,
     ) -> Blame {
-        self.breaker.as_mut().map_or(Blame::Record, |it| it.failed(running, offset, failure, now))
+        self.breaker.as_mut().map_or(Blame::Record, |it| it.failed(turn, offset, failure, now))
+    }
+
+    pub(super) fn is_evidence(&self, running: &Running, offset: Offset, failure: &Failure) -> bool {
+        self.breaker.as_ref().is_some_and(|it| it.is_evidence(running, offset, failure))
+    }
+
+    pub(super) fn excuse(&mut self, record: (Claim, Offset)) {
+        self.breaker.iter_mut().for_each(|it| it.excuse(record));
+    }
+
+    /// The `new` record runs instead of the `old` one.
+    pub(super) fn replace(&mut self, old: (Claim, Offset), new: (Claim, Offset)) {
+        self.breaker.iter_mut().for_each(|it| it.replace(old, new));
     }
 
     /// Returns true if the turn closed the circuit breaker. The caller must then take the deferred turns.

@@ -200,7 +200,7 @@ mod tests {
         let held =
             HeldGroup { source: Offset::new(3), kind: LetterKind::Parked, is_redriving: false };
         let held = HashMap::from([(Some("parked".into()), held)]);
-        View::new(&Progress::at(Offset::new(next)), 0, vec![Arc::new(held)])
+        View::new(&Progress::at(Offset::new(next)), None, vec![Arc::new(held)])
     }
 
     /// Record `number` waits for everything below ten times that.

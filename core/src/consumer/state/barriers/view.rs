@@ -32,13 +32,12 @@ pub(crate) enum Obstacle {
 }
 
 impl View {
-    /// `ordering` identifies the consumer's rule for assigning records to groups.
+    /// `isolated` has the cursors of the progress, if the consumer can use them.
     pub(crate) fn new(
         progress: &Progress,
-        ordering: u32,
+        isolated: Option<IsolatedProgress>,
         held: Vec<Arc<HashMap<Group, HeldGroup>>>,
     ) -> Self {
-        let isolated = progress.isolated().filter(|it| it.ordering == ordering);
         Self {
             progress: Progress::with_done(progress.next, progress.done.clone()),
             isolated,

@@ -45,6 +45,8 @@ pub(super) struct CrashGuard<T> {
     suspect: Option<Suspect<T>>,
     /// The guard was disabled for a claim, and the workers have not been woken yet.
     disabled: bool,
+    /// Whether a marked record was the first unfinished one of its group.
+    marks_heads: bool,
 }
 
 /// A claimed partition.
@@ -159,7 +161,13 @@ impl<T> CrashGuard<T> {
             running: HashMap::new(),
             suspect: None,
             disabled: false,
+            marks_heads: true,
         }
+    }
+
+    /// Whether turns run the newest record of their group instead of the first.
+    pub(super) fn for_newest(self, keeps_newest: bool) -> Self {
+        Self { marks_heads: !keeps_newest, ..self }
     }
 
     /// Whether turns may start without being offered.
@@ -192,7 +200,7 @@ impl<T> CrashGuard<T> {
         limited: bool,
     ) -> Result<Progress, Error> {
         let mut marks = Marks::from_bytes(&progress.other_marks())?;
-        let is_finished = progress.covers_heads();
+        let is_finished = finished_in(progress, self.marks_heads);
         marks.suspects.retain(|offset, _| !is_finished(*offset));
         while marks.suspects.len() >= 2 * self.marked_max {
             // After many crashes, forget the weakest suspects. They are marked again when they run.
@@ -360,7 +368,7 @@ impl<T> CrashGuard<T> {
     ) -> Option<Progress> {
         let Some(guarded) = find(&mut self.claims, claim) else { return new.filter(fits) };
         if let Some(new) = &new {
-            let is_finished = new.covers_heads();
+            let is_finished = finished_in(new, self.marks_heads);
             guarded.marks.suspects.retain(|offset, _| !is_finished(*offset));
             guarded.unverified.take_if(|unverified| unverified.below <= new.next);
         }
@@ -525,6 +533,12 @@ impl Guarded {
     const fn is_disabled(&self) -> bool {
         self.acked == u64::MAX
     }
+}
+
+/// Returns a test for whether a marked record is finished.
+fn finished_in(progress: &Progress, is_head: bool) -> impl Fn(Offset) -> bool {
+    let covers_head = is_head.then(|| progress.covers_heads());
+    move |offset| covers_head.as_ref().map_or_else(|| progress.covers(offset), |it| it(offset))
 }
 
 fn find(claims: &mut HashMap<PartitionId, Guarded>, claim: Claim) -> Option<&mut Guarded> {

@@ -96,6 +96,12 @@ impl Holds {
         }
     }
 
+    /// Any group of the partition may hold fewer records.
+    pub(super) fn recount_all_later(&mut self, partition: PartitionId) {
+        self.waiting.get_mut(&partition).into_iter().for_each(WaitingGroups::touch_all);
+        self.note_change();
+    }
+
     /// The group does not wait for a retry any more. Its next failure adds it again.
     pub(super) fn remove_waiting(&mut self, scope: &Scope) {
         if let Some(groups) = self.waiting.get_mut(&scope.partition) {

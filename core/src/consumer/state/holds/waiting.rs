@@ -60,7 +60,7 @@ impl WaitingGroups {
     }
 
     pub(super) fn error(&self, key: &Key, head: Offset) -> Option<&str> {
-        self.groups.get(key).filter(|group| group.failed == head)?.error.as_deref()
+        self.groups.get(key).filter(|group| group.failed >= head)?.error.as_deref()
     }
 
     pub(super) const fn near_retry_limit(&self) -> usize {
@@ -86,6 +86,10 @@ impl WaitingGroups {
         if self.groups.len() > FEW {
             return chunk.records.iter().for_each(|stored| self.touch(&stored.key().cloned()));
         }
+        self.touch_all();
+    }
+
+    pub(super) fn touch_all(&mut self) {
         let keys: Vec<_> = self.keys().cloned().collect();
         keys.iter().for_each(|key| self.touch(key));
     }

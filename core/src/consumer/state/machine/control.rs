@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use super::State;
 use crate::consumer::attempt::{Ended, Running};
+use crate::consumer::report::Warning;
 use crate::consumer::state::admission::{Blame, PauseTarget};
 use crate::consumer::state::effects::Effects;
 use crate::consumer::state::waits::Wait;
@@ -51,7 +52,9 @@ impl State {
 
     /// Whether a turn that a worker took earlier may still start.
     pub(crate) fn may_start(&self, turn: &Turn) -> bool {
-        !self.admission.is_turn_paused(turn) && !self.assignment.is_cancelled(turn.claim())
+        !self.admission.is_turn_paused(turn)
+            && !self.executor.chains().is_some_and(|chains| chains.is_tenant_paused(turn.id()))
+            && !self.assignment.is_cancelled(turn.claim())
     }
 
     /// Returns the turn unless it must be deferred.
@@ -76,6 +79,7 @@ impl State {
             self.return_turn(&turn, now, effects);
             effects.wake_workers = true;
         }
+        while self.return_redrive(true, now, effects) {}
     }
 
     pub(super) fn return_turn(&mut self, turn: &Turn, now: Instant, effects: &mut Effects) {
@@ -88,18 +92,38 @@ impl State {
         }
     }
 
-    /// Asks the circuit breaker about the transient failure of the record at `offset`.
+    /// Asks the circuit breakers about the transient failure of the record at `offset`.
     pub(crate) fn blame(
         &mut self,
         running: &Running,
         offset: Offset,
-        failure: &Failure,
+        (failure, error): (&Failure, &str),
         now: Instant,
+        effects: &mut Effects,
     ) -> Blame {
         if !self.assignment.owns(running.claim) {
             return Blame::Record;
         }
-        self.admission.turn_failed(running, offset, failure, now)
+        let (tenant, of_tenant) = self.blame_tenant(running, offset, (failure, error), now);
+        let mut report = |tenant| {
+            effects.warnings.push(Warning::CircuitOpened { error: error.to_owned(), tenant })
+        };
+        let blame = match of_tenant {
+            Blame::Outage => Blame::Record,
+            _ => self.admission.turn_failed((running, tenant.as_ref()), offset, failure, now),
+        };
+        self.admission.set_circuit_error(error);
+        if blame == Blame::NewOutage {
+            report(None);
+        }
+        if of_tenant == Blame::NewOutage {
+            report(tenant);
+        }
+        if of_tenant == Blame::Record {
+            return blame;
+        }
+        self.admission.excuse((running.claim, offset));
+        of_tenant
     }
 
     #[inline]
@@ -108,7 +132,7 @@ impl State {
         // Other workers may use the permits that the success grants.
         effects.wake_workers |= succeeded && self.admission.is_circuit_open();
         if self.admission.turn_ended(ended.id, succeeded, now) {
-            effects.circuit_closed = true;
+            effects.circuits_closed.push(None);
             self.end_wait(Wait::Circuit, |_| true, now);
             self.return_deferred(now, effects);
         }

@@ -93,6 +93,10 @@ impl State {
         let Some(guard) = &mut self.crash_guard else { return };
         for turn in guard.cancel_waiting(partition) {
             self.end_keep(&turn, now);
+            self.hidden.take(turn.id());
+            if let Some(chains) = self.executor.chains_mut() {
+                chains.tenant_turn_ended(turn.id(), false, now);
+            }
             self.executor.complete(turn.id(), Verdict::again(now, false), now);
             self.dead_letters.note_turn_ended();
         }

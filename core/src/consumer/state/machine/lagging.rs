@@ -83,6 +83,16 @@ impl State {
                 self.summary.rejoins += 1;
                 Warning::GroupRejoined { partition, group }
             }
+            LagEvent::TenantIsolated { partition, tenant, offset, records } => {
+                self.summary.isolations += 1;
+                self.barriers.set_crowded(partition, false);
+                self.holds.recount_all_later(partition);
+                Warning::TenantIsolated { partition, tenant, offset, records }
+            }
+            LagEvent::TenantRejoined { partition, tenant } => {
+                self.summary.rejoins += 1;
+                Warning::TenantRejoined { partition, tenant }
+            }
             LagEvent::Limit { partition, isolated, isolated_max } => {
                 self.barriers.set_crowded(partition, true);
                 let at_barrier = self.barriers.count_in(partition);
@@ -131,6 +141,13 @@ impl State {
         observe(&self.config, claim, |events| events.moved(to));
         effects.warnings.push(Warning::Skipped { partition: claim.partition, from, to });
         effects.wake_driver |= self.commits.mark_dirty();
+    }
+
+    /// Whether groups that cannot be isolated keep the partition from being read. In a pause or an outage, all do.
+    pub(super) fn is_blocked(&self, partition: PartitionId, now: Instant) -> bool {
+        let claim = self.assignment.claim(partition).zip(self.executor.chains());
+        self.admission.waits_of(&Scope { partition, key: None }).next().is_none()
+            && claim.is_some_and(|(claim, chains)| chains.is_blocked(claim, now))
     }
 
     /// The claims of a log that have isolated groups.

@@ -12,8 +12,10 @@ mod ownership;
 mod parking;
 mod redrives;
 mod regrouped;
+mod selection;
 mod shutdown;
 mod status;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -36,6 +38,7 @@ use super::crash_guard::CrashGuard;
 use super::dead_letter::DeadLetterState;
 use super::effects::Effects;
 use super::executor::Executor;
+use super::hidden::Hidden;
 use super::holds::Holds;
 use super::leases::Leases;
 use super::lifecycle::Lifecycle;
@@ -65,6 +68,7 @@ pub(crate) struct State {
     claimed: ClaimedProgress,
     waits: Waits,
     holds: Holds,
+    hidden: Hidden,
     barriers: Barriers,
     retries: Retries,
     running: RunningTurns,
@@ -97,7 +101,10 @@ impl State {
     ) -> Self {
         let (options, logs) = (&config.options, &config.dead_letter_logs);
         let crashes_max = options.retry.crashes_max();
-        let guard = || CrashGuard::new(crashes_max, options.progress_bytes_max, logs.len());
+        let guard = || {
+            CrashGuard::new(crashes_max, options.progress_bytes_max, logs.len())
+                .for_newest(options.keeps_newest)
+        };
         let log_names = logs.iter().map(|log| log.info().uuid.into()).collect();
         Self {
             executor,
@@ -107,6 +114,7 @@ impl State {
             claimed: ClaimedProgress::default(),
             waits: Waits::default(),
             holds: Holds::default(),
+            hidden: Hidden::default(),
             barriers: Barriers::default(),
             retries: Retries::default(),
             running: RunningTurns::default(),
@@ -137,6 +145,9 @@ impl State {
             (self.reader_waits, effects.wake_reader) = (false, true);
         }
         self.report_lag(effects);
+        if self.config.options.tenant.is_some() {
+            self.check_tenant_function(effects);
+        }
         if !effects.credits.is_empty() || !effects.starts.is_empty() {
             effects.seat.clone_from(&self.seat);
         }

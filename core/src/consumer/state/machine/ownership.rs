@@ -95,8 +95,9 @@ impl State {
             chains.keep_skipped(claim, skipped);
         }
         let options = &self.config.options;
-        let needs_keys = options.extractor.is_some() && options.isolated_groups_max > 0;
-        let keys = keys.or_else(|| needs_keys.then(|| KeyHistory::new(progress.next)));
+        let needs_keys = options.checks_keys() && options.isolated_groups_max > 0;
+        let new = || KeyHistory::new(progress.next).with_tenants(options.tenant.as_ref());
+        let keys = keys.or_else(|| needs_keys.then(new));
         self.claimed.own(claim.partition, &progress, keys);
         self.lifecycle.set_at_end(false);
         let held = self.dead_letters.own(claim, now, |letter| {

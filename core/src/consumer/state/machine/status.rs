@@ -11,7 +11,7 @@ use crate::consumer::report::{
 use crate::consumer::state::dead_letter::hold_of;
 use crate::consumer::state::lifecycle::StopReason;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{ClaimOverview, Explain, GroupState, Order, Scope};
+use crate::executor::{Chains, ClaimOverview, Explain, GroupState, Order, Scope};
 use crate::types::{GroupKey, LetterKind, PartitionId, Timestamp};
 
 /// The length of each list of groups.
@@ -33,6 +33,8 @@ impl State {
         let not_started =
             self.commits.not_started_for(now).saturating_sub(self.config.options.commit_every);
         let wake_up_missed = self.admission.wake_at().map(|at| now.saturating_duration_since(at));
+        let owned = self.assignment.partitions().into_iter();
+        let blocked = owned.filter(|partition| self.is_blocked(*partition, now)).count();
         let problems = [
             (
                 HealthProblem::NotPolled,
@@ -51,6 +53,7 @@ impl State {
             ),
             (HealthProblem::CommitsFailing, self.commits.pending_for(now) >= COMMITS_FAILING_AFTER),
             (HealthProblem::CircuitOpen, self.admission.is_circuit_open()),
+            (HealthProblem::blocked(blocked), blocked > 0),
             (HealthProblem::NoWorkers, self.leases.lacks_workers()),
             (HealthProblem::Paused, self.admission.is_paused()),
             (HealthProblem::ShuttingDown, self.lifecycle.stop_reason().is_some()),
@@ -92,6 +95,10 @@ impl State {
             bytes_max: budget.bytes,
         };
         let health = self.health(now.0);
+        let chains = self.executor.chains();
+        let (tenants, tenant_counts) =
+            chains.map(|it| it.tenant_overview(TOP_GROUPS)).unwrap_or_default();
+        let paused_tenants = chains.into_iter().flat_map(Chains::paused_tenants);
         let describe = |scopes: Vec<Scope>| {
             scopes.iter().map(|scope| self.group_status(scope, now)).collect::<Vec<_>>()
         };
@@ -128,6 +135,9 @@ impl State {
                 .take(PAUSED_GROUPS_MAX)
                 .cloned()
                 .collect(),
+            tenants,
+            tenant_counts,
+            paused_tenants: paused_tenants.take(PAUSED_GROUPS_MAX).cloned().collect(),
         }
     }
 
@@ -160,6 +170,7 @@ impl State {
             at_barrier: self.barriers.count_in(partition),
             dead_letters: self.dead_letters.counts(partition).0,
             stall: overview.stall,
+            blocked: self.is_blocked(partition, now),
             paused: self.admission.is_partition_paused(partition),
             draining: self.assignment.is_draining(partition),
         })
@@ -169,6 +180,8 @@ impl State {
     pub(crate) fn group_status(&self, scope: &Scope, (now, wall): Now) -> GroupStatus {
         let log = self.config.name_of(scope.partition).to_owned();
         let mut status = GroupStatus::new(log, scope.partition, scope.key.clone());
+        let tenants = self.config.options.tenant.as_ref();
+        status.tenant = tenants.and_then(|rule| rule.tenant_of(scope.key.as_ref()).ok());
         status.worker = self.leases.holder(scope).map(str::to_owned);
         if let Some(explain) = self.executor.explain(scope) {
             let explain = self.refine(scope, explain);

@@ -13,7 +13,7 @@ use crate::executor::{Completed, Next, Scope, Turn, TurnId, Verdict};
 use crate::log::Chunk;
 use crate::observe::TurnEnd;
 use crate::runtime::later;
-use crate::types::{Budget, Claim, Offset};
+use crate::types::{Budget, Claim, GroupKey, Offset};
 use crate::{Error, ErrorKind};
 
 /// The consumer stops when this many deliveries of one record in a row are dropped without a verdict.
@@ -61,6 +61,10 @@ impl State {
         started: &mut Vec<Turn>,
         effects: &mut Effects,
     ) -> bool {
+        let has_tenants = self.config.options.tenant.is_some();
+        if let Some(chains) = self.executor.chains_mut().filter(|_| has_tenants) {
+            chains.set_concurrency(self.admission.concurrency());
+        }
         while started.len() < room {
             match self.crash_guard_step(now, effects) {
                 Step::Take => {}
@@ -77,6 +81,9 @@ impl State {
                 self.wake_workers_at(at, effects);
                 return true;
             }
+            if has_tenants {
+                self.return_redrive(false, now, effects);
+            }
             match self.next(now) {
                 // Each step below moves the turn, which costs more than its check.
                 Next::Run(turn) if self.starts_unchecked(&turn) => {
@@ -86,7 +93,10 @@ impl State {
                 Next::Run(turn) => {
                     if !(turn.is_redriven() && self.waits_for_group(&turn, now, effects))
                         && let Some(turn) = self.pass_barriers(turn, false, now, effects)
+                        && let Some(turn) = self.finish_filtered(turn, now, effects)
                         && let Some(turn) = self.screen(turn)
+                        && !self.waits_for_tenant(&turn, now)
+                        && let turn = self.hide_records(turn)
                         && let Some(turn) = self.start(turn, now, effects)
                         && !self.push_started(turn, started, now, effects)
                     {
@@ -101,7 +111,9 @@ impl State {
                 Next::Divert(turn) => {
                     // A redrive waits only for predecessors that have dead letters.
                     let Some(turn) = self.pass_barriers(turn, true, now, effects) else { continue };
+                    let Some(turn) = self.filter_diverted(turn, now, effects) else { continue };
                     self.retries.forget((turn.claim(), turn.offset()));
+                    self.retries.turn_taken(&turn);
                     self.holds.turn_taken(&turn);
                     self.waits.turn_taken(&turn);
                     self.divert(turn, now, effects);
@@ -128,12 +140,15 @@ impl State {
             && self.barriers.is_empty()
             && !self.admission.may_defer()
             && self.crash_guard.as_ref().is_none_or(|guard| guard.is_idle())
-            && self.config.options.extractor.is_none()
+            && !self.config.checks_turns
     }
 
     /// Returns the turn unless the crash guard keeps it.
     fn start(&mut self, turn: Turn, now: Instant, effects: &mut Effects) -> Option<Turn> {
         self.note_start(&turn, now);
+        if let Some(chains) = self.executor.chains_mut() {
+            chains.tenant_turn_started(&turn, now);
+        }
         self.guard_turn(turn, now, effects)
     }
 
@@ -142,6 +157,7 @@ impl State {
         if turn.attempt() > 1 {
             self.retries.started(turn.id(), (turn.claim(), turn.offset()));
         }
+        self.retries.turn_taken(turn);
         self.holds.turn_taken(turn);
         self.waits.turn_taken(turn);
         self.admission.turn_started(turn, now);
@@ -171,6 +187,7 @@ impl State {
         let summary = &mut self.summary;
         match ended.end {
             TurnEnd::Done => summary.turns_done += 1,
+            TurnEnd::Postponed => summary.turns_postponed += 1,
             TurnEnd::Cancelled | TurnEnd::Released => summary.turns_cancelled += 1,
             TurnEnd::Transient | TurnEnd::Permanent | TurnEnd::Panicked | TurnEnd::TimedOut => {
                 summary.turns_failed += 1;
@@ -184,6 +201,9 @@ impl State {
             timings.turn_ended(&ended, now);
         }
         self.update_breaker(&ended, now, effects);
+        if self.config.options.tenant.is_some() {
+            self.end_tenant_turn(&ended, now, effects);
+        }
         if ended.id.is_redrive() {
             return self.end_redrive_turn(ended, now, effects);
         }
@@ -200,10 +220,13 @@ impl State {
     pub(super) fn complete(
         &mut self,
         id: TurnId,
-        verdict: Verdict,
+        mut verdict: Verdict,
         now: Instant,
         effects: &mut Effects,
     ) {
+        if !self.hidden.is_empty() {
+            verdict = self.with_hidden(id, verdict);
+        }
         let completed = self.executor.complete(id, verdict, now);
         self.after_complete(completed, effects);
     }
@@ -278,6 +301,7 @@ impl State {
     /// Schedules a retry under a time limit; `None` if the limit is reached.
     pub(crate) fn timed_retry(
         &mut self,
+        turn: TurnId,
         attempt: Attempt,
         limit: Duration,
         now: Instant,
@@ -286,7 +310,21 @@ impl State {
             // An entry for a released claim would never be removed.
             return Retries::default().failed(attempt, limit, now);
         }
+        if let Some(at) = self.executor.chains().and_then(|chains| chains.tenant_resumed_at(turn)) {
+            self.retries.restart_one(attempt.record, at);
+        }
         self.retries.failed(attempt, limit, now)
+    }
+
+    /// The handler has postponed the record at `offset`.
+    pub(crate) fn postponed(&mut self, running: &Running, offset: Offset, until: Instant) {
+        if self.assignment.owns(running.claim) {
+            let key = running.group.as_ref().map(GroupKey::detached);
+            let scope = Scope { partition: running.claim.partition, key };
+            self.retries.restart_one((running.claim, offset), until);
+            self.holds.remove_waiting(&scope);
+            self.retries.postpone(scope);
+        }
     }
 
     /// A group waits for its failed record at `offset`.

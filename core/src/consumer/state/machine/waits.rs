@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::State;
 use crate::consumer::state::waits::Wait;
-use crate::executor::{Explain, Scope, Turn};
+use crate::executor::{Explain, GroupState, Scope, Turn};
 use crate::types::{Claim, Offset};
 
 impl State {
@@ -48,7 +48,12 @@ impl State {
     }
 
     /// Adds the reason for a wait, which the executor does not know.
-    pub(super) fn refine(&self, scope: &Scope, explain: Explain) -> Explain {
+    pub(super) fn refine(&self, scope: &Scope, mut explain: Explain) -> Explain {
+        if let GroupState::BackingOff { until } = explain.state
+            && self.retries.is_postponed(scope)
+        {
+            explain.state = GroupState::Postponed { until };
+        }
         let (gate, head) = (self.admission.waits_of(scope).next(), explain.head);
         self.waits.explain((scope, self.ordering()), explain, gate, || self.barrier_of(scope, head))
     }

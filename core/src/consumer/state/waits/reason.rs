@@ -21,6 +21,8 @@ pub(in crate::consumer::state) enum Wait {
     GroupPaused,
     /// The circuit breaker is open.
     Circuit,
+    /// Its redriven record waits for its tenant. The executor holds back the tenant's other records itself.
+    Tenant,
     /// The crash guard needs a commit before its head runs.
     CrashMark,
     /// Its head was running during a crash, and waits to run alone.
@@ -78,7 +80,7 @@ impl Wait {
                 means: KeptTurn { stops_retry_clock: true },
             },
             // The operator expects its records to run when it is resumed.
-            Self::GroupPaused => Rules {
+            Self::GroupPaused | Self::Tenant => Rules {
                 may_isolate: true,
                 may_park: false,
                 means: KeptTurn { stops_retry_clock: true },
@@ -108,6 +110,7 @@ impl Wait {
             Self::Redrive => GroupState::Redriving,
             Self::Paused | Self::GroupPaused => GroupState::Paused,
             Self::Circuit => GroupState::CircuitOpen,
+            Self::Tenant => GroupState::TenantLimit,
             Self::CrashMark => GroupState::Committing,
             Self::Suspect => GroupState::Suspect,
         }

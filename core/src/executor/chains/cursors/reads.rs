@@ -4,7 +4,7 @@
 //! behind one that is nearly as fast: it waits until that one has room for the next pass. Among very many groups,
 //! each pass serves enough of them without that, and they are served in the order in which they ran low.
 
-use super::Cursors;
+use super::{Cursors, Group};
 use crate::executor::chains::timers::Nanos;
 use crate::types::{Budget, Offset};
 
@@ -47,8 +47,9 @@ impl Cursors {
             return self.next_read_of_many(max);
         }
         let behind = self.behind.iter().map(|(_, index)| self.get(*index));
-        let mut behind: Vec<_> =
-            behind.map(|it| (it, it.quarters(max), it.pace.per_offset(now))).collect();
+        // Tenants never wait for others, and none waits for them.
+        let pace = |it: &Group| it.pace.per_offset(now).filter(|_| it.tenant.is_none());
+        let mut behind: Vec<_> = behind.map(|it| (it, it.quarters(max), pace(it))).collect();
         behind.sort_by_key(|(group, ..)| (group.served, group.cursor));
         let (mut need, mut slowdown) = (Need::Nothing, None);
         for &(group, _, pace) in behind.iter().filter(|(_, held, _)| *held <= quarters) {
@@ -69,23 +70,23 @@ impl Cursors {
                 },
             );
             if let Some((from, stride)) = read {
-                return Need::Read(from, read_size(max, stride));
+                return Need::Read(from, read_size(group.max(max), stride));
             }
             need = Need::Waiting;
         }
         need
     }
 
-    /// The read for the group that has been low for the longest. It begins at the low groups just before that one.
+    /// The read for the group that has been low for the longest. It begins at the groups with room just before that one.
     fn next_read_of_many(&self, max: Budget) -> Need {
         let Some(&(_, cursor, index)) = self.low.first() else { return Need::Nothing };
-        if self.low.len() <= SIZED_MAX {
-            return Need::Read(cursor, read_size(max, self.get(index).stride().saturating_mul(2)));
-        }
-        let near = Offset::new(cursor.get().saturating_sub(READ_MAX.records / 2));
+        let group = self.get(index);
+        let size = read_size(group.max(max), group.stride().saturating_mul(2));
+        let size = if self.low.len() <= SIZED_MAX { size } else { READ_MAX };
+        let near = Offset::new(cursor.get().saturating_sub(size.records / 2));
         let mut before = self.behind.range((near, 0)..(cursor, 0));
-        let first = before.find(|(_, index)| self.get(*index).low_since.is_some());
-        Need::Read(first.map_or(cursor, |(from, _)| *from), READ_MAX)
+        let first = before.find(|(_, index)| self.get(*index).quarters(max) < 4);
+        Need::Read(first.map_or(cursor, |(from, _)| *from), size)
     }
 }
 

@@ -15,9 +15,13 @@ fn at(cursors: &[u64]) -> Cursors {
     )
 }
 
+fn finish(cursors: &mut Cursors, index: u32, bytes: u64, now: Nanos) {
+    cursors.finish(index, (cursors.head(index), bytes), now);
+}
+
 /// Group 0 has the even offsets, and group 1 the odd ones. Returns the offsets that were taken.
 fn pass(cursors: &mut Cursors, offsets: std::ops::Range<u64>) -> Vec<u64> {
-    cursors.set_max(MAX);
+    cursors.set_max(MAX, 1);
     cursors.begin_pass(Offset::new(offsets.start), Offset::new(offsets.end));
     let offer = |at: &u64| cursors.offer((at % 2) as u32, Feed::Pass, (Offset::new(*at), 1), 0);
     let taken = offsets.clone().filter(offer).collect();
@@ -30,7 +34,7 @@ fn a_pass_serves_each_group_whose_cursor_it_crosses_until_that_is_full() {
     let mut cursors = at(&[10, 15]);
     assert_eq!(pass(&mut cursors, 10..20), [10, 12, 14, 15, 16, 17, 19]);
     assert_eq!([0, 1].map(|index| cursors.cursor(index).get()), [18, 20]);
-    cursors.finish(0, 1, 0);
+    finish(&mut cursors, 0, 1, 0);
     // Taking offset 20 would skip offset 18.
     assert_eq!(pass(&mut cursors, 20..22), [21]);
     let heads: Vec<_> = cursors.snapshot().iter().map(|it| it.next.get()).collect();
@@ -54,17 +58,22 @@ fn of_many_groups_a_fast_one_waits_for_a_slower_one_until_that_has_room_or_is_st
     let mut cursors = Cursors::default();
     // Group 0 is short, and the others are full. Each has taken 100 ns for its first record.
     for (index, records) in [(0, 2), (1, 8), (2, 8), (3, 8)] {
-        cursors.add((0, 0), ((0..records).map(Offset::new).collect(), 0), Offset::new(50), 0);
-        cursors.finish(index, 0, 100);
+        cursors.add(
+            (0, 0),
+            ((0..records).map(Offset::new).collect(), 0),
+            (Offset::new(50), &Arc::default()),
+            0,
+        );
+        finish(&mut cursors, index, 0, 100);
     }
     // The claim's reader finds a record of each at offset 50, when none has room.
     cursors.advance(END);
     (0..4).for_each(|index| assert!(!cursors.offer(index, Feed::Main, (Offset::new(50), 0), 100)));
-    cursors.finish(0, 0, 180);
+    finish(&mut cursors, 0, 0, 180);
     assert_eq!(cursors.next_read(max, 1, 100), Need::Waiting);
     let read = Need::Read(Offset::new(50), Budget::new(2, 1 << 18));
     assert_eq!(cursors.next_read(max, 1, 400), read);
-    (1..4).for_each(|index| cursors.finish(index, 0, 150));
+    (1..4).for_each(|index| finish(&mut cursors, index, 0, 150));
     assert_eq!(cursors.next_read(max, 1, 150), read);
 }
 
@@ -80,7 +89,7 @@ fn a_group_has_caught_up_only_when_it_is_read_and_finished() {
     assert_eq!(cursors.caught_up(0), None);
     pass(&mut cursors, 98..100);
     assert_eq!(cursors.caught_up(0), None);
-    cursors.finish(0, 1, 0);
+    finish(&mut cursors, 0, 1, 0);
     assert_eq!([0, 1].map(|index| cursors.caught_up(index)), [Some(Offset::new(99)), None]);
 }
 

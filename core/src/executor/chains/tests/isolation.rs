@@ -1,15 +1,17 @@
 //! Runs random schedules with isolation, and compares every snapshot with what has really finished.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::executor::{
-    Chains, ChainsOptions, GroupExecutor, Hold, LagEvent, Next, Revoke, Scope, Turn, Verdict,
+    Chains, ChainsOptions, GroupExecutor, Hold, LagEvent, Next, Revoke, Scope, TenantLimits,
+    TenantOptions, Turn, Verdict,
 };
 use crate::log::Chunk;
 use crate::types::{
-    Budget, Claim, Epoch, LogId, Offset, Partition, PartitionId, Progress, Record, RoutingEpoch,
-    Stored, Timestamp,
+    Budget, Claim, Epoch, GroupKey, LogId, Offset, Partition, PartitionId, Progress, Record,
+    RoutingEpoch, Stored, TenantRule, Timestamp,
 };
 
 const PARTITIONS: u32 = 3;
@@ -38,19 +40,25 @@ struct World {
     counts: BTreeMap<&'static str, u64>,
 }
 
+fn tenants() -> TenantRule {
+    let tenant = |key: &GroupKey| Some((key.as_str()?.parse::<u64>().ok()? % 3).to_string().into());
+    TenantRule::new("thirds".into(), Arc::new(tenant))
+}
+
 fn covers(progress: &Progress, stored: &Stored) -> bool {
-    match progress.isolated() {
+    match progress.isolated_under(Some(&tenants())) {
         Some(isolated) => isolated.covers(stored.offset, stored.key()),
         None => progress.covers(stored.offset),
     }
 }
 
 impl Part {
-    fn new(rng: &mut fastrand::Rng, number: u32) -> Self {
+    fn new(rng: &mut fastrand::Rng, number: u32, is_wide: bool) -> Self {
         let mut offset = 0;
         let mut record = |_| {
             offset += 1 + u64::from(rng.u8(..10) == 0);
-            let group = if rng.u8(..4) > 0 { rng.u64(..SLOW) } else { rng.u64(SLOW..40) };
+            let is_slow = rng.u8(..4) > if is_wide { 2 } else { 0 };
+            let group = if is_slow { rng.u64(..SLOW) } else { rng.u64(SLOW..40) };
             let record = Record::new(group.to_string(), vec![0; rng.usize(..40)]);
             let (log_time, routing) = (Timestamp::from_millis(0), RoutingEpoch::new(0));
             Stored { offset: Offset::new(offset), sequence: None, log_time, routing, record }
@@ -85,10 +93,11 @@ impl Part {
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, has_tenants: bool) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let budget = Budget::new(rng.u64(12..200), rng.u64(300..8_000));
         let bytes_max = if rng.bool() { usize::MAX } else { rng.usize(130..300) };
+        let bytes_max = bytes_max.saturating_mul(if has_tenants { 3 } else { 1 });
         let options = ChainsOptions::new()
             .budget(budget)
             .progress_bytes_max(bytes_max)
@@ -98,8 +107,16 @@ impl World {
             .seed((seed, 1));
         let options =
             if rng.u8(..4) == 0 { options.rereadable(true).bodies_max(4) } else { options };
-        let parts: Vec<_> = (0..PARTITIONS).map(|number| Part::new(&mut rng, number)).collect();
-        let (mut chains, now) = (Chains::new(options), Instant::now());
+        let is_wide = has_tenants && rng.u8(..4) > 0;
+        let parts: Vec<_> = (0..PARTITIONS).map(|it| Part::new(&mut rng, it, is_wide)).collect();
+        let tenants = has_tenants.then(|| TenantOptions {
+            rule: tenants(),
+            defaults: TenantLimits::new().concurrency(rng.usize(1..20)),
+            overrides: [("0".into(), TenantLimits::new().turns_per_second(rng.u32(20..100)))]
+                .into(),
+            breaker: None,
+        });
+        let (mut chains, now) = (Chains::new(options).with_tenants(tenants), Instant::now());
         parts.iter().for_each(|part| chains.assign(part.claim, &part.committed, now));
         Self {
             rng,
@@ -162,6 +179,8 @@ impl World {
             match event {
                 LagEvent::Isolated { .. } => self.count("isolations"),
                 LagEvent::Rejoined(_) => self.count("rejoins"),
+                LagEvent::TenantIsolated { .. } => self.count("isolations of tenants"),
+                LagEvent::TenantRejoined { .. } => self.count("rejoins of tenants"),
                 _ => {}
             }
         }
@@ -181,6 +200,7 @@ impl World {
         let is_slow =
             turn.group().and_then(|it| it.as_str()?.parse().ok()).is_some_and(|it: u64| it < SLOW);
         let millis = if self.rng.u8(..60) == 0 { 600 } else { u64::from(is_slow) * 20 };
+        self.chains.tenant_turn_started(&turn, self.now);
         self.running.push((self.now + Duration::from_millis(millis), turn));
     }
 
@@ -198,6 +218,7 @@ impl World {
             }
             let verdict =
                 Verdict { terminal, ..Verdict::again(now + Duration::from_millis(30), true) };
+            self.chains.tenant_turn_ended(turn.id(), true, now);
             self.chains.complete(turn.id(), verdict, now);
         }
     }
@@ -213,12 +234,20 @@ impl World {
             self.chains.committed(part.claim, &progress);
             part.committed = progress;
         }
-        let (progress, isolated) = (&part.committed, part.committed.isolated());
+        let (progress, isolated) =
+            (&part.committed, part.committed.isolated_under(Some(&tenants())));
+        let without_rule = progress.isolated();
         for (stored, finished) in part.log.iter().zip(&part.finished) {
             let exact = isolated.as_ref().map(|it| it.covers(stored.offset, stored.key()));
             let covered = exact.unwrap_or_else(|| progress.covers(stored.offset));
             assert_eq!(covered, *finished, "offset {}: {progress:?} {isolated:?}", stored.offset);
             assert!(*finished || !progress.covers(stored.offset));
+            assert!(
+                *finished
+                    || !without_rule
+                        .as_ref()
+                        .is_some_and(|it| it.covers(stored.offset, stored.key()))
+            );
         }
     }
 
@@ -240,8 +269,12 @@ impl World {
             part.index(isolated.as_ref().map_or(part.committed.next, |it| it.others.next));
         (part.window, part.delivered) = (Budget::ZERO, Budget::ZERO);
         self.chains.assign(part.claim, &part.committed, self.now);
-        if isolated.is_some() {
-            self.count("claims with cursors");
+        if let Some(isolated) = isolated {
+            self.count(match (isolated.tenants.len(), isolated.cursors.len()) {
+                (0, _) => "claims with cursors",
+                (_, 0) => "claims with tenants",
+                _ => "claims with both",
+            });
         }
     }
 
@@ -259,6 +292,10 @@ impl World {
                 1 if step < 300 => self.chains.hold(&scope, Some(Hold::Blocked)),
                 2..8 => self.chains.hold(&scope, None),
                 8..16 => self.commit(number),
+                what @ 16..20 => {
+                    let (tenant, paused) = (number.to_string().into(), what == 16 && step < 300);
+                    self.chains.set_tenant_paused(&tenant, paused, self.now);
+                }
                 _ => {}
             }
             if self
@@ -268,6 +305,7 @@ impl World {
             {
                 assert!(self.parts.iter().all(|part| part.committed.marks.is_empty()));
                 assert_eq!((self.chains.load().held, self.chains.load().groups), (Budget::ZERO, 0));
+                assert_eq!(self.chains.tenant_overview(1).0, []);
                 return;
             }
         }
@@ -275,13 +313,13 @@ impl World {
     }
 }
 
-#[test]
-fn snapshots_are_exact_and_groups_stay_in_order_through_isolation_and_new_claims() {
+/// Runs the seeds, and checks that this many kinds of events occurred often.
+fn check(has_tenants: bool, kinds: usize, per_seed: f64) {
     let mut counts = BTreeMap::<_, u64>::new();
     let seeds = std::env::var("PROCESSION_ROUNDS").map_or(40, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
-        let mut world = World::new(seed);
+        let mut world = World::new(seed, has_tenants);
         world.run();
         world
             .counts
@@ -289,5 +327,16 @@ fn snapshots_are_exact_and_groups_stay_in_order_through_isolation_and_new_claims
             .for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }
     println!("{counts:?}");
-    assert!(counts.len() == 3 && counts.values().all(|count| *count >= seeds), "{counts:?}");
+    let is_frequent = |count: &u64| *count as f64 >= seeds as f64 * per_seed;
+    assert!(counts.len() == kinds && counts.values().all(is_frequent), "{counts:?}");
+}
+
+#[test]
+fn snapshots_are_exact_and_groups_stay_in_order_through_isolation_and_new_claims() {
+    check(false, 3, 1.0);
+}
+
+#[test]
+fn snapshots_are_exact_and_groups_stay_in_order_while_tenants_are_isolated() {
+    check(true, 7, 0.05);
 }

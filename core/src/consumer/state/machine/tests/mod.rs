@@ -23,7 +23,8 @@ fn state(policy: Policy, now: Instant) -> State {
 /// The same, from this progress. `end` is set if the last owner crashed.
 fn state_at(options: Options, progress: Progress, end: Option<Offset>, now: Instant) -> State {
     let config = Arc::new(Config::new("test".into(), [("log".to_owned(), key().log)], options));
-    let executor = Executor::Default(Box::new(Chains::new(ChainsOptions::new())));
+    let chains = Chains::new(ChainsOptions::new()).with_tenants(config.options.tenant_options());
+    let executor = Executor::Default(Box::new(chains));
     let (mut state, effects) =
         (State::new(config, executor, 0, Arc::default()), &mut Effects::default());
     state.joined(Arc::new(LiveSeat), effects);

@@ -1,5 +1,6 @@
 //! Makes a group wait for each reason, and checks what the consumer reports.
 
+use std::collections::HashMap;
 use std::future::pending;
 use std::num::NonZeroU32;
 
@@ -10,10 +11,10 @@ use crate::consumer::config::CircuitBreaker;
 use crate::consumer::report::GroupCondition;
 use crate::consumer::state::fixtures::{scope, stored};
 use crate::consumer::state::waits::Wait;
-use crate::consumer::state::{Applies, PauseTarget, WriteResult};
-use crate::dead_letter::{CommandTarget, ControlRecord};
+use crate::consumer::state::{Applies, PauseTarget, RedriveJob, WriteResult};
+use crate::dead_letter::{CommandTarget, ControlRecord, Letter};
 use crate::executor::{BarrierWait, GroupState, Hold};
-use crate::types::{Marks, Partition, Timestamp};
+use crate::types::{LetterKind, Marks, Partition, Record, TenantRule, Timestamp};
 use crate::{
     Appending, Barrier, Batch, Budget, Chunk, Durability, Error, Log, LogInfo, LogUuid, Position,
     RoutingEpoch, SipRouter, Version, Want,
@@ -38,6 +39,7 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
         Paused,
         GroupPaused,
         Circuit,
+        Tenant,
         CrashMark,
         Suspect
     ];
@@ -50,7 +52,10 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
             Wait::Failed => (failed(Policy::Block, now), blocked, GroupCondition::Blocked, 1),
             // The refused write counts as an attempt.
             Wait::Oversized => (oversized(now), blocked, GroupCondition::Blocked, 2),
-            Wait::Redrive => (redriving(now), GroupState::Redriving, GroupCondition::Redriving, 0),
+            Wait::Redrive => {
+                let (state, _) = redriving(failed(Policy::park(UnusedLog), now), now);
+                (state, GroupState::Redriving, GroupCondition::Redriving, 0)
+            }
             Wait::Paused => {
                 let state = paused(&PauseTarget::Partition(PARTITION), now);
                 (state, GroupState::Paused, GroupCondition::Paused, 0)
@@ -61,6 +66,9 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
             }
             Wait::Circuit => {
                 (circuit_open(now), GroupState::CircuitOpen, GroupCondition::CircuitOpen, 0)
+            }
+            Wait::Tenant => {
+                (redrive_of_paused_tenant(now), GroupState::Redriving, GroupCondition::Redriving, 0)
             }
             Wait::CrashMark => {
                 (after_crash(&[], now), GroupState::Committing, GroupCondition::Waiting, 0)
@@ -73,7 +81,8 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
             assert_ne!(running.group, Some("a".into()), "{wait:?}");
             state.end_turn(running.done(), now, &mut Effects::default());
         }
-        assert_eq!(state.waits.of(&scope("a")).collect::<Vec<_>>(), [wait]);
+        let redrive = (wait == Wait::Tenant).then_some(Wait::Redrive);
+        assert!(state.waits.of(&scope("a")).eq(redrive.into_iter().chain([wait])), "{wait:?}");
         let explain = state.explain(&"a".into(), &[], now).unwrap();
         assert_eq!((explain.state, explain.attempts), (group_state, attempts), "{wait:?}");
         let times = (now, Timestamp::default());
@@ -106,7 +115,11 @@ fn at_barrier(now: Instant) -> State {
 
 /// The first record of `a` has failed permanently, and `b` is done.
 fn failed(policy: Policy, now: Instant) -> State {
-    let (mut state, effects) = (state(policy, now), &mut Effects::default());
+    fail_first(state(policy, now), now)
+}
+
+fn fail_first(mut state: State, now: Instant) -> State {
+    let effects = &mut Effects::default();
     let running = take(&mut state, now);
     state.end_turn(reject(&state, &running[0], now), now, effects);
     state.end_turn(running[1].done(), now, effects);
@@ -124,8 +137,8 @@ fn oversized(now: Instant) -> State {
 }
 
 /// Both records of `a` are parked, and a third waits for their redrive.
-fn redriving(now: Instant) -> State {
-    let (mut state, effects) = (failed(Policy::park(UnusedLog), now), &mut Effects::default());
+fn redriving(mut state: State, now: Instant) -> (State, RedriveJob) {
+    let effects = &mut Effects::default();
     while take(&mut state, now).is_empty()
         && let Some(write) = state.dead_letters.take_writes().pop()
     {
@@ -135,9 +148,33 @@ fn redriving(now: Instant) -> State {
     let command = stored(4, ControlRecord::Redrive(CommandTarget::All, None).write(&key()));
     let (partition, next) = (PARTITION.partition, Offset::new(5));
     state.apply_control_records(0, &Chunk { partition, records: vec![command], next }, effects);
-    assert!(state.begin_redrive().is_some());
+    let job = state.begin_redrive().unwrap();
     assert_eq!(state.explain(&"a".into(), &[], now).unwrap().state, GroupState::Redriving);
     state.admit(CLAIM, chunk(3, ["a"]), now, effects);
+    (state, job)
+}
+
+/// The same, with the first of them scheduled.
+fn redrive_of_paused_tenant(now: Instant) -> State {
+    let mut options = Options::default();
+    options.policies.all = Policy::park(UnusedLog);
+    options.tenant = Some(TenantRule::new("key".into(), Arc::new(|key| Some(key.clone()))));
+    let (state, effects) =
+        (state_at(options, Progress::default(), None, now), &mut Effects::default());
+    let (mut state, job) = redriving(fail_first(state, now), now);
+    state.set_tenant_paused(&"a".into(), true, now, effects);
+    let source = stored(0, Record::new("a", ""));
+    let letter = Letter::write(
+        LetterKind::Parked,
+        &key(),
+        CLAIM.epoch,
+        Timestamp::default(),
+        &source,
+        None,
+        None,
+    );
+    let letters = vec![(Offset::new(1), Letter::read(&stored(1, letter)).unwrap())];
+    assert!(state.schedule_redrive(&job, letters, HashMap::new(), now, effects));
     state
 }
 
@@ -152,7 +189,13 @@ fn circuit_open(now: Instant) -> State {
         Options { circuit_breaker: Some(CircuitBreaker::default()), ..Options::default() };
     let mut state = state_at(options, Progress::default(), None, now);
     let other = Running::of(&crate::consumer::state::fixtures::turn(9, "c"));
-    state.blame(&other, other.offset, &Failure::unavailable("down"), now);
+    state.blame(
+        &other,
+        other.offset,
+        (&Failure::unavailable("down"), "down"),
+        now,
+        &mut Effects::default(),
+    );
     state
 }
 

@@ -1,0 +1,149 @@
+//! Configures tenants, and controls them while the consumer runs.
+
+use std::sync::Arc;
+
+use super::builder::ConsumerBuilder;
+use super::handle::Handle;
+use crate::consumer::engine::Engine;
+use crate::executor::TenantLimits;
+use crate::types::{GroupKey, TenantRule};
+use crate::{Error, ErrorKind};
+
+/// # Tenants
+impl ConsumerBuilder {
+    /// Assigns each ordering key to the tenant that `tenant_of` returns. Tenants share the workers equally, or as their
+    /// [limits](TenantLimits) say, however many keys each has. Keys for which it returns `None`, and records without a
+    /// key, belong to the tenant `""`.
+    ///
+    /// ```
+    /// # use procession_core::*;
+    /// # fn f(builder: ConsumerBuilder) -> ConsumerBuilder {
+    /// // Keys look like "acme/order-7".
+    /// builder
+    ///     .tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()))
+    ///     .tenant_limits(TenantLimits::new().concurrency(20))
+    ///     .tenant_limits_of("acme", TenantLimits::new().turns_per_second(100))
+    /// # }
+    /// ```
+    ///
+    /// A tenant that waits for its limits, a [pause](Handle::pause_tenant) or its own
+    /// [circuit breaker](crate::CircuitBreaker) uses no worker and spends no attempts. If its backlog fills a partition,
+    /// it is [isolated](Self::isolated_groups_max) with one cursor, and the other tenants are read past it. Records that
+    /// this leaves in the log start again at their first attempt. Kafka's commit metadata has room for about 30 isolated
+    /// tenants per partition, and the default budget for 4,000 per member.
+    ///
+    /// For a tenant in a header or the payload, make it a part of the [`ordering_key`](Self::ordering_key).
+    /// [`build`](Self::build) refuses tenants with a custom [`executor`](Self::executor) or another
+    /// [`order`](Self::order).
+    ///
+    /// # The function
+    /// It must be fast and **depend only on the key**. It runs under the consumer's lock, so it must not use a
+    /// [`Handle`]. If it panics, the consumer stops with [`Config`](ErrorKind::Config), and nothing is lost.
+    ///
+    /// `name` (1 to 255 bytes) identifies it in stored progress; change it when the function changes. The cursors of
+    /// isolated tenants are then discarded with [`Warning::IsolationDiscarded`](crate::Warning::IsolationDiscarded),
+    /// and records repeat in order. To notice a change under the same name, a member that takes over a partition with
+    /// cursors reads its backlog once before the first turn.
+    pub fn tenant(
+        mut self,
+        name: impl Into<Arc<str>>,
+        tenant_of: impl Fn(&GroupKey) -> Option<GroupKey> + Send + Sync + 'static,
+    ) -> Self {
+        self.options.tenant = Some(TenantRule::new(name.into(), Arc::new(tenant_of)));
+        self
+    }
+
+    /// Sets the limits that each [tenant](Self::tenant) has by default. [`build`](Self::build) refuses zeros.
+    pub const fn tenant_limits(mut self, limits: TenantLimits) -> Self {
+        self.options.tenant_limits = limits;
+        self
+    }
+
+    /// Overrides the [default limits](Self::tenant_limits) for one tenant. May be called repeatedly.
+    pub fn tenant_limits_of(mut self, tenant: impl Into<GroupKey>, limits: TenantLimits) -> Self {
+        self.options.tenant_overrides.insert(tenant.into(), limits);
+        self
+    }
+}
+
+/// # Tenants
+///
+/// As with the other [live controls](#live-control), these settings belong to this member and are not stored.
+impl Handle {
+    /// Pauses a [tenant](ConsumerBuilder::tenant), including its redrives. Returns whether it was running.
+    ///
+    /// # Errors
+    /// [`Config`](ErrorKind::Config) if the consumer has no tenants, and [`Closed`](ErrorKind::Closed) if it has
+    /// stopped.
+    pub fn pause_tenant(&self, tenant: impl Into<GroupKey>) -> Result<bool, Error> {
+        self.set_tenant_paused(&tenant.into(), true)
+    }
+
+    /// Reverts [`pause_tenant`](Self::pause_tenant). Returns whether the tenant was paused.
+    ///
+    /// # Errors
+    /// As [`pause_tenant`](Self::pause_tenant).
+    pub fn resume_tenant(&self, tenant: impl Into<GroupKey>) -> Result<bool, Error> {
+        self.set_tenant_paused(&tenant.into(), false)
+    }
+
+    /// Replaces the [default limits](ConsumerBuilder::tenant_limits) of tenants. No turn is cancelled.
+    ///
+    /// # Errors
+    /// As [`pause_tenant`](Self::pause_tenant), and [`Config`](ErrorKind::Config) if a value is 0.
+    pub fn set_tenant_limits(&self, limits: TenantLimits) -> Result<(), Error> {
+        self.replace_limits(None, limits)
+    }
+
+    /// Replaces what is [set for one tenant](ConsumerBuilder::tenant_limits_of). With [`TenantLimits::new`], it has the
+    /// defaults again.
+    ///
+    /// # Errors
+    /// As [`set_tenant_limits`](Self::set_tenant_limits).
+    pub fn set_tenant_limits_of(
+        &self,
+        tenant: impl Into<GroupKey>,
+        limits: TenantLimits,
+    ) -> Result<(), Error> {
+        self.replace_limits(Some(&tenant.into()), limits)
+    }
+
+    fn replace_limits(&self, tenant: Option<&GroupKey>, limits: TenantLimits) -> Result<(), Error> {
+        let operation = "change the limits of a tenant";
+        if let Some(hint) = limits.refusal() {
+            return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
+        }
+        let engine = self.with_tenants(operation)?;
+        engine.update(|state, effects| state.set_tenant_limits(tenant, limits, effects));
+        Ok(())
+    }
+
+    fn set_tenant_paused(&self, tenant: &GroupKey, paused: bool) -> Result<bool, Error> {
+        let engine =
+            self.with_tenants(if paused { "pause a tenant" } else { "resume a tenant" })?;
+        if !paused {
+            engine.request_commands();
+        }
+        let now = engine.runtime.now();
+        let changed =
+            engine.update(|state, effects| state.set_tenant_paused(tenant, paused, now, effects));
+        if changed {
+            engine.notify_cancelled();
+            let event = if paused { "paused" } else { "resumed" };
+            tracing::info!(subscription = self.subscription(), "tenant \"{tenant}\" {event}");
+        }
+        Ok(changed)
+    }
+
+    fn with_tenants(&self, operation: &'static str) -> Result<Arc<Engine>, Error> {
+        let error = |kind, hint| Err(Error::new(kind, operation).with_hint(hint));
+        match self.engine().filter(|engine| !engine.is_closed()) {
+            None => error(ErrorKind::Closed, "the consumer has stopped"),
+            Some(engine) if engine.options().tenant.is_some() => Ok(engine),
+            Some(_) => error(
+                ErrorKind::Config,
+                "the consumer has no tenants; set `ConsumerBuilder::tenant`",
+            ),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Tells the executor what its tenants do, and applies their limits to redrives.
+
+use std::time::Instant;
+
+use super::State;
+use crate::ErrorKind;
+use crate::consumer::attempt::{Ended, Running};
+use crate::consumer::state::admission::Blame;
+use crate::consumer::state::effects::Effects;
+use crate::consumer::state::waits::Wait;
+use crate::executor::{Chains, Scope, TenantFailure, TenantLimits, Turn};
+use crate::failure::Failure;
+use crate::observe::TurnEnd;
+use crate::types::{GroupCursor, GroupKey, Offset, Progress};
+
+impl State {
+    /// Returns whether anything changed.
+    pub(crate) fn set_tenant_paused(
+        &mut self,
+        tenant: &GroupKey,
+        paused: bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        let changed =
+            self.executor.chains_mut().is_some_and(|it| it.set_tenant_paused(tenant, paused, now));
+        if changed && paused {
+            // Turns that wait for their crash marks have left the executor already.
+            self.assignment
+                .partitions()
+                .into_iter()
+                .for_each(|it| self.cancel_guarded_turns(it, now));
+        }
+        effects.wake_workers |= changed;
+        changed
+    }
+
+    /// Replaces the limits of a tenant, or the defaults.
+    pub(crate) fn set_tenant_limits(
+        &mut self,
+        tenant: Option<&GroupKey>,
+        limits: TenantLimits,
+        effects: &mut Effects,
+    ) {
+        self.executor.chains_mut().into_iter().for_each(|it| it.set_tenant_limits(tenant, limits));
+        effects.wake_workers = true;
+    }
+
+    /// Keeps a redrive turn and returns true, if its tenant must wait.
+    pub(super) fn waits_for_tenant(&mut self, turn: &Turn, now: Instant) -> bool {
+        // A discard runs no handler.
+        let waits = turn.is_redriven()
+            && self.config.options.tenant.is_some()
+            && !self.dead_letters.withdraw(turn)
+            && self.executor.chains_mut().is_some_and(|chains| chains.keep_redrive(turn, now));
+        if waits {
+            self.waits.keep(turn, Wait::Tenant);
+        }
+        waits
+    }
+
+    /// Returns a kept redrive turn to its executor: one whose tenant may start it, or any if `all` are wanted.
+    pub(super) fn return_redrive(
+        &mut self,
+        all: bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) -> bool {
+        let turn = self.executor.chains_mut().and_then(|chains| chains.take_redrive(all, now));
+        turn.inspect(|turn| self.return_turn(turn, now, effects)).is_some()
+    }
+
+    #[inline(never)]
+    pub(super) fn end_tenant_turn(&mut self, ended: &Ended, now: Instant, effects: &mut Effects) {
+        let Some(chains) = self.executor.chains_mut() else { return };
+        let closed = chains.tenant_turn_ended(ended.id, ended.end == TurnEnd::Done, now);
+        effects.circuits_closed.extend(closed.map(Some));
+    }
+
+    /// The tenant of a turn that has failed, and what the failure means to its circuit breaker.
+    pub(super) fn blame_tenant(
+        &mut self,
+        running: &Running,
+        offset: Offset,
+        (failure, error): (&Failure, &str),
+        now: Instant,
+    ) -> (Option<GroupKey>, Blame) {
+        // An outage of the whole consumer says nothing about one tenant.
+        let Some(chains) = self.executor.chains_mut().filter(|_| !self.admission.is_circuit_open())
+        else {
+            return (None, Blame::Record);
+        };
+        // Records without a key are counted one by one.
+        let group = running
+            .group
+            .as_ref()
+            .map_or_else(|| offset.get(), |key| GroupCursor::hash(Some(key.as_ref())));
+        let evidence = self.admission.is_evidence(running, offset, failure).then_some(group);
+        let failure = TenantFailure { evidence, is_unavailable: failure.is_unavailable(), error };
+        match chains.tenant_turn_failed(running.id, failure, now) {
+            None => (None, Blame::Record),
+            Some((tenant, true, _)) => (Some(tenant), Blame::Outage),
+            Some((tenant, false, true)) => (Some(tenant), Blame::NewOutage),
+            Some((tenant, false, false)) => (Some(tenant), Blame::Record),
+        }
+    }
+
+    /// Stops the consumer if the tenant function has panicked.
+    pub(super) fn check_tenant_function(&mut self, effects: &mut Effects) {
+        let panic = self.executor.chains().and_then(Chains::tenant_panic);
+        if let Some((key, message)) =
+            panic.filter(|_| self.lifecycle.error().is_none() && !self.lifecycle.is_closed())
+        {
+            let error = self.config.error(ErrorKind::Config).in_group(key.clone()).with_hint(format!(
+                "the `tenant` function panicked; nothing was skipped; make it return `None` for a key without a \
+                 tenant: {message}"
+            ));
+            self.fail(error, effects);
+        }
+    }
+
+    /// The records of a group that this member has not read yet are those that this does not cover.
+    pub(crate) fn unread(&self, scope: &Scope) -> Option<Progress> {
+        let position = self.assignment.admitted(scope.partition)?;
+        let of_tenant = self.executor.chains().and_then(|chains| chains.tenant_progress(scope));
+        Some(of_tenant.unwrap_or_else(|| Progress::at(position)))
+    }
+
+    /// The group that keeps such records from being read.
+    pub(crate) fn read_waits_for(&self, scope: &Scope) -> Option<Scope> {
+        let of_tenant = self.executor.chains()?.oldest_of_tenant(scope);
+        of_tenant.or_else(|| Some(self.explain_partition(scope.partition)?.cause?.0))
+    }
+}

@@ -1,0 +1,216 @@
+//! The consumer's calls about tenants. Without tenants, they do nothing.
+
+use std::cmp::Reverse;
+use std::time::Instant;
+
+use super::share::average;
+use super::{TenantFailure, Tenants};
+use crate::executor::chains::Chains;
+use crate::executor::chains::timers::Timeline;
+use crate::executor::{TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, TurnId};
+use crate::types::{GroupKey, TenantRule};
+
+impl Chains {
+    /// Sets the consumer's concurrency, from which the default limit of a tenant follows.
+    pub(crate) fn set_concurrency(&mut self, turns: usize) {
+        if let Some(tenants) = self.tenants.as_mut().filter(|it| it.concurrency != turns) {
+            tenants.concurrency = turns;
+            tenants.reconfigure(None);
+        }
+    }
+
+    /// Replaces the limits of a tenant, or the defaults.
+    pub(crate) fn set_tenant_limits(&mut self, name: Option<&GroupKey>, limits: TenantLimits) {
+        let Some(tenants) = &mut self.tenants else { return };
+        let options = &mut tenants.options;
+        match name {
+            None => options.defaults = limits,
+            Some(name) if limits == TenantLimits::new() => _ = options.overrides.remove(name),
+            Some(name) => _ = options.overrides.insert(name.detached(), limits),
+        }
+        tenants.reconfigure(name);
+    }
+
+    /// Returns whether anything changed.
+    pub(crate) fn set_tenant_paused(
+        &mut self,
+        name: &GroupKey,
+        paused: bool,
+        now: Instant,
+    ) -> bool {
+        let Some(tenants) = self.tenants_at(now) else { return false };
+        let changed = if paused {
+            tenants.paused.insert(name.detached())
+        } else {
+            tenants.paused.remove(name)
+        };
+        tenants.reconfigure(Some(name));
+        changed
+    }
+
+    /// A turn of this executor or of the redrive executor starts.
+    pub(crate) fn tenant_turn_started(&mut self, turn: &Turn, now: Instant) {
+        let chain = (!turn.is_redriven()).then(|| self.turns.chain(turn.id().index));
+        let Some(tenants) = self.tenants_at(now) else { return };
+        let id = match chain {
+            Some(chain) => tenants.of(chain),
+            None => tenants.find_or_add(turn.group()),
+        };
+        let tenant = &mut tenants.all[id as usize];
+        tenant.share.started(tenants.now);
+        tenant.circuit.started(tenants.now);
+        tenants.running.insert(turn.id(), (id, tenants.now));
+        tenants.requeue(id);
+    }
+
+    /// Call this before the turn is completed. Returns the tenant if that has closed its circuit breaker.
+    pub(crate) fn tenant_turn_ended(
+        &mut self,
+        turn: TurnId,
+        succeeded: bool,
+        now: Instant,
+    ) -> Option<GroupKey> {
+        let tenants = self.tenants_at(now)?;
+        let ((id, since), now) = (tenants.running.remove(&turn)?, tenants.now);
+        let tenant = &mut tenants.all[id as usize];
+        tenant.share.ended(now - since, now);
+        tenants.estimate = average(tenants.estimate, now - since);
+        let turns_max = tenant.share.turns_max(tenants.concurrency).min(tenants.concurrency);
+        let enough = if tenant.has_work() { turns_max } else { 0 };
+        let closed = (succeeded && tenant.circuit.succeeded(enough, now)).then(|| {
+            tenant.resumed_at = Some(now);
+            tenant.name.clone()
+        });
+        tenants.requeue(id);
+        closed
+    }
+
+    /// Returns the turn's tenant, and whether its circuit breaker was open before the failure and is open now.
+    pub(crate) fn tenant_turn_failed(
+        &mut self,
+        turn: TurnId,
+        failure: TenantFailure<'_>,
+        now: Instant,
+    ) -> Option<(GroupKey, bool, bool)> {
+        let tenants = self.tenants_at(now)?;
+        let ((id, _), (min_groups, every)) =
+            (*tenants.running.get(&turn)?, tenants.options.breaker?);
+        let tenant = &mut tenants.all[id as usize];
+        let was_open = tenant.circuit.is_open();
+        tenant.circuit.failed(failure, (min_groups, Timeline::span(every)), tenants.now);
+        let result = (tenant.name.clone(), was_open, tenant.circuit.is_open());
+        tenants.update(id);
+        Some(result)
+    }
+
+    /// When the last pause or outage of a running turn's tenant ended.
+    pub(crate) fn tenant_resumed_at(&self, turn: TurnId) -> Option<Instant> {
+        let tenants = self.tenants.as_ref()?;
+        self.time.instant(tenants.all[tenants.running.get(&turn)?.0 as usize].resumed_at?)
+    }
+
+    pub(crate) fn is_tenant_paused(&self, turn: TurnId) -> bool {
+        let is_paused = |it: &Tenants| Some(it.all[it.running.get(&turn)?.0 as usize].is_paused);
+        self.tenants.as_deref().and_then(is_paused).unwrap_or(false)
+    }
+
+    /// Keeps a copy of a redrive turn and returns true, if its tenant must wait.
+    pub(crate) fn keep_redrive(&mut self, turn: &Turn, now: Instant) -> bool {
+        let Some(tenants) = self.tenants_at(now) else { return false };
+        let id = tenants.find_or_add(turn.group());
+        let waits = tenants.not_before(&tenants.all[id as usize]) > tenants.now;
+        if waits {
+            tenants.all[id as usize].redrives.push_back(turn.clone());
+            tenants.redriving.insert(id);
+        }
+        tenants.update(id);
+        waits
+    }
+
+    /// A kept redrive turn whose tenant may start one, or any if `all` are wanted.
+    pub(crate) fn take_redrive(&mut self, all: bool, now: Instant) -> Option<Turn> {
+        let tenants = self.tenants_at(now)?;
+        let id = *if all { &tenants.redriving } else { &tenants.redrives_due }.first()?;
+        let redrives = &mut tenants.all[id as usize].redrives;
+        let turn = redrives.pop_front();
+        if redrives.is_empty() {
+            tenants.redriving.remove(&id);
+        }
+        tenants.update(id);
+        turn
+    }
+
+    /// The key for which the tenant function has panicked, and the message.
+    #[inline]
+    pub(crate) fn tenant_panic(&self) -> Option<&(GroupKey, String)> {
+        self.tenants.as_ref()?.panic()
+    }
+
+    pub(crate) fn paused_tenants(&self) -> impl Iterator<Item = &GroupKey> {
+        self.tenants.iter().flat_map(|tenants| &tenants.paused)
+    }
+
+    /// Up to `count` tenants: first those that wait, then by their groups. Takes time linear in the tenants.
+    pub(crate) fn tenant_overview(&self, count: usize) -> (Vec<TenantStatus>, TenantCounts) {
+        let (mut top, mut counts) = (Vec::new(), TenantCounts::default());
+        let Some(tenants) = &self.tenants else { return (Vec::new(), counts) };
+        for (id, tenant) in (0..).zip(&tenants.all) {
+            if tenant.chains + tenant.share.running() + tenant.redrives.len() == 0 {
+                continue;
+            }
+            let state = tenants.state(id);
+            *match state {
+                TenantState::Active => &mut counts.active,
+                TenantState::Limited => &mut counts.limited,
+                TenantState::Paused => &mut counts.paused,
+                TenantState::CircuitOpen => &mut counts.circuit_open,
+            } += 1;
+            let rank = (Reverse((state, tenant.chains)), id);
+            top.insert(top.partition_point(|other| *other < rank), rank);
+            top.truncate(count);
+        }
+        let describe = |(Reverse((state, groups)), id): (Reverse<_>, u32)| {
+            let tenant = &tenants.all[id as usize];
+            let claims = self.isolating.iter().filter_map(|slot| self.claims.live(*slot));
+            let hash = TenantRule::hash(&tenant.name);
+            TenantStatus {
+                name: tenant.name.clone(),
+                state,
+                groups,
+                running: tenant.share.running(),
+                isolated: claims.filter(|it| it.cursors.find_tenant(hash).is_some()).count(),
+                limits: tenant.share.limits(),
+                circuit_error: tenant.circuit.error().map(str::to_owned),
+            }
+        };
+        (top.into_iter().map(describe).collect(), counts)
+    }
+
+    fn tenants_at(&mut self, now: Instant) -> Option<&mut Tenants> {
+        let tenants = self.tenants.as_mut()?;
+        tenants.advance(self.time.observe(now));
+        Some(tenants)
+    }
+}
+
+impl Tenants {
+    /// Applies the settings to one tenant, or to all.
+    fn reconfigure(&mut self, name: Option<&GroupKey>) {
+        let mut ids: Vec<_> = match name {
+            Some(name) => self.ids.get(name).copied().into_iter().collect(),
+            None => self.ids.values().copied().collect(),
+        };
+        // A simulation replays only if they queue in a fixed order.
+        ids.sort_unstable();
+        for id in ids {
+            let name = self.name(id);
+            let (limits, is_paused) = (self.limits_of(name), self.paused.contains(name));
+            let tenant = &mut self.all[id as usize];
+            tenant.share.set_limits(limits, self.now);
+            if std::mem::replace(&mut tenant.is_paused, is_paused) && !is_paused {
+                tenant.resumed_at = Some(self.now);
+            }
+            self.requeue(id);
+        }
+    }
+}

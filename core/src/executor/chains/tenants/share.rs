@@ -1,0 +1,105 @@
+//! Accounts for the worker time and the rate that one tenant uses.
+
+use crate::executor::TenantLimits;
+use crate::executor::chains::timers::Nanos;
+
+/// Worker time divided by weight. The tenant with the least runs next.
+pub(super) type Usage = u128;
+
+/// A turn costs at least this much, so that weights also apply to turns that end at once.
+const TURN_MIN: Nanos = 1_000;
+/// Keeps the cost of a short turn above zero under any weight.
+const SCALE: Usage = 1 << 32;
+const SECOND: Nanos = 1_000_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Share {
+    limits: TenantLimits,
+    running: usize,
+    /// Its usage up to `used_at`.
+    used: Usage,
+    used_at: Nanos,
+    /// The recent duration of its turns. Running turns are charged this in advance.
+    estimate: Nanos,
+    /// The theoretical arrival time of its next turn, as in the generic cell rate algorithm.
+    due: Nanos,
+}
+
+impl Share {
+    pub(super) fn new(limits: TenantLimits, estimate: Nanos) -> Self {
+        Self { limits, estimate: estimate.max(TURN_MIN), ..Self::default() }
+    }
+
+    pub(super) const fn limits(&self) -> TenantLimits {
+        self.limits
+    }
+
+    pub(super) fn set_limits(&mut self, limits: TenantLimits, now: Nanos) {
+        self.charge(now);
+        self.limits = limits;
+        // A wait that the old rate has caused must not outlast it.
+        let (interval, burst) = self.rate();
+        self.due = self.due.min(now.saturating_add(interval * burst));
+    }
+
+    pub(super) const fn running(&self) -> usize {
+        self.running
+    }
+
+    /// Its limit on concurrent turns, in a consumer with this one.
+    pub(super) fn turns_max(&self, concurrency: usize) -> usize {
+        self.limits.concurrency.unwrap_or(concurrency - concurrency / 16)
+    }
+
+    /// When the rate allows the next turn.
+    pub(super) fn not_before(&self) -> Nanos {
+        let (interval, burst) = self.rate();
+        self.due.saturating_sub(interval * (burst - 1))
+    }
+
+    /// From then on, a new tenant would be allowed no more turns than this one.
+    pub(super) const fn rested_at(&self) -> Nanos {
+        self.due
+    }
+
+    /// Its place among the tenants. It is raised to `floor`, so that idle time earns nothing.
+    pub(super) fn rank(&mut self, floor: Usage) -> Usage {
+        let rank = self.used + self.cost(self.estimate) * self.running as Usage;
+        self.used += floor.saturating_sub(rank);
+        rank.max(floor)
+    }
+
+    pub(super) fn started(&mut self, now: Nanos) {
+        self.charge(now);
+        self.running += 1;
+        self.due = self.due.max(now).saturating_add(self.rate().0);
+    }
+
+    pub(super) fn ended(&mut self, took: Nanos, now: Nanos) {
+        self.charge(now);
+        self.running -= 1;
+        self.used += self.cost(TURN_MIN.saturating_sub(took));
+        self.estimate = average(self.estimate, took).max(TURN_MIN);
+    }
+
+    /// Counts the time of running turns, so that a tenant whose turns hang falls back.
+    fn charge(&mut self, now: Nanos) {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.used_at, now));
+        self.used += self.cost(elapsed) * self.running as Usage;
+    }
+
+    fn cost(&self, time: Nanos) -> Usage {
+        Usage::from(time) * Usage::from((SCALE as u64) / u64::from(self.limits.weight.unwrap_or(1)))
+    }
+
+    /// The interval between turns and the burst.
+    fn rate(&self) -> (Nanos, u64) {
+        let Some(rate) = self.limits.turns_per_second else { return (0, 1) };
+        (SECOND.div_ceil(rate.into()), self.limits.burst.unwrap_or(rate / 10).max(1).into())
+    }
+}
+
+/// An exponential moving average.
+pub(super) const fn average(before: Nanos, sample: Nanos) -> Nanos {
+    before - before / 8 + sample / 8
+}
