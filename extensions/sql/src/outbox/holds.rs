@@ -32,6 +32,7 @@ pub struct HeldRecord {
 
 /// A hold that has an action, so that its queue is published.
 pub(super) struct Released {
+    pub(super) id: i64,
     pub(super) key_hash: Vec<u8>,
     pub(super) discard: Option<i64>,
 }
@@ -94,7 +95,7 @@ pub(super) async fn add_released<DB: Database>(
     let (key, hash) = (entry.key.as_ref(), key_hash(entry.key.as_ref()));
     let params = [int(epoch), bytes(&hash), bytes(key), int(entry.id), int(entry.sequence)];
     table.any("move a hot key of", sql, &params).await?;
-    Ok(Released { key_hash: hash.to_vec(), discard: None })
+    Ok(Released { id: entry.id, key_hash: hash.to_vec(), discard: None })
 }
 
 /// Moves rows of held keys out of the main queue, unless the epoch is stale.
@@ -110,17 +111,20 @@ pub(super) async fn set_aside<DB: Database>(
     table.any("move the held records of", sql, &[int(epoch), Param::Ints(ids)]).await.map(drop)
 }
 
+/// The released holds with the lowest ids above `after`.
 pub(super) async fn released<DB: Database>(
     table: &Table<DB>,
+    after: i64,
     limit: i64,
 ) -> Result<Vec<Released>, Error> {
-    let sql = "SELECT key_hash, CASE action WHEN 'discard' THEN id END FROM procession_outbox_holds
-        WHERE outbox = $1 AND action IS NOT NULL ORDER BY id LIMIT $2";
+    let sql =
+        "SELECT key_hash, CASE action WHEN 'discard' THEN id END, id FROM procession_outbox_holds
+        WHERE outbox = $1 AND action IS NOT NULL AND id > $3 ORDER BY id LIMIT $2";
     let decode = |row: &DB::Row| {
         let key_hash = DB::bytes(row, 0)?.unwrap_or_default().to_vec();
-        Ok(Released { key_hash, discard: DB::int(row, 1)? })
+        Ok(Released { id: int_at::<DB>(row, 2)?, key_hash, discard: DB::int(row, 1)? })
     };
-    table.query("read the released keys of", sql, &[int(limit)], decode).await
+    table.query("read the released keys of", sql, &[int(limit), int(after)], decode).await
 }
 
 /// Removes a released hold, unless the epoch is stale. The key's queue must be empty.

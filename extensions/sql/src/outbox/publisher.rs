@@ -1,9 +1,12 @@
 //! Appends a page to the log, so that no record is stored before its predecessor.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use procession_core::{Batch, Error, ErrorKind, Log, OneOrMany, Outcome, Partition, Record, Stamp};
+use procession_core::{
+    Batch, Error, ErrorKind, GroupKey, Log, OneOrMany, Outcome, Partition, Record, Stamp,
+};
 
 use super::schedule::Schedule;
 use super::statement::timeout;
@@ -34,29 +37,42 @@ pub(super) struct Publisher {
     producer_name: String,
     /// For the next numbered batch; `None` until the producer is enlisted, and after a failure.
     stamp: Option<Stamp>,
+    /// The keys whose next record was refused together with others, and the number of the batch that sends it again.
+    suspects: HashMap<GroupKey, u64>,
+    last_batch: u64,
 }
 
 impl Publisher {
     pub(super) fn new(log: Arc<dyn Log>, outbox: &str) -> Self {
-        Self { log, producer_name: format!("procession-outbox-{outbox}"), stamp: None }
+        let producer_name = format!("procession-outbox-{outbox}");
+        Self { log, producer_name, stamp: None, suspects: HashMap::new(), last_batch: 0 }
     }
 
+    pub(super) const fn suspects(&self) -> &HashMap<GroupKey, u64> {
+        &self.suspects
+    }
+
+    /// Sends refused records again in at most `probes_max` batches, after the others. Later calls continue with them.
     pub(super) async fn publish(
         &mut self,
         records: &[Record],
+        probes_max: usize,
         context: &impl Context,
     ) -> Published {
-        let mut schedule = Schedule::new(records.iter().map(Record::key));
         let mut done = 0;
-        if schedule.has_repeated_keys() && self.log.info().absorbs {
+        if self.log.info().absorbs && self.gains_from_numbers(records) {
             done = self.append_numbered(records, context).await;
-            schedule = Schedule::new(records[done..].iter().map(Record::key));
         }
         let mut published = Published { stored: (0..done).collect(), ..Published::default() };
-        let (rest, started) = (&records[done..], Instant::now());
+        let (rest, started, mut probes) = (&records[done..], Instant::now(), 0..probes_max);
+        let mut schedule = Schedule::new(rest.iter().map(Record::key), |key| {
+            self.suspects.remove(key.filter(|_| !self.suspects.is_empty())?)
+        });
         while context.may_send()
-            && (schedule.has_suspects() || started.elapsed() < PAGE_TIME)
-            && let Some(batch) = schedule.next_batch()
+            && let Some(batch) = (started.elapsed() < PAGE_TIME)
+                .then(|| schedule.next_batch())
+                .flatten()
+                .or_else(|| probes.next().and_then(|_| schedule.next_suspects()))
         {
             let sent = self.batch(batch.iter().map(|&index| &rest[index]));
             let mut suspects = Vec::new();
@@ -80,7 +96,20 @@ impl Publisher {
             }
             schedule.on_suspects(suspects);
         }
+        for batch in schedule.into_suspects() {
+            self.last_batch += 1;
+            let keys = batch.into_iter().filter_map(|index| rest[index].key().cloned());
+            self.suspects.extend(keys.map(|key| (key, self.last_batch)));
+        }
         published
+    }
+
+    /// Whether a key has several records, and none is a suspect.
+    fn gains_from_numbers(&self, records: &[Record]) -> bool {
+        let mut keys = records.iter().filter_map(Record::key);
+        let mut seen = HashSet::new();
+        keys.clone().any(|key| !seen.insert(key))
+            && (self.suspects.is_empty() || !keys.any(|key| self.suspects.contains_key(key)))
     }
 
     /// Sends all records at once with consecutive numbers, and returns how many are stored. The log refuses a number

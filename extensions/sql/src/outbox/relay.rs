@@ -23,8 +23,7 @@ use crate::database::Database;
 ///
 /// A file log takes all records of a key at once. On Kafka one record per key is in flight, so a single key is limited
 /// to one record per acknowledgement; lower `linger.ms` (5 ms by default) to raise its rate. A key
-/// that has 1/32 of a full page is moved to a queue of its own, so that its backlog does not delay the other keys. Up
-/// to 48 keys can have one for this reason.
+/// that has 1/32 of a full page is moved to a queue of its own, so that its backlog does not delay the other keys.
 ///
 /// # Durability
 /// A row is deleted once its record has reached the level at which the log delivers: synced for a file log, and

@@ -9,10 +9,10 @@ use super::queue::{self, Entry, MAIN, PAGE_BYTES, PAGE_ROWS};
 use super::statement::Table;
 use crate::database::Database;
 
-/// How many released keys share a round.
+/// How many released keys share a round. If there are more, they take turns.
 const RELEASED_MAX: i64 = 64;
-/// No further key counts as hot once this many are released. The rest is left for an operator's keys.
-const HOT_MAX: usize = 48;
+/// How many batches of a round send refused records again, to find those that are invalid.
+const PROBES_MAX: usize = 32;
 /// A key is hot if it has one in this many rows of a full page.
 const HOT_SHARE: usize = 32;
 
@@ -25,6 +25,9 @@ pub(super) struct Round {
     /// Rows that cannot be decoded, and are the first of their key.
     pub(super) damaged: Vec<Entry>,
     pub(super) released: Vec<Released>,
+    /// The next round continues with the released keys above this id.
+    pub(super) released_upto: i64,
+    pub(super) probes_max: usize,
     pub(super) is_idle: bool,
     pub(super) is_full: bool,
     /// The highest id in the page of the main queue.
@@ -39,22 +42,32 @@ pub(super) struct Receipts {
 }
 
 impl Round {
-    /// Moves the rows of held and hot keys out of `page`, and adds the queues of the released keys. Keys can be hot
-    /// only if `is_paced`: the log takes one record of a key at a time.
+    /// Moves the rows of held and hot keys out of `page`, and adds the queues of the released keys after
+    /// `released_upto`. Keys can be hot only if `is_paced`: the log takes one record of a key at a time.
     pub(super) async fn plan<DB: Database>(
         table: &Table<DB>,
-        epoch: i64,
+        (epoch, released_upto): (i64, i64),
         mut page: Vec<Entry>,
         is_paced: bool,
+        suspects: &HashMap<GroupKey, u64>,
     ) -> Result<Self, Error> {
-        let mut released = holds::released(table, RELEASED_MAX).await?;
+        let mut released = holds::released(table, released_upto, RELEASED_MAX).await?;
+        if released.is_empty() && released_upto != i64::MIN {
+            released = holds::released(table, i64::MIN, RELEASED_MAX).await?;
+        }
+        let released_upto = released.get(RELEASED_MAX as usize - 1).map_or(i64::MIN, |it| it.id);
         let is_idle = page.is_empty() && released.is_empty();
         let last_id = page.last().map(|entry| entry.id);
         let is_full = page.len() as i64 >= PAGE_ROWS
             || page.iter().map(Entry::size_bytes).sum::<usize>() as i64 >= PAGE_BYTES;
-        if is_full && is_paced {
-            for rows in hot_keys(&page).into_iter().take(HOT_MAX.saturating_sub(released.len())) {
+        if is_full {
+            let hot = if is_paced { hot_keys(&page) } else { Vec::new() };
+            for rows in hot {
                 released.push(holds::add_released(table, epoch, &page[rows[0]]).await?);
+                rows.into_iter().for_each(|index| page[index].is_held = true);
+            }
+            for rows in crowding_suspects(&page, suspects) {
+                holds::add_released(table, epoch, &page[rows[0]]).await?;
                 rows.into_iter().for_each(|index| page[index].is_held = true);
             }
         }
@@ -65,9 +78,11 @@ impl Round {
         // While a backlog is being moved, other keys wait behind it, so the round takes one acknowledgement.
         let is_moving = is_full && held.len() > page.len();
         let shares = if is_moving { PAGE_ROWS } else { released.len() as i64 };
-        let mut round = Self { is_idle, is_full, last_id, ..Self::default() };
+        let probes_max = if is_moving { 1 } else { PROBES_MAX };
+        let mut round =
+            Self { released_upto, probes_max, is_idle, is_full, last_id, ..Self::default() };
         round.add(None, page);
-        for (index, Released { key_hash, discard }) in released.iter().enumerate() {
+        for (index, Released { key_hash, discard, .. }) in released.iter().enumerate() {
             if let Some(id) = *discard {
                 for queue in [MAIN, key_hash] {
                     queue::delete(table, queue, &[id], i64::MAX).await?;
@@ -121,14 +136,36 @@ impl Round {
     }
 }
 
-/// The indexes of the rows of each hot key, for the hottest first.
+/// The indexes of the rows of each hot key.
 fn hot_keys(page: &[Entry]) -> Vec<Vec<usize>> {
-    let mut keys = HashMap::<&GroupKey, Vec<usize>>::new();
-    for (index, entry) in page.iter().enumerate().filter(|(_, entry)| !entry.is_held) {
-        keys.entry(&entry.key).or_default().push(index);
+    rows_by_key(page, (page.len() / HOT_SHARE).max(2), |_| true)
+}
+
+/// The same for the keys that have rows behind a suspect, if those take a quarter of the page. Finding the invalid
+/// records takes many rounds, in which other keys need the room.
+fn crowding_suspects(page: &[Entry], suspects: &HashMap<GroupKey, u64>) -> Vec<Vec<usize>> {
+    // Each move lets the next page bring new suspects, so this bounds their number.
+    if suspects.is_empty() || suspects.len() as i64 > PAGE_ROWS {
+        return Vec::new();
     }
-    let rows_min = (page.len() / HOT_SHARE).max(2);
-    let mut hot: Vec<_> = keys.into_values().filter(|rows| rows.len() >= rows_min).collect();
-    hot.sort_unstable_by_key(|rows| std::cmp::Reverse(rows.len()));
-    hot
+    let keys = rows_by_key(page, 2, |key| suspects.contains_key(key));
+    let rows: usize = keys.iter().map(Vec::len).sum();
+    if 4 * rows < page.len() { Vec::new() } else { keys }
+}
+
+/// The indexes of the rows of each selected key that is not held and has at least `rows_min`.
+fn rows_by_key(
+    page: &[Entry],
+    rows_min: usize,
+    is_selected: impl Fn(&GroupKey) -> bool,
+) -> Vec<Vec<usize>> {
+    let mut keys = HashMap::<&GroupKey, Vec<usize>>::new();
+    for (index, entry) in page.iter().enumerate() {
+        if !entry.is_held && is_selected(&entry.key) {
+            keys.entry(&entry.key).or_default().push(index);
+        }
+    }
+    let mut keys: Vec<_> = keys.into_values().filter(|rows| rows.len() >= rows_min).collect();
+    keys.sort_unstable();
+    keys
 }

@@ -109,6 +109,8 @@ struct Term {
     idle_rounds: u32,
     /// Of the last page that had rows. It only tells when to read a page, never from where.
     last_id: Option<i64>,
+    /// See [`Round::released_upto`].
+    released_upto: i64,
 }
 
 impl<DB: Database> Task<'_, DB> {
@@ -138,7 +140,7 @@ impl<DB: Database> Task<'_, DB> {
             // In this order, because a released key's records may move from the main queue to its own.
             if self.settings.until_empty
                 && queue::is_empty(&self.table, MAIN).await?
-                && holds::released(&self.table, 1).await?.is_empty()
+                && holds::released(&self.table, i64::MIN, 1).await?.is_empty()
             {
                 return Ok(true);
             }
@@ -164,6 +166,7 @@ impl<DB: Database> Task<'_, DB> {
             round_started: Instant::now(),
             idle_rounds: 0,
             last_id: None,
+            released_upto: i64::MIN,
         };
         let result = self.publish_rounds(&mut term).await;
         self.delete(&mut term.receipts).await?;
@@ -182,8 +185,10 @@ impl<DB: Database> Task<'_, DB> {
                 Some(page) => page,
                 None => queue::page(&self.table, MAIN, 1, &[]).await?,
             };
+            let (at, is_paced) = ((term.epoch, term.released_upto), !self.log.info().absorbs);
             let round =
-                Round::plan(&self.table, term.epoch, page, !self.log.info().absorbs).await?;
+                Round::plan(&self.table, at, page, is_paced, term.publisher.suspects()).await?;
+            term.released_upto = round.released_upto;
             ahead = self.publish(term, &round).await?;
             if round.is_idle && self.settings.until_empty {
                 return Ok(true);
@@ -226,7 +231,7 @@ impl<DB: Database> Task<'_, DB> {
             queue::page(&table, MAIN, 1, &except).await.ok()
         };
         // The read is polled first, so that the database works while this task encodes the records.
-        let publish = term.publisher.publish(&round.records, self);
+        let publish = term.publisher.publish(&round.records, round.probes_max, self);
         let (ahead, deleted, published) =
             join3(read, self.delete(&mut term.receipts), publish).await;
         deleted?;

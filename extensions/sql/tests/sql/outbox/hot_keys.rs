@@ -1,11 +1,40 @@
 //! Backlogs of several pages. Like Kafka, these logs take one record of a key at a time.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use procession_core::{ErrorKind, Record};
 use procession_memory::MemoryLog;
 
 use super::logs::*;
+
+/// The number of appends so far, and the one that stored each payload.
+#[derive(Clone, Default)]
+struct Appends(Arc<Mutex<(usize, HashMap<String, usize>)>>);
+
+impl Appends {
+    /// A log that refuses the keys with this prefix.
+    fn log(&self, log: &MemoryLog, refused: &'static str) -> FaultyLog {
+        let appends = self.clone();
+        FaultyLog::new(log, move |record, batch| {
+            let (count, stored) = &mut *appends.0.lock().unwrap();
+            *count += usize::from(std::ptr::eq(record, &raw const batch[0]));
+            if record.key().unwrap().as_ref().starts_with(refused.as_bytes()) {
+                return Fault::Refuse(ErrorKind::Corrupt);
+            }
+            stored.insert(text(record).to_owned(), *count);
+            Fault::None
+        })
+    }
+
+    #[track_caller]
+    fn assert_stored_within(&self, payload: &str, appends_max: usize) {
+        let append = self.0.lock().unwrap().1[payload];
+        println!("{payload} is stored by append {append}");
+        assert!(append <= appends_max, "{payload} is stored by append {append}");
+    }
+}
 
 crate::on_each_database! {
     tests {
@@ -22,6 +51,52 @@ crate::on_each_database! {
                 let holds = sqlx::query("SELECT 1 FROM procession_outbox_holds").fetch_all(&db.pool);
                 assert!(holds.await.unwrap().is_empty());
             }
+        }
+
+        async fn hundreds_of_refused_or_held_keys_do_not_delay_another_key() {
+            let (db, log) = (test_db().await, MemoryLog::new(1));
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, [numbered(300, 30), records("z1 z2")].concat()).await;
+            let appends = Appends::default();
+            let summary = outbox.relay(db.pool.clone(), appends.log(&log, "k")).drain().await.unwrap();
+            assert_eq!((summary.published, summary.refused), (2, 300));
+            appends.assert_stored_within("z2", 50);
+
+            commit(&outbox, &db.pool, [numbered(300, 30), records("z3")].concat()).await;
+            let appends = Appends::default();
+            outbox.relay(db.pool.clone(), appends.log(&log, "k")).drain().await.unwrap();
+            appends.assert_stored_within("z3", 1);
+            assert_eq!(check_order(&log).await, (3, 0));
+        }
+
+        async fn hundreds_of_retried_keys_take_turns_and_do_not_keep_a_hot_key_in_the_main_queue() {
+            let (db, log) = (test_db().await, MemoryLog::new(1));
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, [numbered(130, 100), records("kz")].concat()).await;
+            outbox.relay(db.pool.clone(), Appends::default().log(&log, "k")).drain().await.unwrap();
+            for held in outbox.held(&db.pool, 1000).await.unwrap() {
+                outbox.retry(&db.pool, held.id).await.unwrap();
+            }
+            let hot = (0..5000).map(|n| Record::new("hot", format!("hot{n}")));
+            commit(&outbox, &db.pool, hot.chain(records("z1")).collect::<Vec<_>>()).await;
+            let appends = Appends::default();
+            outbox.relay(db.pool.clone(), appends.log(&log, "none")).drain().await.unwrap();
+            assert_eq!(check_order(&log).await, (18_002, 0));
+            appends.assert_stored_within("z1", 5);
+            appends.assert_stored_within("kz", 150);
+        }
+
+        async fn valid_records_that_are_refused_with_many_invalid_ones_are_published_in_order() {
+            let (db, log) = (test_db().await, MemoryLog::new(1));
+            let outbox = orders(&db.pool).await;
+            commit(&outbox, &db.pool, numbered(200, 30)).await;
+            let is_invalid = |record: &Record| text(record).parse().is_ok_and(|n: u32| n < 200 && n % 2 == 0);
+            let whole_batches = FaultyLog::new(&log, move |_, batch| match batch.iter().any(is_invalid) {
+                true => Fault::Refuse(ErrorKind::Corrupt),
+                false => Fault::None,
+            });
+            let summary = outbox.relay(db.pool.clone(), whole_batches).drain().await.unwrap();
+            assert_eq!((summary.refused, check_order(&log).await), (100, (3000, 0)));
         }
 
         async fn a_hot_key_is_not_reported_as_held_and_the_next_relay_continues_it() {
@@ -82,7 +157,7 @@ async fn postgres_a_row_that_commits_among_the_ids_in_flight_precedes_its_succes
     outbox.enqueue(&mut late, Record::new("a", "a1")).await.unwrap();
     commit(&outbox, &db.pool, numbered(4100, 1)).await;
     outbox.enqueue(&mut late, Record::new("a", "a2")).await.unwrap();
-    let late = std::sync::Mutex::new(Some(late));
+    let late = Mutex::new(Some(late));
     let committing = FaultyLog::new(&log, move |_, _| {
         if let Some(late) = late.lock().unwrap().take() {
             let runtime = tokio::runtime::Handle::current();
