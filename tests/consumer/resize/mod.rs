@@ -1,6 +1,7 @@
 //! Order per group across changes of the partition count.
 
 mod dead_letters;
+mod hot_keys;
 mod keyless;
 mod operators;
 mod parking;

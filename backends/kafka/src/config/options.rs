@@ -210,9 +210,10 @@ impl KafkaOptions {
     /// - A record of an added partition waits for its parent's backlog, and for up to one more
     ///   `commit_every` and a poll of the parent's progress (100 to 500 ms). Each fetch costs one
     ///   more request per parent.
-    /// - A stuck record stalls all partitions that descend from its own, until it is finished or
-    ///   its group is parked or isolated. So does an open transaction. `Handle::status` shows the
-    ///   barrier, and `Warning::BarrierWaits` reports it after 30 s.
+    /// - A group that lags in a parent is isolated within 2 s, and then delays only itself. One
+    ///   that cannot be isolated stalls all partitions that descend from its own, and so does an
+    ///   open transaction. `Handle::status` shows the barrier, and `Warning::BarrierWaits` reports
+    ///   it after 30 s.
     /// - The new records of a key that is parked in the parent stay in the topic until it is
     ///   redriven, discarded or released.
     /// - With `until_end`, while producers write, a barrier can lie beyond the end at which the

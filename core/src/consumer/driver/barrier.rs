@@ -1,11 +1,13 @@
 //! Asks the logs for the barriers of new records, and watches the partitions that groups wait for.
 
+mod laggards;
 mod splits;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::{join, join_all};
 use futures::lock::Mutex;
 use futures::{FutureExt, TryFutureExt};
 
@@ -34,6 +36,11 @@ enum Job {
 }
 
 pub(super) async fn run(engine: &Engine) {
+    let logs = (0..).map(LogId::new).zip(&engine.logs);
+    join(job_loop(engine), join_all(logs.map(|(id, log)| laggards::run(engine, id, &**log)))).await;
+}
+
+async fn job_loop(engine: &Engine) {
     let mut busy = HashSet::new();
     let logs = (0..).map(LogId::new).zip(&engine.logs);
     let checks: Vec<_> = logs.map(|(id, log)| Mutex::new(SplitCheck::new(id, &**log))).collect();

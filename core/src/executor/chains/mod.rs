@@ -29,6 +29,7 @@ mod tenants;
 mod timers;
 mod turns;
 mod wait;
+mod watermark;
 
 pub use options::ChainsOptions;
 pub(crate) use tenants::TenantFailure;

@@ -1,6 +1,7 @@
 //! The cases that a barrier which samples once, or samples the wrong offset, would miss.
 
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession_core::{Budget, ConsumerBuilder, ErrorKind, Letters, Log, Policy, Record, SeekTo};
@@ -172,4 +173,28 @@ pub(crate) fn begin(producer: &BaseProducer, topic: &Topic, payload: &str) {
         .send(BaseRecord::to(&topic.site.topic).partition(0).key("k").payload(payload))
         .unwrap();
     producer.flush(PATIENCE).unwrap();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_hot_key_in_the_parent_holds_no_other_key_at_the_barrier() {
+    let (topic, hot) = (Topic::new(1, true), key_in(1, 2));
+    topic.site.append(0, (0..3_000).map(|number| Record::new(hot.clone(), number.to_string())));
+    topic.seen().slow = Some(hot.clone());
+    let member = topic.start(topic.builder());
+    wait("the hot key", || !topic.done(&hot).is_empty());
+    topic.grow(2);
+    let (started, producer) = (Instant::now(), topic.log().producer());
+    let others: Vec<_> = (0..100).map(|number| format!("other{number}")).collect();
+    let records = others.iter().map(|key| Record::new(key.clone(), "0"));
+    let records = records.chain([Record::new(hot.clone(), "3000")]);
+    let sends: Vec<_> = records.map(|record| producer.send(record)).collect();
+    let partitions = sends.into_iter().map(|it| block_on(it).unwrap().partition.get());
+    assert!(partitions.sum::<u32>() > 20, "the new partition is not used");
+    wait("the other keys", || others.iter().all(|key| topic.done(key) == [0]));
+    println!("the other keys took {:?}", started.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
+    topic.seen().slow = None;
+    assert_done(&topic, &hot, &(0..=3_000).collect::<Vec<_>>());
+    member.leave();
 }

@@ -31,6 +31,8 @@ struct Seen {
     held: Option<u64>,
     /// A record with this number fails permanently.
     failing: Option<u64>,
+    /// The turns of this key take 20 ms.
+    slow: Option<String>,
     done: BTreeMap<String, Vec<u64>>,
     /// The fields of each `PartitionsChanged`, and its text.
     changes: Vec<((u32, u32, bool), String)>,
@@ -77,6 +79,9 @@ impl Topic {
                 let number = str::from_utf8(turn.payload()).unwrap().parse().unwrap();
                 while topic.seen().held == Some(number) {
                     sleep(Duration::from_millis(10)).await;
+                }
+                if topic.seen().slow == turn.group().map(ToString::to_string) {
+                    sleep(Duration::from_millis(20)).await;
                 }
                 let mut seen = topic.seen();
                 if seen.failing == Some(number) {

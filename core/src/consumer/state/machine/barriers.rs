@@ -1,5 +1,6 @@
 //! Holds a group whose next record waits for another partition, and releases it.
 
+use std::ops::Range;
 use std::time::Instant;
 
 use super::State;
@@ -124,6 +125,21 @@ impl State {
         let longest = stuck.into_iter().min_by_key(|(_, it)| (it.since, it.offset));
         effects.warnings.extend(longest.map(|(scope, it)| warning((scope, it, groups), now)));
         effects.wake_driver |= !resumed.is_empty();
+    }
+
+    /// The claims of a log with unfinished records of groups that can be isolated, and the offsets among which those
+    /// are. After `None`, the next record wakes the driver.
+    pub(crate) fn unfinished_claims(&self, log: LogId) -> Option<Vec<(Claim, Range<Offset>)>> {
+        let chains = self.executor.chains()?;
+        let partitions = self.assignment.partitions().into_iter().filter(|it| it.log == log);
+        let claims = partitions.filter_map(|it| self.assignment.claim(it));
+        let claims: Vec<_> = claims.filter_map(|it| Some((it, chains.unfinished(it)?))).collect();
+        (!claims.is_empty() || self.commits.due() != CommitDue::No).then_some(claims)
+    }
+
+    /// Isolates the groups that keep the claim's progress from passing `end`.
+    pub(crate) fn isolate_below(&mut self, claim: Claim, end: Offset, now: Instant) {
+        self.with_isolation_rule(|chains, may| chains.isolate_below(claim, end, now, may));
     }
 
     /// Fails `until_end` if records behind parked groups keep a partition from being read to its end.

@@ -35,7 +35,7 @@ impl State {
 
     /// Calls `check` with a test for the groups that may be isolated, unless none may.
     #[inline]
-    fn with_isolation_rule<T>(
+    pub(super) fn with_isolation_rule<T>(
         &mut self,
         check: impl FnOnce(&mut Chains, &dyn Fn(&Scope) -> bool) -> T,
     ) -> Option<T> {
