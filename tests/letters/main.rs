@@ -13,6 +13,7 @@ mod claim_cost;
 mod coming_back;
 mod crashes;
 mod file_replays;
+mod independence;
 mod orders;
 mod policies;
 mod races;

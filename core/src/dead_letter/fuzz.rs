@@ -46,9 +46,10 @@ fn load(letter: &Letter, control: ControlRecord) {
     index.see(at, letter);
     index.settle();
     let _ = (index.bounds(), index.snapshot(Offset::new(31)));
-    if let Some((scan, _)) = index.begin_scan() {
-        let _ = (index.scan_end(), index.offer(at, letter));
-        index.end_scan(scan);
+    if let Some(groups) = index.begin_scan() {
+        index.fix_scan_end(&groups);
+        index.offer(at, letter);
+        groups.iter().for_each(|group| index.end_scan(group));
     }
 }
 

@@ -8,7 +8,7 @@ mod redrive;
 
 pub(super) use offset_set::OffsetSet;
 pub(crate) use postponed::Earlier;
-pub(crate) use redrive::{Offer, RedriveScan};
+pub(crate) use redrive::Offer;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

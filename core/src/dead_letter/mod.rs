@@ -32,7 +32,7 @@ pub use selector::Whose;
 pub(crate) use control::ControlRecord;
 #[cfg(test)]
 pub(crate) use control::Target as CommandTarget;
-pub(crate) use index::{Earlier, Group, Offer, PartitionIndex, RedriveScan, finished_records};
+pub(crate) use index::{Earlier, Group, Offer, PartitionIndex, finished_records};
 pub(crate) use letter::Cause;
 pub(crate) use load::{
     HeldGroup, HeldGroups, LoadRequest, LoadedIndex, Loader, read_offsets, resolve,

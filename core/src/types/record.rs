@@ -87,6 +87,16 @@ impl Record {
         self
     }
 
+    /// A copy that shares no buffer.
+    pub(crate) fn detached(&self) -> Self {
+        Self {
+            key: self.key.as_ref().map(GroupKey::detached),
+            payload: self.payload.as_deref().map(Bytes::copy_from_slice),
+            headers: Headers { encoded: Bytes::copy_from_slice(&self.headers.encoded) },
+            ..*self
+        }
+    }
+
     /// Appends a header.
     ///
     /// # Panics

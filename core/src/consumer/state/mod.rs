@@ -33,7 +33,9 @@ mod waits;
 pub(crate) use admission::{Blame, PauseTarget};
 pub(crate) use barriers::{Applies, EarlierLetters, Splits, View};
 pub(crate) use commit::CommitDue;
-pub(crate) use dead_letter::{ControlWrite, DivertWrite, RedriveJob, Unread, WriteResult};
+pub(crate) use dead_letter::{
+    ControlWrite, DivertWrite, RedriveJob, ScanStep, Unread, WriteResult,
+};
 pub(crate) use effects::{Effects, HookCall};
 pub(crate) use executor::Executor;
 pub(crate) use key_history::KeyHistory;

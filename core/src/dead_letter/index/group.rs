@@ -70,7 +70,7 @@ pub(crate) enum Phase {
     Idle,
     Requested,
     /// The letters up to and including `upto` are being redriven, discarded or `kept`. `open` of
-    /// them are with the executor, and `read` is set once the scan has read them all.
+    /// them are scheduled, and `read` is set once the scan has read them all.
     Redriving {
         upto: Offset,
         open: u32,
@@ -212,6 +212,14 @@ impl GroupEntry {
             if kind.holds() {
                 kept.held_below = at.after();
             }
+        }
+    }
+
+    /// The letters from `at` on are scanned again. This many of them were open.
+    pub(super) fn rewind(&mut self, at: Offset, letters: u32) {
+        if let Phase::Redriving { open, read, kept, .. } = &mut self.phase {
+            (*open, *read) = (open.saturating_sub(letters), false);
+            kept.take_if(|kept| at <= kept.first);
         }
     }
 

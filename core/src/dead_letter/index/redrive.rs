@@ -7,13 +7,6 @@ use bytes::Bytes;
 use super::{ControlRecord, Fate, Group, GroupEntry, Letter, PartitionIndex, Phase};
 use crate::types::{Epoch, LetterKind, Offset};
 
-/// The offsets `from..to` of the dead-letter log that a redrive must read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RedriveScan {
-    pub(crate) from: Offset,
-    pub(crate) to: Offset,
-}
-
 /// What to do with a letter that a redrive scan has read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
@@ -40,49 +33,49 @@ impl PartitionIndex {
         self.update(group, |entry| entry.interrupt(entry.first));
     }
 
-    /// Starts the requested redrives. Returns the offsets to read, and the groups whose source
-    /// records must wait from now on. Only one scan may run at a time.
-    pub(crate) fn begin_scan(&mut self) -> Option<(RedriveScan, Vec<Group>)> {
+    /// Starts the requested redrives. Returns their groups, whose source records must wait from now on.
+    pub(crate) fn begin_scan(&mut self) -> Option<Vec<Group>> {
         if self.counts.requested == 0 {
             return None;
         }
-        let mut scan: Option<RedriveScan> = None;
         let mut groups = Vec::new();
         for (group, entry) in &mut self.groups {
-            if entry.phase != Phase::Requested {
-                continue;
+            if entry.phase == Phase::Requested {
+                let phase = Phase::Redriving { upto: entry.last, open: 0, read: false, kept: None };
+                self.counts.update(entry, false, |entry| entry.phase = phase);
+                groups.push(group.clone());
             }
-            let phase = Phase::Redriving { upto: entry.last, open: 0, read: false, kept: None };
-            self.counts.update(entry, false, |entry| entry.phase = phase);
-            groups.push(group.clone());
-            let (from, to) = (entry.first, entry.last.after());
-            let scan = scan.get_or_insert(RedriveScan { from, to });
-            (scan.from, scan.to) = (scan.from.min(from), scan.to.max(to));
         }
-        scan.map(|scan| (scan, groups))
+        groups.sort_unstable();
+        Some(groups)
     }
 
-    /// Fixes the end of the scan and returns it. Turns that were open at
+    /// Fixes the last letters of these groups' redrives. Turns that were open at
     /// [`begin_scan`](Self::begin_scan) may have added letters since.
-    pub(crate) fn scan_end(&mut self) -> Offset {
-        let scanning = self.groups.values_mut().filter_map(|entry| match &mut entry.phase {
-            Phase::Redriving { upto, read: false, .. } => {
+    pub(crate) fn fix_scan_end(&mut self, groups: &[Group]) {
+        for group in groups {
+            if let Some(entry) = self.groups.get_mut(group)
+                && let Phase::Redriving { upto, read: false, .. } = &mut entry.phase
+            {
                 *upto = entry.last;
-                Some(entry.last.after())
             }
-            _ => None,
-        });
-        scanning.max().unwrap_or_default()
+        }
     }
 
-    /// Records for the redrives that [extend](Self::scan_end) beyond their command. Without them,
+    /// The last letter of the group's redrive, unless that has been read.
+    pub(crate) fn unread_upto(&self, group: &Group) -> Option<Offset> {
+        match self.groups.get(group)?.phase {
+            Phase::Redriving { upto, read: false, .. } => Some(upto),
+            _ => None,
+        }
+    }
+
+    /// Records for the redrives that [extend](Self::fix_scan_end) beyond their command. Without them,
     /// the next owner would consider such a redrive complete once the older dead letters are
     /// finished.
-    pub(crate) fn extensions(&self, epoch: Epoch) -> Vec<ControlRecord> {
-        let is_unread = |it: &GroupEntry| matches!(it.phase, Phase::Redriving { read: false, .. });
-        let unread = self.groups.iter().filter(|(_, entry)| is_unread(entry));
-        let by_offset: BTreeMap<_, _> =
-            unread.filter_map(|(group, entry)| Some((entry.extension()?, group.clone()))).collect();
+    pub(crate) fn extensions(&self, groups: &[Group], epoch: Epoch) -> Vec<ControlRecord> {
+        let extension = |group: &Group| Some((self.groups.get(group)?.extension()?, group.clone()));
+        let by_offset: BTreeMap<_, _> = groups.iter().filter_map(extension).collect();
         by_offset
             .into_iter()
             .map(|(letter, group)| ControlRecord::Extended { letter, group, epoch })
@@ -150,16 +143,21 @@ impl PartitionIndex {
         Offer::Run { payload: self.payloads.get(&at).cloned() }
     }
 
-    /// Ends the scan. Groups stop waiting for letters that the log no longer has.
-    pub(crate) fn end_scan(&mut self, scan: RedriveScan) {
-        for (group, entry) in &mut self.groups {
-            if let Phase::Redriving { open, read, upto, .. } = &mut entry.phase
-                && *upto < scan.to
-                && !std::mem::replace(read, true)
-                && *open == 0
-            {
-                self.completed.push(group.clone());
-            }
+    /// A scan has passed the group's last letter. The group stops waiting for letters that the log no longer has.
+    pub(crate) fn end_scan(&mut self, group: &Group) {
+        if let Some(entry) = self.groups.get_mut(group)
+            && let Phase::Redriving { open, read, .. } = &mut entry.phase
+            && !std::mem::replace(read, true)
+            && *open == 0
+        {
+            self.completed.push(group.clone());
+        }
+    }
+
+    /// Takes back the last `letters` that were offered to run, from the one at `at` on. An earlier one must be open.
+    pub(crate) fn rewind(&mut self, group: &Group, at: Offset, letters: u32) {
+        if let Some(entry) = self.groups.get_mut(group) {
+            entry.rewind(at, letters);
         }
     }
 

@@ -145,14 +145,18 @@ impl Fixture {
 
     /// Scans for the requested redrives. Returns the letters to run.
     fn scan(&mut self) -> Vec<Offset> {
-        let Some((scan, _)) = self.index.begin_scan() else { return Vec::new() };
-        self.read(scan)
+        let Some(groups) = self.index.begin_scan() else { return Vec::new() };
+        self.read(&groups, Offset::ZERO)
     }
 
-    fn read(&mut self, scan: RedriveScan) -> Vec<Offset> {
-        let scan = RedriveScan { to: self.index.scan_end(), ..scan };
+    /// Reads the letters of these groups, as far as they are at or above `from`.
+    fn read(&mut self, groups: &[Group], from: Offset) -> Vec<Offset> {
+        self.index.fix_scan_end(groups);
+        let entries = || groups.iter().filter_map(|group| self.index.group(group));
+        let from = entries().map(|it| it.first).min().unwrap().max(from);
+        let last = entries().map(|it| it.last).max().unwrap();
         let mut run = Vec::new();
-        for at in scan.from.get()..scan.to.get() {
+        for at in from.get()..=last.get() {
             let Written::Letter(letter) = &self.written[at as usize] else { continue };
             match self.index.offer(Offset::new(at), letter) {
                 Offer::Pass => {}
@@ -160,7 +164,7 @@ impl Fixture {
                 Offer::Dropped => self.dropped.push(Offset::new(at)),
             }
         }
-        self.index.end_scan(scan);
+        groups.iter().for_each(|group| self.index.end_scan(group));
         run
     }
 
@@ -283,16 +287,16 @@ fn dead_letters_added_during_a_redrive_need_another_command() {
     let old = [0, 1].map(|record| fixture.moved("a", record, LetterKind::Dead, 1));
     fixture.moved("b", 2, LetterKind::Dead, 1);
     fixture.command(ControlRecord::Redrive(Target::All, None));
-    let (scan, _) = fixture.index.begin_scan().unwrap();
-    let scan = RedriveScan { to: fixture.index.scan_end(), ..scan };
+    let groups = fixture.index.begin_scan().unwrap();
+    fixture.index.fix_scan_end(&groups);
     let new = fixture.moved("a", 5, LetterKind::Dead, 1);
-    let offers = (scan.from.get()..=new.get()).map(Offset::new).filter(|at| {
+    let offers = (0..=new.get()).map(Offset::new).filter(|at| {
         let Written::Letter(letter) = &fixture.written[at.get() as usize] else { return false };
         matches!(fixture.index.offer(*at, letter), Offer::Run { .. })
     });
     let run: Vec<_> = offers.collect();
     assert_eq!((run.len(), &run[..2]), (3, &old[..]));
-    fixture.index.end_scan(scan);
+    groups.iter().for_each(|group| fixture.index.end_scan(group));
     fixture.done(&run);
     assert_eq!(fixture.settle().len(), 2);
     assert_eq!(fixture.known().len(), 1);
@@ -389,11 +393,25 @@ fn a_letter_that_is_written_while_its_group_begins_to_come_back_comes_with_it() 
     let mut fixture = Fixture::new();
     let letters = fixture.parked("a");
     fixture.command(ControlRecord::Redrive(of("a"), None));
-    let (scan, groups) = fixture.index.begin_scan().unwrap();
+    let groups = fixture.index.begin_scan().unwrap();
     assert_eq!(groups, [group("a")]);
     // Its turn was open.
     let last = fixture.moved("a", 3, LetterKind::Parked, 0);
-    assert_eq!(fixture.read(scan), [&letters[..], &[last]].concat());
+    assert_eq!(fixture.read(&groups, Offset::ZERO), [&letters[..], &[last]].concat());
+}
+
+#[test]
+fn letters_that_were_taken_back_are_offered_again_and_the_group_waits_for_them() {
+    let mut fixture = Fixture::new();
+    let letters = fixture.parked("a");
+    fixture.command(ControlRecord::Redrive(of("a"), None));
+    assert_eq!(fixture.scan(), letters);
+    fixture.index.rewind(&group("a"), letters[1], 2);
+    fixture.done(&letters[..1]);
+    assert_eq!(fixture.settle(), []);
+    assert_eq!(fixture.read(&[group("a")], letters[1]), letters[1..]);
+    fixture.done(&letters[1..]);
+    assert_eq!(fixture.settle(), [group("a")]);
 }
 
 #[test]
@@ -446,9 +464,9 @@ fn a_redrive_does_not_wait_for_deleted_letters() {
     let mut fixture = Fixture::new();
     let [_, _, third] = fixture.parked("a");
     fixture.command(ControlRecord::Redrive(of("a"), None));
-    let (scan, _) = fixture.index.begin_scan().unwrap();
+    let groups = fixture.index.begin_scan().unwrap();
     // Retention has deleted the letters.
-    assert!(fixture.read(RedriveScan { from: third.after(), ..scan }).is_empty());
+    assert!(fixture.read(&groups, third.after()).is_empty());
     assert_eq!(fixture.settle(), [group("a")]);
 }
 
@@ -556,12 +574,12 @@ fn a_redrive_during_a_scan_does_not_overtake_the_letters_that_the_scan_has_kept(
     let dead = fixture.moved("a", 0, LetterKind::Dead, 1);
     let parked = [1, 2].map(|n| fixture.moved("a", n, LetterKind::Parked, u32::from(n == 1)));
     fixture.command(ControlRecord::Discard(of("a"), Some(dead.after())));
-    let (scan, _) = fixture.index.begin_scan().unwrap();
+    let groups = fixture.index.begin_scan().unwrap();
     for (at, offer) in [(dead, Offer::Dropped), (parked[0], Offer::Pass)] {
         assert_eq!(fixture.index.offer(at, &fixture.letter(at).clone()), offer);
     }
     fixture.command(ControlRecord::Redrive(of("a"), None));
-    assert_eq!(fixture.read(RedriveScan { from: parked[1], ..scan }), []);
+    assert_eq!(fixture.read(&groups, parked[1]), []);
     fixture.settle();
     assert_eq!(fixture.scan(), parked);
 }
@@ -718,11 +736,11 @@ fn the_next_owner_resumes_a_redrive_that_extends_beyond_its_request() {
     first.add(at(1), LetterKind::Parked, group("a"), at(10), true);
     first.apply(at(2), ControlRecord::Redrive(of("a"), None));
     first.settle();
-    first.begin_scan().unwrap();
-    assert_eq!(first.extensions(epoch), []);
+    let groups = first.begin_scan().unwrap();
+    assert_eq!(first.extensions(&groups, epoch), []);
     first.add(at(3), LetterKind::Parked, group("a"), at(11), false);
-    first.scan_end();
-    let extended = first.extensions(epoch).remove(0);
+    first.fix_scan_end(&groups);
+    let extended = first.extensions(&groups, epoch).remove(0);
     let (_, failed) = first.fail(at(3), &group("a"), 1, at(2));
     for (controls, resumes) in
         [(vec![], false), (vec![&extended], true), (vec![&extended, &failed], false)]

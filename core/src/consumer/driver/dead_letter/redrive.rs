@@ -9,27 +9,30 @@ use super::report::{back_off, log_retry, report_loss};
 use super::views::read_earlier;
 use crate::consumer::driver::wait::{RETRY_AFTER, run_jobs, sleep};
 use crate::consumer::engine::Engine;
-use crate::consumer::state::{ControlWrite, RedriveJob};
+use crate::consumer::state::{ControlWrite, RedriveJob, ScanStep};
 use crate::dead_letter::{Letter, end_of};
 use crate::log::{Batch, Outcome, Position, Want};
 use crate::resize::Growth;
 use crate::signal::Seen;
-use crate::types::{AbsentKey, Budget, Offset, Partition, Record};
+use crate::types::{AbsentKey, Budget, Offset, Partition, Record, Stored};
 use crate::{Error, ErrorKind};
 
-/// The most scans that run at a time.
-const SCANS_MAX: usize = 8;
 /// The size of one read.
 const READ_MAX: Budget = Budget::new(1024, 1 << 20);
 
 pub(super) async fn redrive_loop(engine: &Engine) {
     run_jobs(engine, |jobs, _| {
-        while jobs.len() < SCANS_MAX
-            && let Some(job) = engine.locked(|state| state.begin_redrive())
-        {
-            // A deferred turn of one of its groups would keep the whole job waiting.
+        while let Some(mut job) = engine.locked(|state| state.begin_redrive()) {
             let now = engine.runtime.now();
-            engine.update(|state, effects| state.return_deferred(now, effects));
+            engine.update(|state, effects| {
+                // A deferred turn of one of its groups would keep that group waiting.
+                state.return_deferred(now, effects);
+                // From its first step on, it counts for the limit of scans.
+                state.scan_step(&mut job);
+            });
+            jobs.push(scan(engine, job));
+        }
+        while let Some(job) = engine.locked(|state| state.dead_letters().begin_refill()) {
             jobs.push(scan(engine, job));
         }
     })
@@ -37,60 +40,44 @@ pub(super) async fn redrive_loop(engine: &Engine) {
 }
 
 async fn scan(engine: &Engine, mut job: RedriveJob) {
-    let log = &*engine.config.dead_letter_logs[job.log];
-    let (mut seen, partition, mut from) = (Seen::default(), job.partition, job.scan.from);
-    while from < job.scan.to {
-        let Some(ready) = engine.locked(|state| state.is_redrive_ready(&mut job)) else { return };
-        if !ready {
-            engine.changed.changed(&mut seen).await;
-            continue;
+    let mut seen = Seen::default();
+    loop {
+        match engine.locked(|state| state.scan_step(&mut job)) {
+            ScanStep::Wait => engine.changed.changed(&mut seen).await,
+            ScanStep::Read(from) => match read(engine, &mut job, from).await {
+                Ok(next) => engine.update(|state, effects| {
+                    state.dead_letters().advance_scan(&mut job, next);
+                    effects.wake_driver = true;
+                }),
+                Err(error) if error.is_transient() => back_off(engine, job.log, &error).await,
+                Err(error) => return engine.fail(error),
+            },
+            ScanStep::End => break,
         }
-        let error = match log.read(&[Want { partition, from, max: READ_MAX }], READ_MAX).await {
-            Ok(chunks) => {
-                let Some(chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
-                    break;
-                };
-                let mut letters = Vec::with_capacity(chunk.records.len());
-                for stored in chunk.records.into_iter().filter(|it| it.offset < job.scan.to) {
-                    letters
-                        .extend(Letter::read_of(&stored, &job.key).map(|it| (stored.offset, it)));
-                }
-                if let Err(error) = look_up_resizes(engine, &mut job, &letters).await {
-                    if !error.is_transient() {
-                        return engine.fail(error);
-                    }
-                    back_off(engine, job.log, &error).await;
-                    continue;
-                }
-                from = chunk.next;
-                let (rekeyed, now) = (rekey(engine, &job, &letters), engine.runtime.now());
-                if !engine.update(|state, effects| {
-                    state.schedule_redrive(&job, letters, rekeyed, now, effects)
-                }) {
-                    return;
-                }
-                continue;
-            }
-            Err(error) if error.kind() == ErrorKind::Trimmed => {
-                match skip_trimmed(engine, &job).await {
-                    Ok(earliest) => {
-                        from = earliest;
-                        continue;
-                    }
-                    Err(error) => error,
-                }
-            }
-            Err(error) => error,
-        };
-        if !error.is_transient() {
-            return engine.fail(error);
-        }
-        back_off(engine, job.log, &error).await;
     }
     engine.update(|state, effects| {
-        state.dead_letters().end_scan(&job);
+        state.dead_letters().end_scan(job);
         effects.wake_driver = true;
     });
+}
+
+/// Reads once and schedules the letters. Returns the offset below which the log has no others.
+async fn read(engine: &Engine, job: &mut RedriveJob, from: Offset) -> Result<Offset, Error> {
+    let (log, partition) = (&*engine.config.dead_letter_logs[job.log], job.partition);
+    let chunks = match log.read(&[Want { partition, from, max: READ_MAX }], READ_MAX).await {
+        Err(error) if error.kind() == ErrorKind::Trimmed => return skip_trimmed(engine, job).await,
+        result => result?,
+    };
+    let Some(chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
+        return Ok(Offset::new(u64::MAX));
+    };
+    let letter = |stored: &Stored| Some((stored.offset, Letter::read_of(stored, &job.key)?));
+    let mut letters: Vec<_> = chunk.records.iter().filter_map(letter).collect();
+    engine.locked(|state| state.dead_letters().retain_wanted(job, &mut letters));
+    look_up_resizes(engine, job, &letters).await?;
+    let (rekeyed, now) = (rekey(engine, job, &letters), engine.runtime.now());
+    engine.update(|state, effects| state.schedule_redrive(job, letters, rekeyed, now, effects));
+    Ok(chunk.next)
 }
 
 /// Reads what the resizes of the source log mean for `letters`.

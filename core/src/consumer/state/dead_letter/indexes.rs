@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{DeadLetterState, Origin, OwnedIndex, Unread, index_id, log_of, scopes};
+use super::{DeadLetterState, Origin, OwnedIndex, Queues, Scans, Unread, index_id, log_of, scopes};
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
@@ -44,7 +44,8 @@ impl DeadLetterState {
                 index,
                 followed: false,
                 superseded: None,
-                scanning: false,
+                scans: Scans::default(),
+                queues: Queues::default(),
                 redriving: HashMap::new(),
                 next_number: Offset::ZERO,
                 unwritten: Vec::new(),
@@ -67,10 +68,7 @@ impl DeadLetterState {
             let Some(owned) = self.indexes.remove(&id) else { continue };
             let mut indexed: Vec<_> = owned.index.groups().map(|(group, _)| group).collect();
             indexed.sort_unstable();
-            for group in indexed {
-                self.redrive.hold(&Scope { partition: id, key: group.clone() }, None);
-                groups.push(group.clone());
-            }
+            groups.extend(indexed.into_iter().cloned());
         }
         scopes(partition, groups).collect()
     }

@@ -3,7 +3,8 @@
 //! ```text
 //!  divert.rs   a failed record, or one of a held group ─> write ─> read back ─> index; terminal
 //!  indexes.rs  a claim loads an index; commands and newer claims in the log update it
-//!  redrive.rs  command ─> scan ─> redrive executor ─> handler ─> control record; the group resumes
+//!  scans.rs    command ─> scan ─> the group's queue (queues.rs)
+//!  redrive.rs  queue ─> redrive executor ─> handler ─> control record; the group resumes
 //! ```
 //!
 //! `regrouped.rs` extends redrives to records whose key has another group now, and `unread.rs` keeps them behind commands.
@@ -11,20 +12,25 @@
 mod divert;
 mod indexes;
 mod queries;
+mod queues;
 mod redrive;
 mod regrouped;
+mod scans;
 #[cfg(test)]
 mod tests;
 mod unread;
 
 pub(crate) use divert::{DivertWrite, WriteEnd, WriteResult, Written};
-pub(crate) use redrive::{ControlWrite, RedriveJob};
+pub(crate) use redrive::ControlWrite;
+pub(crate) use scans::{RedriveJob, ScanStep};
 pub(crate) use unread::Unread;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use self::queues::Queues;
+use self::scans::Scans;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
 use crate::types::{
@@ -62,7 +68,7 @@ pub(crate) struct DeadLetterState {
     /// When a retried read or control record was last logged, by log.
     retry_logged: HashMap<usize, Instant>,
 
-    /// Schedules redriven records. Its partitions are index ids, and its offsets are redrive numbers.
+    /// Schedules the next letter of each redriven group. Its partitions are index ids, and its offsets are redrive numbers.
     redrive: Chains,
     redrive_turns: HashMap<TurnId, RedriveTurn>,
     /// The groups that redriven records have reserved, by index id and redrive number.
@@ -71,8 +77,12 @@ pub(crate) struct DeadLetterState {
     awaits_turns: bool,
     /// One has ended since, and the driver has not been woken yet.
     turns_ended: bool,
-    /// A redrive job waits for its read-ahead to shrink.
-    awaits_room: bool,
+    /// A scan waits until no redrive turn is ready.
+    awaits_workers: bool,
+    /// A redrive turn has ended without finishing its letter, since the last read of a scan.
+    has_retried: bool,
+    /// The last turn that was handed out was a redrive.
+    went_last: bool,
 }
 
 /// The dead letters of one owned source partition in one log.
@@ -87,7 +97,8 @@ struct OwnedIndex {
     followed: bool,
     /// The offset of a newer claim. What this member writes after it is void.
     superseded: Option<Offset>,
-    scanning: bool,
+    scans: Scans,
+    queues: Queues,
     /// The dead letters in the redrive executor, by redrive number.
     redriving: HashMap<Offset, Origin>,
     next_number: Offset,
@@ -183,7 +194,9 @@ impl DeadLetterState {
             regrouped: HashMap::new(),
             awaits_turns: false,
             turns_ended: false,
-            awaits_room: false,
+            awaits_workers: false,
+            has_retried: false,
+            went_last: false,
         }
     }
 

@@ -1,50 +1,25 @@
-//! Redrives dead letters: schedules them before the newer records of their groups, and records the results.
+//! Redrives dead letters: runs them before the newer records of their groups, and records the results.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::queues::Queued;
 use super::{
-    DeadLetterState, Moved, Origin, OwnedIndex, RedriveTurn, index_id, index_mut, log_of, scopes,
+    DeadLetterState, Origin, OwnedIndex, RedriveTurn, index_id, index_mut, log_of, scopes,
     source_of,
 };
 use crate::consumer::attempt::Ended;
 use crate::consumer::state::barriers::{EarlierLetters, Obstacle, Waiter};
-use crate::dead_letter::{ControlRecord, Earlier, Group, Letter, Loss, Offer, RedriveScan};
-use crate::executor::{
-    GroupExecutor, GroupState, Hold, Next, Revoke, Scope, Turn, TurnId, Verdict,
-};
+use crate::dead_letter::{ControlRecord, Earlier, Group};
+use crate::executor::{GroupExecutor, Next, Revoke, Scope, Turn, TurnId, Verdict};
 use crate::log::Chunk;
 use crate::observe::TurnEnd;
 use crate::store::Key;
 use crate::types::{
-    Budget, Claim, LetterKind, LogId, Offset, OneOrMany, Partition, PartitionId, Ranges, Record,
-    Stored,
+    Claim, LetterKind, LogId, Offset, OneOrMany, Partition, PartitionId, Ranges, Stored,
 };
-
-/// The read-ahead for redrives, outside the consumer's budget. Each job may exceed it by one read.
-const READ_AHEAD_MAX: Budget = Budget::new(4096, 4 << 20);
-
-/// A scan over the dead letters of one index.
-#[derive(Debug)]
-pub(crate) struct RedriveJob {
-    pub(crate) claim: Claim,
-    pub(crate) log: usize,
-    /// The partition in the dead-letter log.
-    pub(crate) partition: Partition,
-    pub(crate) scan: RedriveScan,
-    pub(crate) key: Arc<Key>,
-    /// Read after the end of the scan was fixed, once a letter needs it.
-    pub(crate) earlier: EarlierLetters,
-    /// The other partitions of the keys that resizes have moved, by the offset of a letter in the last read.
-    pub(crate) moved: HashMap<Offset, Vec<Partition>>,
-    /// Its groups that had an open turn at the last check.
-    busy: Vec<Scope>,
-    groups: usize,
-    /// None has one any more, so the end of the scan is fixed.
-    sealed: bool,
-}
 
 /// Control records to write, and the groups that resume once they are stored.
 #[derive(Debug)]
@@ -73,154 +48,19 @@ pub(crate) struct RedriveEnd {
 }
 
 impl DeadLetterState {
-    /// Starts the next requested redrive. Returns it with its groups, which must be held from now on.
-    ///
-    /// A source partition has one scan at a time. A group may have dead letters in two logs, and the second
-    /// scan must see what the first has scheduled.
-    pub(crate) fn begin_redrive(&mut self) -> Option<(RedriveJob, Vec<Scope>)> {
-        let scanning = self.indexes.values().filter(|owned| owned.scanning);
-        let scanning: Vec<_> = scanning.map(|owned| owned.claim.partition).collect();
-        self.indexes.iter_mut().find_map(|(id, owned)| {
-            if scanning.contains(&owned.claim.partition) {
-                return None;
-            }
-            let (scan, groups) = owned.index.begin_scan()?;
-            owned.scanning = true;
-            let (claim, log, partition) = (owned.claim, log_of(*id), owned.partition);
-            let groups: Vec<_> = scopes(claim.partition, groups).collect();
-            let (key, busy) = (Arc::clone(&owned.index.key), groups.clone());
-            Some((
-                RedriveJob {
-                    claim,
-                    log,
-                    partition,
-                    scan,
-                    key,
-                    earlier: EarlierLetters::default(),
-                    moved: HashMap::new(),
-                    groups: busy.len(),
-                    busy,
-                    sealed: false,
-                },
-                groups,
-            ))
-        })
-    }
-
-    /// Whether the job may read: there is room, and none of its groups has an open turn. Those that have one wait for
-    /// a later job, unless nothing else can be redriven. `None` if the claim has ended.
-    pub(crate) fn is_ready(
-        &mut self,
-        job: &mut RedriveJob,
-        executor: &dyn GroupExecutor,
-    ) -> Option<bool> {
-        let owned = index_mut(&mut self.indexes, job.log, job.claim)?;
-        job.busy.retain(|scope| {
-            // Records that an earlier scan of any log has scheduled go first.
-            let is_scheduled = |log| {
-                let partition = index_id(log, scope.partition);
-                self.redrive.explain(&Scope { partition, key: scope.key.clone() }).is_some()
-            };
-            let is_open = |state| matches!(state, GroupState::Running | GroupState::Shut);
-            self.in_doubt.contains_key(scope)
-                || (0..self.logs.len()).any(is_scheduled)
-                || executor.explain(scope).is_some_and(|explain| is_open(explain.state))
+    /// Gives the executor these letters of an index, each the next of its group.
+    pub(super) fn activate(&mut self, id: PartitionId, letters: Vec<Queued>, now: Instant) {
+        let Some(owned) = self.indexes.get_mut(&id) else { return };
+        let records = letters.into_iter().map(|(origin, stored)| {
+            // A record can be redriven several times, but an executor accepts each offset once.
+            let number = owned.next_number;
+            owned.redriving.insert(number, origin);
+            owned.next_number = number.after();
+            Stored { offset: number, ..stored }
         });
-        if job.busy.len() < job.groups || owned.index.has_requests() {
-            // A turn that hangs must delay no other group.
-            job.busy.drain(..).for_each(|scope| owned.index.leave_scan(&scope.key));
-        }
-        if !job.busy.is_empty() {
-            self.awaits_turns = true;
-            return Some(false);
-        }
-        if !std::mem::replace(&mut job.sealed, true) {
-            job.scan.to = owned.index.scan_end();
-            owned.unwritten.extend(owned.index.extensions(job.claim.epoch));
-        }
-        let has_room = self.has_room(1);
-        self.awaits_room |= !has_room;
-        Some(has_room)
-    }
-
-    /// Whether a waiting job should check again. A job that must still wait registers again.
-    #[inline]
-    pub(crate) fn take_job_wake_up(&mut self) -> bool {
-        // Waiting for half of the read-ahead avoids a wake-up per record.
-        let room = self.awaits_room && self.has_room(2);
-        self.awaits_room &= !room;
-        std::mem::take(&mut self.turns_ended) || room
-    }
-
-    /// A turn of either executor has ended, which a redrive job may be waiting for.
-    #[inline]
-    pub(crate) fn note_turn_ended(&mut self) {
-        self.turns_ended |= std::mem::take(&mut self.awaits_turns);
-    }
-
-    fn has_room(&self, divisor: u64) -> bool {
-        let held = self.redrive.load().held;
-        held.records < READ_AHEAD_MAX.records / divisor
-            && held.bytes < READ_AHEAD_MAX.bytes / divisor
-    }
-
-    /// Schedules the dead letters that the job has read, with their offsets. Returns false if the claim has ended.
-    /// `rekeyed` has the records that must run with their present ordering key, by the offset of their letter.
-    pub(crate) fn schedule(
-        &mut self,
-        job: &RedriveJob,
-        letters: Vec<(Offset, Letter)>,
-        mut rekeyed: HashMap<Offset, Record>,
-        now: Instant,
-        mut discarded: impl FnMut(&Stored),
-    ) -> bool {
-        let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) else { return false };
-        let mut records = Vec::with_capacity(letters.len());
-        for (at, letter) in letters {
-            let (own, routing) = (job.claim.partition.partition, letter.stored.routing);
-            if letter.may_follow_others()
-                && job.earlier.wait(own, routing, &letter.stored.key().cloned()).is_some()
-            {
-                owned.index.postpone(at, &letter, now);
-            }
-            match owned.index.offer(at, &letter) {
-                Offer::Pass => {}
-                Offer::Dropped => discarded(&letter.stored),
-                Offer::Run { payload } => {
-                    // A record can be redriven several times, but an executor accepts each offset once.
-                    let (number, Stored { offset, sequence, .. }) =
-                        (owned.next_number, &letter.stored);
-                    // A barrier keeps a held group from running elsewhere.
-                    let moved = job.moved.get(&at).filter(|_| owned.index.is_passed(at, &letter));
-                    let mut origin = Origin {
-                        moved: moved
-                            .map(|it| Box::new(Moved { partitions: it.clone(), since: now })),
-                        offset: *offset,
-                        sequence: *sequence,
-                        letter: at,
-                        group: letter.stored.key().cloned(),
-                        new_group: None,
-                    };
-                    let mut stored = Stored { offset: number, ..letter.stored };
-                    if !rekeyed.is_empty()
-                        && let Some(record) = rekeyed.remove(&origin.letter)
-                    {
-                        origin.new_group =
-                            (record.key() != stored.key()).then(|| record.key().cloned());
-                        stored.record = record.with_key(stored.key().cloned());
-                    } else if let Some(payload) = payload {
-                        stored.record = stored.record.with_payload(payload);
-                    }
-                    owned.redriving.insert(number, origin);
-                    owned.next_number = number.after();
-                    records.push(stored);
-                }
-            }
-        }
-        let id = index_id(job.log, job.claim.partition);
+        let records = records.collect();
         let chunk = Chunk { partition: id.partition, records, next: owned.next_number };
-        self.redrive.admit(Claim { partition: id, ..job.claim }, chunk, now);
-        true
+        self.redrive.admit(Claim { partition: id, ..owned.claim }, chunk, now);
     }
 
     /// The source logs that have postponed redrives.
@@ -263,18 +103,10 @@ impl DeadLetterState {
         (resumed, stuck)
     }
 
-    /// What the job's redrives lose now that their log starts at `earliest`.
-    pub(crate) fn lost_by(&mut self, job: &RedriveJob, earliest: Offset) -> Option<Loss> {
-        let owned = index_mut(&mut self.indexes, job.log, job.claim)?;
-        Loss::of(owned.index.oldest_unread(), |at| at < earliest)
-    }
-
-    /// The job has read all its dead letters.
-    pub(crate) fn end_scan(&mut self, job: &RedriveJob) {
-        if let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) {
-            owned.index.end_scan(job.scan);
-            owned.scanning = false;
-        }
+    /// Whether a new record goes before the next redrive turn. They alternate, so that neither waits for the other.
+    #[inline]
+    pub(crate) fn yields(&mut self) -> bool {
+        std::mem::take(&mut self.went_last)
     }
 
     /// The next redrive turn, with the record's original position.
@@ -286,19 +118,11 @@ impl DeadLetterState {
         loop {
             let turn = match self.redrive.next(now) {
                 Next::Run(turn) => turn,
-                Next::Divert(turn) => {
-                    // An earlier record of the group failed again, so this one stays in the log.
-                    if let Some(owned) = self.indexes.get_mut(&turn.partition()) {
-                        owned.redriving.remove(&turn.offset());
-                    }
-                    self.redrive.complete(turn.id(), Verdict::done(1), now);
-                    self.note_turn_ended();
-                    self.clear_hold_if_empty(turn.partition(), turn.group().cloned());
-                    continue;
-                }
                 Next::Idle { until } => return Next::Idle { until },
-                // The redrive executor keeps every body, and has no progress limit.
-                Next::Load { .. } | Next::Commit(_) => return Next::Idle { until: None },
+                // The redrive executor holds no group, keeps every body, and has no progress limit.
+                Next::Divert(_) | Next::Load { .. } | Next::Commit(_) => {
+                    return Next::Idle { until: None };
+                }
             };
             let (index_id, number, epoch) = (turn.partition(), turn.offset(), turn.epoch());
             let owned = self.indexes.get(&index_id);
@@ -324,6 +148,7 @@ impl DeadLetterState {
             );
             let claim = Claim { partition: source_of(index_id), epoch };
             let attempt = turn.attempt().try_into().unwrap_or(NonZeroU32::MIN);
+            self.went_last = true;
             return Next::Run(Turn::new(id, claim, attempt, OneOrMany::One(stored)));
         }
     }
@@ -376,24 +201,17 @@ impl DeadLetterState {
                 owned.index.restart(letter, &group);
             }
         }
+        let next = is_finished.then(|| owned.queues.pop(&group, &owned.index)).flatten();
         if is_interrupted {
-            // Makes `next` drop the group's other scheduled records.
-            let scope = Scope { partition: index_id, key: group.clone() };
-            self.redrive.hold(&scope, Some(Hold::Parked));
+            owned.queues.remove(&group);
         }
+        self.has_retried |= !is_finished && !is_interrupted;
         let drained = self.redrive.complete(id, verdict, now).drained;
         end.drained = drained.map(|it| Claim { partition: source_of(it.partition), ..it });
-        if is_interrupted {
-            self.clear_hold_if_empty(index_id, group);
+        if let Some(next) = next {
+            self.activate(index_id, vec![next], now);
         }
         Some(end)
-    }
-
-    fn clear_hold_if_empty(&mut self, index_id: PartitionId, key: Group) {
-        let scope = Scope { partition: index_id, key };
-        if self.redrive.explain(&scope).is_none() {
-            self.redrive.hold(&scope, None);
-        }
     }
 
     /// Starts no more redrive turns of the claim, and returns how many are open.

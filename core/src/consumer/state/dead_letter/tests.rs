@@ -80,14 +80,17 @@ fn a_redriven_group_resumes_only_when_its_result_is_durable() {
     state.apply(0, &chunk_at(2, ControlRecord::Redrive(CommandTarget::All, None).write(&key())), 1);
     let (mut job, groups) = state.begin_redrive().unwrap();
     assert_eq!(groups, [scope("a")]);
-    assert_eq!(state.is_ready(&mut job, &Chains::new(ChainsOptions::new())), Some(true));
+    let executor = Chains::new(ChainsOptions::new());
+    assert_eq!(state.scan_step(&mut job, &executor), ScanStep::Read(Offset::new(1)));
 
     let (Target { kind, cause, .. }, record) = (&write.target, write.turn.record());
     let time = Timestamp::default();
     let letter = Letter::write(*kind, &key(), CLAIM.epoch, time, record, cause.as_ref(), None);
     let letters = vec![(Offset::new(1), Letter::read(&chunk_at(1, letter).records[0]).unwrap())];
-    assert!(state.schedule(&job, letters, HashMap::new(), now, |_| panic!("discarded")));
-    state.end_scan(&job);
+    state.schedule(&job, letters, HashMap::new(), now, |_| panic!("discarded"));
+    state.advance_scan(&mut job, Offset::new(2));
+    assert_eq!(state.scan_step(&mut job, &executor), ScanStep::End);
+    state.end_scan(job);
     let Next::Run(turn) = state.next(now) else { panic!("no redrive turn") };
     assert_eq!((turn.claim(), turn.offset(), turn.is_redriven()), (CLAIM, Offset::ZERO, true));
     assert!(state.end_turn(&Running::of(&turn).done(), now).unwrap().done);

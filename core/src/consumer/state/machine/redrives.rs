@@ -7,7 +7,7 @@ use super::State;
 use crate::consumer::attempt::{Ended, Exhausted};
 use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
-use crate::consumer::state::dead_letter::{ControlWrite, RedriveJob};
+use crate::consumer::state::dead_letter::{ControlWrite, RedriveJob, ScanStep};
 use crate::consumer::state::effects::Effects;
 use crate::dead_letter::Letter;
 use crate::executor::{Scope, Turn};
@@ -43,12 +43,11 @@ impl State {
         Some(job)
     }
 
-    /// Whether the job may read now; `None` if its claim has ended.
-    pub(crate) fn is_redrive_ready(&mut self, job: &mut RedriveJob) -> Option<bool> {
-        self.dead_letters.is_ready(job, &*self.executor)
+    pub(crate) fn scan_step(&mut self, job: &mut RedriveJob) -> ScanStep {
+        self.dead_letters.scan_step(job, &*self.executor)
     }
 
-    /// Schedules dead letters that the job has read. Returns false if its claim has ended.
+    /// Schedules dead letters that the job has read.
     pub(crate) fn schedule_redrive(
         &mut self,
         job: &RedriveJob,
@@ -56,13 +55,13 @@ impl State {
         rekeyed: HashMap<Offset, Record>,
         now: Instant,
         effects: &mut Effects,
-    ) -> bool {
+    ) {
         effects.wake_all();
         self.dead_letters.schedule(job, letters, rekeyed, now, |it| {
             observe(&self.config, job.claim, |events| {
                 events.skipped(it.offset, it.key(), "discarded");
             });
-        })
+        });
     }
 
     /// Returns the redrive turn, unless a command has dropped or replaced its record.

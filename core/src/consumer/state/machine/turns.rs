@@ -163,11 +163,17 @@ impl State {
         self.admission.turn_started(turn, now);
     }
 
-    /// Redrives go before new records.
+    /// Redrives alternate with new records.
     #[inline]
     fn next(&mut self, now: Instant) -> Next {
         if !self.dead_letters.is_enabled() {
             return self.executor.next(now);
+        }
+        if self.dead_letters.yields() {
+            let next = self.executor.next(now);
+            if !matches!(next, Next::Idle { .. }) {
+                return next;
+            }
         }
         let redrive = self.dead_letters.next(now);
         let Next::Idle { until } = redrive else { return redrive };
