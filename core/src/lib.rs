@@ -30,6 +30,7 @@ mod membership;
 mod metrics;
 mod observe;
 mod offsets;
+mod overflow;
 mod producer;
 mod resize;
 mod router;

@@ -25,6 +25,7 @@ mod large_records;
 mod observed;
 mod ordering_keys;
 mod outages;
+mod overflow;
 mod producer;
 mod progress;
 mod queues;

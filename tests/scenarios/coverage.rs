@@ -17,7 +17,7 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
     let ran_with = |feature| ran && scenario.has(feature);
     let applied =
         |policy| scenario.policy == policy && saw!(Event::Ended { rejected: Some(_), .. });
-    let noted = ["breaker", "isolation", "retired letters", "takeover"];
+    let noted = ["breaker", "isolation", "overflow", "retired letters", "takeover"];
     let seen = [
         ("extractor", ran && scenario.has_extractor()),
         ("slots", ran_with(Feature::Slots)),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{self, Either, RemoteHandle};
-use procession::{Error, Failure, HealthProblem, SeekTo};
+use procession::{Error, Failure, HealthProblem, Log, Position, SeekTo};
 use procession_sim::Machine;
 use procession_tokio::Tokio;
 
@@ -107,6 +107,11 @@ impl Driver {
         for step in [wait, Step::StopAll, trim, Step::Start, wait, Step::StopAll] {
             patiently(&world, step, self.step(step)).await?;
         }
+        if let Some(log) = &self.logs.overflow
+            && log.ends(Position::End).await?.iter().any(|end| end.get() > 0)
+        {
+            world.fire("overflow");
+        }
         Ok(())
     }
 
@@ -159,6 +164,9 @@ impl Driver {
 
     async fn start(&mut self) -> Result<(), Fault> {
         self.join_command().await;
+        if self.members.is_empty() {
+            self.logs.pad_progress(&self.world.scenario).await?;
+        }
         if self.members.len() < MEMBERS_MAX {
             let logs = if self.world.scenario.has(Feature::Sharing) {
                 Box::pin(Logs::open(&self.world.scenario, &self.folder)).await?

@@ -4,19 +4,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 use procession::{
-    ConsumerBuilder, Error, FileLog, Log, OpenOptions, Producer, SubscriptionOffsets,
+    Commit, ConsumerBuilder, Epoch, Error, FileLog, Key, Log, Offset, OffsetStore, OpenOptions,
+    Partition, Producer, SubscriptionOffsets,
 };
 use procession_sim::Machine;
 
 use crate::scenario::{Feature, Scenario};
 
 const SUBSCRIPTION: &str = "billing";
+/// The size limit of the progress, with an overflow log.
+pub(crate) const PROGRESS_BYTES_MAX: usize = 256;
 
 /// One process's handles.
 #[derive(Clone)]
 pub(crate) struct Logs {
     pub(crate) source: Arc<dyn Log>,
     pub(crate) letters: Arc<dyn Log>,
+    pub(crate) overflow: Option<FileLog>,
     pub(crate) producer: Producer,
     pub(crate) offsets: SubscriptionOffsets,
     pub(crate) subscribe: Arc<dyn Fn() -> ConsumerBuilder + Send + Sync>,
@@ -27,7 +31,9 @@ pub(crate) struct Logs {
 impl Logs {
     pub(crate) fn simulated(scenario: &Scenario, machine: &mut Machine) -> Result<Self, Error> {
         let [source, letters] = file_options(scenario, Path::new("/"));
-        Ok(Self::of_files(machine.open(source)?, machine.open(letters)?))
+        let logs = Self::of_files(machine.open(source)?, machine.open(letters)?);
+        let overflow = overflow_options(scenario, Path::new("/")).map(|it| machine.open(it));
+        Ok(Self { overflow: overflow.transpose()?, ..logs })
     }
 
     pub(crate) async fn open(scenario: &Scenario, folder: &Path) -> Result<Self, Error> {
@@ -42,14 +48,39 @@ impl Logs {
             let shared = |options: OpenOptions| options.shared().lease(long).timeout(long);
             Self::of_files(shared(source).await?, shared(letters).await?)
         } else {
-            Self::of_files(source.await?, letters.await?)
+            let mut logs = Self::of_files(source.await?, letters.await?);
+            if let Some(options) = overflow_options(scenario, folder) {
+                logs.overflow = Some(options.await?);
+            }
+            logs
         })
+    }
+
+    /// A few keys cannot fill the progress. So this adds a mark that consumers preserve, and that leaves little room.
+    pub(crate) async fn pad_progress(&self, scenario: &Scenario) -> Result<(), Error> {
+        let Some(source) = self.file.as_ref().filter(|_| self.overflow.is_some()) else {
+            return Ok(());
+        };
+        let length = PROGRESS_BYTES_MAX - 6 - scenario.seed as usize % 20;
+        // The tag, and a length of two bytes.
+        let mark = [vec![200, length as u8, 1], vec![0; length]].concat();
+        for partition in (0..source.readable_partitions().get()).map(Partition::new) {
+            let key = Key { subscription: SUBSCRIPTION.into(), log: source.info().uuid, partition };
+            let start = (partition.get() < scenario.partitions).then_some(Offset::ZERO);
+            let claimed = source.store().claim(&key, Epoch::FIRST, start).await?;
+            if let Some((epoch, mut progress)) = claimed.filter(|it| !it.1.marks.ends_with(&mark)) {
+                progress.marks = [&progress.marks[..], &mark].concat().into();
+                source.store().commit(&[Commit { key: &key, epoch, progress: &progress }]).await?;
+            }
+        }
+        Ok(())
     }
 
     fn of_files(source: FileLog, letters: FileLog) -> Self {
         Self {
             source: Arc::new(source.clone()),
             letters: Arc::new(letters),
+            overflow: None,
             producer: source.producer(),
             offsets: source.offsets(SUBSCRIPTION),
             file: Some(source.clone()),
@@ -75,10 +106,17 @@ impl Logs {
             letters: Arc::new(topic(format!("{name}-letters"), 2).await?),
             producer: source.producer(),
             offsets: source.offsets(name.as_str()),
+            overflow: None,
             file: None,
             subscribe: Arc::new(move || source.subscribe(name.as_str())),
         })
     }
+}
+
+fn overflow_options(scenario: &Scenario, folder: &Path) -> Option<OpenOptions> {
+    let options = FileLog::open(folder.join("overflow")).partitions(2).progress_bytes(16 << 10);
+    let options = options.segment_bytes(256 << 10).record_bytes_max(32 << 10);
+    scenario.has(Feature::Overflow).then_some(options)
 }
 
 fn file_options(scenario: &Scenario, folder: &Path) -> [OpenOptions; 2] {

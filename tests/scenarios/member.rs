@@ -16,7 +16,7 @@ use procession::{
 use procession_slots::{Slots, SlotsOptions};
 
 use crate::history::{Event, Member};
-use crate::logs::Logs;
+use crate::logs::{Logs, PROGRESS_BYTES_MAX};
 use crate::scenario::{Feature, Handling, Id, Key, OnFailure};
 use crate::world::{KEY_HEADER, World, decode};
 
@@ -81,6 +81,9 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
             OnFailure::Cascade => Policy::cascade(letters),
             OnFailure::Park => Policy::park(letters),
         });
+    if let Some(log) = &logs.overflow {
+        builder = builder.progress_bytes_max(PROGRESS_BYTES_MAX).progress_overflow(log.clone());
+    }
     for feature in &scenario.features {
         builder = match feature {
             Feature::Extractor | Feature::EventIds => builder.ordering_header(KEY_HEADER),

@@ -40,6 +40,8 @@ pub(crate) enum Feature {
     SmallBudget,
     LowConcurrency,
     ParkWhenFull,
+    /// The progress has a small size limit, and an overflow log.
+    Overflow,
     Retention,
     Slots,
     Stream,
@@ -133,6 +135,11 @@ impl Scenario {
         if kafka {
             features.retain(|feature| !matches!(feature, Retention | Sharing));
             features.insert(Kafka);
+        }
+        // A generator of its own keeps the steps of each seed.
+        let overflows = Rng::with_seed(seed ^ (13 << 32)).u8(..5) == 0;
+        if overflows && !kafka && !features.contains(&Sharing) {
+            features.insert(Overflow);
         }
         let partitions = if features.contains(&EventIds) { 1 } else { random.u32(1..4) };
         let mut scenario = Self { seed, partitions, policy, features, steps: vec![Step::Start] };

@@ -205,6 +205,8 @@ pub(crate) struct LoadedIndex {
     pub(crate) long_scan: bool,
     /// The unfinished parked and cascaded letters of another ordering.
     pub(crate) foreign: Vec<Offset>,
+    /// A later claim than the one that committed the progress has finished letters.
+    pub(crate) is_ahead: bool,
 }
 
 /// The partition that stores each key's dead letters. They stay there when the log gains
@@ -264,6 +266,7 @@ struct Loading {
     epoch_reused: bool,
     /// The last snapshot: its offset, where reading starts and the epoch there.
     start: Option<(Offset, Offset, Epoch)>,
+    is_ahead: bool,
     foreign: Vec<Offset>,
 }
 
@@ -284,6 +287,7 @@ impl Indexes {
             earliest: earliest[&request.partition],
             start: None,
             epoch_reused: false,
+            is_ahead: false,
             foreign: Vec::new(),
             request,
         });
@@ -408,7 +412,14 @@ impl Indexes {
             return None;
         };
         let number = *self.by_key.get(&key)?;
-        self.all[number].needs(partition, stored.offset).then_some((number, control))
+        let loading = &mut self.all[number];
+        if !loading.needs(partition, stored.offset) {
+            return None;
+        }
+        if let ControlRecord::Finished { epoch, .. } = control {
+            loading.is_ahead |= loading.request.reconciler.precedes(epoch);
+        }
+        Some((number, control))
     }
 
     /// The offsets that cover the selected indexes.
@@ -435,7 +446,7 @@ impl Loading {
 
     fn finish(self) -> LoadedIndex {
         let span = self.span();
-        let Self { request, mut index, earliest, epoch_reused, mut foreign, .. } = self;
+        let Self { request, mut index, earliest, epoch_reused, mut foreign, is_ahead, .. } = self;
         foreign.retain(|at| !index.is_finished(*at));
         let loss = request.reconciler.loss(earliest, span.start, span.end);
         let mut uncovered = request.reconciler.finish();
@@ -452,6 +463,7 @@ impl Loading {
             loss,
             long_scan,
             foreign,
+            is_ahead,
         }
     }
 }

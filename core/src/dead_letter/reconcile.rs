@@ -177,6 +177,11 @@ impl Reconciler {
         self.checkpoint.map(|checkpoint| checkpoint.partition)
     }
 
+    /// Whether `epoch` is later than that of the claim that committed the progress.
+    pub(super) fn precedes(&self, epoch: Epoch) -> bool {
+        self.checkpoint.is_some_and(|checkpoint| checkpoint.epoch < epoch)
+    }
+
     /// Whether an operator has skipped the record at `source`.
     pub(super) fn is_skipped(&self, source: Offset) -> bool {
         self.skipped.contains(&source)

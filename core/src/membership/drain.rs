@@ -37,7 +37,9 @@ pub struct Drained {
     pub partition: PartitionId,
     /// The claim that ends; `None` if there was none.
     pub claim: Option<Claim>,
-    /// The progress, if part of it is uncommitted.
+    /// The progress, if part of it is uncommitted. Progress that needs the
+    /// [overflow log](crate::ConsumerBuilder::progress_overflow) is left out; only [`settle`](crate::Inlet::settle)
+    /// commits it.
     pub progress: Option<Progress>,
     /// The number of turns that could not be cancelled: handlers blocked inside a poll, and
     /// deliveries that the application holds. They become zombies when another member claims the

@@ -227,7 +227,8 @@ pub trait Inlet: Send + Sync {
     fn settle(&self, partitions: &[PartitionId]) -> BoxFuture<'static, Result<(), Error>>;
 
     /// The progress of an owned partition, if part of it is uncommitted. The result stays valid
-    /// after the partition is [lost](Event::Lost), until another member claims it.
+    /// after the partition is [lost](Event::Lost), until another member claims it. Progress that needs the
+    /// [overflow log](crate::ConsumerBuilder::progress_overflow) is left out.
     fn finished(&self, partition: PartitionId) -> Option<(Claim, Progress)> {
         let _ = partition;
         None

@@ -79,6 +79,7 @@ impl SkipRequest {
     ///   [`NotFound`](ErrorKind::NotFound): there is no such record, or the partition has no progress
     /// - [`Unsupported`](ErrorKind::Unsupported): an earlier record of its isolated group is unfinished, the
     ///   record may still wait at the [barrier](crate::Barrier) of a resize, or the progress is in a custom store
+    ///   or an [overflow log](crate::ConsumerBuilder::progress_overflow)
     /// - [`TooLarge`](ErrorKind::TooLarge): the progress would exceed the store's size limit
     /// - The errors of the log and the store
     pub async fn execute(&self) -> Result<SkippedRecord, Error> {
@@ -144,6 +145,7 @@ impl SkipRequest {
         let (offset, key) = (stored.offset, stored.key());
         let was_finished = match old.isolated() {
             _ if old.covers(offset) => true,
+            _ if old.overflow().is_some() => return Err(self.overflowed(old.next)),
             None => false,
             Some(isolated) if isolated.uses_record_keys() => {
                 self.check_is_head(&isolated, key).await?;
@@ -218,6 +220,13 @@ impl SkipRequest {
         Err(self.error(ErrorKind::Unsupported).with_hint(
             "the record is either finished or in the backlog of an isolated key; with an `ordering_key` or \
              isolated tenants, only the first unfinished record of such a key can be skipped",
+        ))
+    }
+
+    fn overflowed(&self, next: Offset) -> Error {
+        self.error(ErrorKind::Unsupported).with_hint(format!(
+            "the progress is in an overflow log, so the record may be finished; let the failure policy handle it, or \
+             first seek this partition to offset {next}, which repeats the finished records above that"
         ))
     }
 

@@ -27,7 +27,7 @@ use siphasher::sip::SipHasher13;
 use super::progress::{put_varint, take_ranges, take_varint};
 use super::{GroupKey, Offset, Progress, Ranges, TenantRule};
 
-const TAG: u8 = 0;
+pub(super) const TAG: u8 = 0;
 /// A witness further back than this is not stored, so that it takes at most three bytes.
 const WITNESS_DISTANCE_MAX: u64 = (1 << 21) - 2;
 
@@ -317,7 +317,7 @@ impl Progress {
     }
 
     /// The value of the mark without its checksum, and the length of the whole mark.
-    fn split_marks(&self) -> Option<(&[u8], usize)> {
+    pub(super) fn split_marks(&self) -> Option<(&[u8], usize)> {
         let mut rest = self.marks.strip_prefix(&[TAG])?;
         let length = usize::try_from(take_varint(&mut rest)?).ok()?;
         let (sum, value) = rest.get(..length)?.split_first_chunk()?;

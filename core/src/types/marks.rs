@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! marks:     entries x (tag: u8 | length: varint | value), by ascending tag
-//!   0 isolated     see `isolated.rs`                  the cursors of isolated groups; set by the executor
+//!   0 isolated     see `isolated.rs`                  the cursors of isolated groups, or a pointer (`overflow.rs`)
 //!   1 open         (empty)                            a claim started turns and has not shut down cleanly
 //!   2 suspects     n x (gap: varint, crashes: varint) unfinished records, ascending; gap from the previous
 //!   3 letters      n x u32, big endian                logs that hold groups of the partition, ascending

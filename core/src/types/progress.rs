@@ -82,9 +82,12 @@ impl Progress {
     }
 
     /// The offset after the highest finished one, or `next` if there is none above it. This includes
-    /// what [`isolated`](Self::isolated) covers.
+    /// what [`isolated`](Self::isolated) covers, and what is in an overflow log.
     #[must_use]
     pub fn end(&self) -> Offset {
+        if let Some(pointer) = self.overflow() {
+            return pointer.end;
+        }
         let end = self.done.iter().last().map_or(self.next, |(_, to)| to);
         let Some(isolated) = self.isolated() else { return end };
         let tenants = isolated.tenants.iter().map(|it| it.progress.end());

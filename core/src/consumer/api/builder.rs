@@ -3,6 +3,7 @@
 mod copies;
 mod external;
 mod finish;
+mod overflow;
 mod pins;
 mod selection;
 #[cfg(feature = "serde")]
@@ -39,7 +40,7 @@ type OwnStore = (Arc<dyn OffsetStore>, Option<Announce>);
 /// | [`concurrency`](Self::concurrency) | 256 turns | Ready groups wait, and run in rotation |
 /// | [`budget`](Self::budget) | 100,000 records, 64 MiB | Lagging groups are isolated; otherwise the partition is not read, and others continue |
 /// | [`isolated_groups_max`](Self::isolated_groups_max) | What the budget and the progress allow | A warning; further lagging groups can stall their partition |
-/// | [`progress_bytes_max`](Self::progress_bytes_max) | No limit | Records that would enlarge the progress wait |
+/// | [`progress_bytes_max`](Self::progress_bytes_max) | No limit | Records that would enlarge the progress wait, unless there is a [`progress_overflow`](Self::progress_overflow) |
 /// | [`retry`](Self::retry) | 8 attempts; 100 ms doubling up to 30 s, with jitter | The policy applies |
 /// | [`on_exhausted`](Self::on_exhausted) | [`Policy::Stop`] | |
 /// | A record that [crashes the process](Self::on_exhausted) | Runs again, in isolation | The policy applies, unless it is [`Policy::Stop`] |
@@ -68,6 +69,7 @@ pub struct ConsumerBuilder {
     own_stores: Vec<(LogUuid, OwnStore)>,
     membership: Arc<dyn Membership>,
     executor: Option<Box<dyn GroupExecutor>>,
+    progress_overflow: Option<Arc<dyn Log>>,
     pub(super) options: Options,
 }
 
@@ -94,6 +96,7 @@ impl ConsumerBuilder {
             own_stores: Vec::new(),
             membership: Arc::new(LocalMembership::new()),
             executor: None,
+            progress_overflow: None,
             options: Options::default(),
         }
     }

@@ -13,6 +13,7 @@ use crate::executor::{Order, TenantLimits, TenantOptions};
 use crate::failure::Classify;
 use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
+use crate::overflow::Overflow;
 use crate::runtime::Runtime;
 use crate::store::Fence;
 use crate::types::{
@@ -56,7 +57,9 @@ pub(crate) struct Options {
     pub(crate) circuit_breaker: Option<CircuitBreaker>,
     pub(crate) policies: Policies,
     pub(crate) budget: Budget,
+    /// Moved into `progress_overflow` at the build, if there is an overflow log.
     pub(crate) progress_bytes_max: Option<usize>,
+    pub(crate) progress_overflow: Option<Overflow>,
     /// Set to 0 at the build if the order or the executor does not allow isolation.
     pub(crate) isolated_groups_max: usize,
     pub(crate) commit_every: Duration,
@@ -103,6 +106,7 @@ impl Default for Options {
             policies: Policies::default(),
             budget: Budget::new(100_000, 64 << 20),
             progress_bytes_max: None,
+            progress_overflow: None,
             isolated_groups_max: usize::MAX,
             commit_every: Duration::from_millis(100),
             drain_within: Duration::from_secs(30),
@@ -179,6 +183,11 @@ impl Options {
     /// Whether the consumer stops if a resize spreads an extracted key over several partitions.
     pub(crate) const fn checks_splits(&self) -> bool {
         self.extractor.is_some() && !self.allows_split_groups
+    }
+
+    /// Whether this progress must go through the overflow log.
+    pub(crate) fn overflows(&self, progress: &Progress) -> bool {
+        self.progress_overflow.as_ref().is_some_and(|overflow| !overflow.fits(progress))
     }
 
     /// Whether any option is set that only the default executor supports.

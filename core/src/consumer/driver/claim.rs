@@ -1,6 +1,7 @@
 //! Claims assigned partitions: raises the epoch in the store, the fences and the dead-letter logs.
 
 mod cursors;
+mod overflowed;
 
 use std::future::ready;
 use std::pin::pin;
@@ -65,6 +66,7 @@ async fn claim(
     let offset_at =
         |position| retry(&engine, wanted, waits, move || log.end(partition.partition, position));
     let (mut floor, mut earliest, mut start) = (Epoch::FIRST, None, None);
+    let mut is_outdated = false;
     loop {
         if !wanted() {
             // Raising the epoch now would fence the new owner.
@@ -104,6 +106,10 @@ async fn claim(
                  subscription with `OffsetStore::forget`"
             )));
         }
+        let has_overflow = !is_outdated
+            && config.options.progress_overflow.is_some()
+            && progress.overflow().is_some();
+        progress = overflowed::restore(&engine, partition, progress, is_outdated, wanted).await?;
         let mut keys;
         (progress, keys) = cursors::check(&engine, partition, &progress, wanted).await?;
         let mut highest = epoch;
@@ -114,6 +120,12 @@ async fn claim(
         let mut conflict = (highest > epoch).then_some(highest);
         if conflict.is_none() && !engine.loaders.is_empty() {
             match load_indexes(&engine, claim, &key, &progress).await? {
+                // A member that could not use the overflow may have retired letters of the records that it covers.
+                Indexes::Loaded(indexes)
+                    if has_overflow && indexes.iter().any(|it| it.is_ahead) =>
+                {
+                    (is_outdated, conflict) = (true, Some(epoch));
+                }
                 Indexes::Loaded(indexes) => {
                     let diverted = indexes.iter().flat_map(|index| &index.uncovered);
                     // Such a letter does not imply that the earlier records of a present group are finished.

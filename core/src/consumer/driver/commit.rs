@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
+use super::overflow;
 use super::wait::{changed_before, report_if_slow};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
@@ -54,11 +55,13 @@ pub(super) async fn commit_loop(engine: &Arc<Engine>) -> Infallible {
 /// Commits everything that is finished now, after the commit in flight.
 pub(crate) async fn commit(engine: &Arc<Engine>) -> Result<(), Error> {
     let start = |snapshots, urgent| run(Arc::clone(engine), snapshots, urgent).boxed().shared();
+    let mut has_waited = false;
     while let Some((commit, is_new)) =
         engine.update(|state, effects| state.begin_commit(start, effects))
     {
         let result = commit.await;
-        if is_new {
+        // A second one has begun since this call. Waiting for an own one could take as long as commits are slow.
+        if is_new || std::mem::replace(&mut has_waited, true) {
             return result;
         }
     }
@@ -108,7 +111,7 @@ async fn store(engine: &Engine, snapshots: &[Snapshot]) -> Result<(), Error> {
         .map(|Snapshot { claim, key, progress }| Commit { key, epoch: claim.epoch, progress })
         .collect();
     let asked = asking(config);
-    let results = engine.store.commit(&batch).await;
+    let results = overflow::commit(engine, &batch).await;
     for (index, snapshot) in snapshots.iter().enumerate() {
         let end = match results.as_ref().ok().and_then(|results| results.get(index)) {
             Some(Committed::Done) => CommitEnd::Done,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::{Either, join, join_all, select};
 
+use super::overflow;
 use super::wait::sleep;
 use crate::Error;
 use crate::consumer::engine::Engine;
@@ -147,13 +148,13 @@ async fn search(
     read: Option<Progress>,
 ) -> Result<GroupStatus, Error> {
     let (scope, is_owned) = (Scope::new(partition, key.clone()), read.is_some());
-    let progress =
-        match read {
-            Some(progress) => Some(progress),
-            None => engine.store.read(&store_key(engine, partition)).await.ok().map(|it| {
-                it.unwrap_or_default().of_group(Some(key), engine.options().tenant.as_ref())
-            }),
-        };
+    let progress = match read {
+        Some(progress) => Some(progress),
+        None => overflow::read(engine, &store_key(engine, partition))
+            .await
+            .ok()
+            .map(|it| it.unwrap_or_default().of_group(Some(key), engine.options().tenant.as_ref())),
+    };
     let mut found = Unfinished::default();
     if let Some(progress) = &progress {
         let rekey = |chunk: &mut Chunk| {

@@ -12,6 +12,7 @@ mod inlet;
 mod inspect;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod overflow;
 mod reload;
 mod shutdown;
 mod starts;
@@ -70,6 +71,7 @@ impl Driver {
                     reload::reload_loop(engine),
                     catch_up::run(engine),
                     barrier::run(engine),
+                    overflow::rewrite_loop(engine),
                     wake_up_loop(engine),
                     dead_letter::run(engine),
                     watchdog_loop(engine),

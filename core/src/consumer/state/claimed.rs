@@ -12,6 +12,8 @@ pub(super) struct ClaimedProgress {
     keyless: BTreeMap<PartitionId, Progress>,
     /// Empty unless groups can be isolated under a key extractor or a tenant function.
     keys: BTreeMap<PartitionId, KeyHistory>,
+    /// The durable progress if it is in the overflow log, and whether it is due to be written again.
+    overflowed: BTreeMap<PartitionId, (Progress, bool)>,
 }
 
 impl ClaimedProgress {
@@ -23,6 +25,22 @@ impl ClaimedProgress {
     pub(super) fn release(&mut self, id: PartitionId) {
         self.keyless.remove(&id);
         self.keys.remove(&id);
+        self.overflowed.remove(&id);
+    }
+
+    pub(super) fn set_overflowed(&mut self, id: PartitionId, progress: Option<&Progress>) {
+        self.overflowed.remove(&id);
+        self.overflowed.extend(progress.map(|progress| (id, (progress.clone(), false))));
+    }
+
+    /// Makes all overflowed progress due. Returns whether there is any.
+    pub(super) fn expire_overflowed(&mut self) -> bool {
+        self.overflowed.values_mut().for_each(|(_, is_due)| *is_due = true);
+        !self.overflowed.is_empty()
+    }
+
+    pub(super) fn expired(&self, id: PartitionId) -> Option<Progress> {
+        self.overflowed.get(&id).filter(|(_, is_due)| *is_due).map(|(progress, _)| progress.clone())
     }
 
     /// Whether the record at `offset`, which has no key, was finished before the claim.

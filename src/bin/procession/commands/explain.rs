@@ -194,8 +194,12 @@ async fn explain<'a>(
     let (info, isolated) = (log.info(), progress.isolated());
     let hash = GroupCursor::hash(Some(args.key.as_ref()));
     let is_isolated = isolated.iter().flat_map(|it| &it.cursors).any(|it| it.group == hash);
-    let has_extractor = isolated.is_some_and(|it| !it.uses_record_keys());
-    let found = match has_extractor {
+    // A pointer into an overflow log has a rule of its own, and covers nothing more than the committed offset.
+    let opaque = isolated.filter(|it| !it.uses_record_keys());
+    let is_overflowed =
+        opaque.as_ref().is_some_and(|it| it.cursors.is_empty() && it.others.next == progress.next);
+    let has_extractor = opaque.is_some() && !is_overflowed;
+    let found = match opaque.is_some() {
         true => Unfinished::default(),
         false => Unfinished::find(&**log, partition, progress, &args.key).await?,
     };
@@ -246,7 +250,12 @@ async fn explain<'a>(
         ));
     }
     advice.extend(own.iter().map(|entry| redrive_advice(entry)));
-    if has_extractor {
+    if is_overflowed {
+        advice.push(
+            "The progress is in an overflow log, which only `Handle::explain_group` can read."
+                .into(),
+        );
+    } else if has_extractor {
         advice.push(
             "The subscription orders by an `ordering_key`, which only `Handle::explain` can apply."
                 .into(),

@@ -2,5 +2,6 @@
 
 mod backlog;
 mod deletion;
+mod failing;
 mod handoff;
 mod topic;

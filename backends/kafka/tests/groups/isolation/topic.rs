@@ -33,6 +33,8 @@ pub(crate) struct Topic {
     is_fast: Arc<AtomicBool>,
     /// Makes the hot keys fail permanently.
     pub(crate) fails: Arc<AtomicBool>,
+    /// Makes them fail transiently.
+    pub(crate) is_down: Arc<AtomicBool>,
 }
 
 /// Offsets by partition and key.
@@ -62,7 +64,8 @@ impl Topic {
         let site = Site::at(broker(), purpose);
         block_on(Admin::new(&broker()).create(&site.topic, partitions, config));
         let log = KafkaLog::connect(broker(), &site.topic).connect_blocking().unwrap();
-        Self { site, log, state: Arc::default(), is_fast: Arc::default(), fails: Arc::default() }
+        let (state, is_fast, fails, is_down) = Default::default();
+        Self { site, log, state, is_fast, fails, is_down }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -120,6 +123,9 @@ impl Topic {
         let is_hot = key.starts_with("hot");
         if is_hot && self.fails.load(Ordering::SeqCst) {
             return Err(Failure::permanent("planned"));
+        }
+        if is_hot && self.is_down.load(Ordering::SeqCst) {
+            return Err(Failure::transient("planned"));
         }
         if is_hot && !self.is_fast.load(Ordering::SeqCst) {
             sleep(SLOW).await;

@@ -39,6 +39,8 @@ impl ConsumerBuilder {
                 "`tenant` and `keep_newest` require `Order::PerGroup` and the default executor",
             ));
         }
+        let bytes_max = self.options.progress_bytes_max;
+        self.resolve_overflow()?;
         if self.executor.is_none() {
             self.options.budget = limit_records(self.options.budget);
         }
@@ -61,10 +63,9 @@ impl ConsumerBuilder {
             let copies = own.into_iter().map(|(log, (store, _))| (log, store)).collect();
             self.store = Arc::new(CopyingStore::new(self.store, copies));
         } else if !self.has_own_store {
-            let (logs, bytes_max) = (&self.subscription.logs, self.options.progress_bytes_max);
             self.store = ExternalStore::wrap(
                 self.store,
-                logs,
+                &self.subscription.logs,
                 &self.own_stores,
                 self.holds_retention,
                 bytes_max,

@@ -70,7 +70,7 @@ pub(super) fn discard(
     why: &'static str,
 ) -> Progress {
     engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
-    progress.without_cursors()
+    progress.for_repeat()
 }
 
 fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) -> Progress {

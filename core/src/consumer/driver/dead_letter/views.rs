@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::claim::check_held_logs;
+use crate::consumer::driver::overflow;
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{EarlierLetters, View};
 use crate::dead_letter::HeldGroups;
@@ -43,7 +44,7 @@ pub(crate) async fn read_view(
     let (config, options) = (&engine.config, engine.options());
     let (subscription, log) = (Arc::clone(&config.subscription), config.log_uuid(source));
     let key = Arc::new(Key { subscription, log, partition: source.partition });
-    let progress = engine.store.read(&key).await.map_err(|error| match error.kind() {
+    let progress = overflow::read(engine, &key).await.map_err(|error| match error.kind() {
         ErrorKind::Unsupported => error.with_hint(
             "after a resize, records wait for the progress of other partitions; implement \
              `OffsetStore::read` for this store",

@@ -20,6 +20,7 @@ fn parking(now: Instant) -> (DeadLetterState, DivertWrite) {
         conflict,
         loss,
         long_scan: false,
+        is_ahead: false,
         foreign: Vec::new(),
     };
     state.set_loaded(CLAIM, vec![loaded]);

@@ -55,7 +55,7 @@ impl State {
         Some((self.commit_in_flight.insert(start(snapshots, urgent)).clone(), true))
     }
 
-    /// The progress of a partition for a membership that commits it itself.
+    /// The progress of a partition for a membership that commits it itself, unless it needs the overflow log.
     pub(crate) fn final_snapshot(
         &mut self,
         partition: PartitionId,
@@ -63,7 +63,14 @@ impl State {
     ) -> Option<Snapshot> {
         // These turns have not run, so the next owner must not suspect them.
         self.cancel_guarded_turns(partition, now);
-        self.snapshot(partition)
+        self.snapshot(partition).filter(|it| !self.config.options.overflows(&it.progress))
+    }
+
+    /// Commits the progress that is in the overflow log, even if it has not changed.
+    pub(crate) fn rewrite_overflow(&mut self, effects: &mut Effects) {
+        if self.claimed.expire_overflowed() {
+            self.commit_now(effects);
+        }
     }
 
     /// An executor that ignores the store's size limit may return too much. That partition then waits for a
@@ -72,7 +79,7 @@ impl State {
         let claim = self.assignment.claim(partition)?;
         let bytes_max = self.config.options.progress_bytes_max;
         let fits = |it: &Progress| bytes_max.is_none_or(|max| it.to_bytes().len() <= max);
-        let new = self.executor.progress(claim);
+        let new = self.executor.progress(claim).or_else(|| self.claimed.expired(partition));
         let progress = match &mut self.crash_guard {
             None => new.filter(fits)?,
             Some(guard) => {
@@ -96,7 +103,11 @@ impl State {
     ) {
         let Snapshot { claim, progress, .. } = snapshot;
         let plain = self.claimed.committed(claim.partition, progress);
+        let overflows = self.config.options.overflows(progress);
         let progress = plain.as_ref().unwrap_or(progress);
+        if self.assignment.owns(*claim) {
+            self.claimed.set_overflowed(claim.partition, overflows.then_some(progress));
+        }
         let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
         self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));
         self.barriers.committed(*claim, progress.next);

@@ -99,6 +99,8 @@ impl State {
         let new = || KeyHistory::new(progress.next).with_tenants(options.tenant.as_ref());
         let keys = keys.or_else(|| needs_keys.then(new));
         self.claimed.own(claim.partition, &progress, keys);
+        self.claimed
+            .set_overflowed(claim.partition, options.overflows(&progress).then_some(&progress));
         self.lifecycle.set_at_end(false);
         let held = self.dead_letters.own(claim, now, |letter| {
             observe(&self.config, claim, |events| events.absorbed(&letter.stored, letter.kind));
@@ -259,6 +261,7 @@ impl State {
     fn drained(&mut self, partition: PartitionId, open: usize) -> Drained {
         let claim = self.assignment.claim(partition);
         let progress = claim.and_then(|claim| self.executor.progress(claim));
+        let progress = progress.filter(|it| !self.config.options.overflows(it));
         Drained { partition, claim, progress, open }
     }
 

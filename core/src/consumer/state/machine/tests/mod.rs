@@ -36,6 +36,7 @@ fn state_at(options: Options, progress: Progress, end: Option<Offset>, now: Inst
         conflict: None,
         loss: None,
         long_scan: false,
+        is_ahead: false,
         foreign: Vec::new(),
     };
     state.dead_letters.set_loaded(CLAIM, state.config.dead_letter_logs.iter().map(empty).collect());

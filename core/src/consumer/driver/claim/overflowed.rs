@@ -1,0 +1,39 @@
+//! Gives a new owner the progress that is in the overflow log. If that cannot be used, its records repeat.
+
+use futures::FutureExt;
+
+use super::cursors::discard;
+use crate::Error;
+use crate::consumer::driver::overflow::follow;
+use crate::consumer::driver::wait::retry;
+use crate::consumer::engine::Engine;
+use crate::consumer::report::Warning;
+use crate::types::{PartitionId, Progress};
+
+/// Returns progress without a pointer. `is_outdated`: dead letters have been finished since it was committed.
+pub(super) async fn restore(
+    engine: &Engine,
+    partition: PartitionId,
+    stored: Progress,
+    is_outdated: bool,
+    wanted: impl Fn() -> bool + Sync,
+) -> Result<Progress, Error> {
+    let waits = |error| Warning::ClaimWaits { partition, error };
+    if let Some(left) = stored.left_by_seek().filter(|it| it.overflow().is_some()) {
+        let whole = retry(engine, &wanted, waits, || follow(engine, &left).boxed()).await?;
+        return Ok(stored.with_left_by_seek(Some(whole.as_ref().unwrap_or(&left))));
+    }
+    let why = if stored.overflow().is_none() {
+        return Ok(stored);
+    } else if is_outdated {
+        "a member has finished dead letters since, and ended before its first commit"
+    } else if engine.options().progress_overflow.is_none() {
+        "they are in an overflow log, and this consumer uses no `progress_overflow`"
+    } else {
+        match retry(engine, &wanted, waits, || follow(engine, &stored).boxed()).await? {
+            Some(whole) => return Ok(whole),
+            None => "the overflow log no longer has them; check its retention",
+        }
+    };
+    Ok(discard(engine, partition, &stored, why))
+}

@@ -1,0 +1,79 @@
+//! Commits and reads progress through the overflow log, if the consumer has one.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{Either, join_all, select};
+
+use super::wait::sleep;
+use crate::consumer::engine::Engine;
+use crate::overflow::Overflow;
+use crate::runtime::BoxFuture;
+use crate::store::{Commit, Committed, Key};
+use crate::types::Progress;
+use crate::{Error, ErrorKind};
+
+/// Handoffs, and the commits of other partitions, wait for a log that does not answer for at most this long.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+
+/// Like `OffsetStore::commit`. A partition whose overflow cannot be written does not hold back the others.
+pub(super) async fn commit(engine: &Engine, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+    let Some(overflow) = &engine.options().progress_overflow else {
+        return engine.store.commit(batch).await;
+    };
+    let now = engine.runtime.now();
+    let writes = batch.iter().map(|it| overflow.write(it.key, it.progress, now).boxed());
+    let written = join_all(writes.map(|write| in_time(engine, overflow, write))).await;
+    let durable = batch.iter().zip(&written).filter_map(|(commit, written)| {
+        let progress = written.as_ref().ok()?.as_ref().unwrap_or(commit.progress);
+        Some(Commit { progress, ..*commit })
+    });
+    let durable: Vec<_> = durable.collect();
+    let results =
+        if durable.is_empty() { Vec::new() } else { engine.store.commit(&durable).await? };
+    let mut results = results.into_iter();
+    let all = written.into_iter().filter_map(|written| match written {
+        Ok(_) => results.next(),
+        Err(error) => Some(Committed::Unknown(error)),
+    });
+    Ok(all.collect())
+}
+
+/// Like `OffsetStore::read`. If the overflow is lost, the result covers fewer records.
+pub(super) async fn read(engine: &Engine, key: &Key) -> Result<Option<Progress>, Error> {
+    let Some(stored) = engine.store.read(key).await? else { return Ok(None) };
+    Ok(Some(follow(engine, &stored).await?.unwrap_or(stored)))
+}
+
+/// The progress that `stored` points to; `None` if it has no pointer, or this consumer cannot find that progress.
+pub(super) async fn follow(engine: &Engine, stored: &Progress) -> Result<Option<Progress>, Error> {
+    match engine.options().progress_overflow.as_ref().zip(stored.overflow()) {
+        Some((overflow, pointer)) => {
+            in_time(engine, overflow, overflow.read(pointer).boxed()).await
+        }
+        None => Ok(None),
+    }
+}
+
+/// Commits overflowed progress again although it has not changed, so that retention does not delete it.
+pub(super) async fn rewrite_loop(engine: &Engine) {
+    let Some(overflow) = &engine.options().progress_overflow else { return };
+    loop {
+        sleep(engine, overflow.rewrite_every()).await;
+        engine.update(|state, effects| state.rewrite_overflow(effects));
+    }
+}
+
+async fn in_time<T>(
+    engine: &Engine,
+    overflow: &Overflow,
+    request: BoxFuture<'_, Result<T, Error>>,
+) -> Result<T, Error> {
+    match select(request, pin!(sleep(engine, ANSWER_WITHIN))).await {
+        Either::Left((result, _)) => result,
+        Either::Right(_) => Err(overflow
+            .error(ErrorKind::Timeout)
+            .with_hint(format!("no answer for {ANSWER_WITHIN:?}"))),
+    }
+}
