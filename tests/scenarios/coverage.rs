@@ -17,9 +17,21 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
     let ran_with = |feature| ran && scenario.has(feature);
     let applied =
         |policy| scenario.policy == policy && saw!(Event::Ended { rejected: Some(_), .. });
-    let noted = ["breaker", "isolation", "overflow", "retired letters", "takeover"];
+    let noted = [
+        "breaker",
+        "isolation",
+        "overflow",
+        "retired letters",
+        "takeover",
+        "tenant breaker",
+        "tenant isolation",
+        "postpone",
+    ];
     let seen = [
         ("extractor", ran && scenario.has_extractor()),
+        ("filter", ran && saw!(Event::Sent(id, _) if scenario.filters(*id))),
+        ("keep newest", ran_with(Feature::KeepNewest)),
+        ("tenant pause", scenario.has(Feature::TenantPauses) && saw!(Event::Paused(_, Some(_)))),
         ("slots", ran_with(Feature::Slots)),
         ("stream", ran_with(Feature::Stream)),
         ("leases", ran_with(Feature::Leases)),

@@ -18,7 +18,7 @@ use crate::logs::Logs;
 use crate::member::{self, Running};
 use crate::operator::Operator;
 use crate::oracle::Model;
-use crate::scenario::{Command, Feature, Handling, Id, Key, Scenario, Step};
+use crate::scenario::{Command, Feature, Handling, Id, KEYS_MAX, Key, Scenario, Step, tenant_of};
 use crate::world::World;
 
 /// A step or a wait that takes this long is a stall. It exceeds every timeout of the library.
@@ -192,7 +192,12 @@ impl Driver {
 
     fn pause(&self, key: Option<Key>) {
         for Running { member, handle, .. } in &self.members {
-            if key.map_or_else(|| handle.pause(), |key| handle.pause_group(key.to_string())) {
+            let changed = match (key, self.paused_tenant(key)) {
+                (_, Some(tenant)) => handle.pause_tenant(tenant).unwrap_or(false),
+                (Some(key), None) => handle.pause_group(key.to_string()),
+                (None, None) => handle.pause(),
+            };
+            for key in self.paused_with(key).into_iter().filter(|_| changed) {
                 self.world.record(Event::Paused(*member, key));
             }
         }
@@ -200,9 +205,27 @@ impl Driver {
 
     fn resume(&self, key: Option<Key>) {
         for Running { member, handle, .. } in &self.members {
-            self.world.record(Event::Resumed(*member, key));
-            key.map_or_else(|| handle.resume(), |key| handle.resume_group(key.to_string()));
+            for key in self.paused_with(key) {
+                self.world.record(Event::Resumed(*member, key));
+            }
+            match (key, self.paused_tenant(key)) {
+                (_, Some(tenant)) => handle.resume_tenant(tenant).unwrap_or(false),
+                (Some(key), None) => handle.resume_group(key.to_string()),
+                (None, None) => handle.resume(),
+            };
         }
+    }
+
+    /// The tenant that is paused in place of a key.
+    fn paused_tenant(&self, key: Option<Key>) -> Option<&'static str> {
+        let needs = [Feature::Tenants, Feature::TenantPauses];
+        key.filter(|_| needs.iter().all(|it| self.world.scenario.has(*it))).map(tenant_of)
+    }
+
+    /// All that a pause of `key` pauses.
+    fn paused_with(&self, key: Option<Key>) -> Vec<Option<Key>> {
+        let Some(tenant) = self.paused_tenant(key) else { return vec![key] };
+        (0..KEYS_MAX).filter(|key| tenant_of(*key) == tenant).map(Some).collect()
     }
 
     async fn issue(&mut self, command: Command) {

@@ -29,7 +29,7 @@ fn every_receipt_and_command_is_honoured() {
     let seeds = seeds(fixed.clone());
     // Another hundred seeds may miss a rare feature.
     let is_sample = seeds == fixed || seeds.end - seeds.start >= 1000;
-    for (feature, runs) in check(seeds, false) {
+    for (feature, runs) in check(seeds, |seed| Scenario::draw(seed, false).with_options()) {
         assert!(runs > 0 || !is_sample, "no run exercised: {feature}");
     }
 }
@@ -38,7 +38,7 @@ fn every_receipt_and_command_is_honoured() {
 fn seeds_that_found_rare_faults_pass() {
     // Redrives after a resize, abandoned replays, and a claim that commits nothing.
     for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {
-        check(seed..seed + 1, false);
+        check(seed..seed + 1, |seed| Scenario::draw(seed, false));
     }
 }
 
@@ -46,12 +46,12 @@ fn seeds_that_found_rare_faults_pass() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn every_receipt_and_command_is_honoured_on_kafka() {
-    check(seeds(0..4), true);
+    check(seeds(0..4), |seed| Scenario::draw(seed, true).with_options());
 }
 
 #[test]
 fn a_simulated_seed_replays_exactly() {
-    let scenarios = (0..).map(|seed| Scenario::draw(seed, false));
+    let scenarios = (0..).map(|seed| Scenario::draw(seed, false).with_options());
     for scenario in scenarios.filter(Scenario::is_simulated).take(5) {
         let history = || format!("{:?}", run(&scenario).events);
         assert!(history() == history(), "seed {} has two histories", scenario.seed);
@@ -71,13 +71,13 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 /// Runs the seeds, and returns in how many each feature had an effect.
-fn check(seeds: Range<u64>, kafka: bool) -> BTreeMap<&'static str, u64> {
+fn check(seeds: Range<u64>, draw: fn(u64) -> Scenario) -> BTreeMap<&'static str, u64> {
     let queue = Mutex::new(seeds.clone());
     let totals = Mutex::new((BTreeMap::<&str, u64>::new(), BTreeMap::<&str, Vec<u64>>::new()));
     let next = || queue.lock().expect("not poisoned").next();
     let work = || {
         while let Some(seed) = next() {
-            let scenario = Scenario::draw(seed, kafka);
+            let scenario = draw(seed);
             let outcome = run(&scenario);
             let mut totals = totals.lock().expect("not poisoned");
             for (feature, fired) in coverage::fired(&scenario, &outcome) {

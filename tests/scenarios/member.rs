@@ -11,13 +11,13 @@ use futures::{FutureExt, TryStreamExt};
 use procession::leases::{LeaseServer, LeaseWorker};
 use procession::{
     Budget, CircuitBreaker, Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Handle, Policy,
-    Retry, Turn, Warning,
+    Retry, TenantLimits, Turn, Warning,
 };
 use procession_slots::{Slots, SlotsOptions};
 
 use crate::history::{Event, Member};
 use crate::logs::{Logs, PROGRESS_BYTES_MAX};
-use crate::scenario::{Feature, Handling, Id, Key, OnFailure};
+use crate::scenario::{Feature, Handling, Id, Key, OnFailure, tenant_of};
 use crate::world::{KEY_HEADER, World, decode};
 
 /// Longer than any run, so that no turn is cancelled because the machine is slow.
@@ -92,6 +92,17 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
             Feature::SmallBudget => builder.budget(budget),
             Feature::LowConcurrency => builder.concurrency(2),
             Feature::ParkWhenFull => builder.park_when_full(Arc::clone(&logs.letters)),
+            Feature::Tenants => builder
+                .tenant("by number", |key| Some(tenant_of(key.as_str()?.parse().ok()?).into()))
+                .tenant_limits(TenantLimits::new().concurrency(2))
+                .tenant_limits_of("large", TenantLimits::new().weight(3).turns_per_second(100)),
+            Feature::Filter => {
+                let scenario = scenario.clone();
+                builder.filter(move |record| {
+                    !scenario.filters(decode(record.payload().expect("a payload")).0)
+                })
+            }
+            Feature::KeepNewest => builder.keep_newest(),
             Feature::Slots => {
                 let options = SlotsOptions::new().slots(3).budget(budget);
                 builder.executor(Slots::new(options.seed((scenario.seed, member as u64))))
@@ -104,6 +115,8 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
 
 fn note(world: &World, warning: &Warning) {
     match warning {
+        Warning::CircuitOpened { tenant: Some(_), .. } => world.fire("tenant breaker"),
+        Warning::TenantIsolated { .. } => world.fire("tenant isolation"),
         Warning::CircuitOpened { .. } => world.fire("breaker"),
         Warning::GroupIsolated { .. } => world.fire("isolation"),
         Warning::DeadLettersRetired { .. } => world.fire("retired letters"),
@@ -197,6 +210,10 @@ impl OpenTurn {
         };
         match handling {
             Some(Handling::TakesMs(ms)) => self.world.sleep_ms(ms).await,
+            Some(Handling::Fails(1..)) if self.world.scenario.has(Feature::Postpone) => {
+                self.world.fire("postpone");
+                return Err(Failure::postpone(Duration::from_millis(150)));
+            }
             Some(Handling::Fails(1..)) => return Err(Failure::transient("try again")),
             Some(Handling::Rejects(1..)) => {
                 self.rejected = Some(id);

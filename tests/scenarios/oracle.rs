@@ -148,7 +148,7 @@ impl<'a> Model<'a> {
     fn none_owed(&self, waits: impl Fn(Id, Key) -> bool) -> Result<(), Fault> {
         let owed =
             self.records.iter().filter(|(id, it)| it.need == Need::Must && !waits(**id, it.key));
-        let owed: Vec<_> = owed.map(|(id, _)| id).collect();
+        let owed: Vec<_> = owed.map(|it| it.0).filter(|id| !self.scenario.filters(**id)).collect();
         if owed.is_empty() {
             Ok(())
         } else {
@@ -207,6 +207,9 @@ impl<'a> Model<'a> {
     }
 
     fn check_allowed(&mut self, id: Id, version: Version, redriven: bool) -> Result<(), Fault> {
+        if self.scenario.filters(id) {
+            return Err(Fault::new("ran although filtered", format!("record {id}")));
+        }
         let record = self.record(id);
         record.failed = false;
         record.detached &= redriven;
@@ -228,6 +231,8 @@ impl<'a> Model<'a> {
         // After a release, parked successors run as redriven turns while the letters stay.
         let in_letter_order = redriven && self.scenario.policy == OnFailure::DeadLetter;
         let partition = |id| self.places.get(&id).map(|(partition, _)| *partition);
+        let replaces = self.scenario.has(Feature::KeepNewest) && !redriven;
+        let parks = matches!(self.scenario.policy, OnFailure::Park | OnFailure::Cascade);
         for (&other, record) in self.records.iter_mut().filter(|(_, it)| it.key == key) {
             let is_before = turn.iter().take_while(|it| it.0 != id).any(|it| it.0 == other);
             let is_ordered = match (record.detached, detached) {
@@ -236,7 +241,11 @@ impl<'a> Model<'a> {
                 (false, true) => false,
             };
             match record.need {
-                _ if is_before || !is_ordered => {}
+                _ if is_before || !is_ordered || self.scenario.filters(other) => {}
+                // It may still run, until its successor has succeeded.
+                Need::Must | Need::May if other < id && replaces && !(parks && record.failed) => {
+                    (record.need, record.succeeded, record.failed) = (Need::May, false, false);
+                }
                 Need::Must if other < id => {
                     return Err(Fault::new("overtaken", format!("record {other} by {id}")));
                 }
@@ -252,6 +261,12 @@ impl<'a> Model<'a> {
     fn turn_ended(&mut self, key: Key, done: &[Id], rejected: Option<Id>) {
         self.running.remove(&key);
         for id in done {
+            if self.scenario.has(Feature::KeepNewest) && !self.record(*id).detached {
+                let older = self.records.range_mut(..id).map(|(_, record)| record);
+                for record in older.filter(|it| it.key == key && it.need == Need::May) {
+                    record.need = if record.detached { Need::May } else { Need::Done };
+                }
+            }
             let record = self.record(*id);
             record.succeeded = true;
             if !matches!(record.need, Need::Never(_)) {

@@ -10,6 +10,16 @@ pub(crate) type Id = u16;
 /// An ordering key.
 pub(crate) type Key = u8;
 
+pub(crate) const KEYS_MAX: Key = 12;
+
+pub(crate) const fn tenant_of(key: Key) -> &'static str {
+    match key {
+        1 => "small",
+        4 | 8 => "medium",
+        _ => "large",
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
     pub(crate) seed: u64,
@@ -42,6 +52,14 @@ pub(crate) enum Feature {
     ParkWhenFull,
     /// The progress has a small size limit, and an overflow log.
     Overflow,
+    /// Keys belong to three tenants with tight limits.
+    Tenants,
+    /// Pausing a key pauses its tenant.
+    TenantPauses,
+    /// The handler postpones a record in place of failing transiently.
+    Postpone,
+    Filter,
+    KeepNewest,
     Retention,
     Slots,
     Stream,
@@ -136,14 +154,9 @@ impl Scenario {
             features.retain(|feature| !matches!(feature, Retention | Sharing));
             features.insert(Kafka);
         }
-        // A generator of its own keeps the steps of each seed.
-        let overflows = Rng::with_seed(seed ^ (13 << 32)).u8(..5) == 0;
-        if overflows && !kafka && !features.contains(&Sharing) {
-            features.insert(Overflow);
-        }
         let partitions = if features.contains(&EventIds) { 1 } else { random.u32(1..4) };
         let mut scenario = Self { seed, partitions, policy, features, steps: vec![Step::Start] };
-        let keys = pick(&mut random, &[1, 2, 3, 5, 12]);
+        let keys = pick(&mut random, &[1, 2, 3, 5, KEYS_MAX]);
         let resizes = random.u8(..3) == 0;
         let mut author = Author { random, keys, resizes, sent: Vec::new(), count: partitions };
         for _ in 0..author.random.u8(10..50) {
@@ -151,6 +164,27 @@ impl Scenario {
             scenario.steps.extend(steps);
         }
         scenario
+    }
+
+    /// Adds the features that do not affect the steps.
+    pub(crate) fn with_options(mut self) -> Self {
+        use Feature::*;
+        let mut random = Rng::with_seed(self.seed ^ (13 << 32));
+        let options = [
+            (Overflow, 5, !self.has(Kafka) && !self.has(Sharing)),
+            (Tenants, 3, !self.has(Slots)),
+            (Postpone, 4, true),
+            (Filter, 5, true),
+            (KeepNewest, 8, !self.has(Slots) && !self.has(Batches)),
+        ];
+        let drawn = options.into_iter().filter(|(_, n, fits)| random.u8(..*n) == 0 && *fits);
+        self.features.extend(drawn.map(|(feature, ..)| feature));
+        self.features.extend((self.has(Tenants) && random.bool()).then_some(TenantPauses));
+        self
+    }
+
+    pub(crate) fn filters(&self, id: Id) -> bool {
+        self.has(Feature::Filter) && id % 4 == 3
     }
 
     pub(crate) fn has(&self, feature: Feature) -> bool {

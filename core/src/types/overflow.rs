@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(isolated.others, Progress::at(whole.next).and([Offset::new(20)]));
         // Neither a writer that preserves the mark nor one that rewrites it leaves a pointer.
         assert_eq!(small.and([Offset::new(12)]).overflow(), None);
-        assert_eq!(small.and_records([(Offset::new(12), None)]).overflow(), None);
+        assert_eq!(small.and_records([(Offset::new(12), None)], None).overflow(), None);
     }
 
     #[test]

@@ -174,7 +174,7 @@ fn redrive_of_paused_tenant(now: Instant) -> State {
         None,
     );
     let letters = vec![(Offset::new(1), Letter::read(&stored(1, letter)).unwrap())];
-    assert!(state.schedule_redrive(&job, letters, HashMap::new(), now, effects));
+    state.schedule_redrive(&job, letters, HashMap::new(), now, effects);
     state
 }
 
