@@ -35,6 +35,7 @@ mod reporting;
 mod resize;
 mod room;
 mod seek;
+mod selection;
 #[cfg(feature = "tower")]
 mod service;
 #[cfg(feature = "serde")]
@@ -44,5 +45,6 @@ mod status;
 #[cfg(all(feature = "memory", feature = "serde"))]
 mod status_json;
 mod stream;
+mod tenants;
 mod timeouts;
 mod turns;

@@ -28,10 +28,15 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         let mut before: Vec<_> = (0..500_000).map(|_| random.u8(..)).collect();
         before.extend([0; 3 * BYTES_MAX]);
-        let after = [&before[..9_000], b"inserted", &before[9_000..]].concat();
-        let (old, new): (Vec<_>, Vec<_>) = (split(&before).collect(), split(&after).collect());
-        assert_eq!(new.concat(), after);
-        assert!(new.len() > 100 && new.iter().all(|chunk| chunk.len() <= BYTES_MAX));
-        assert!(new.iter().filter(|chunk| !old.contains(chunk)).count() <= 3);
+        let old: Vec<_> = split(&before).collect();
+        let changed = |at: usize| {
+            let after = [&before[..at], b"inserted", &before[at..]].concat();
+            let new: Vec<_> = split(&after).collect();
+            assert_eq!(new.concat(), after);
+            assert!(new.len() > 100 && new.iter().all(|chunk| chunk.len() <= BYTES_MAX));
+            new.iter().filter(|chunk| !old.contains(chunk)).count()
+        };
+        // It takes a random number of chunks until the cuts agree again.
+        assert!((1..=20).map(|n| changed(n * 9_000)).sum::<usize>() <= 20 * 3);
     }
 }

@@ -82,7 +82,10 @@ fn every_wait_is_explained_and_is_not_counted_as_running() {
             state.end_turn(running.done(), now, &mut Effects::default());
         }
         let redrive = (wait == Wait::Tenant).then_some(Wait::Redrive);
-        assert!(state.waits.of(&scope("a")).eq(redrive.into_iter().chain([wait])), "{wait:?}");
+        assert_eq!(
+            Vec::from_iter(state.waits.of(&scope("a"))),
+            Vec::from_iter(redrive.into_iter().chain([wait]))
+        );
         let explain = state.explain(&"a".into(), &[], now).unwrap();
         assert_eq!((explain.state, explain.attempts), (group_state, attempts), "{wait:?}");
         let times = (now, Timestamp::default());
