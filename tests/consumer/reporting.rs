@@ -161,10 +161,19 @@ fn a_partition_with_too_many_holes_is_reported() {
     let world = Virtual::new();
     let handler =
         async |turn: Turn| (turn.offset().get() % 2 == 1).then_some(()).ok_or_else(long_back_off);
-    run_during(&world, filled(&world, 34_000, 34_000), handler, async |_| {
-        world.sleep(ms(1_000)).await;
-    });
+    let builder = filled(&world, 34_000, 34_000).isolated_groups_max(0);
+    run_during(&world, builder, handler, async |_| world.sleep(ms(1_000)).await);
     assert_logged(1, &["WARN", "reading is paused"]);
+}
+
+#[test]
+fn failing_groups_of_one_record_are_isolated_before_their_holes_stop_a_partition() {
+    let world = Virtual::new();
+    let handler =
+        async |turn: Turn| (turn.offset().get() % 2 == 1).then_some(()).ok_or_else(long_back_off);
+    let builder = filled(&world, 40_000, 40_000);
+    let summary = run_during(&world, builder, handler, async |_| world.sleep(ms(1_000)).await);
+    assert_eq!(summary.records_done, 20_000);
 }
 
 #[test]

@@ -151,10 +151,6 @@ fn noisy(partitions: u32) -> Site {
     Site::new(partitions).with("noisy", 6_000, 12_000)
 }
 
-async fn state_of(handle: &Handle, key: &str) -> GroupCondition {
-    handle.explain_group(key).await.unwrap()[0].state
-}
-
 #[test]
 fn a_tenant_at_its_concurrency_limit_delays_no_other_and_spends_no_attempts() {
     for bytes_max in [usize::MAX, KAFKA_BYTES] {
@@ -163,8 +159,10 @@ fn a_tenant_at_its_concurrency_limit_delays_no_other_and_spends_no_attempts() {
         let builder =
             || site.builder().progress_bytes_max(bytes_max).tenant_limits_of("acme", limit);
         let summary = site.run(builder(), async |handle| {
+            // With a size limit, the read-ahead grows at the first check for lagging groups.
+            site.sleep(60).await;
             site.expect_quiet_is_prompt().await;
-            let group = handle.explain_group("acme/150").await.unwrap().remove(0);
+            let group = handle.explain_group("acme/200").await.unwrap().remove(0);
             assert_eq!(
                 (group.state, group.tenant),
                 (GroupCondition::TenantLimit, Some("acme".into()))
@@ -251,10 +249,11 @@ fn a_paused_tenant_starts_nothing_and_blocks_no_partition() {
         site.sleep(3_000).await;
         site.expect_quiet_is_prompt().await;
         assert_eq!((site.calls("noisy").started, handle.health().problems), (started, vec![]));
-        // The first is in memory, and the second only in the log.
-        for key in ["noisy/100", "noisy/5999"] {
-            assert_eq!(state_of(handle, key).await, GroupCondition::Paused, "{key}");
-        }
+        let explain = async |key| handle.explain_group(key).await.unwrap().remove(0);
+        assert_eq!(explain("noisy/100").await.state, GroupCondition::Paused);
+        let in_log = explain("noisy/5999").await;
+        assert_eq!(in_log.state, GroupCondition::NotFetched);
+        assert_eq!(in_log.waits_for.unwrap().state, GroupCondition::Paused);
         let status = handle.status().await;
         assert_eq!((status.paused_tenants, status.tenants[0].isolated), (vec!["noisy".into()], 2));
         assert!(handle.resume_tenant("noisy").unwrap());
@@ -276,7 +275,7 @@ fn an_outage_of_one_tenant_opens_only_its_breaker_and_parks_nothing() {
         let tenant = handle.status().await.tenants.remove(0);
         assert_eq!(
             (tenant.state, tenant.circuit_error),
-            (TenantState::CircuitOpen, Some("502".into()))
+            (TenantState::CircuitOpen, Some("transient failure: 502".into()))
         );
         assert!(!handle.is_circuit_open() && handle.health().problems.is_empty());
         assert!(site.calls("noisy").started < 3_100);
@@ -407,12 +406,18 @@ fn a_resize_keeps_the_order_of_an_isolated_tenant_and_delays_no_other() {
 }
 
 #[test]
-fn a_seek_replaces_the_cursor_of_a_tenant_and_a_skip_is_refused() {
+fn a_skip_and_a_seek_apply_to_the_backlog_of_an_isolated_tenant() {
     let site = noisy(1);
     site.isolate(site.builder());
     let offsets = SubscriptionOffsets::new("test", site.log.clone(), site.store.clone());
     let skip = offsets.skip(Partition::new(0), Offset::new(11_000));
-    assert_eq!(site.world.block_on(skip.execute()).unwrap_err().kind(), ErrorKind::Unsupported);
+    assert!(!site.world.block_on(skip.execute()).unwrap().was_finished);
+    site.isolate(site.builder());
+    site.world.block_on(site.builder().until_end().run_local(|turn| site.handle(turn))).unwrap();
+    assert_eq!(site.effects.assert_ordered_and_complete(12_039), 0);
+
+    site.world.block_on(site.send("noisy", 5_000, 10_000));
+    site.isolate(site.builder());
     site.world.block_on(offsets.seek(SeekTo::Earliest).execute()).unwrap();
     let before = site.effects.len();
     assert_eq!(site.finish(site.builder()), before);

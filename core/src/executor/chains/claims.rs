@@ -213,6 +213,14 @@ impl Claims {
         }
     }
 
+    /// Like [`check_credit`](Self::check_credit), and also if the pool would allow the claim to hold more.
+    pub(super) fn check_allowance(&mut self, slot: u32) {
+        self.check_credit(slot);
+        if self.live(slot).is_some_and(|live| live.may_hold_more(&self.pool)) {
+            self.force_credit(slot);
+        }
+    }
+
     fn queue_credit(&mut self, slot: u32) {
         let it = &mut self.slots[slot as usize];
         let Some(live) = &mut it.live else { return };

@@ -71,10 +71,7 @@ impl Chains {
         if self.aside != 0 {
             self.resume_aside(slot, now);
         }
-        self.claims.check_credit(slot);
-        if self.claims.live(slot).is_some_and(|live| live.may_hold_more(self.claims.pool())) {
-            self.claims.force_credit(slot);
-        }
+        self.claims.check_allowance(slot);
     }
 
     #[inline]

@@ -115,7 +115,7 @@ impl Chains {
     ) -> Option<Nanos> {
         self.claims.live(slot).filter(|live| !live.draining)?;
         // Other claims may have freed some of the budget.
-        self.claims.check_credit(slot);
+        self.claims.check_allowance(slot);
         let (live, claims) = (self.claims.live(slot)?, &self.claims);
         // A claim with ready groups gets no more than an equal share.
         let share = if is_busy && live.ready > 0 { claims.pool().share() } else { Budget::MAX };

@@ -119,9 +119,7 @@ fn consume(
     if role.isolates() {
         builder = builder.budget(Budget::new(random.u64(24..96), 1 << 20));
     }
-    if role.kind == Kind::Batches {
-        builder = builder.batch(16, ms(2));
-    }
+    builder = role.kind.configure(builder);
     let plant = life.plant.filter(|_| role.kind == Kind::Handlers);
     if !matches!(plant, Some(Plant::Unfenced)) {
         builder = builder.fence(sink);

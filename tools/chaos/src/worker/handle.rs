@@ -20,6 +20,7 @@ pub(crate) enum Mood {
     /// Holds its thread for so long.
     Blocks(Duration),
     Fails,
+    Postpones,
     /// What becomes of the record is a matter of policy.
     FailsForGood,
     Panics,
@@ -43,7 +44,8 @@ impl Mood {
             600..900 => Self::Waits(slow * random.u32(1..4)),
             900..920 => Self::Waits(ms(random.u64(20..150))),
             920..935 => Self::Blocks(ms(random.u64(1..10))),
-            935..985 if attempt <= ATTEMPTS_BAD => Self::Fails,
+            935..945 => Self::Postpones,
+            945..985 if attempt <= ATTEMPTS_BAD => Self::Fails,
             985..999 if attempt <= ATTEMPTS_BAD => Self::Panics,
             _ => Self::Quick,
         }
@@ -111,6 +113,7 @@ impl Hands {
             Mood::Quick | Mood::Waits(_) => {}
             Mood::Blocks(time) => std::thread::sleep(time),
             Mood::Fails => return Err(Failure::transient("planned to fail")),
+            Mood::Postpones => return Err(Failure::postpone(Duration::from_millis(20))),
             Mood::FailsForGood => return Err(Failure::permanent("planned to fail for good")),
             Mood::Panics => std::panic::panic_any(PLANNED),
         }

@@ -13,7 +13,7 @@ use futures::future::{Either, select};
 use futures::{FutureExt, StreamExt};
 use procession_core::{
     BoxError, BoxFuture, Budget, ConsumerBuilder, Deliveries, Delivery, Error, ErrorKind, Handle,
-    Letters, Retry, Turn,
+    Letters, Retry, TenantLimits, Turn,
 };
 use procession_tokio::Tokio;
 
@@ -41,6 +41,21 @@ impl Kind {
             Self::Streams => "streams",
             Self::Batches => "batches",
             Self::Blocking => "blocking",
+        }
+    }
+
+    /// Adds the settings that all members of such a subscription share.
+    pub(crate) fn configure(self, builder: ConsumerBuilder) -> ConsumerBuilder {
+        match self {
+            Self::Handlers => builder,
+            // The tenant of the cold groups lags at its limit, so that it is isolated.
+            Self::Streams => builder
+                .tenant("prefix", |key| Some(key.as_str()?.split_once('-')?.0.into()))
+                .tenant_limits_of("cold", TenantLimits::new().concurrency(3)),
+            Self::Batches => builder
+                .batch(16, Duration::from_millis(2))
+                .filter(|record| record.payload().is_none_or(|it| it.len() % 8 > 0)),
+            Self::Blocking => builder.keep_newest(),
         }
     }
 }
@@ -169,9 +184,7 @@ fn settings(
         // The lagging group fills this within a fraction of a second.
         builder = builder.budget(Budget::new(random.u64(24..96), 1 << 20));
     }
-    if kind == Kind::Batches {
-        builder = builder.batch(16, ms(2));
-    }
+    builder = kind.configure(builder);
     if random.bool() {
         builder = builder.runtime(Tokio::from(world.tokio.handle().clone())).workers(2);
     }

@@ -164,7 +164,8 @@ fn redrive_of_paused_tenant(now: Instant) -> State {
     options.tenant = Some(TenantRule::new("key".into(), Arc::new(|key| Some(key.clone()))));
     let (state, effects) =
         (state_at(options, Progress::default(), None, now), &mut Effects::default());
-    let (mut state, job) = redriving(fail_first(state, now), now);
+    let (mut state, mut job) = redriving(fail_first(state, now), now);
+    state.scan_step(&mut job);
     state.set_tenant_paused(&"a".into(), true, now, effects);
     let source = stored(0, Record::new("a", ""));
     let letter = Letter::write(
