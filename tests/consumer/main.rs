@@ -20,6 +20,7 @@ mod fairness;
 mod file_resize;
 mod handling;
 mod hangs;
+mod independence;
 mod isolation;
 mod large_records;
 mod observed;

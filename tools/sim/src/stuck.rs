@@ -14,7 +14,6 @@ pub(crate) struct Stuck(Mutex<State>);
 #[derive(Default)]
 struct State {
     released: bool,
-    has_failed: bool,
     turns: Vec<Waker>,
     progress: BTreeMap<(Arc<str>, Partition), Progress>,
 }
@@ -41,15 +40,6 @@ impl Stuck {
         self.lock().released = true;
         let turns = std::mem::take(&mut self.lock().turns);
         turns.into_iter().for_each(Waker::wake);
-    }
-
-    /// A record of the group went to the policy, or the group was parked.
-    pub(crate) fn note_failure(&self) {
-        self.lock().has_failed = true;
-    }
-
-    pub(crate) fn has_failed(&self) -> bool {
-        self.lock().has_failed
     }
 
     /// The store holds this progress.

@@ -140,11 +140,6 @@ impl World {
             Warning::GroupIsolated { .. } => self.counters.count(|c| c.isolations += 1),
             Warning::GroupRejoined { .. } => self.counters.count(|c| c.rejoins += 1),
             Warning::CircuitOpened { .. } => return self.counters.count(|c| c.circuit_opens += 1),
-            Warning::Failed { group, .. } | Warning::GroupParked { group, .. }
-                if Stuck::is_group(group.as_ref()) =>
-            {
-                return self.stuck.note_failure();
-            }
             _ => return,
         }
         if self.plan.lag.attracts_faults && self.random().bool() {

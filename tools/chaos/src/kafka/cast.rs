@@ -80,6 +80,11 @@ pub(super) fn letters_of(run: &str) -> String {
 /// Its partitions: fewer than any topic may come to have, so that some lie beside each other.
 pub(super) const PARTITIONS_OF_LETTERS: i32 = 2;
 
+/// The topic for progress that exceeds its size limit.
+pub(super) fn overflow_of(run: &str) -> String {
+    format!("{run}-overflow")
+}
+
 /// A subscription, and how its members consume.
 #[derive(Debug)]
 pub(super) struct Role {

@@ -13,7 +13,7 @@ use procession_core::{BoxError, Budget, ErrorKind, Producer, Record, Retry};
 use procession_kafka::{KafkaLog, KafkaOptions};
 use procession_ordercheck::Recorder;
 
-use super::cast::{HEARTBEAT, Player, Role, SESSION, Topic, letters_of};
+use super::cast::{HEARTBEAT, Player, Role, SESSION, Topic, letters_of, overflow_of};
 use crate::clock;
 use crate::joint::member_name;
 use crate::sink::Client;
@@ -120,6 +120,10 @@ fn consume(
         builder = builder.budget(Budget::new(random.u64(24..96), 1 << 20));
     }
     builder = role.kind.configure(builder);
+    if role.kind == Kind::Streams {
+        let overflow = connect(life, &overflow_of(&life.run), |options| options);
+        builder = builder.progress_bytes_max(256).progress_overflow(overflow);
+    }
     let plant = life.plant.filter(|_| role.kind == Kind::Handlers);
     if !matches!(plant, Some(Plant::Unfenced)) {
         builder = builder.fence(sink);

@@ -27,7 +27,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use procession_core::{BoxError, Letters};
 
 use self::broker::{Broker, Reached};
-use self::cast::{PARTITIONS_OF_LETTERS, Player, ROLES, Role, Topic, letters_of};
+use self::cast::{PARTITIONS_OF_LETTERS, Player, ROLES, Role, Topic, letters_of, overflow_of};
 pub(crate) use self::life::{Life, live};
 use self::life::{Plant, options};
 use self::operator::Operator;
@@ -131,6 +131,7 @@ impl<'a> Run<'a> {
             broker.create(&topic.of(&name), topic.partitions(), topic.properties())?;
         }
         broker.create(&letters_of(&name), PARTITIONS_OF_LETTERS, &[])?;
+        broker.create(&overflow_of(&name), 1, &[])?;
         let letters = options(&broker.addresses, &letters_of(&name)).connect_blocking()?;
         let mut stage = Stage::new(folder, seed)?;
         stage.arguments = vec![format!("--brokers={}", broker.addresses), format!("--run={name}")];

@@ -87,12 +87,10 @@ impl Run {
         Ok(())
     }
 
-    /// Whether the stuck group may delay others: it has dead letters, so a redrive of all groups waits for its turn,
-    /// or its one record is all that its partition can hold.
+    /// Whether the stuck group may delay others, because its one record is all that its partition can hold.
     fn is_delay_documented(&self) -> bool {
         let is_single = |it: &PartitionExplain| it.stall.is_some() && it.held.records == 1;
-        let has_letters = self.node.as_ref().is_some_and(|node| node.letters.is_some());
-        (has_letters && self.world.stuck.has_failed()) || self.stalls().iter().any(is_single)
+        self.stalls().iter().any(is_single)
     }
 
     /// Why the owned partitions are not read further.

@@ -1,7 +1,6 @@
 //! The cases that a barrier which samples once, or samples the wrong offset, would miss.
 
 use std::ops::Range;
-use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use procession_core::{Budget, ConsumerBuilder, ErrorKind, Letters, Log, Policy, Record, SeekTo};
@@ -184,7 +183,7 @@ fn a_hot_key_in_the_parent_holds_no_other_key_at_the_barrier() {
     let member = topic.start(topic.builder());
     wait("the hot key", || !topic.done(&hot).is_empty());
     topic.grow(2);
-    let (started, producer) = (Instant::now(), topic.log().producer());
+    let producer = topic.log().producer();
     let others: Vec<_> = (0..100).map(|number| format!("other{number}")).collect();
     let records = others.iter().map(|key| Record::new(key.clone(), "0"));
     let records = records.chain([Record::new(hot.clone(), "3000")]);
@@ -192,8 +191,7 @@ fn a_hot_key_in_the_parent_holds_no_other_key_at_the_barrier() {
     let partitions = sends.into_iter().map(|it| block_on(it).unwrap().partition.get());
     assert!(partitions.sum::<u32>() > 20, "the new partition is not used");
     wait("the other keys", || others.iter().all(|key| topic.done(key) == [0]));
-    println!("the other keys took {:?}", started.elapsed());
-    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
+    assert!(topic.done(&hot).len() < 1_500);
     topic.seen().slow = None;
     assert_done(&topic, &hot, &(0..=3_000).collect::<Vec<_>>());
     member.leave();
