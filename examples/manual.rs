@@ -39,6 +39,9 @@ mod manual {
     #[doc = include_str!("../docs/hot-keys.md")]
     struct HotKeys;
 
+    #[doc = include_str!("../docs/tenants.md")]
+    struct Tenants;
+
     #[cfg(unix)]
     #[doc = include_str!("../docs/leases.md")]
     struct Leases;

@@ -50,7 +50,8 @@ fn file_log(path: &std::path::Path) -> (Arc<dyn Log>, Box<dyn Fn() -> ConsumerBu
 fn topic(name: &str) -> (Arc<dyn Log>, Box<dyn Fn() -> ConsumerBuilder>) {
     let brokers = std::env::var("PROCESSION_KAFKA").expect("run under scripts/kafka");
     let name = format!("independence-{name}-{:x}", fastrand::u64(..));
-    let options = procession::KafkaLog::connect(brokers, &name).create(1, 1);
+    let options =
+        procession::KafkaLog::connect(brokers, &name).create(std::num::NonZero::<u32>::MIN, 1);
     let options = options.topic_config("retention.ms", "-1").growth_barrier(1);
     let log = options.connect_blocking().unwrap();
     (Arc::new(log.clone()), Box::new(move || log.subscribe(name.as_str())))

@@ -14,6 +14,7 @@ use procession::{
 use procession_memory::{MemoryLog, MemoryStore};
 
 use crate::common::{builder, ms, progress_of, run_during};
+use crate::support::hooked::{Call, Hooked};
 use crate::support::{Effects, Virtual, fill};
 
 /// About what fits into Kafka's commit metadata.
@@ -387,6 +388,22 @@ fn parked_groups_of_an_isolated_tenant_are_redriven_in_order_and_within_its_limi
     site.tenants.take();
     assert_eq!(site.finish(builder().tenant_limits(TenantLimits::new().concurrency(2))), 0);
     assert_eq!(site.calls("noisy").running_max, 2);
+}
+
+#[test]
+fn cursors_are_not_used_after_a_member_without_them_has_retired_letters() {
+    let (site, parked) = (noisy(1), MemoryLog::new(1));
+    site.failure.set(|key| key.starts_with("parked").then(|| Failure::permanent("closed")));
+    let builder = || site.builder().on_exhausted(Policy::park(parked.clone()));
+    for _ in 0..2 {
+        site.world.block_on(site.send("parked", 1, 1));
+        site.isolate(builder());
+    }
+    let store = Hooked::new(site.store.clone()).before(Call::Commit, std::future::pending);
+    let other = ConsumerBuilder::new("test", site.log.clone(), store).runtime(site.world.clone());
+    let run = other.on_exhausted(Policy::park(parked.clone())).run_local(|turn| site.handle(turn));
+    drop(site.world.block_on(select(Box::pin(run), Box::pin(site.sleep(1_000)))));
+    assert_eq!((site.finish(builder()), site.discards()), (40, 1));
 }
 
 #[test]

@@ -129,7 +129,8 @@ pub(crate) struct Reconciler {
 
 impl Reconciler {
     pub(crate) fn new(progress: &Progress, log: LogName) -> Result<Self, Error> {
-        let marks = Marks::from_bytes(&progress.marks)?;
+        let marks =
+            Marks::from_bytes(&progress.with_real_epochs().as_ref().unwrap_or(progress).marks)?;
         let mut checkpoint = marks.checkpoints.iter().flatten().find(|c| c.log == log).copied();
         let expects_held = marks.letters.contains(&log);
         if let Some(outdated) =

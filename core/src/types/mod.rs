@@ -13,6 +13,7 @@ mod marks;
 mod one_or_many;
 mod overflow;
 mod progress;
+mod raised_epochs;
 mod ranges;
 mod record;
 mod tenant;

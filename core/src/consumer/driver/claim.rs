@@ -106,10 +106,17 @@ async fn claim(
                  subscription with `OffsetStore::forget`"
             )));
         }
-        let has_overflow = !is_outdated
+        let mut may_be_outdated = !is_outdated
             && config.options.progress_overflow.is_some()
             && progress.overflow().is_some();
         progress = overflowed::restore(&engine, partition, progress, is_outdated, wanted).await?;
+        if let Some(plain) = progress.with_real_epochs() {
+            may_be_outdated |= !is_outdated && plain.isolated().is_some();
+            progress = match is_outdated {
+                true => cursors::discard(&engine, partition, &plain, overflowed::OUTDATED),
+                false => plain,
+            };
+        }
         let mut keys;
         (progress, keys) = cursors::check(&engine, partition, &progress, wanted).await?;
         let mut highest = epoch;
@@ -120,9 +127,9 @@ async fn claim(
         let mut conflict = (highest > epoch).then_some(highest);
         if conflict.is_none() && !engine.loaders.is_empty() {
             match load_indexes(&engine, claim, &key, &progress).await? {
-                // A member that could not use the overflow may have retired letters of the records that it covers.
+                // A member that could not use the cursors may have retired letters of the records that they cover.
                 Indexes::Loaded(indexes)
-                    if has_overflow && indexes.iter().any(|it| it.is_ahead) =>
+                    if may_be_outdated && indexes.iter().any(|it| it.is_ahead) =>
                 {
                     (is_outdated, conflict) = (true, Some(epoch));
                 }

@@ -10,6 +10,9 @@ use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::types::{PartitionId, Progress};
 
+pub(super) const OUTDATED: &str =
+    "a member has finished dead letters since, and ended before its first commit";
+
 /// Returns progress without a pointer. `is_outdated`: dead letters have been finished since it was committed.
 pub(super) async fn restore(
     engine: &Engine,
@@ -26,7 +29,7 @@ pub(super) async fn restore(
     let why = if stored.overflow().is_none() {
         return Ok(stored);
     } else if is_outdated {
-        "a member has finished dead letters since, and ended before its first commit"
+        OUTDATED
     } else if engine.options().progress_overflow.is_none() {
         "they are in an overflow log, and this consumer uses no `progress_overflow`"
     } else {

@@ -90,6 +90,8 @@ impl State {
             }
         };
         let progress = self.claimed.with_digest(partition, progress, fits);
+        let has_overflow = self.config.options.progress_overflow.is_some();
+        let progress = progress.with_raised_epochs(has_overflow).filter(fits).unwrap_or(progress);
         Some(Snapshot { claim, key: Arc::clone(self.assignment.key(partition)?), progress })
     }
 
@@ -102,8 +104,10 @@ impl State {
         effects: &mut Effects,
     ) {
         let Snapshot { claim, progress, .. } = snapshot;
+        let (overflows, restored) =
+            (self.config.options.overflows(progress), progress.with_real_epochs());
+        let progress = restored.as_ref().unwrap_or(progress);
         let plain = self.claimed.committed(claim.partition, progress);
-        let overflows = self.config.options.overflows(progress);
         let progress = plain.as_ref().unwrap_or(progress);
         if self.assignment.owns(*claim) {
             self.claimed.set_overflowed(claim.partition, overflows.then_some(progress));
