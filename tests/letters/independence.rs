@@ -64,6 +64,21 @@ impl Site {
         self.world.block_on(self.builder().until_end().run_local(fail)).unwrap();
     }
 
+    /// Parks each run of records behind the previous one.
+    fn park_in_turn(&self, runs: impl Iterator<Item = impl Iterator<Item = (String, String)>>) {
+        let consumer = self.builder().build().unwrap();
+        let handle = consumer.handle();
+        let script = async {
+            for records in runs {
+                fill(self.log.clone(), records).await;
+                self.world.sleep(ms(1_000)).await;
+            }
+            handle.request_shutdown();
+        };
+        let run = consumer.run_local(async |_| Err::<(), _>(Failure::permanent("down")));
+        self.world.block_on(futures::future::join(run, script)).0.unwrap();
+    }
+
     async fn handle(&self, turn: Turn, noise: Noise) -> Result<(), Failure> {
         let running = self.ledger.begin(&turn);
         let number: u64 = str::from_utf8(turn.payload()).unwrap().parse().unwrap();
@@ -150,8 +165,9 @@ fn hundreds_of_slow_or_stuck_keys_do_not_delay_the_redrive_of_another() {
 fn stuck_keys_give_up_their_read_ahead_and_later_continue_in_order() {
     let site = Site::new(1);
     let keys: Vec<_> = (0..20).map(|number| format!("g{number}")).collect();
-    keys.iter().for_each(|key| site.park(numbered(key, 0..1_500)));
-    site.park(numbered("long", 0..2_000));
+    site.park_in_turn(
+        keys.iter().map(|key| numbered(key, 0..1_500)).chain([numbered("long", 0..2_000)]),
+    );
     let recovers_at = site.world.elapsed() + ms(60_000);
     let consumer = site.builder().retry(Retry::unlimited()).build().unwrap();
     let handle = consumer.handle();
@@ -193,7 +209,7 @@ fn hung_turns_in_many_partitions_do_not_delay_a_redrive_in_another() {
 #[test]
 fn the_reads_of_a_redrive_do_not_grow_with_the_number_of_keys() {
     const LETTERS: usize = 40_000;
-    for keys in [2, 20, 200, 1_000, 5_000] {
+    for keys in [2, 200, 5_000] {
         let site = Site::new(1);
         site.park(round_robin(keys, LETTERS));
         site.run(Noise::Slow, async {

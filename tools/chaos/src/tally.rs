@@ -31,6 +31,7 @@ pub(crate) struct Tally {
     pub(crate) isolations: u64,
     /// Cursors that were gone from the next one.
     pub(crate) rejoins: u64,
+    pub(crate) commits_with_tenants: u64,
     /// Claims of a partition whose last successful commit had cursors.
     pub(crate) claims_with_cursors: u64,
     /// The groups with a cursor in that commit.
@@ -112,6 +113,7 @@ impl Tally {
                 self.isolations += HashSet::difference(&now, before).count() as u64;
                 self.rejoins += before.difference(&now).count() as u64;
                 *before = now;
+                self.commits_with_tenants += u64::from(isolated.is_some_and(|it| it.tenants > 0));
             }
             Event::Own { sub, partition, .. } => {
                 let cursors = self.cursors.get(&(sub.clone(), *partition));

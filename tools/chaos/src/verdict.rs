@@ -119,7 +119,7 @@ impl fmt::Display for Verdict {
             f,
             " events={} groups={} turns={} handoffs={} retries={} panics={} released={} \
              cancelled={} removed={} redriven={} trimmed={} missing={} unseen={} anomalies={} failures={} \
-             isolations={} rejoins={} claims_with_cursors={}",
+             commits_with_tenants={} isolations={} rejoins={} claims_with_cursors={}",
             self.sum(|judged| judged.report.counts.events),
             self.sum(|judged| judged.report.counts.groups),
             self.sum(|judged| judged.report.counts.turns),
@@ -135,6 +135,7 @@ impl fmt::Display for Verdict {
             self.sum(|judged| judged.difference.unseen),
             self.sum(|judged| judged.report.anomalies.len() as u64),
             done.failures.len(),
+            self.sum(|judged| judged.tally.commits_with_tenants),
             self.sum(|judged| judged.tally.isolations),
             self.sum(|judged| judged.tally.rejoins),
             self.sum(|judged| judged.tally.claims_with_cursors),

@@ -18,6 +18,8 @@ pub struct Isolated {
     pub cursors: Vec<(u64, i64)>,
     /// The start of the groups' names that is not part of their keys.
     pub prefix: String,
+    /// The number of isolated tenants. If there are any, more records are finished than the other fields say.
+    pub tenants: i64,
 }
 
 impl Isolated {

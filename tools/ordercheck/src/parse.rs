@@ -213,7 +213,8 @@ impl Fields {
     fn exact_progress(&mut self) -> Result<Isolated, Fault> {
         let next = self.int("o")?;
         let prefix = self.maybe_text("prefix")?.unwrap_or_default();
-        let mut isolated = Isolated { next, done: self.done(next)?, cursors: Vec::new(), prefix };
+        let (done, tenants) = (self.done(next)?, self.maybe_int("tenants")?.unwrap_or(0));
+        let mut isolated = Isolated { next, done, cursors: Vec::new(), prefix, tenants };
         let Value::Array(cursors) = self.need("cursors")? else {
             return Err(("cursors", "cursors is not an array".into()));
         };

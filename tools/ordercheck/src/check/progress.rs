@@ -107,6 +107,8 @@ impl Checker {
                 || (progress.isolated.is_none() && before.isolated.is_none());
             let offset = if by_offset {
                 progress.regress(&before)
+            } else if progress.isolated.as_ref().is_some_and(|it| it.tenants > 0) {
+                None
             } else {
                 self.uncovered(partition, &before, &progress)
             };

@@ -124,6 +124,9 @@ impl Line<'_> {
         if !isolated.prefix.is_empty() {
             self.text("prefix", &isolated.prefix);
         }
+        if isolated.tenants > 0 {
+            self.int("tenants", isolated.tenants);
+        }
         let cursors = isolated.cursors.iter();
         let cursors: Vec<String> =
             cursors.map(|(hash, next)| format!("{{\"h\":\"{hash:016x}\",\"o\":{next}}}")).collect();

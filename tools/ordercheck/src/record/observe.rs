@@ -208,11 +208,18 @@ fn covered(progress: &Progress) -> (i64, Vec<(i64, i64)>) {
 }
 
 fn isolated(progress: &Progress, partition: i64) -> Option<Isolated> {
-    // The history does not say which groups belong to a tenant, so only the enclosing progress is recorded then.
-    let exact = progress.isolated().filter(|it| it.isolated_tenants() == 0)?;
-    let (next, done) = covered(&exact.others);
+    let exact = progress.isolated()?;
+    let tenants = int(exact.isolated_tenants() as u64);
+    // The history does not say which groups belong to a tenant.
+    let (next, done) = covered(if tenants == 0 { &exact.others } else { progress });
     let cursors = exact.cursors.iter().map(|it| (it.group, int(it.next.get()))).collect();
-    Some(Isolated { next, done, cursors, prefix: prefix((partition / PARTITIONS) as usize) })
+    Some(Isolated {
+        next,
+        done,
+        cursors,
+        prefix: prefix((partition / PARTITIONS) as usize),
+        tenants,
+    })
 }
 
 const fn sent(end: SendEnd) -> Sent {

@@ -500,6 +500,9 @@ impl Reference {
         if self.isolated[last].is_none() && self.isolated[line].is_none() {
             return done.iter().flat_map(|(from, to)| *from..*to).any(|o| !covers(now, o));
         }
+        if self.isolated[line].as_ref().is_some_and(|it| it.tenants > 0) {
+            return false;
+        }
         let open: Vec<_> = self
             .stored(line)
             .filter(|r| r.1 == partition && !self.covers(line, r.2, r.3))
