@@ -181,3 +181,33 @@ tests:
       - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionRetriesNearLimit", alertstate="firing"})
         eval_time: 3m
         exp_samples: []
+
+  - name: a partition that stays blocked fires
+    interval: 30s
+    input_series:
+      - series: 'procession_partition_blocked{messaging_consumer_group_name="a"}'
+        values: 1x9
+      - series: 'procession_partition_blocked{messaging_consumer_group_name="brief"}'
+        values: 1 0x8
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionPartitionBlocked", alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionPartitionBlocked", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+
+  - name: a tenant's breaker that stays open fires, and its limit does not
+    interval: 30s
+    input_series:
+      - series: 'procession_tenants{messaging_consumer_group_name="a", procession_state="circuit_open"}'
+        values: 1x12
+      - series: 'procession_tenants{messaging_consumer_group_name="b", procession_state="limited"}'
+        values: 1x12
+    promql_expr_test:
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionTenantCircuitOpen", alertstate="firing"})
+        eval_time: 270s
+        exp_samples: []
+      - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionTenantCircuitOpen", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]

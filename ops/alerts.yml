@@ -15,6 +15,19 @@ groups:
             has waited for one record for {{ $value | humanizeDuration }} in {{ $labels.messaging_consumer_group_name }}
           description: Find the oldest key on the admin page or in the status. Explain it to see why it waits.
 
+      - alert: ProcessionPartitionBlocked
+        expr: procession_partition_blocked == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Lagging keys block partition {{ $labels.messaging_destination_partition_id }} of
+            {{ $labels.messaging_destination_name }} in {{ $labels.messaging_consumer_group_name }}
+          description: >-
+            More keys lag than can be isolated, so other keys wait. Fix the lagging keys, raise `budget`, or set
+            `tenant`, `park_when_full` or, on Kafka, `progress_overflow`.
+
       - alert: ProcessionPartitionBehind
         expr: procession_partition_oldest_age > 900
         for: 5m
@@ -58,6 +71,15 @@ groups:
         annotations:
           summary: The circuit breaker of {{ $labels.messaging_consumer_group_name }} is open on {{ $labels.instance }}
           description: A dependency of the handler is down. The consumer continues when a probe succeeds.
+
+      - alert: ProcessionTenantCircuitOpen
+        expr: sum by (messaging_consumer_group_name) (procession_tenants{procession_state="circuit_open"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.messaging_consumer_group_name }} has tenants whose circuit breaker is open: {{ $value }}"
+          description: The admin page and the status name them and their errors. Each continues when its probes succeed.
 
       - alert: ProcessionCommitsFailing
         expr: procession_consumer_commits_failing == 1

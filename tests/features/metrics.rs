@@ -74,6 +74,7 @@ fn run_during(
             "retried" => Err(Failure::transient("busy").retry_after(SECOND * 600)),
             "blocked" => Err(Failure::permanent("account closed")),
             "parked" => Err(Failure::corrupt("not JSON")),
+            "postponed" => Err(Failure::postpone(SECOND * 600)),
             "outage" => Err(Failure::unavailable("down")),
             _ => Ok(()),
         });
@@ -227,6 +228,52 @@ fn an_outage_shows_as_an_open_circuit() {
     run_during(&world, builder.circuit_breaker(CircuitBreaker::default()), async |_| {
         world.sleep(SECOND * 11).await;
         expect(&recorder, &[("procession_consumer_circuit_open", 1.0)]);
+    });
+}
+
+#[test]
+fn the_outage_of_a_tenant_is_not_one_of_the_consumer_and_no_tenant_is_a_label() {
+    let (world, recorder) = (Virtual::new(), recorder());
+    let log = log_of(&world, 1, &["outage", "postponed", "rejected", "ok", "ok", "ok"]);
+    let builder = subscribe(&world, &log, "tenants")
+        .tenant("key", |key| Some(format!("customer-{key}").into()))
+        .filter(|record| record.key().is_some_and(|key| *key != "rejected"))
+        .keep_newest()
+        .circuit_breaker(CircuitBreaker::default());
+    let _guard = set_default_local_recorder(&recorder);
+    run_during(&world, builder, async |_| {
+        world.sleep(SECOND * 71).await;
+        expect(
+            &recorder,
+            &[
+                ("procession_tenants state=circuit_open", 1.0),
+                ("procession_tenants state=active", 1.0),
+                ("procession_tenants_top_groups", 2.0),
+                ("procession_consumer_circuit_open", 0.0),
+                ("procession_consumer_ready", 1.0),
+                ("procession_turns outcome=postponed", 1.0),
+                ("procession_records_filtered", 1.0),
+                ("procession_records_outdated", 2.0),
+                ("procession_partition_blocked", 0.0),
+            ],
+        );
+        assert!(!recorder.handle().render().contains("customer"), "a tenant is a label");
+    });
+    expect(&recorder, &[("procession_tenants", 0.0), ("procession_tenants_top_groups", 0.0)]);
+}
+
+#[test]
+fn more_lagging_keys_than_can_be_isolated_show_as_a_blocked_partition() {
+    let (world, recorder) = (Virtual::new(), recorder());
+    let log = log_of(&world, 1, &["hung", "retried", "postponed"].repeat(2_000));
+    let builder = subscribe(&world, &log, "blocked").budget(Budget::new(1_000, 1 << 20));
+    let _guard = set_default_local_recorder(&recorder);
+    run_during(&world, builder.isolated_groups_max(1), async |_| {
+        world.sleep(SECOND * 31).await;
+        expect(
+            &recorder,
+            &[("procession_partition_blocked", 1.0), ("procession_consumer_ready", 1.0)],
+        );
     });
 }
 

@@ -39,6 +39,8 @@ metrics! {
     SKIPPED: Counter, Count, "procession.records.skipped", "Records that the failure policy dropped.";
     DEAD_LETTERED: Counter, Count, "procession.records.dead_lettered", "Records moved to a dead-letter log.";
     PARKED: Counter, Count, "procession.records.parked", "Records moved to a park log.";
+    FILTERED: Counter, Count, "procession.records.filtered", "Records that the filter rejected.";
+    OUTDATED: Counter, Count, "procession.records.outdated", "Records that a newer one of their key replaced.";
     REDRIVEN: Counter, Count, "procession.records.redriven", "Records that were redriven successfully.";
 
     LIVE: Gauge, Count, "procession.consumer.live", "1 while the consumer runs.";
@@ -53,6 +55,8 @@ metrics! {
     ISOLATED: Gauge, Count, "procession.groups.isolated", "Lagging groups that are read separately.";
     NEAR_RETRY_LIMIT: Gauge, Count, "procession.groups.near_retry_limit", "Groups whose head has used three quarters of its attempts.";
     TOP_RATE: Gauge, CountPerSecond, "procession.groups.top_rate", "Records read per second for the ten hottest groups, by rank.";
+    TENANTS: Gauge, Count, "procession.tenants", "Tenants with unfinished records, by state.";
+    TOP_TENANTS: Gauge, Count, "procession.tenants.top_groups", "Groups in memory for the first ten tenants of the status, by rank.";
     USAGE: Gauge, Count, "procession.budget.usage", "Running turns, and records and bytes in memory.";
     LIMIT: Gauge, Count, "procession.budget.limit", "The limits on turns, records and bytes.";
 
@@ -64,5 +68,6 @@ metrics! {
     STALL_TIME: Gauge, Seconds, "procession.partition.stall_time", "Time for which the oldest unfinished record has been the same.";
     COMMIT_AGE: Gauge, Seconds, "procession.partition.commit_age", "Time since the last commit or the claim.";
     DEAD_LETTERS: Gauge, Count, "procession.partition.dead_letters", "Dead letters and parked records that are not redriven or discarded.";
+    PARTITION_BLOCKED: Gauge, Count, "procession.partition.blocked", "1 while groups that cannot be isolated block the partition.";
     PARTITION_PAUSED: Gauge, Count, "procession.partition.paused", "1 while the partition is paused.";
 }

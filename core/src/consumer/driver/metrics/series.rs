@@ -33,7 +33,7 @@ struct PartitionSeries {
 type PartitionGauge = (&'static Metric, fn(&PartitionStatus, f64) -> f64);
 
 /// Each gets the status and the stall time.
-const PARTITION_GAUGES: [PartitionGauge; 9] = [
+const PARTITION_GAUGES: [PartitionGauge; 10] = [
     (names::OWNED, |_, _| 1.0),
     (names::LAG, |it, _| it.lag.unwrap_or_else(|| window_span(it)) as f64),
     (names::UNFINISHED, |it, _| it.unfinished as f64),
@@ -43,6 +43,7 @@ const PARTITION_GAUGES: [PartitionGauge; 9] = [
     (names::STALL_TIME, |_, stalled| stalled),
     (names::COMMIT_AGE, |it, _| it.commit_age.as_secs_f64()),
     (names::DEAD_LETTERS, |it, _| it.dead_letters as f64),
+    (names::PARTITION_BLOCKED, |it, _| f64::from(it.blocked)),
     (names::PARTITION_PAUSED, |it, _| f64::from(it.paused)),
 ];
 
@@ -63,6 +64,7 @@ impl Series {
     pub(super) fn add_status(&mut self, status: &Status, (now, wall): Now, updates: &mut Updates) {
         self.add_counters(&status.counters, updates);
         self.add_gauges(status, updates);
+        self.add_tenants(status, updates);
         self.add_partitions(&status.partitions, now, updates);
         updates.set(names::LAST_UPDATE, &self.member, wall.as_millis() as f64 / 1e3);
     }
@@ -108,12 +110,15 @@ impl Series {
         add(names::TURNS, &outcome("timed_out"), |it| it.turns_timed_out);
         add(names::TURNS, &outcome("cancelled"), |it| it.turns_cancelled - it.deliveries_abandoned);
         add(names::TURNS, &outcome("abandoned"), |it| it.deliveries_abandoned);
+        add(names::TURNS, &outcome("postponed"), |it| it.turns_postponed);
         add(names::COMMITS, &outcome("done"), |it| it.commits);
         add(names::COMMITS, &outcome("failed"), |it| it.commits_failed);
         add(names::ISOLATIONS, shared, |it| it.isolations);
         add(names::SKIPPED, shared, |it| it.records_skipped);
         add(names::DEAD_LETTERED, shared, |it| it.records_dead);
         add(names::PARKED, shared, |it| it.records_parked);
+        add(names::FILTERED, shared, |it| it.records_filtered);
+        add(names::OUTDATED, shared, |it| it.records_outdated);
         add(names::REDRIVEN, shared, |it| it.records_redriven);
     }
 
@@ -156,6 +161,23 @@ impl Series {
             let rate = hottest.get(rank - 1).and_then(|group| group.records_per_second);
             let labels = self.member.with(label::RANK, rank.to_string());
             updates.set(names::TOP_RATE, &labels, rate.unwrap_or_default());
+        }
+    }
+
+    fn add_tenants(&self, status: &Status, updates: &mut Updates) {
+        let counts = status.tenant_counts;
+        for (state, count) in [
+            ("active", counts.active),
+            ("limited", counts.limited),
+            ("paused", counts.paused),
+            ("circuit_open", counts.circuit_open),
+        ] {
+            updates.set(names::TENANTS, &self.member.with(label::STATE, state), count as f64);
+        }
+        for rank in 1..=TOP_GROUPS {
+            let groups = status.tenants.get(rank - 1).map_or(0, |tenant| tenant.groups);
+            let labels = self.member.with(label::RANK, rank.to_string());
+            updates.set(names::TOP_TENANTS, &labels, groups as f64);
         }
     }
 
