@@ -43,7 +43,8 @@
 //! # Actions
 //! All actions are safe to repeat.
 //!
-//! - `/api/pause` and `/api/resume` apply to the whole consumer, to a `key`, or to a `partition`
+//! - `/api/pause` and `/api/resume` apply to the whole consumer, to a `key`, to a `tenant`
+//!   (or `tenant_hex`; the status is 400 if the consumer has no tenants), or to a `partition`
 //!   (with `log` if there are several), and return `changed`. A pause affects only this member, and
 //!   ends with its process.
 //! - `/api/release` takes `key`, retries a blocked group, and returns `changed`. With

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use procession_core::{Error, GroupKey, GroupLetters, Handle, Letters, PartitionId};
+use procession_core::{Error, ErrorKind, GroupKey, GroupLetters, Handle, Letters, PartitionId};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::letters::{self, require_running};
-use super::params::{Params, optional_key, required_key};
+use super::params::{Params, optional_bytes, optional_key, required_key};
 use crate::consumers::Consumers;
 use crate::refusal::Refusal;
 
@@ -19,13 +19,15 @@ type Answer = Result<Json<Value>, Refusal>;
 
 const COMMANDS_IN_FLIGHT: usize = 256;
 
-/// Selects a key, a partition or, with neither, the whole consumer.
+/// Selects a key, a tenant, a partition or, with none of them, the whole consumer.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PauseParams {
     consumer: Option<String>,
     key: Option<String>,
     key_hex: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
     partition: Option<u32>,
     log: Option<String>,
 }
@@ -39,6 +41,7 @@ pub(crate) async fn pause(
         PauseTarget::Consumer => handle.pause(),
         PauseTarget::Partition(id) => handle.pause_partition(id),
         PauseTarget::Group(key) => handle.pause_group(key),
+        PauseTarget::Tenant(name) => handle.pause_tenant(name).map_err(tenant_refusal)?,
     };
     Ok(Json(json!({"changed": changed})))
 }
@@ -52,6 +55,7 @@ pub(crate) async fn resume(
         PauseTarget::Consumer => handle.resume(),
         PauseTarget::Partition(id) => handle.resume_partition(id),
         PauseTarget::Group(key) => handle.resume_group(key),
+        PauseTarget::Tenant(name) => handle.resume_tenant(name).map_err(tenant_refusal)?,
     };
     Ok(Json(json!({"changed": changed})))
 }
@@ -60,18 +64,31 @@ enum PauseTarget {
     Consumer,
     Partition(PartitionId),
     Group(GroupKey),
+    Tenant(GroupKey),
+}
+
+/// Repeating the request does not help if the consumer has no tenants.
+fn tenant_refusal(error: Error) -> Refusal {
+    match error.kind() {
+        ErrorKind::Config => Refusal::bad_request(error.to_string()),
+        _ => error.into(),
+    }
 }
 
 async fn pause_target(handle: &Handle, params: &PauseParams) -> Result<PauseTarget, Refusal> {
     require_running(handle)?;
     let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
-    match (key, params.partition, params.log.as_deref()) {
-        (None, None, None) => Ok(PauseTarget::Consumer),
-        (Some(key), None, None) => Ok(PauseTarget::Group(key)),
-        (None, Some(number), log) => {
+    let tenant = optional_bytes("tenant", params.tenant.as_deref(), params.tenant_hex.as_deref())?;
+    match (key, tenant, params.partition, params.log.as_deref()) {
+        (None, None, None, None) => Ok(PauseTarget::Consumer),
+        (Some(key), None, None, None) => Ok(PauseTarget::Group(key)),
+        (None, Some(name), None, None) => Ok(PauseTarget::Tenant(name)),
+        (None, None, Some(number), log) => {
             owned_partition(handle, number, log).await.map(PauseTarget::Partition)
         }
-        _ => Err(Refusal::bad_request("set either a key, or `partition` with an optional `log`")),
+        _ => Err(Refusal::bad_request(
+            "set either a key, a tenant, or `partition` with an optional `log`",
+        )),
     }
 }
 

@@ -28,18 +28,33 @@ pub(super) fn optional_key(
     text: Option<&str>,
     hex: Option<&str>,
 ) -> Result<Option<GroupKey>, Refusal> {
+    optional_bytes("key", text, hex)
+}
+
+/// The value from the parameters `name` and `name_hex`.
+pub(super) fn optional_bytes(
+    name: &str,
+    text: Option<&str>,
+    hex: Option<&str>,
+) -> Result<Option<GroupKey>, Refusal> {
     match (text, hex) {
         (None, None) => Ok(None),
         // The query parser replaces invalid UTF-8, which would select another key.
         (Some(text), None) if text.contains(char::REPLACEMENT_CHARACTER) => {
-            Err(Refusal::bad_request("`key` is not UTF-8 or contains U+FFFD; use `key_hex`"))
+            Err(Refusal::bad_request(format!(
+                "`{name}` is not UTF-8 or contains U+FFFD; use `{name}_hex`"
+            )))
         }
         (Some(text), None) => Ok(Some(text.into())),
         (None, Some(hex)) => match decode_hex(hex) {
             Some(bytes) => Ok(Some(bytes.into())),
-            None => Err(Refusal::bad_request("`key_hex` must be pairs of hexadecimal digits")),
+            None => Err(Refusal::bad_request(format!(
+                "`{name}_hex` must be pairs of hexadecimal digits"
+            ))),
         },
-        (Some(_), Some(_)) => Err(Refusal::bad_request("set only one of `key` and `key_hex`")),
+        (Some(_), Some(_)) => {
+            Err(Refusal::bad_request(format!("set only one of `{name}` and `{name}_hex`")))
+        }
     }
 }
 

@@ -14,16 +14,26 @@ const STATES = {
   running: ["Running", "accent", "Its handler is running."],
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
   waiting: ["Waiting", "", "It waits for a batch to fill, group_interval, a commit, or a turn of an earlier owner."],
+  postponed: ["Postponed", "", "Its handler asked to run its first record later. That spends no attempt, and it continues by itself."],
+  tenant_limit: ["Tenant limit", "warn", "It waits for the concurrency or rate limit of its tenant. If that lasts, raise the limit or slow its producer."],
   suspect: ["Crash suspect", "warn", "Its first record was running when a process crashed. It waits to run alone, and then continues by itself."],
   progress_full: ["Progress full", "warn", "The progress of its partition is at the size limit. Fix the oldest keys of that partition."],
-  paused: ["Paused", "warn", "The consumer, the partition or this key is paused. Each pause needs its own resume."],
-  circuit_open: ["Circuit open", "warn", "It waits for the circuit breaker. Fix the dependency; it then continues by itself."],
+  paused: ["Paused", "warn", "The consumer, the partition, its tenant or this key is paused. Each pause needs its own resume."],
+  circuit_open: ["Circuit open", "warn", "It waits for the circuit breaker of the consumer or of its tenant. Fix the dependency; it then continues by itself."],
   at_barrier: ["At a barrier", "warn", "Its key moved to this partition in a resize, and its earlier records in another partition are unfinished or parked. It continues by itself when they are done."],
   blocked: ["Blocked", "bad", "Its first record failed, and its newer records wait. Fix the cause, then release it to retry that record."],
   parked: ["Parked", "bad", "A record failed, and the newer records of this key are parked behind it. Fix the cause, then redrive to run them in order."],
   cascading: ["Cascading", "bad", "A record failed, and the newer records of this key follow it to the dead-letter log. Fix the cause, then redrive to run them in order."],
   dead: ["Dead letters", "warn", "Its failed records are in the dead-letter log, and its newer records run. Fix the cause, then redrive."],
   redriving: ["Redriving", "accent", "Its dead letters are running in order. Its newer records wait for them."],
+};
+
+// By the `state` of a tenant: [label, tone].
+const TENANT_STATES = {
+  active: ["Active", "accent"],
+  limited: ["At its limit", "warn"],
+  paused: ["Paused", "warn"],
+  circuit_open: ["Circuit open", "bad"],
 };
 
 // By the `kind` of a health problem.
@@ -35,6 +45,7 @@ const PROBLEMS = {
   session_lost: "The consumer has no contact with the coordinator.",
   commits_failing: "Progress cannot be committed. Check the offset store and the free disk space.",
   circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
+  partitions_blocked: "More keys lag than can be isolated, so other keys of their partitions wait.",
   no_workers: "No worker is connected, so no turn runs. Start a worker with the folder of the lease server.",
   paused: "The consumer is paused.",
   shutting_down: "The consumer is shutting down.",

@@ -97,6 +97,13 @@ const pauseButton = (isPaused, what, params) =>
 
 const isPausedKey = (key) => status.paused_groups.some((it) => keyHex(it) === keyHex(key));
 
+const isPausedTenant = (name) => status.paused_tenants.some((it) => keyHex(it) === keyHex(name));
+
+function tenantButton(name) {
+  const { key: tenant, key_hex: tenant_hex } = keyParams(name);
+  return pauseButton(isPausedTenant(name), " tenant", { tenant, tenant_hex });
+}
+
 // The table offers only the usual remedy; the explanation offers all.
 function groupActions(group, all) {
   const [key, name] = [keyParams(group.key), keyText(group.key)];
@@ -114,6 +121,7 @@ function groupActions(group, all) {
     buttons.push(actionButton("Release out of order", "release", { ...key, reorder: true }, { warning }));
   }
   if (all || isPausedKey(group.key)) buttons.push(pauseButton(isPausedKey(group.key), " key", key));
+  if (all && group.tenant != null) buttons.push(tenantButton(group.tenant));
   return buttons;
 }
 
@@ -134,9 +142,9 @@ function renderHeader() {
   byId("unlock").hidden = status.actions !== "need_token";
   const isPaused = problems.some((problem) => problem.kind === "paused");
   show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, " consumer", {}));
-  show(byId("problems"), problems.map(({ kind, error }) => {
+  show(byId("problems"), problems.map(({ kind, error, remedy }) => {
     const cause = kind === "circuit_open" ? status.circuit_error : error;
-    return html("p", { class: `problem ${tone}` }, PROBLEMS[kind] ?? kind, cause && ` Last error: ${visible(cause)}`);
+    return html("p", { class: `problem ${ready ? "warn" : tone}` }, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Last error: ${visible(cause)}`);
   }));
 }
 
@@ -182,7 +190,7 @@ function groupsNeedingAttention() {
 
 function noAttentionNote() {
   if (status.groups.parked > 0 && !letters.error) return "Listing the parked keys…";
-  return status.health.ready ? "No key is parked, blocked, failing or behind." : "No single key is at fault. See the problem at the top of the page.";
+  return status.health.problems.length === 0 ? "No key is parked, blocked, failing or behind." : "No single key is at fault. See the problem at the top of the page.";
 }
 
 function renderGroups() {
@@ -199,6 +207,7 @@ function renderGroups() {
   const hasSeveralLogs = new Set(status.partitions.map((it) => it.log)).size > 1;
   showTable(byId("groups"), [
     ["Key", "", (it) => keyLink(it.key)],
+    ...(rows.some((it) => it.tenant != null) ? [["Tenant", "name", (it) => it.tenant != null && tenantText(it.tenant)]] : []),
     ["State", "", (it) => [badge(...describeGroup(it)), it.isolated && badge("Isolated")]],
     ["Partition", "number", (it) => count(it.partition) + (hasSeveralLogs && it.log ? ` of ${it.log}` : "")],
     tab === "slowest"
@@ -220,10 +229,28 @@ function renderGroups() {
   byId("groups-note").textContent = notes.filter(Boolean).join(" ");
 }
 
+function renderTenants() {
+  const idle = status.paused_tenants.filter((name) => !status.tenants.some((it) => keyHex(it.name) === keyHex(name)));
+  const rows = [...status.tenants, ...idle.map((name) => ({ name, state: "paused", limits: {} }))];
+  byId("tenants-card").hidden = rows.length === 0;
+  showTable(byId("tenants"), [
+    ["Tenant", "name", (it) => html("span", { title: tenantText(it.name) }, tenantText(it.name))],
+    ["State", "", (it) => [badge(...(TENANT_STATES[it.state] ?? [it.state])), it.isolated > 0 && badge("Isolated")]],
+    ["Keys", "number", (it) => count(it.groups) + (it.isolated > 0 ? "+" : ""), "Keys with unfinished records in memory"],
+    ["Running", "number", (it) => count(it.running) + (it.limits.concurrency ? ` / ${count(it.limits.concurrency)}` : "")],
+    ["Rate limit", "number", (it) => (it.limits.turns_per_second ? `${compact(it.limits.turns_per_second)}/s` : UNKNOWN)],
+    ["Last error", "wide", (it) => it.circuit_error && html("span", { title: visible(it.circuit_error) }, visible(it.circuit_error))],
+    ["", "", (it) => tenantButton(it.name)],
+  ], rows);
+  const total = Object.values(status.tenant_counts).reduce((a, b) => a + b, 0);
+  byId("tenants-note").textContent = total > status.tenants.length ? `Showing ${status.tenants.length} of ${count(total)} tenants with unfinished records.` : "";
+}
+
 function renderPartitions() {
   const age = (it) => html("span", { class: it.oldest_age >= SLOW_SECONDS && "toned warn" }, duration(it.oldest_age));
   const flags = (it) => [
     it.paused && badge("Paused", "warn"),
+    it.blocked && badge("Blocked by lagging keys", "bad"),
     it.draining && badge("Draining"),
     it.stall && badge(it.stall === "budget" ? "Budget full" : "Progress full", "warn"),
     it.isolated > 0 && badge(`${it.isolated} isolated`),
@@ -281,6 +308,7 @@ function explanation(group) {
   const [label, tone, advice] = describeGroup(group);
   const item = ([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value));
   const facts = [
+    group.tenant != null && ["Tenant", tenantText(group.tenant)],
     ["Log", group.log],
     ["Partition", count(group.partition)],
     group.head && ["First unfinished offset", count(group.head.offset)],
@@ -377,7 +405,7 @@ async function refresh() {
   status = answer;
   document.body.classList.remove("unloaded");
   addSample(previous);
-  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderPartitions, renderMembers, renderWorkers, renderExplained]) render();
+  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderTenants, renderPartitions, renderMembers, renderWorkers, renderExplained]) render();
   refreshLetters();
   refreshExplained();
 }

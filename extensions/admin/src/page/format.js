@@ -33,6 +33,9 @@ function keyHex(key) {
   return Array.from(new TextEncoder().encode(key), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
+// Keys that have no tenant belong to the one with the empty name.
+const tenantText = (name) => (name === "" ? "(no tenant)" : keyText(name));
+
 // The query parameters that select a key.
 function keyParams(key) {
   if (key === null) return { keyless: true };

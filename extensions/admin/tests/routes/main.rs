@@ -8,3 +8,4 @@ mod mounted;
 mod reads;
 mod server;
 mod support;
+mod tenants;
