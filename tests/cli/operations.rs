@@ -1,6 +1,7 @@
 //! The CLI's `status`, `explain`, `seek`, `skip` and `verify`, through the real binary.
 
 mod combined;
+mod opaque;
 
 use std::fs;
 use std::path::{Path, PathBuf};

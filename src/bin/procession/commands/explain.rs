@@ -11,6 +11,7 @@ use procession::{
 };
 use serde::Serialize;
 
+use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
 use crate::location::{Location, LogArgs, Readable};
@@ -194,11 +195,7 @@ async fn explain<'a>(
     let (info, isolated) = (log.info(), progress.isolated());
     let hash = GroupCursor::hash(Some(args.key.as_ref()));
     let is_isolated = isolated.iter().flat_map(|it| &it.cursors).any(|it| it.group == hash);
-    // A pointer into an overflow log has a rule of its own, and covers nothing more than the committed offset.
-    let opaque = isolated.filter(|it| !it.uses_record_keys());
-    let is_overflowed =
-        opaque.as_ref().is_some_and(|it| it.cursors.is_empty() && it.others.next == progress.next);
-    let has_extractor = opaque.is_some() && !is_overflowed;
+    let opaque = Opaque::of(progress);
     let found = match opaque.is_some() {
         true => Unfinished::default(),
         false => Unfinished::find(&**log, partition, progress, &args.key).await?,
@@ -250,16 +247,8 @@ async fn explain<'a>(
         ));
     }
     advice.extend(own.iter().map(|entry| redrive_advice(entry)));
-    if is_overflowed {
-        advice.push(
-            "The progress is in an overflow log, which only `Handle::explain_group` can read."
-                .into(),
-        );
-    } else if has_extractor {
-        advice.push(
-            "The subscription orders by an `ordering_key`, which only `Handle::explain` can apply."
-                .into(),
-        );
+    if let Some(opaque) = opaque {
+        advice.push(opaque.advice().into());
     } else if state == State::Unknown && !found.is_complete {
         advice.push(
             "The backlog is too long to search. Check the lag with `procession status`.".into(),

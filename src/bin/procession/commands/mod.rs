@@ -5,6 +5,7 @@ pub(crate) mod completions;
 pub(crate) mod consume;
 pub(crate) mod explain;
 pub(crate) mod letters;
+mod opaque;
 pub(crate) mod plan;
 pub(crate) mod resize;
 pub(crate) mod seek;

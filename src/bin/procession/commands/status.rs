@@ -3,6 +3,7 @@
 use procession::{Budget, Error, GroupCursor, Log, Offset, Partition, Position, Progress, Want};
 use serde::Serialize;
 
+use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
 use crate::location::LogArgs;
@@ -40,6 +41,12 @@ struct Row<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     open_transaction: Option<u64>,
     isolated: Vec<Isolated>,
+    /// How many tenants are isolated. Only the application knows their names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    isolated_tenants: Option<usize>,
+    /// Whether the progress is in an overflow log, so that `isolated` is unknown.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_overflowed: bool,
     /// The owner of the partition, in a shared file log.
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<Member>,
@@ -91,6 +98,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
             }
             let withheld = appended.get(partition as usize).filter(|appended| *appended > end);
             let (open_transaction, end) = (withheld.map(|_| end.get()), withheld.unwrap_or(end));
+            let opaque = progress.and_then(Opaque::of);
             rows.push(Row {
                 subscription,
                 partition,
@@ -102,6 +110,11 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
                 has_parked_groups: progress.is_some_and(Progress::has_parked_groups),
                 open_transaction,
                 isolated,
+                isolated_tenants: match opaque {
+                    Some(Opaque::Tenants(count)) => Some(count),
+                    _ => None,
+                },
+                is_overflowed: opaque == Some(Opaque::Overflow),
                 member: Member::owner(&members, partition),
             });
         }
@@ -150,7 +163,18 @@ fn text(subscription: Option<&str>, members: &[Member], rows: &[Row<'_>]) -> Str
         let open = row.open_transaction.map(|start| {
             format!("reading waits for an open transaction at offset {start}, until its producer commits or aborts it")
         });
-        let details = open.into_iter().chain(row.isolated.iter().map(isolated));
+        let tenants = row.isolated_tenants.map(|count| {
+            let tenants = phrases::count(count as u64, "isolated tenant");
+            format!("{tenants}, which only the application can name; the lag may include finished records")
+        });
+        let overflow = row.is_overflowed.then(|| {
+            "the progress is in an overflow log; the isolated keys are unknown, and the lag may include finished records".to_owned()
+        });
+        let details = open
+            .into_iter()
+            .chain(tenants)
+            .chain(overflow)
+            .chain(row.isolated.iter().map(isolated));
         table.row([a, b, c, d, e, notes.join(", ")], details.collect());
     }
     let lag: u64 = rows.iter().filter_map(|row| row.lag).sum();
