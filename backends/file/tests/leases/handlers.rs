@@ -44,6 +44,22 @@ fn failures_keep_their_class_and_a_panic_is_an_attempt() {
 }
 
 #[test]
+fn a_postponed_turn_spends_no_attempt_and_keeps_its_place() {
+    let site = Site::new([("a", "0"), ("a", "1")]);
+    let server = site.serve(site.subscribe().retry(procession_core::Retry::never()), LONG);
+    let worker = site.worker(|it| it);
+    let (reply, delay) = (worker.expect("0", 1), Duration::from_millis(50));
+    let postponed = std::time::Instant::now();
+    reply.send(Err(Failure::postpone(delay))).unwrap();
+    worker.expect("0", 1).send(Ok(())).unwrap();
+    assert!(postponed.elapsed() >= delay);
+    worker.expect("1", 1).send(Ok(())).unwrap();
+    worker.stop();
+    let summary = server.stop();
+    assert_eq!((summary.records_done, summary.turns_postponed, summary.turns_failed), (2, 1, 0));
+}
+
+#[test]
 fn a_turn_that_times_out_is_cancelled_and_counts_as_an_attempt() {
     let site = Site::new([("a", "0")]);
     let server = site.serve(site.subscribe().turn_timeout(SHORT).until_end(), LONG);

@@ -24,6 +24,9 @@ pub(super) const VERSION: u32 = 1;
 pub(super) const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The text of a handler's error is truncated to this.
 const ERROR_CHARS_MAX: usize = 4096;
+/// A postponed turn is sent as `Unavailable` with this text. A server that does not know postponing then retries it as
+/// after an outage, whereas an unknown kind would end the connection and all its leases.
+const POSTPONED: &str = "procession: the worker postponed the turn";
 /// A worker's name is truncated to this.
 pub(super) const NAME_CHARS_MAX: usize = 100;
 
@@ -73,7 +76,6 @@ tagged! {
         1 Unavailable,
         2 Permanent,
         3 Corrupt,
-        4 Postponed,
     }
 }
 
@@ -85,12 +87,12 @@ impl Outcome {
         let kind = match failure.class() {
             Class::Permanent => FailureKind::Permanent,
             Class::Corrupt => FailureKind::Corrupt,
-            _ if failure.is_postponed() => FailureKind::Postponed,
-            _ if failure.is_unavailable() => FailureKind::Unavailable,
+            _ if failure.is_postponed() || failure.is_unavailable() => FailureKind::Unavailable,
             _ => FailureKind::Transient,
         };
         let sources = std::iter::successors(failure.source(), |error| (*error).source());
         let error = truncate(&sources.map(ToString::to_string).collect::<Vec<_>>().join(": "));
+        let error = if failure.is_postponed() { POSTPONED.to_owned() } else { error };
         Self::Failed { kind, records_done: failure.records_done(), delay: failure.delay(), error }
     }
 
@@ -112,10 +114,12 @@ impl From<Outcome> for LeaseEnd {
             Outcome::Failed { kind, records_done, delay, error } => {
                 let failure = match kind {
                     FailureKind::Transient => Failure::transient(error),
+                    FailureKind::Unavailable if error == POSTPONED => {
+                        Failure::postpone(Duration::ZERO)
+                    }
                     FailureKind::Unavailable => Failure::unavailable(error),
                     FailureKind::Permanent => Failure::permanent(error),
                     FailureKind::Corrupt => Failure::corrupt(error),
-                    FailureKind::Postponed => Failure::postpone(Duration::ZERO),
                 };
                 let failure = delay.into_iter().fold(failure, Failure::retry_after);
                 Self::Returned(Err(failure.after_first(records_done)))

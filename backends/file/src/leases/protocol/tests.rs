@@ -129,3 +129,15 @@ fn released_messages_keep_their_encoding() {
         "../../../fixtures/messages-6162ec9/leases-from-server.bin"
     ));
 }
+
+#[test]
+fn a_postponed_turn_uses_only_kinds_that_released_servers_know() {
+    let delay = Duration::from_secs(7);
+    let outcome = round_trip(&Outcome::of(Err(Failure::postpone(delay).after_first(2))));
+    assert!(matches!(outcome, Outcome::Failed { kind: FailureKind::Unavailable, .. }));
+    let LeaseEnd::Returned(Err(failure)) = outcome.into() else { panic!("not a failure") };
+    assert_eq!(
+        (failure.is_postponed(), failure.delay(), failure.records_done()),
+        (true, Some(delay), 2)
+    );
+}
