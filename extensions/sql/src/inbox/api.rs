@@ -71,6 +71,7 @@ use crate::schema;
 /// | A lost connection, or another outage by [`classify`](crate::classify) | The circuit breaker opens, and no attempt is spent. If a `COMMIT` succeeded unseen, the retry is a duplicate |
 /// | The inbox cannot begin or mark, as with `SQLITE_BUSY` | The same |
 /// | A deadlock or a serialization failure | Repeated up to four times at once, then transient |
+/// | [`Failure::postpone`] | Rolled back and run again later, with the rest of its batch. No attempt is spent |
 /// | The handler returns `Ok` in an aborted transaction | Transient |
 /// | Any other error, including a unique violation | As in any handler; never a duplicate |
 ///

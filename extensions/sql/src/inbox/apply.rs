@@ -136,7 +136,9 @@ impl<DB: Database> Applier<DB> {
                 .await
             {
                 Ok(Ok(())) => return Ok(()),
-                Ok(Err(failure)) if failure.is_unavailable() => return Err(failure.after_first(0)),
+                Ok(Err(failure)) if failure.is_unavailable() || failure.is_postponed() => {
+                    return Err(failure.after_first(0));
+                }
                 // The batch was rolled back. One transaction per record finds the one that fails.
                 _ => {}
             }

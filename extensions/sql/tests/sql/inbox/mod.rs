@@ -10,4 +10,5 @@ mod leases;
 mod maintenance;
 mod replays;
 mod resizing;
+mod selection;
 mod traces;
