@@ -1,9 +1,19 @@
 //! What the SQL inbox needs from its consumer. Hidden, because it is no use to an application.
 
+use super::builder::ConsumerBuilder;
 use super::handle::Handle;
 use crate::consumer::report::Warning;
 use crate::executor::TurnId;
 use crate::types::{Offset, PartitionId};
+
+#[doc(hidden)]
+impl ConsumerBuilder {
+    /// Makes [`build`](Self::build) refuse the settings that an inbox does not support.
+    pub const fn with_inbox(mut self) -> Self {
+        self.options.has_inbox = true;
+        self
+    }
+}
 
 #[doc(hidden)]
 impl Handle {

@@ -75,6 +75,7 @@ pub(crate) struct Options {
     pub(crate) tenant_overrides: HashMap<GroupKey, TenantLimits>,
     pub(crate) filter: Option<Filter>,
     pub(crate) keeps_newest: bool,
+    pub(crate) has_inbox: bool,
     /// One for each further log whose store has a copy of the progress.
     pub(crate) guest_of: Vec<Announce>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
@@ -121,6 +122,7 @@ impl Default for Options {
             tenant_overrides: HashMap::new(),
             filter: None,
             keeps_newest: false,
+            has_inbox: false,
             guest_of: Vec::new(),
             fences: Vec::new(),
             hooks: Hooks::default(),

@@ -200,7 +200,7 @@ impl<DB: Database> Inbox<DB> {
     /// workers run a [`handler`](Self::handler).
     pub fn for_workers(&self, builder: ConsumerBuilder) -> ConsumerBuilder {
         let builder = self.breaker.into_iter().fold(builder, ConsumerBuilder::circuit_breaker);
-        builder.fence(Arc::clone(&self.shared))
+        builder.with_inbox().fence(Arc::clone(&self.shared))
     }
 
     /// Checks the tables, and returns a handler for a worker process that leases the turns of `subscription`.

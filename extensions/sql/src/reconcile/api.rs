@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use procession_core::{
-    Budget, Error, ErrorKind, GroupKey, Key, Log, Offset, OffsetStore, Partition, Position,
-    Progress, Record, RecordId, Stored, Want,
+    Budget, Error, ErrorKind, GroupKey, Key, Log, Offset, OffsetStore, Partition, Position, Record,
+    RecordId, Stored, Want,
 };
 
 use super::keys::{Difference, DifferenceKind, Finding, Keys};
@@ -30,8 +30,6 @@ struct Sources<'a> {
     log: &'a dyn Log,
     store: &'a dyn OffsetStore,
     checks_numbers: bool,
-    /// With `keep_newest`, the progress of each partition from before the ends were read.
-    progress: &'a [Progress],
 }
 
 /// Compares a log with an [`Inbox`], and reports the first [`Difference`] of each key in each partition.
@@ -61,11 +59,10 @@ pub struct Reconcile<DB: Database> {
     subscription: Arc<str>,
     extract: Box<Extract>,
     keep: Box<Keep>,
-    keeps_newest: bool,
     memory_bytes_max: usize,
 }
 
-/// The counts of a [`Reconcile`]. Each record that was read is in one of them, other than `differences`.
+/// The counts of a [`Reconcile`]. Each record that was read is in one of the first six.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReconcileSummary {
@@ -81,8 +78,6 @@ pub struct ReconcileSummary {
     pub missing: u64,
     /// Records that the [filter](Reconcile::filter) rejects, and that were not applied.
     pub filtered: u64,
-    /// Records that a later one of their key [replaced](Reconcile::keep_newest).
-    pub outdated: u64,
     /// The differences that were reported.
     pub differences: u64,
 }
@@ -95,7 +90,6 @@ impl<DB: Database> Reconcile<DB> {
             subscription: subscription.into(),
             extract: Box::new(|record| record.key().cloned()),
             keep: Box::new(|_| true),
-            keeps_newest: false,
             memory_bytes_max: 64 << 20,
         }
     }
@@ -113,13 +107,6 @@ impl<DB: Database> Reconcile<DB> {
     /// Sets the consumer's [`filter`](procession_core::ConsumerBuilder::filter). A record that it rejects is not missing.
     pub fn filter(mut self, keep: impl Fn(&Record) -> bool + Send + Sync + 'static) -> Self {
         self.keep = Box::new(keep);
-        self
-    }
-
-    /// For a consumer with [`keep_newest`](procession_core::ConsumerBuilder::keep_newest): a record is not missing if a
-    /// later record of its key was applied. A later duplicate does not count.
-    pub const fn keep_newest(mut self) -> Self {
-        self.keeps_newest = true;
         self
     }
 
@@ -148,18 +135,6 @@ impl<DB: Database> Reconcile<DB> {
         // Without version checks, a number that is used twice does no harm, and two outboxes may share a key.
         let checks_numbers = versions::is_in_use(self.inbox.pool()).await?;
         let mut summary = ReconcileSummary::default();
-        let key_of = |number| Key {
-            subscription: Arc::clone(&self.subscription),
-            log: log.info().uuid,
-            partition: Partition::new(number),
-        };
-        // Read before the ends: if it covers an outdated record, the one that replaced it is below them.
-        let mut progress = Vec::new();
-        if self.keeps_newest {
-            for number in 0..log.readable_partitions().get() {
-                progress.push(store.read(&key_of(number)).await?.unwrap_or_default());
-            }
-        }
         // In this order, so that every resize below the ends is listed.
         let (ends, resizes) = (log.ends(Position::End).await?, log.resizes().await?);
         let mut stretches = Vec::new();
@@ -168,14 +143,16 @@ impl<DB: Database> Reconcile<DB> {
             for (number, ((start, limit), end)) in
                 (0..).zip(starts.iter_mut().zip(limits).zip(&ends))
             {
+                let subscription = Arc::clone(&self.subscription);
+                let key =
+                    Key { subscription, log: log.info().uuid, partition: Partition::new(number) };
                 let end = *limit.min(end);
-                stretches.push((key_of(number), std::mem::replace(start, end)..end));
+                stretches.push((key, std::mem::replace(start, end)..end));
             }
         }
         // Without a resize, no key spans partitions.
         let together = if resizes.is_empty() { 1 } else { stretches.len() };
-        let (sources, mut has_moved) =
-            (Sources { log, store, checks_numbers, progress: &progress }, false);
+        let (sources, mut has_moved) = (Sources { log, store, checks_numbers }, false);
         for stretches in stretches.chunks(together) {
             let stretches: Vec<_> = stretches.iter().map(|it| (it, Select::All)).collect();
             has_moved |= self.compare(sources, &stretches, &mut summary, &mut report).await?;
@@ -204,7 +181,7 @@ impl<DB: Database> Reconcile<DB> {
     /// log that has no routing epochs.
     async fn compare(
         &self,
-        Sources { log, store, checks_numbers, progress }: Sources<'_>,
+        Sources { log, store, checks_numbers }: Sources<'_>,
         stretches: &[(&Stretch, Select)],
         summary: &mut ReconcileSummary,
         report: &mut (dyn FnMut(Difference) + Send),
@@ -218,11 +195,7 @@ impl<DB: Database> Reconcile<DB> {
                     continue;
                 }
                 // Read before the marks: a record that it covers had committed its mark by then.
-                let progress = match self.keeps_newest {
-                    true => progress.get(key.partition.get() as usize).cloned(),
-                    false => store.read(key).await?,
-                };
-                let progress = progress.unwrap_or_default();
+                let progress = store.read(key).await?.unwrap_or_default();
                 let mut from = offsets.start;
                 while let Some(records) =
                     read_page(log, key.partition, &mut from, offsets.end).await?
@@ -273,12 +246,6 @@ impl<DB: Database> Reconcile<DB> {
                             None if offset < pruned_below && !is_foreign => {
                                 (&mut summary.pruned, None)
                             }
-                            None if progress.covers(offset)
-                                && self.keeps_newest
-                                && group.is_some() =>
-                            {
-                                (&mut summary.missing, Some(Finding::Unapplied))
-                            }
                             None if progress.covers(offset) => (
                                 &mut summary.missing,
                                 Some(Finding::Differs(DifferenceKind::Missing)),
@@ -299,9 +266,6 @@ impl<DB: Database> Reconcile<DB> {
                     }
                 }
             }
-            let outdated = keys.outdated();
-            summary.outdated += outdated;
-            summary.missing = summary.missing.saturating_sub(outdated);
             let (differences, next) = keys.finish();
             summary.differences += differences.map(&mut *report).count() as u64;
             (pass, counts) = (next, false);

@@ -85,33 +85,7 @@ pub(super) enum Finding {
         serial: i64,
         in_same_log: bool,
     },
-    /// It is missing, unless a later record of its key was applied.
-    Unapplied,
     Differs(DifferenceKind),
-}
-
-/// What is known about a key.
-#[derive(Default)]
-struct Entry {
-    state: Option<State>,
-    /// The first of the [unapplied](Finding::Unapplied) records after the last applied one, and their number.
-    unapplied: Option<(Box<Difference>, u64)>,
-    outdated: u64,
-}
-
-impl Entry {
-    fn bytes(&self) -> usize {
-        let key = self.unapplied.as_ref().and_then(|it| it.0.key.as_ref());
-        self.state.as_ref().map_or(0, State::bytes)
-            + key.map_or(0, |key| ENTRY_BYTES + key.as_ref().len())
-    }
-}
-
-impl Difference {
-    /// The key is copied, because it shares the buffer of a whole read.
-    fn of(key: &GroupKey, record: RecordId, kind: DifferenceKind) -> Self {
-        Self { key: Some(key.as_ref().to_vec().into()), record, kind }
-    }
 }
 
 enum State {
@@ -146,7 +120,10 @@ impl State {
         number: Option<u64>,
         finding: Finding,
     ) -> Self {
-        let differs = |kind| Self::Differs(Difference::of(key, record, kind));
+        // The key is copied, because it shares the buffer of a whole read.
+        let differs = |kind| {
+            Self::Differs(Difference { key: Some(key.as_ref().to_vec().into()), record, kind })
+        };
         let (last, mut early, mut highest) = match state {
             Some(differs @ Self::Differs(_)) => return differs,
             // Two partitions are ordered only across a resize.
@@ -159,7 +136,6 @@ impl State {
         };
         let (record, routing, serial) = match (finding, last) {
             (Finding::Differs(kind), _) => return differs(kind),
-            (Finding::Unapplied, _) => return differs(DifferenceKind::Missing),
             (Finding::Applied(serial), Some(last)) if early.remove(&serial) => last,
             (Finding::Applied(serial), Some((overtook, _, earlier))) if serial < earlier => {
                 return differs(DifferenceKind::OutOfOrder { overtook });
@@ -186,7 +162,7 @@ pub(super) struct Keys {
     first: u128,
     /// The lowest hash that is left to the next pass.
     end: Option<u128>,
-    states: BTreeMap<u128, Entry>,
+    states: BTreeMap<u128, State>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -213,18 +189,11 @@ impl Keys {
         if !self.covers(hash) {
             return;
         }
-        let entry = self.states.entry(hash).or_default();
-        self.bytes -= entry.bytes();
-        if matches!(finding, Finding::Unapplied) {
-            let first = || (Box::new(Difference::of(key, record, DifferenceKind::Missing)), 0);
-            entry.unapplied.get_or_insert_with(first).1 += 1;
-        } else {
-            let replaced = entry.unapplied.take_if(|_| matches!(finding, Finding::Applied(_)));
-            entry.outdated += replaced.map_or(0, |(_, count)| count);
-            entry.state =
-                Some(State::next(entry.state.take(), key, record, routing, number, finding));
-        }
-        self.bytes += entry.bytes();
+        let old = self.states.remove(&hash);
+        self.bytes -= old.as_ref().map_or(0, State::bytes);
+        let state = State::next(old, key, record, routing, number, finding);
+        self.bytes += state.bytes();
+        self.states.insert(hash, state);
         // One key always stays, so that every pass makes progress.
         while self.bytes > self.bytes_max
             && self.states.len() > 1
@@ -235,17 +204,12 @@ impl Keys {
         }
     }
 
-    /// How many unapplied records of this pass precede an applied one of their key.
-    pub(super) fn outdated(&self) -> u64 {
-        self.states.values().map(|entry| entry.outdated).sum()
-    }
-
     /// Returns the differences of this pass, and the next pass if keys remain.
     pub(super) fn finish(self) -> (impl Iterator<Item = Difference>, Option<Self>) {
         let next = self.end.map(|first| Self { first, ..Self::new(self.bytes_max) });
-        let differences = self.states.into_values().filter_map(|entry| match entry.state {
-            Some(State::Differs(difference)) => Some(difference),
-            _ => entry.unapplied.map(|(first, _)| *first),
+        let differences = self.states.into_values().filter_map(|state| match state {
+            State::Differs(difference) => Some(difference),
+            State::InOrder { .. } => None,
         });
         (differences, next)
     }

@@ -39,6 +39,13 @@ impl ConsumerBuilder {
                 "`tenant` and `keep_newest` require `Order::PerGroup` and the default executor",
             ));
         }
+        if self.options.keeps_newest && self.options.has_inbox {
+            return Err(self.options.refusal(
+                &self.subscription.name,
+                "`keep_newest` cannot be used with an inbox, which would apply a repeat of an outdated event after \
+                 the newer one; a handler that overwrites a state needs no inbox",
+            ));
+        }
         let bytes_max = self.options.progress_bytes_max;
         self.resolve_overflow()?;
         if self.executor.is_none() {

@@ -36,8 +36,8 @@ impl ConsumerBuilder {
     /// record is skipped or moves to a dead-letter log, the older ones finish too. Redrives and records without a key
     /// run one by one.
     ///
-    /// [`build`](Self::build) refuses it with a [`batch`](Self::batch), a custom [`executor`](Self::executor) or
-    /// another [`order`](Self::order).
+    /// [`build`](Self::build) refuses it with the SQL inbox, a [`batch`](Self::batch), a custom
+    /// [`executor`](Self::executor) or another [`order`](Self::order).
     pub const fn keep_newest(mut self) -> Self {
         self.options.keeps_newest = true;
         self

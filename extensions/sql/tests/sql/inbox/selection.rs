@@ -3,19 +3,19 @@
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-use procession_core::{Failure, Policy, Record, TenantLimits};
+use procession_core::{Failure, Record, TenantLimits};
 use procession_memory::MemoryLog;
 use procession_sql::Reconcile;
 
 use super::fixtures::*;
 
-/// The offsets of the differences, and the applied, filtered, outdated and missing records.
-async fn compare<DB: App>(reconcile: Reconcile<DB>, log: &MemoryLog) -> (Vec<u64>, [u64; 4]) {
+/// The offsets of the differences, and the applied, filtered and missing records.
+async fn compare<DB: App>(reconcile: Reconcile<DB>, log: &MemoryLog) -> (Vec<u64>, [u64; 3]) {
     let (store, mut found) = (log.store(), Vec::new());
     let summary =
         reconcile.run(log, &store, |it| found.push(it.record.offset.get())).await.unwrap();
     found.sort_unstable();
-    (found, [summary.applied, summary.filtered, summary.outdated, summary.missing])
+    (found, [summary.applied, summary.filtered, summary.missing])
 }
 
 fn noise() -> Record {
@@ -31,23 +31,15 @@ crate::on_each_database! {
             assert_eq!(drain(&inbox, batches(once(&log)).filter(keep)).await.records_filtered, 2);
             assert_eq!(effects(&db.pool).await, ["a", "b"]);
             assert_eq!(Db::column(&db.pool, "SELECT CAST(count(*) AS TEXT) FROM procession_inbox").await, ["2"]);
-            assert_eq!(compare(Reconcile::new(&inbox, "s"), &log).await, (vec![1], [2, 0, 0, 2]));
-            assert_eq!(compare(Reconcile::new(&inbox, "s").filter(keep), &log).await, (vec![], [2, 2, 0, 0]));
+            assert_eq!(compare(Reconcile::new(&inbox, "s"), &log).await, (vec![1], [2, 0, 2]));
+            assert_eq!(compare(Reconcile::new(&inbox, "s").filter(keep), &log).await, (vec![], [2, 2, 0]));
         }
 
-        async fn an_outdated_record_is_missing_only_if_no_later_one_was_applied() {
+        async fn keep_newest_is_refused() {
             let db = test_db().await;
-            let records = [("a", "1"), ("lost", "2"), ("a", "3"), ("lost", "bad"), ("a", "5"), ("b", "6"), ("b", "7")];
-            let (inbox, log) = (setup(&db.pool).await, log_of(records.map(|(key, it)| Record::new(key, it))).await);
-            drain(&inbox, once(&log).keep_newest().on_exhausted(Policy::Skip)).await;
-            let mut applied = effects(&db.pool).await;
-            applied.sort_unstable();
-            assert_eq!(applied, ["5", "7"]);
-            assert_eq!(compare(Reconcile::new(&inbox, "s"), &log).await, (vec![0, 1, 5], [2, 0, 0, 5]));
-            for bytes in [0, usize::MAX] {
-                let reconcile = Reconcile::new(&inbox, "s").keep_newest().memory_bytes_max(bytes);
-                assert_eq!(compare(reconcile, &log).await, (vec![1], [2, 0, 3, 2]));
-            }
+            let (inbox, log) = (setup(&db.pool).await, log_of([plain("a")]).await);
+            let error = inbox.build(once(&log).keep_newest()).await.err().unwrap();
+            assert!(error.to_string().contains("`keep_newest` cannot be used with an inbox"), "{error}");
         }
 
         async fn a_postponed_turn_is_rolled_back_and_spends_no_attempt() {
