@@ -53,6 +53,8 @@ fn topic(name: &str) -> (Arc<dyn Log>, Box<dyn Fn() -> ConsumerBuilder>) {
     let options =
         procession::KafkaLog::connect(brokers, &name).create(std::num::NonZero::<u32>::MIN, 1);
     let options = options.topic_config("retention.ms", "-1").growth_barrier(1);
+    // By default, members notice added partitions only after five minutes.
+    let options = options.set("topic.metadata.refresh.interval.ms", "500");
     let log = options.connect_blocking().unwrap();
     (Arc::new(log.clone()), Box::new(move || log.subscribe(name.as_str())))
 }
@@ -133,7 +135,7 @@ fn failing_keys(open: Open<'_>) {
 
 fn busy_keys(open: Open<'_>) {
     let ((log, subscribe), handler) = (open("source"), Handler::default());
-    block_on(fill(log.clone(), round_robin(200, 150_000)));
+    block_on(fill(Arc::clone(&log), round_robin(200, 150_000)));
     // Kafka's metadata alone has room for the cursors of about 140 keys per partition.
     handler.run(subscribe().concurrency(32).progress_overflow(open("overflow").0), 100, async {
         handler.backlog_runs(32).await;
@@ -147,16 +149,16 @@ fn a_long_redrive(open: Open<'_>) {
     let ((log, subscribe), parked, handler) =
         (open("source"), open("parked").0, Handler::default());
     block_on(fill(log, round_robin(1, 8_000).chain(others(1, 0)).chain(others(1, 1))));
-    let builder = || subscribe().on_exhausted(Policy::park(parked.clone()));
+    let builder = || subscribe().on_exhausted(Policy::park(Arc::clone(&parked)));
     let run = builder().until_end().run_local(async |_| Err(Failure::permanent("closed")));
     assert_eq!(block_on(run).unwrap().records_parked, 8_002);
-    block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
+    block_on(Letters::new(Arc::clone(&parked)).redrive_all()).unwrap();
     handler.run(builder(), 8, async { assert!(handler.others_finish(2).await < 2_000) });
 }
 
 fn a_hot_key_and_a_resize(open: Open<'_>) {
     let ((log, subscribe), handler) = (open("source"), Handler::default());
-    block_on(fill(log.clone(), round_robin(1, 3_000).chain(others(100, 0))));
+    block_on(fill(Arc::clone(&log), round_robin(1, 3_000).chain(others(100, 0))));
     handler.run(subscribe(), 40, async {
         handler.others_finish(100).await;
         log.resize(2).await.unwrap();

@@ -125,6 +125,7 @@ impl Site {
     }
 
     /// The group `parked` fails permanently.
+    #[expect(clippy::unused_async, reason = "it is a handler")]
     async fn handle(&self, turn: Turn) -> Result<(), Failure> {
         match turn.group().unwrap().as_ref() {
             _ if self.has_recovered.load(SeqCst) => {}

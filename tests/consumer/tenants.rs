@@ -1,5 +1,7 @@
 //! Tenants share the workers, have limits, and are isolated with one cursor.
 
+#![expect(clippy::future_not_send, reason = "the virtual runtime has one thread")]
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -85,7 +87,7 @@ impl Site {
         let key = turn.group().unwrap();
         let tenant = prefix(key).unwrap().to_string();
         let count = |change: fn(&mut Calls)| {
-            change(self.tenants.borrow_mut().entry(tenant.clone()).or_default())
+            change(self.tenants.borrow_mut().entry(tenant.clone()).or_default());
         };
         count(|it| {
             (it.started, it.running) = (it.started + 1, it.running + 1);

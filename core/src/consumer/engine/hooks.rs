@@ -66,7 +66,7 @@ impl Engine {
                     Warning::GroupRejoined { .. } | Warning::TenantRejoined { .. }
                 ) =>
             {
-                emit!(info)
+                emit!(info);
             }
             Some(_) => emit!(warn),
             None => emit!(debug),

@@ -335,7 +335,8 @@ impl Cursors {
         group.cursor = offset.after();
         match group.unfinished.back().filter(|last| offset < **last) {
             Some(_) => {
-                group.unfinished.insert(group.unfinished.partition_point(|it| *it < offset), offset)
+                let at = group.unfinished.partition_point(|it| *it < offset);
+                group.unfinished.insert(at, offset);
             }
             None => group.unfinished.push_back(offset),
         }

@@ -106,7 +106,7 @@ impl State {
         }
         let (tenant, of_tenant) = self.blame_tenant(running, offset, (failure, error), now);
         let mut report = |tenant| {
-            effects.warnings.push(Warning::CircuitOpened { error: error.to_owned(), tenant })
+            effects.warnings.push(Warning::CircuitOpened { error: error.to_owned(), tenant });
         };
         let blame = match of_tenant {
             Blame::Outage => Blame::Record,

@@ -81,7 +81,7 @@ impl State {
             for old in std::mem::replace(&mut visible, vec![newest]) {
                 let old = &records[old as usize];
                 observe(&self.config, claim, |events| {
-                    events.skipped(old.offset, old.key(), "outdated")
+                    events.skipped(old.offset, old.key(), "outdated");
                 });
                 self.admission.replace((claim, old.offset), new);
                 if self.retries.is_any_failing() {

@@ -90,7 +90,7 @@ crate::on_each_database! {
             let (db, log) = (test_db().await, MemoryLog::new(1));
             let outbox = orders(&db.pool).await;
             commit(&outbox, &db.pool, numbered(200, 30)).await;
-            let is_invalid = |record: &Record| text(record).parse().is_ok_and(|n: u32| n < 200 && n % 2 == 0);
+            let is_invalid = |record: &Record| text(record).parse().is_ok_and(|n: u32| n < 200 && n.is_multiple_of(2));
             let whole_batches = FaultyLog::new(&log, move |_, batch| match batch.iter().any(is_invalid) {
                 true => Fault::Refuse(ErrorKind::Corrupt),
                 false => Fault::None,
