@@ -210,7 +210,9 @@ fn a_wide_backlog_delays_no_other_tenant_and_keeps_the_workers_busy() {
 #[test]
 fn busy_tenants_share_the_workers_by_weight_whatever_their_keys() {
     let site = Site::new(1).with("wide", 6_000, 12_000).with("heavy", 100, 12_000);
-    let builder = site.builder().tenant_limits_of("heavy", TenantLimits::new().weight(3));
+    // They leave three workers to others, so each share is a whole number.
+    let builder =
+        site.builder().concurrency(35).tenant_limits_of("heavy", TenantLimits::new().weight(3));
     site.run(builder, async |handle| {
         let ratio = async || {
             let done = || ["heavy", "wide"].map(|tenant| site.calls(tenant).done as f64);
@@ -290,16 +292,61 @@ fn an_outage_of_one_tenant_opens_only_its_breaker_and_parks_nothing() {
 }
 
 #[test]
-fn an_outage_of_all_tenants_opens_the_breaker_of_the_consumer() {
-    let site = (0..50).fold(Site::new(1), |site, n| site.with(&format!("t{n}"), 2, 4));
-    site.failure.set(|_| Some(Failure::transient("the database is down")));
-    site.run(site.builder().circuit_breaker(CircuitBreaker::default()), async |handle| {
-        site.sleep(600_000).await;
-        assert!(handle.is_circuit_open());
-        site.failure.set(|_| None);
-        site.sleep(60_000).await;
-    });
-    site.effects.assert_ordered_and_complete(200);
+fn an_outage_of_all_tenants_spends_no_attempts_and_a_bad_record_then_reaches_the_policy() {
+    for tenants in [20, 150] {
+        let site = (0..tenants).fold(Site::new(1), |site, n| site.with(&format!("t{n}"), 2, 4));
+        let site = site.with("bad", 1, 1);
+        site.failure.set(|_| Some(Failure::transient("the database is down")));
+        let builder = site.builder().circuit_breaker(CircuitBreaker::default());
+        let summary = site.run(builder.on_exhausted(Policy::Skip), async |handle| {
+            site.sleep(60_000).await;
+            assert_eq!(
+                (handle.is_circuit_open(), handle.counts().records_skipped),
+                (tenants > 100, 0)
+            );
+            site.failure.set(|key| (key == "bad/0").then(|| Failure::transient("invalid")));
+            site.sleep(60_000).await;
+        });
+        site.effects.assert_ordered_and_complete(4 * tenants);
+        assert_eq!(summary.records_skipped, 1);
+    }
+}
+
+#[test]
+fn twenty_failing_or_busy_tenants_delay_no_other() {
+    for is_down in [true, false] {
+        let site = Site::new(1);
+        site.world
+            .block_on(site.send_keys((0..12_000).map(|n| format!("t{}/{}", n % 20, n / 20 % 200))));
+        if is_down {
+            site.failure.set(|key| key.starts_with('t').then(|| Failure::unavailable("502")));
+        }
+        let builder = || site.builder().progress_bytes_max(KAFKA_BYTES);
+        site.run(builder().circuit_breaker(CircuitBreaker::default()), async |_| {
+            site.sleep(1_500).await;
+            site.expect_quiet_is_prompt().await;
+        });
+        assert_eq!(site.finish(builder()), 0);
+    }
+}
+
+#[test]
+fn tenants_whose_turns_hang_leave_workers_to_the_others() {
+    for (concurrency, hung) in [(2, 1), (8, 1), (256, 4)] {
+        let site = Site::new(1);
+        let handler = async |turn: Turn| match turn.group().unwrap().as_ref() {
+            [b'h', ..] => std::future::pending().await,
+            _ => site.handle(turn).await,
+        };
+        let builder = site.builder().concurrency(concurrency).drain_within(ms(1));
+        run_during(&site.world, builder, handler, async |_| {
+            for n in 0..hung {
+                site.send(&format!("hung{n}"), 500, 500).await;
+                site.sleep(100).await;
+            }
+            site.expect_quiet_is_prompt().await;
+        });
+    }
 }
 
 #[test]

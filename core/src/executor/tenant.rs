@@ -43,8 +43,9 @@ impl TenantLimits {
         self
     }
 
-    /// Limits its concurrent turns. By default, a tenant leaves a sixteenth of the consumer's
-    /// [`concurrency`](crate::ConsumerBuilder::concurrency) to the others, in case its turns hang.
+    /// Limits its concurrent turns. By default, busy tenants leave a sixteenth of the consumer's
+    /// [`concurrency`](crate::ConsumerBuilder::concurrency), at least one worker, to the others, in case their turns
+    /// hang. Each other tenant can take half of what is left of that.
     pub const fn concurrency(mut self, turns: usize) -> Self {
         self.concurrency = Some(turns);
         self

@@ -20,7 +20,8 @@ use std::time::Duration;
 /// `Failure::unavailable`. That is also needed if fewer than `min_groups` groups are active.
 ///
 /// With [tenants](crate::ConsumerBuilder::tenant), each has a breaker of its own, which follows these rules and probes
-/// its groups in rotation. The consumer's breaker then opens only when `min_groups` tenants fail.
+/// its groups in rotation. While failing tenants outnumber successful turns by `min_groups`, one failure opens a
+/// tenant's breaker. The consumer's breaker opens only at ten times that number.
 ///
 /// While the breaker is open, the consumer still reads up to its budget, commits, hands over partitions
 /// and shuts down. Each member has its own breaker. Its opening is reported as

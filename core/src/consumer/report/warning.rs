@@ -7,7 +7,7 @@ use crate::executor::BarrierWait;
 use crate::types::{GroupKey, Offset, PartitionId};
 
 /// What helps if more groups lag than can be isolated.
-pub(super) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget`, or set `tenant`, `park_when_full` or, on Kafka, `progress_overflow`";
+pub(super) const ISOLATION_REMEDIES: &str = "fix the lagging keys, raise `budget`, or add what is not set yet: `tenant`, `park_when_full` or, on Kafka, `progress_overflow`";
 
 /// A condition that needs attention but does not itself stop the consumer. Logged with `tracing`
 /// and passed to [`on_warning`](crate::ConsumerBuilder::on_warning). The `Display` text may change;

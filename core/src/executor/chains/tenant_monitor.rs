@@ -10,7 +10,7 @@ use crate::executor::{Scope, TenantState};
 
 /// A tenant with fewer groups in a claim is isolated group by group.
 const GROUPS_MIN: usize = 8;
-/// The records that a tenant must hold while workers are idle and while they are busy, or else an eighth of the claim's.
+/// The records that a tenant must hold while workers are idle and while they are busy, or else 1/32 of the claim's.
 const RECORDS_MIN: (u64, u64) = (16, 64);
 /// How many consecutive checks must find the claim full.
 const CHECKS_MIN: u32 = 2;
@@ -79,7 +79,7 @@ impl Chains {
             chains.push(chain);
         }
         let (held, room) = (live.main_held().records, self.tenant_room(slot));
-        let least = (held / 8).clamp(2, if is_busy { RECORDS_MIN.1 } else { RECORDS_MIN.0 });
+        let least = (held / 32).clamp(2, if is_busy { RECORDS_MIN.1 } else { RECORDS_MIN.0 });
         // A wide backlog can also arrive a few groups at a time.
         let has_many = live.cursors.indexes().len() >= GROUPS_MIN;
         let is_candidate = |(id, (records, chains)): &(u32, (u64, Vec<u32>))| {

@@ -12,6 +12,9 @@ use crate::types::{Claim, GroupKey, LogId, Offset, Partition, PartitionId};
 
 /// Two successes this far apart close the breaker, so that it also closes under light traffic.
 const RECOVERY: Duration = Duration::from_secs(5);
+/// With tenants, it takes this many times `min_groups` failing tenants. An open breaker stops the reader, so fewer
+/// get breakers of their own.
+const TENANTS_FACTOR: usize = 10;
 const ERROR_BYTES_MAX: usize = 1024;
 
 pub(super) struct Breaker {
@@ -97,6 +100,11 @@ impl Breaker {
             && (failure.is_unavailable() || failure.delay().is_none())
     }
 
+    /// Whether so many tenants fail that their failures are no attempts.
+    pub(super) fn do_many_fail(&self) -> bool {
+        self.evidence.len() >= self.config.min_groups
+    }
+
     /// The failure of this record was no attempt.
     pub(super) fn excuse(&mut self, record: (Claim, Offset)) {
         self.excused.insert(record);
@@ -138,7 +146,8 @@ impl Breaker {
         {
             self.evidence.push_back(scope);
         }
-        if !unavailable && self.evidence.len() < self.config.min_groups {
+        let needed = self.config.min_groups * if tenant.is_some() { TENANTS_FACTOR } else { 1 };
+        if !unavailable && self.evidence.len() < needed {
             return Blame::Record;
         }
         self.evidence.clear();

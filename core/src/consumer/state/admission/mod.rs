@@ -183,6 +183,10 @@ impl Admission {
         self.breaker.as_ref().is_some_and(|it| it.is_evidence(running, offset, failure))
     }
 
+    pub(super) fn do_many_fail(&self) -> bool {
+        self.breaker.as_ref().is_some_and(Breaker::do_many_fail)
+    }
+
     pub(super) fn excuse(&mut self, record: (Claim, Offset)) {
         self.breaker.iter_mut().for_each(|it| it.excuse(record));
     }

@@ -96,12 +96,13 @@ impl State {
             .as_ref()
             .map_or_else(|| offset.get(), |key| GroupCursor::hash(Some(key.as_ref())));
         let evidence = self.admission.is_evidence(running, offset, failure).then_some(group);
-        let failure = TenantFailure { evidence, is_unavailable: failure.is_unavailable(), error };
+        let (is_unavailable, is_common) = (failure.is_unavailable(), self.admission.do_many_fail());
+        let failure = TenantFailure { evidence, is_unavailable, is_common, error };
         match chains.tenant_turn_failed(running.id, failure, now) {
             None => (None, Blame::Record),
-            Some((tenant, true, _)) => (Some(tenant), Blame::Outage),
+            Some((tenant, true, true)) => (Some(tenant), Blame::Outage),
             Some((tenant, false, true)) => (Some(tenant), Blame::NewOutage),
-            Some((tenant, false, false)) => (Some(tenant), Blame::Record),
+            Some((tenant, _, false)) => (Some(tenant), Blame::Record),
         }
     }
 

@@ -26,6 +26,8 @@ struct Open {
     successes: usize,
     first_success: Option<Nanos>,
     error: String,
+    /// Only the failures of other tenants have opened it, so it closes when they end.
+    is_common: bool,
 }
 
 /// A transient failure of one of a tenant's turns.
@@ -34,6 +36,8 @@ pub(crate) struct TenantFailure<'a> {
     /// The hash of its group, if the failure counts towards opening the breaker.
     pub(crate) evidence: Option<u64>,
     pub(crate) is_unavailable: bool,
+    /// Many tenants are failing.
+    pub(crate) is_common: bool,
     pub(crate) error: &'a str,
 }
 
@@ -62,20 +66,26 @@ impl Circuit {
 
     pub(super) fn failed(
         &mut self,
-        TenantFailure { evidence, is_unavailable, error }: TenantFailure<'_>,
+        TenantFailure { evidence, is_unavailable, is_common, error }: TenantFailure<'_>,
         (min_groups, probe_every): (usize, Nanos),
         now: Nanos,
     ) {
-        if self.open.is_none() {
+        let mut is_own = self.open.as_ref().is_some_and(|open| !open.is_common);
+        if !is_own {
             self.evidence.extend(evidence.filter(|group| !self.evidence.contains(group)));
-            if !is_unavailable && self.evidence.len() < min_groups {
-                return;
-            }
+            is_own = is_unavailable || self.evidence.len() >= min_groups;
+        }
+        if is_own {
             self.evidence = VecDeque::new();
+        } else if !is_common {
+            self.open = None;
+            return;
         }
         let next_probe = now.saturating_add(probe_every);
         let new = || Box::new(Open { probe_every, next_probe, ..Open::default() });
-        truncate(error, ERROR_BYTES_MAX).clone_into(&mut self.open.get_or_insert_with(new).error);
+        let open = self.open.get_or_insert_with(new);
+        open.is_common = !is_own;
+        truncate(error, ERROR_BYTES_MAX).clone_into(&mut open.error);
     }
 
     /// Returns true if the success has closed the breaker. `enough` successes do.

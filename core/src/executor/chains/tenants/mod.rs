@@ -198,7 +198,7 @@ impl Tenants {
     #[inline(never)]
     pub(super) fn pop(&mut self, groups: &mut ChainTable, now: Nanos) -> Option<u32> {
         self.advance(now);
-        let &(rank, _, id) = self.queue.first()?;
+        let &(rank, _, id) = self.next()?;
         self.floor = self.floor.max(rank);
         let chain = self.all[id as usize].ready.pop(groups);
         self.update(id);
@@ -206,8 +206,15 @@ impl Tenants {
     }
 
     /// As [`Ready::records`], for the tenants that may start a turn.
-    pub(super) const fn records(&self) -> u64 {
-        self.records
+    pub(super) fn records(&self) -> u64 {
+        self.next().map_or(0, |_| self.records)
+    }
+
+    /// The first queued tenant that may take a worker. Those that it passes have running turns, so they are few.
+    fn next(&self) -> Option<&(Usage, u64, u32)> {
+        // While all workers are busy, the turns that could take the next one count as ready.
+        let free = self.concurrency.saturating_sub(self.running.len()).max(1);
+        self.queue.iter().find(|it| self.all[it.2 as usize].share.may_take(free, self.concurrency))
     }
 
     pub(super) fn next_timer(&self) -> Option<Nanos> {

@@ -48,7 +48,13 @@ impl Share {
 
     /// Its limit on concurrent turns, in a consumer with this one.
     pub(super) fn turns_max(&self, concurrency: usize) -> usize {
-        self.limits.concurrency.unwrap_or(concurrency - concurrency / 16)
+        self.limits.concurrency.unwrap_or_else(|| (concurrency - reserve(concurrency)).max(1))
+    }
+
+    /// Whether it may take one of the `free` workers. Without a limit of its own, it gets at most half of what is left
+    /// of the reserve, so that several tenants whose turns hang still leave some.
+    pub(super) const fn may_take(&self, free: usize, concurrency: usize) -> bool {
+        free > reserve(concurrency) || self.running < free || self.limits.concurrency.is_some()
     }
 
     /// When the rate allows the next turn.
@@ -97,6 +103,11 @@ impl Share {
         let Some(rate) = self.limits.turns_per_second else { return (0, 1) };
         (SECOND.div_ceil(rate.into()), self.limits.burst.unwrap_or(rate / 10).max(1).into())
     }
+}
+
+/// The workers that busy tenants leave to the others.
+const fn reserve(concurrency: usize) -> usize {
+    concurrency.div_ceil(16)
 }
 
 /// An exponential moving average.
