@@ -2,7 +2,8 @@
 """Plots the healthy keys' delay against a hot key's backlog, beside Parallel Consumer.
 
 Builds both consumers, starts a broker (unless PROCESSION_KAFKA is set), measures, and writes
-benches/kafka/hot-key.csv and docs/hot-key.svg. Needs Linux, Rust, a JDK 17 or later, and Maven.
+benches/kafka/hot-key.csv and docs/hot-key.svg, or with --tenants noisy-tenant.csv and noisy-tenant.svg.
+Needs Linux, Rust, a JDK 17 or later, and Maven.
 """
 
 import argparse
@@ -17,22 +18,60 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 JAVA = HERE / "java"
-DATA = HERE / "hot-key.csv"
-PLOT = ROOT / "docs" / "hot-key.svg"
 
 # More than the longest backlog, so that Parallel Consumer never pauses the partition.
 TUNED_BUFFER = 2_000_000
-# The label and colour of each consumer.
-SERIES = {
-    "pc-default": ("Parallel Consumer 0.5.3.3, KEY order, default settings", "#d55e00"),
-    "pc-tuned": (f"Parallel Consumer, tuned: messageBufferSize({TUNED_BUFFER:_})", "#767676"),
-    "procession": ("procession, default settings", "#0072b2"),
-}
+TUNED = (f"Parallel Consumer, tuned: messageBufferSize({TUNED_BUFFER:_})", "#767676")
 
 WIDTH, HEIGHT = 760, 500
 LEFT, RIGHT, TOP, BOTTOM = 80, 660, 150, 445
 # The distance from the left side of the plot to the first backlog.
 INSET = 30
+
+
+@dataclass(frozen=True)
+class Figure:
+    name: str
+    title: str
+    setup: str
+    x_title: str
+    y_title: str
+    # The label and colour of each consumer.
+    series: dict[str, tuple[str, str]]
+    cap_seconds: int
+    arguments: tuple[str, ...] = ()
+    peer_arguments: tuple[str, ...] = ()
+
+
+HOT_KEY = Figure(
+    name="hot-key",
+    title="Delay of 1,000 healthy keys behind one hot key",
+    setup="One Kafka partition. The hot key takes 1 ms per record. Lower is better.",
+    x_title="Backlog of the hot key (records)",
+    y_title="Time until the healthy keys finish",
+    series={
+        "pc-default": ("Parallel Consumer 0.5.3.3, KEY order, default settings", "#d55e00"),
+        "pc-tuned": TUNED,
+        "procession": ("procession, default settings", "#0072b2"),
+    },
+    cap_seconds=20,
+)
+NOISY_TENANT = Figure(
+    name="noisy-tenant",
+    title="Delay of 100 quiet tenants behind a noisy one",
+    setup="One Kafka partition, 256 workers. Each noisy key has 5 records of 10 ms. Lower is better.",
+    x_title="Backlog of the noisy tenant (records)",
+    y_title="Delay of the quiet tenants, p99",
+    series={
+        "pc-default": ("Parallel Consumer 0.5.3.3, KEY order, default buffer", "#d55e00"),
+        "pc-tuned": TUNED,
+        "procession": ("procession without tenants", "#009e73"),
+        "procession-tenants": ("procession with tenants", "#0072b2"),
+    },
+    cap_seconds=60,
+    arguments=("--tenants",),
+    peer_arguments=("--concurrency", "256"),
+)
 
 
 @dataclass(frozen=True)
@@ -49,21 +88,23 @@ def main() -> None:
     parser.add_argument(
         "--cap-seconds",
         type=int,
-        default=20,
-        help="stop Parallel Consumer after this time at each point (default: 20)",
+        help="stop Parallel Consumer after this time at each point (default: 20, or 60 with --tenants)",
     )
+    parser.add_argument("--tenants", action="store_true", help="plot a noisy tenant instead of a hot key")
     parser.add_argument("--no-build", action="store_true", help="use the existing builds")
     parser.add_argument("--plot-only", action="store_true", help="draw the existing data")
     args = parser.parse_args()
+    figure = NOISY_TENANT if args.tenants else HOT_KEY
+    data, plot = HERE / f"{figure.name}.csv", ROOT / "docs" / f"{figure.name}.svg"
     try:
         if not args.plot_only:
             if not args.no_build:
                 build()
-            DATA.write_text(measure(args.cap_seconds))
-        PLOT.write_text(draw(read_points()), encoding="utf-8")
+            data.write_text(measure(figure, args.cap_seconds or figure.cap_seconds))
+        plot.write_text(draw(figure, read_points(data)), encoding="utf-8")
     except (OSError, subprocess.CalledProcessError) as error:
         sys.exit(f"hot_key.py: {error}")
-    print(f"{DATA.read_text()}\nwrote {PLOT}")
+    print(f"{data.read_text()}\nwrote {plot}")
 
 
 def build() -> None:
@@ -74,17 +115,17 @@ def build() -> None:
     subprocess.run(maven, cwd=JAVA, stdout=sys.stderr, check=True)
 
 
-def measure(cap_seconds: int) -> str:
+def measure(figure: Figure, cap_seconds: int) -> str:
     classes = f"{JAVA}/target/classes:{JAVA}/libs/*"
-    peer = ["java", "-Xmx2g", "-cp", classes, "pcbench.Main", "pc", "--order", "key"]
+    peer = ["java", "-Xmx2g", "-cp", classes, "pcbench.Main", "pc", "--order", "key", *figure.peer_arguments]
     command = [f"{ROOT}/scripts/kafka", "run", "--", f"{ROOT}/benches/target/release/scale"]
-    command += ["hot-key", "--cap-seconds", str(cap_seconds)]
+    command += ["hot-key", *figure.arguments, "--cap-seconds", str(cap_seconds)]
     command += ["--peer", "pc-default=" + json.dumps(peer)]
     command += ["--peer", "pc-tuned=" + json.dumps([*peer, "--buffer", str(TUNED_BUFFER)])]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-def read_points() -> list[Point]:
+def read_points(data: Path) -> list[Point]:
     return [
         Point(
             consumer=row["consumer"],
@@ -94,7 +135,7 @@ def read_points() -> list[Point]:
             capped=row["capped"] == "true",
             peak_rss_mib=int(row["peak_rss_mib"]),
         )
-        for row in csv.DictReader(DATA.read_text().splitlines())
+        for row in csv.DictReader(data.read_text().splitlines())
     ]
 
 
@@ -115,23 +156,21 @@ class Axes:
         share = (math.log10(delay_s) - self.decades[0]) / (len(self.decades) - 1)
         return round(BOTTOM - share * (BOTTOM - TOP), 1)
 
-    def draw(self) -> list[str]:
+    def draw(self, figure: Figure) -> list[str]:
         parts = []
         for decade in self.decades:
             y = self.y(10.0**decade)
             parts += [line(LEFT, y, RIGHT, y, "#ddd", width=1)]
             parts += [text(LEFT - 8, y + 4, duration(10.0**decade), anchor="end")]
         parts += [text(self.x(n), BOTTOM + 20, f"{n:,}", anchor="middle") for n in self.backlogs]
-        title = "Backlog of the hot key (records)"
-        parts += [text((LEFT + RIGHT) / 2, BOTTOM + 42, title, anchor="middle")]
-        title = text(-(TOP + BOTTOM) / 2, 22, "Time until the healthy keys finish", anchor="middle")
+        parts += [text((LEFT + RIGHT) / 2, BOTTOM + 42, figure.x_title, anchor="middle")]
+        title = text(-(TOP + BOTTOM) / 2, 22, figure.y_title, anchor="middle")
         return [*parts, f'<g transform="rotate(-90)">{title}</g>']
 
 
-def draw(points: list[Point]) -> str:
+def draw(figure: Figure, points: list[Point]) -> str:
     axes = Axes(points)
-    title = "Delay of 1,000 healthy keys behind one hot key"
-    setup = "One Kafka partition. The hot key takes 1 ms per record. Lower is better."
+    title = figure.title
     size = f'width="{WIDTH}" height="{HEIGHT}"'
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" {size} viewBox="0 0 {WIDTH} {HEIGHT}"',
@@ -139,11 +178,11 @@ def draw(points: list[Point]) -> str:
         f"<title>{title}</title>",
         f'<rect {size} fill="#fff"/>',
         f'<text x="{LEFT}" y="28" font-size="17" font-weight="bold" fill="#222">{title}</text>',
-        text(LEFT, 48, setup),
-        *axes.draw(),
+        text(LEFT, 48, figure.setup),
+        *axes.draw(figure),
     ]
     legend_y = 72
-    for consumer, (label, colour) in SERIES.items():
+    for consumer, (label, colour) in figure.series.items():
         series = [point for point in points if point.consumer == consumer]
         parts += draw_series(axes, series, colour)
         memory = f"up to {max(point.peak_rss_mib for point in series):,} MiB RSS"

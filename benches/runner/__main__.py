@@ -13,7 +13,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from . import build, plot, results, tables
+from . import build, plot, results, tables, tenants
 from .cases import CASES, Case, KafkaCase
 from .execute import Broker, Settings, measure
 from .paths import BENCHES, ROOT, TARGET
@@ -46,6 +46,7 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("cases", nargs="*", metavar="CASE", help="a case, or a pattern such as 'kafka-*' (default: those with a target)")
     add("--peers", action="store_true", help="also measure the Kafka peers, which takes much longer")
+    add("--tenants", action="store_true", help="only measure tenants and many lagging keys; see scale/README.md")
     add("--runs", type=int, help=f"runs of each contender (default and minimum: {RUNS_MIN})")
     add("--redraw", action="store_true", help="only regenerate the tables and the plot from the CSV file")
     add("--bin-dir", type=Path, help="use the Rust programs in this folder instead of building them")
@@ -57,10 +58,15 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"--runs must be at least {RUNS_MIN}, or 1 with --smoke")
     if args.redraw and args.cases:
         parser.error("--redraw draws every case; remove the case names")
+    if args.tenants and (args.cases or args.redraw or args.smoke or args.bin_dir):
+        parser.error("--tenants has its own cases and programs; remove the other arguments")
     return args
 
 
 def run(args: argparse.Namespace) -> None:
+    if args.tenants:
+        tenants.regenerate()
+        return
     output = Output(TARGET / "smoke" if args.smoke else ROOT)
     samples = results.read(output.data)
     output.draw(samples)

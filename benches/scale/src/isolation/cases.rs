@@ -9,7 +9,9 @@ use clap::ValueEnum;
 
 use super::backlog::Service;
 use super::live::Traffic;
+use super::settings::Settings;
 use super::step::{Backend, Stage};
+use super::wide;
 use super::workload::{Layout, Share, Workload};
 use crate::site::{Environment, Location};
 
@@ -33,6 +35,16 @@ pub(crate) enum Name {
     LaggingEqual,
     /// The same with 0.5 to 2.5 ms, depending on the key
     LaggingDifferent,
+    /// 2,000,000 records of 50,000 keys that fail, then 1,000 other keys
+    FailingKeys,
+    /// 500,000 records of 200 keys fill 32 workers; then 100 new keys per second
+    BusyKeys,
+    /// 5,000,000 records of one tenant's 1,000,000 keys fill the workers; then 1,000 keys of others per second
+    NoisyTenant,
+    /// 2,000,000 records of 1,000,000 keys, in up to as many tenants
+    ManyTenants,
+    /// The same with 1,000,000 records of 1 ms each
+    ManyTenantsBusy,
     /// Every call fails for 2 minutes; 5,000 keys, the circuit breaker and `Policy::Park`
     Outage,
     /// The same on Kafka; runs only when named
@@ -47,7 +59,7 @@ pub(crate) struct Row {
 }
 
 /// A backend and its number of partitions.
-type Log = (Backend, u32);
+pub(crate) type Log = (Backend, u32);
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -58,7 +70,8 @@ impl Name {
         match self {
             Self::BurstIdlePartitions => &[(File, 100), (Kafka, 100)],
             Self::BurstOnePartition => &[(File, 1), (Kafka, 1)],
-            Self::Outage => &[(File, 8)],
+            Self::Outage | Self::ManyTenants | Self::ManyTenantsBusy => &[(File, 8)],
+            Self::FailingKeys | Self::BusyKeys | Self::NoisyTenant => &[(File, 8), (Kafka, 8)],
             Self::OutageKafka => &[(Kafka, 8)],
             _ => &[(File, 8), (File, 1), (Kafka, 8)],
         }
@@ -86,6 +99,20 @@ impl Name {
                 "All keys (s)",
                 "Peak RSS (MiB)",
                 "Isolations",
+            ],
+            Self::BusyKeys | Self::NoisyTenant => &[
+                "Backlog passed (s)",
+                "p99 alone (ms)",
+                "p99 (ms)",
+                "Ratio",
+                "Backlog (records/s)",
+                "Its share of the workers",
+            ],
+            Self::ManyTenants | Self::ManyTenantsBusy => &[
+                "No tenants (CPU µs/record; peak RSS, MiB)",
+                "100 tenants",
+                "100,000",
+                "1,000,000",
             ],
             Self::Outage | Self::OutageKafka => &[
                 "Parked",
@@ -127,6 +154,7 @@ impl Name {
             let share = |keys| Share { keys, records: scaled(300_000) };
             many_keys(&filled(interleaved(share(50), share(1_000)))?, Service::Spread(first, last))
         };
+        let share = |keys, records| Share { keys: scaled(keys) as u32, records: scaled(records) };
         match self {
             Self::Burst => burst(20_000, 1_000, Front, Some(SECOND)),
             Self::BurstInterleaved => burst(2_000_000, 1_000, Interleaved, None),
@@ -137,6 +165,25 @@ impl Name {
             Self::Live => live(environment, log, scaled(14).max(2)),
             Self::LaggingEqual => lagging(2 * MS, 2 * MS),
             Self::LaggingDifferent => lagging(MS / 2, 5 * MS / 2),
+            Self::FailingKeys => wide::failing_keys(environment, log, share(50_000, 2_000_000)),
+            Self::BusyKeys => {
+                let backlog = Share { keys: 200, records: scaled(500_000) };
+                let settings = Settings { concurrency: Some(32), ..Settings::default() };
+                wide::busy(environment, log, (backlog, 100), settings)
+            }
+            Self::NoisyTenant => {
+                let backlog = share(1_000_000, 5_000_000);
+                wide::busy(environment, log, (backlog, 1_000), Settings::noisy_tenant(backlog.keys))
+            }
+            Self::ManyTenants => {
+                wide::many_tenants(environment, log, share(1_000_000, 2_000_000), Service::NoWork)
+            }
+            Self::ManyTenantsBusy => wide::many_tenants(
+                environment,
+                log,
+                share(1_000_000, 1_000_000),
+                Service::Spread(MS, MS),
+            ),
             Self::Outage | Self::OutageKafka => {
                 let healthy = Share { keys: 5_000, records: 150_000 };
                 let stage = filled(interleaved(Share { keys: 0, records: 0 }, healthy))?;
@@ -166,15 +213,7 @@ fn one_key(
     let (no_op, report) = (stage.backlog(Service::NoWork)?.all, stage.backlog(service)?);
     let (ratio, rss) = (report.healthy.div_duration_f64(no_op), report.process.peak_rss_bytes);
     let rss_mib_max = if matches!(stage.location(), Location::File(_)) { 128 } else { 200 };
-    let figures = vec![
-        workload.lagging.records.to_string(),
-        seconds(report.healthy),
-        seconds(no_op),
-        format!("{ratio:.2}"),
-        seconds(report.all),
-        mib(rss),
-        report.isolations.to_string(),
-    ];
+    let figures = report.figures(workload.lagging.records, no_op);
     let delay = match within {
         Some(within) => (report.healthy < within, format!("under {} s", within.as_secs())),
         None => (ratio <= 1.5, "1.5 times the no-op pass".into()),
@@ -206,7 +245,7 @@ fn live(environment: &Environment, log: Log, hot_seconds: u64) -> Result<Row> {
     let run = |seconds: u64, hot_per_second: u64, service| {
         let hot = Share { keys: 1, records: seconds * hot_per_second };
         let workload = interleaved(hot, Share { keys: 1_000, records: seconds * 2_000 });
-        let traffic = Traffic { duration: Duration::from_secs(seconds), service };
+        let traffic = Traffic { filled: 0, duration: Duration::from_secs(seconds), service };
         Stage::empty(environment, log, workload)?.live(traffic)
     };
     let control_seconds = (hot_seconds / 3).max(2);
@@ -256,7 +295,7 @@ fn outage(stage: &Stage, duration: Duration) -> Result<Row> {
 }
 
 impl Row {
-    fn new(
+    pub(crate) fn new(
         figures: Vec<String>,
         targets: impl IntoIterator<Item = (bool, impl Into<String>)>,
     ) -> Self {
@@ -278,10 +317,10 @@ fn segment_bytes(log: &Path) -> Result<u64> {
     Ok(total as u64)
 }
 
-fn seconds(time: Duration) -> String {
+pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.3}", time.as_secs_f64())
 }
 
-fn mib(bytes: u64) -> String {
+pub(crate) fn mib(bytes: u64) -> String {
     format!("{:.0}", bytes as f64 / f64::from(1 << 20))
 }

@@ -1,4 +1,4 @@
-//! Measures the healthy keys' delay behind a hot key on Kafka, for procession and its peers.
+//! Measures the healthy keys' delay behind a hot key or a noisy tenant on Kafka, for procession and its peers.
 
 use std::collections::HashMap;
 use std::process::{Command, Stdio};
@@ -8,12 +8,15 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::backlog::Service;
 use super::cases::hot_key;
+use super::settings::Settings;
 use super::step::{Backend, Stage};
-use super::workload::Layout;
+use super::wide;
+use super::workload::{Layout, Share};
 use crate::site::{Environment, Location};
 
 const HEALTHY_KEYS: u32 = 1_000;
 const SERVICE: Duration = Duration::from_millis(1);
+const RECORDS_PER_NOISY_KEY: u64 = 5;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "hot-key")]
@@ -22,6 +25,9 @@ pub(crate) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "1000,10000,100000,1000000")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     backlogs: Vec<u64>,
+    /// Spread the backlog over the keys of one tenant, and report the p99 with and without tenants
+    #[arg(long)]
+    tenants: bool,
     /// A Java consumer of benches/kafka to run on the same topics; the command is a JSON array
     #[arg(long, value_name = "NAME=COMMAND", value_parser = peer)]
     peer: Vec<Peer>,
@@ -53,17 +59,24 @@ pub(crate) fn run(args: &Args) -> Result<()> {
             let (capped, rss) = (healthy_finished < HEALTHY_KEYS, peak_rss_bytes >> 20);
             println!("{name},{backlog},{delay_seconds:.3},{capped},{healthy_finished},{rss}");
         };
-        let workload = hot_key(backlog, HEALTHY_KEYS, Layout::Front);
-        let stage = Stage::filled(&args.environment, (Backend::Kafka, 1), workload)?;
-        let report = stage.backlog(Service::Slow(SERVICE))?;
-        let (delay_seconds, peak_rss_bytes) =
-            (report.healthy.as_secs_f64(), report.process.peak_rss_bytes);
-        print(
-            "procession",
-            Point { delay_seconds, healthy_finished: HEALTHY_KEYS, peak_rss_bytes },
-        );
+        let (mut workload, mut service) = (hot_key(backlog, HEALTHY_KEYS, Layout::Front), SERVICE);
+        let mut ours = vec![("procession", Settings::default())];
+        if args.tenants {
+            let keys = backlog.div_ceil(RECORDS_PER_NOISY_KEY).try_into()?;
+            (workload.lagging.keys, service) = (keys, wide::SERVICE);
+            ours.push(("procession-tenants", Settings::noisy_tenant(keys)));
+        }
+        let mut stage = Stage::filled(&args.environment, (Backend::Kafka, 1), workload)?;
+        for (name, settings) in ours {
+            stage.settings = settings;
+            let report = stage.backlog(Service::Slow(service))?;
+            let delay = if args.tenants { report.healthy_p99 } else { report.healthy };
+            let (delay_seconds, peak_rss_bytes) =
+                (delay.as_secs_f64(), report.process.peak_rss_bytes);
+            print(name, Point { delay_seconds, healthy_finished: HEALTHY_KEYS, peak_rss_bytes });
+        }
         for peer in &args.peer {
-            let point = peer.run(stage.location(), backlog, args.cap_seconds);
+            let point = peer.run(stage.location(), workload.lagging, service, args);
             print(
                 &peer.name,
                 point.with_context(|| format!("{} with a backlog of {backlog}", peer.name))?,
@@ -74,7 +87,13 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 impl Peer {
-    fn run(&self, location: &Location, backlog: u64, cap_seconds: u64) -> Result<Point> {
+    fn run(
+        &self,
+        location: &Location,
+        backlog: Share,
+        service: Duration,
+        args: &Args,
+    ) -> Result<Point> {
         let Location::Kafka { brokers, topic, .. } = location else {
             bail!("a peer needs a topic")
         };
@@ -83,24 +102,26 @@ impl Peer {
         command.args(arguments).args(["--brokers", brokers, "--topic", topic]);
         command.args(["--group", &format!("{topic}-{}", self.name)]);
         for (flag, value) in [
-            ("--records", backlog + u64::from(HEALTHY_KEYS)),
-            ("--keys", u64::from(HEALTHY_KEYS) + 1),
+            ("--records", backlog.records + u64::from(HEALTHY_KEYS)),
+            ("--keys", u64::from(HEALTHY_KEYS + backlog.keys)),
             ("--slow-key", 0),
-            ("--slow-ms", SERVICE.as_millis() as u64),
-            ("--slow-count", backlog),
-            ("--others-within-s", cap_seconds),
+            ("--slow-keys", backlog.keys.into()),
+            ("--slow-ms", service.as_millis() as u64),
+            ("--slow-count", backlog.records),
+            ("--others-within-s", args.cap_seconds),
         ] {
             command.arg(flag).arg(value.to_string());
         }
         let output = command.stderr(Stdio::inherit()).output();
         let output = output.with_context(|| format!("cannot start {program}"))?;
         ensure!(output.status.success(), "the peer ended with {}", output.status);
-        parse(&String::from_utf8(output.stdout)?, cap_seconds)
+        let delay = if args.tenants { "others_p99_s" } else { "others_finish_s" };
+        parse(&String::from_utf8(output.stdout)?, delay, args.cap_seconds)
     }
 }
 
 /// Parses a peer's line of `name=value` fields.
-fn parse(line: &str, cap_seconds: u64) -> Result<Point> {
+fn parse(line: &str, delay: &str, cap_seconds: u64) -> Result<Point> {
     let fields: HashMap<_, _> = line.split_whitespace().filter_map(|f| f.split_once('=')).collect();
     let field = |name| fields.get(name).copied().with_context(|| format!("no {name} in {line:?}"));
     ensure!(field("finished")? != "0", "the peer handled no record");
@@ -110,11 +131,7 @@ fn parse(line: &str, cap_seconds: u64) -> Result<Point> {
     let healthy_finished = field("others_finished")?.parse()?;
     let finished = healthy_finished == HEALTHY_KEYS;
     Ok(Point {
-        delay_seconds: if finished {
-            field("others_finish_s")?.parse()?
-        } else {
-            cap_seconds as f64
-        },
+        delay_seconds: if finished { field(delay)?.parse()? } else { cap_seconds as f64 },
         healthy_finished,
         peak_rss_bytes: field("peak_rss_kib")?.parse::<u64>()? << 10,
     })
@@ -134,13 +151,13 @@ mod tests {
 
     #[test]
     fn an_unfinished_peer_is_reported_at_the_cap() {
-        let point = parse(LINE, 20).unwrap();
+        let point = parse(LINE, "others_finish_s", 20).unwrap();
         assert_eq!((point.delay_seconds, point.healthy_finished), (20.0, 3));
     }
 
     #[test]
     fn a_peer_that_did_not_start_or_reordered_is_an_error() {
-        assert!(parse(&LINE.replace("finished=5", "finished=0"), 20).is_err());
-        assert!(parse(&LINE.replace("reordered=0", "reordered=1"), 20).is_err());
+        assert!(parse(&LINE.replace("finished=5", "finished=0"), "", 20).is_err());
+        assert!(parse(&LINE.replace("reordered=0", "reordered=1"), "", 20).is_err());
     }
 }

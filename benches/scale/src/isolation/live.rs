@@ -26,14 +26,18 @@ const WARM_UP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Traffic {
-    /// The workload's records are spread evenly over this time.
+    /// How many of the workload's records are in the log already. Sending starts when the healthy ones have finished.
+    pub(crate) filled: u64,
+    /// The other records are spread evenly over this time.
     pub(crate) duration: Duration,
-    /// The hot key's time per turn, until the healthy keys have finished.
+    /// A lagging key's time per turn, until the healthy keys have finished.
     pub(crate) service: Duration,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Report {
+    /// From owning all partitions to the first send.
+    pub(crate) passed: Duration,
     /// From the scheduled send to the handler, for healthy records.
     pub(crate) p99: Duration,
     /// The same for those that were sent after the hot key was isolated.
@@ -43,7 +47,7 @@ pub(crate) struct Report {
     pub(crate) isolations: u64,
 }
 
-/// The turns in which the hot key did work.
+/// The turns in which lagging keys did work, since the first send.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct HotTurns {
     pub(crate) count: u64,
@@ -78,14 +82,16 @@ pub(crate) async fn run(
             latencies.borrow_mut().push((now - due, due));
         }
         if turn.is_lagging && !traffic.service.is_zero() && !audit.healthy_finished() {
-            let first = first_hot_turn.get_or_init(|| now);
+            let first = origin.get().map(|_| first_hot_turn.get_or_init(|| now));
             work(traffic.service).await;
-            let HotTurns { count, busy, .. } = hot.get();
-            hot.set(HotTurns {
-                count: count + 1,
-                busy: busy + now.elapsed(),
-                span: first.elapsed(),
-            });
+            if let Some(first) = first {
+                let HotTurns { count, busy, .. } = hot.get();
+                hot.set(HotTurns {
+                    count: count + 1,
+                    busy: busy + now.elapsed(),
+                    span: first.elapsed(),
+                });
+            }
         }
         audit.end(&turn);
         Ok::<_, Failure>(())
@@ -93,18 +99,21 @@ pub(crate) async fn run(
     let drive = async {
         let partitions = log.info().partitions.get() as usize;
         until(|| handle.partitions().len() == partitions).await;
+        let (owned, waiting) =
+            (Instant::now(), traffic.filled.saturating_sub(workload.lagging.records));
+        until(|| audit.healthy_handled() >= waiting).await;
         let (origin, (result, sent)) = (*origin.get_or_init(Instant::now), oneshot::channel());
-        thread::spawn(move || result.send(send(log, workload, origin, traffic.duration)));
+        thread::spawn(move || result.send(send(log, workload, origin, traffic)));
         sent.await.context("the producer panicked")??;
         until(|| audit.missing() == 0).await;
-        anyhow::Ok(())
+        anyhow::Ok(origin - owned)
     };
-    let summary = match select(pin!(run), pin!(drive)).await {
+    let (passed, summary) = match select(pin!(run), pin!(drive)).await {
         Either::Left((summary, _)) => bail!("the consumer ended early: {:?}", summary?),
         Either::Right((driven, run)) => {
-            driven?;
+            let passed = driven?;
             handle.request_shutdown();
-            run.await?
+            (passed, run.await?)
         }
     };
     audit.finish(&summary)?;
@@ -115,18 +124,19 @@ pub(crate) async fn run(
     let p99 = percentile(&latencies).unwrap_or(max);
     latencies.retain(|(_, due)| isolated_at.get().is_some_and(|at| due >= at));
     let p99_isolated = percentile(&latencies);
-    Ok(Report { p99, p99_isolated, max, hot: hot.get(), isolations: summary.isolations })
+    Ok(Report { passed, p99, p99_isolated, max, hot: hot.get(), isolations: summary.isolations })
 }
 
 /// Does not wait for receipts between sends, so that a stall does not lower the rate.
-fn send(log: Arc<dyn Log>, workload: Workload, origin: Instant, duration: Duration) -> Result<()> {
+fn send(log: Arc<dyn Log>, workload: Workload, origin: Instant, traffic: Traffic) -> Result<()> {
+    let Traffic { filled, duration, .. } = traffic;
     let keys = workload.keys(&log.info());
     let (producer, mut pending) = (Producer::new(log), VecDeque::new());
     let ticks = (duration.as_micros() / TICK.as_micros()) as u64;
     for tick in 0..ticks {
         let due = TICK * tick as u32;
         thread::sleep(due.saturating_sub(origin.elapsed()));
-        let index = |tick| workload.records() * tick / ticks;
+        let index = |tick| filled + (workload.records() - filled) * tick / ticks;
         let records = (index(tick)..index(tick + 1)).map(|i| workload.record(&keys, i, due));
         pending.extend(records.map(|record| producer.send(record)));
         while let Some(receipt) = pending.front_mut().and_then(FutureExt::now_or_never) {

@@ -5,7 +5,9 @@ mod cases;
 pub(crate) mod hot_key;
 mod live;
 mod outage;
+mod settings;
 mod step;
+mod wide;
 mod work;
 mod workload;
 

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::to_string;
 
+use super::settings::Settings;
 use super::workload::{PAYLOAD_BYTES, Workload};
 use super::{backlog, live, outage};
 use crate::child::append;
@@ -27,6 +28,7 @@ pub(crate) struct Stage<'a> {
     site: Site,
     partitions: u32,
     workload: Workload,
+    pub(crate) settings: Settings,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -34,13 +36,15 @@ struct Job {
     location: Location,
     partitions: u32,
     workload: Workload,
+    settings: Settings,
     step: Step,
     limits: Limits,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 enum Step {
-    Fill,
+    /// Appends this many of the records.
+    Fill(u64),
     Backlog(backlog::Service),
     Live(live::Traffic),
     Outage(Duration),
@@ -56,7 +60,7 @@ impl<'a> Stage<'a> {
             Backend::File => environment.folder()?,
             Backend::Kafka => environment.topics(partitions, Some(1), PAYLOAD_BYTES)?,
         };
-        Ok(Self { environment, site, partitions, workload })
+        Ok(Self { environment, site, partitions, workload, settings: Settings::default() })
     }
 
     pub(crate) fn filled(
@@ -65,10 +69,13 @@ impl<'a> Stage<'a> {
         workload: Workload,
     ) -> Result<Self> {
         let stage = Self::empty(environment, log, workload)?;
-        stage
-            .run::<Measurement>(Step::Fill, environment.set_up_limits())
-            .context("filling the log")?;
+        stage.fill(workload.records())?;
         Ok(stage)
+    }
+
+    pub(crate) fn fill(&self, records: u64) -> Result<()> {
+        let filled = self.run::<Measurement>(Step::Fill(records), self.environment.set_up_limits());
+        filled.map(drop).context("filling the log")
     }
 
     pub(crate) const fn location(&self) -> &Location {
@@ -94,7 +101,8 @@ impl<'a> Stage<'a> {
 
     fn run<R: DeserializeOwned>(&self, step: Step, limits: Limits) -> Result<R> {
         let (location, partitions) = (self.location().clone(), self.partitions);
-        let job = Job { location, partitions, workload: self.workload, step, limits };
+        let (workload, settings) = (self.workload, self.settings);
+        let job = Job { location, partitions, workload, settings, step, limits };
         let line = in_child(&["isolation"], &job)?;
         if let Ok(Measurement { cut_off: Some(limit), .. }) = serde_json::from_str(&line) {
             bail!("cut off at {limit}");
@@ -137,12 +145,14 @@ async fn step(
     builder: ConsumerBuilder,
     meter: &Meter,
 ) -> Result<String> {
-    let workload = job.workload;
+    let (workload, mut builder) = (job.workload, job.settings.apply(builder));
+    if job.settings.overflow {
+        builder = builder.progress_overflow(second_log(&job.location).await?);
+    }
     Ok(match job.step {
-        Step::Fill => {
+        Step::Fill(count) => {
             let keys = workload.keys(&log.info());
-            let records =
-                (0..workload.records()).map(|i| workload.record(&keys, i, Duration::ZERO));
+            let records = (0..count).map(|i| workload.record(&keys, i, Duration::ZERO));
             to_string(&append(Producer::new(log), records, PAYLOAD_BYTES, meter).await?)
         }
         Step::Backlog(service) => {
@@ -150,13 +160,13 @@ async fn step(
         }
         Step::Live(traffic) => to_string(&live::run(log, builder, workload, traffic).await?),
         Step::Outage(duration) => {
-            let park_log = park_log(&job.location).await?;
+            let park_log = second_log(&job.location).await?;
             to_string(&outage::run(builder, park_log, workload, duration).await?)
         }
     }?)
 }
 
-async fn park_log(location: &Location) -> Result<Arc<dyn Log>> {
+async fn second_log(location: &Location) -> Result<Arc<dyn Log>> {
     Ok(match location {
         Location::File(path) => Arc::new(FileLog::open(path.with_file_name("parked")).await?),
         Location::Kafka { brokers, park_topic, .. } => {

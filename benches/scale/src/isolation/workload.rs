@@ -82,6 +82,10 @@ pub(crate) fn key_name(number: u32) -> String {
     format!("key-{number:06}")
 }
 
+pub(crate) fn key_number(name: &str) -> Option<u32> {
+    name.strip_prefix("key-")?.parse().ok()
+}
+
 /// Detects gaps, repeats, reordering and overlapping turns.
 pub(crate) struct Audit {
     workload: Workload,
@@ -130,6 +134,10 @@ impl Audit {
 
     pub(crate) fn healthy_finished(&self) -> bool {
         self.healthy.missing() == 0
+    }
+
+    pub(crate) fn healthy_handled(&self) -> u64 {
+        self.healthy.handled()
     }
 
     pub(crate) fn missing(&self) -> u64 {
