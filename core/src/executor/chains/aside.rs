@@ -14,7 +14,7 @@ const TAKEN_MAX: u32 = 4096;
 
 impl Chains {
     /// How many records the chain's next turn may have; 0 if it must be set aside.
-    #[inline]
+    #[inline(always)]
     pub(super) fn records_allowed(&self, chain: u32) -> u32 {
         let it = self.groups.get(chain);
         let records_max = match it.is_diverted() {
@@ -28,6 +28,7 @@ impl Chains {
         self.records_within_limit(chain, records_max)
     }
 
+    #[inline(never)]
     fn records_within_limit(&self, chain: u32, records_max: u32) -> u32 {
         let it = self.groups.get(chain);
         let records = it.len.min(records_max);
