@@ -247,6 +247,27 @@ mod tests {
     }
 
     #[test]
+    fn waiting_groups_are_counted_exactly_whether_few_or_most_of_them_change() {
+        let (now, names) = (Instant::now(), (0..200).map(|n| n.to_string()).collect::<Vec<_>>());
+        let (mut holds, mut chains) = (Holds::default(), Chains::new(ChainsOptions::new()));
+        chains.assign(CLAIM, &Progress::default(), now);
+        for (offset, name) in (0..).zip(&names) {
+            let scope = Scope::new(PARTITION, name);
+            chains.hold(&scope, Some(Hold::Blocked));
+            holds.add_waiting(scope, Offset::new(offset));
+        }
+        let mut records = 0;
+        for changed in [200, 3, 150, 3] {
+            let chunk = chunk(records, names[..changed].iter().map(String::as_str));
+            holds.admitted(PARTITION, &chunk);
+            chains.admit(CLAIM, chunk, now);
+            holds.recount(PARTITION, |scope| chains.explain(scope));
+            records += changed as u64;
+            assert_eq!(holds.waiting[&PARTITION].records(), records);
+        }
+    }
+
+    #[test]
     fn pressure_is_reported_once_and_selects_the_largest_or_oldest_groups() {
         let (mut holds, chains) = two_blocked_groups(Instant::now());
         holds.recount(PARTITION, |scope| chains.explain(scope));

@@ -12,6 +12,8 @@ type Key = Option<GroupKey>;
 /// Up to this many groups are recounted after every chunk, whatever its keys. That saves a hash per
 /// record, and covers an order per partition, where all keys wait behind the one that failed.
 const FEW: usize = 4;
+/// Once this many groups are stale, and a sixteenth of all, recounting all is cheaper than marking more.
+const STALE_MANY: usize = 64;
 
 /// The blocked and retrying groups of one partition.
 ///
@@ -21,6 +23,8 @@ const FEW: usize = 4;
 pub(super) struct WaitingGroups {
     groups: HashMap<Key, Group>,
     stale: Vec<Key>,
+    /// Every group is stale, whatever its own mark says.
+    all_stale: bool,
     records: u64,
     near_retry_limit: usize,
     held_back: bool,
@@ -75,40 +79,51 @@ impl WaitingGroups {
 
     /// Marks the group stale, if it is waiting.
     pub(super) fn touch(&mut self, key: &Key) {
-        if let Some(group) = self.groups.get_mut(key)
+        if !self.all_stale
+            && let Some(group) = self.groups.get_mut(key)
             && !std::mem::replace(&mut group.stale, true)
         {
             self.stale.push(key.as_ref().map(GroupKey::detached));
+            self.all_stale = self.stale.len() >= STALE_MANY.max(self.groups.len() / 16);
         }
     }
 
     pub(super) fn admitted(&mut self, chunk: &Chunk) {
-        if self.groups.len() > FEW {
-            return chunk.records.iter().for_each(|stored| self.touch(&stored.key().cloned()));
+        if self.groups.len() <= FEW {
+            self.touch_all();
+        } else if !self.all_stale {
+            chunk.records.iter().for_each(|stored| self.touch(&stored.key().cloned()));
         }
-        self.touch_all();
     }
 
-    pub(super) fn touch_all(&mut self) {
-        let keys: Vec<_> = self.keys().cloned().collect();
-        keys.iter().for_each(|key| self.touch(key));
+    pub(super) const fn touch_all(&mut self) {
+        self.all_stale = true;
     }
 
     /// Recounts the stale groups, and forgets those for which `explain` has no answer.
     pub(super) fn refresh(&mut self, mut explain: impl FnMut(&Key) -> Option<Explain>) {
-        for key in std::mem::take(&mut self.stale) {
-            let Some(group) = self.groups.get_mut(&key) else { continue };
-            let Some(now) = explain(&key).filter(|now| now.head <= group.failed) else {
-                self.remove(&key);
-                continue;
-            };
+        let stale = std::mem::take(&mut self.stale);
+        let mut recount = |key: &Key, group: &mut Group| {
             self.records -= u64::from(group.records);
+            let Some(now) = explain(key).filter(|now| now.head <= group.failed) else {
+                self.near_retry_limit -= usize::from(group.near_retry_limit);
+                return false;
+            };
             group.records = now.records.try_into().unwrap_or(u32::MAX);
             self.records += u64::from(group.records);
             // The end of a turn does not touch its group.
             group.stale = now.state == GroupState::Running;
             if group.stale {
-                self.stale.push(key);
+                self.stale.push(key.as_ref().map(GroupKey::detached));
+            }
+            true
+        };
+        if std::mem::take(&mut self.all_stale) {
+            return self.groups.retain(recount);
+        }
+        for key in stale {
+            if self.groups.get_mut(&key).is_some_and(|group| !recount(&key, group)) {
+                self.groups.remove(&key);
             }
         }
     }
