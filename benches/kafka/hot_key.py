@@ -27,6 +27,7 @@ WIDTH, HEIGHT = 760, 500
 LEFT, RIGHT, TOP, BOTTOM = 80, 660, 150, 445
 # The distance from the left side of the plot to the first backlog.
 INSET = 30
+LABEL_HEIGHT = 13
 
 
 @dataclass(frozen=True)
@@ -181,10 +182,14 @@ def draw(figure: Figure, points: list[Point]) -> str:
         text(LEFT, 48, figure.setup),
         *axes.draw(figure),
     ]
+    # Labels of lines that end close together move down.
+    label_ys, lowest = {}, -math.inf
+    for last in sorted((p for p in points if p.backlog == axes.backlogs[-1]), key=lambda p: -p.delay_s):
+        lowest = label_ys[last.consumer] = max(axes.y(last.delay_s), lowest + LABEL_HEIGHT)
     legend_y = 72
     for consumer, (label, colour) in figure.series.items():
         series = [point for point in points if point.consumer == consumer]
-        parts += draw_series(axes, series, colour)
+        parts += draw_series(axes, series, colour, label_ys[consumer])
         memory = f"up to {max(point.peak_rss_mib for point in series):,} MiB RSS"
         parts += [marker(LEFT + 6, legend_y - 4, colour, capped=False)]
         parts += [text(LEFT + 20, legend_y, f"{label} ({memory})")]
@@ -197,15 +202,15 @@ def draw(figure: Figure, points: list[Point]) -> str:
     return "\n".join([*parts, "</svg>", ""])
 
 
-def draw_series(axes: Axes, series: list[Point], colour: str) -> list[str]:
+def draw_series(axes: Axes, series: list[Point], colour: str, label_y: float) -> list[str]:
     places = [(axes.x(point.backlog), axes.y(point.delay_s)) for point in series]
     # A line through capped points would suggest that the delay levels off.
     segments = zip(places, places[1:], series[1:])
     parts = [line(*start, *end, colour) for start, end, point in segments if not point.capped]
     parts += [marker(x, y, colour, point.capped) for (x, y), point in zip(places, series)]
-    (x, y), last = places[-1], series[-1]
+    (x, _), last = places[-1], series[-1]
     label = ("over " if last.capped else "") + duration(last.delay_s)
-    return [*parts, text(x + 12, y + 4, label, colour=colour)]
+    return [*parts, text(x + 12, label_y + 4, label, colour=colour)]
 
 
 def marker(x: float, y: float, colour: str, capped: bool) -> str:
