@@ -377,6 +377,15 @@ fn a_consumer_with_another_tenant_function_or_none_says_so_and_repeats_in_order(
 }
 
 #[test]
+fn the_highest_size_limit_keeps_the_cursors_like_no_limit() {
+    let site = Site::new(1).with("noisy", 10, 10).with("quiet", 2, 2).with("noisy", 6_000, 12_000);
+    site.failure.set(|key| (key == "noisy/0").then(|| Failure::postpone(ms(1_000))));
+    let builder = || site.builder().progress_bytes_max(usize::MAX);
+    site.isolate(builder());
+    assert_eq!((site.finish(builder()), site.discards()), (0, 0));
+}
+
+#[test]
 fn a_panic_of_the_tenant_function_stops_the_consumer_and_loses_nothing() {
     let site = noisy(1).with("odd", 1, 1).with("quiet", 2, 2);
     let builder = site.without_tenants().until_end().tenant("prefix", |key| {

@@ -47,6 +47,7 @@ impl ConsumerBuilder {
             ));
         }
         let bytes_max = self.options.progress_bytes_max;
+        self.options.progress_bytes_max = bytes_max.filter(|max| *max < usize::MAX);
         self.resolve_overflow()?;
         if self.executor.is_none() {
             self.options.budget = limit_records(self.options.budget);

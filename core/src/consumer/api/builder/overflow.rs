@@ -35,7 +35,7 @@ impl ConsumerBuilder {
 
     /// Moves the size limit from the executor to the overflow log, if there are both.
     pub(super) fn resolve_overflow(&mut self) -> Result<(), Error> {
-        let bytes_max = self.options.progress_bytes_max.filter(|max| *max < usize::MAX);
+        let bytes_max = self.options.progress_bytes_max;
         let Some((log, bytes_max)) = self.progress_overflow.take().zip(bytes_max) else {
             return Ok(());
         };
