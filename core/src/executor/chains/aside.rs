@@ -14,7 +14,7 @@ const TAKEN_MAX: u32 = 4096;
 
 impl Chains {
     /// How many records the chain's next turn may have; 0 if it must be set aside.
-    #[inline(always)]
+    #[inline]
     pub(super) fn records_allowed(&self, chain: u32) -> u32 {
         let it = self.groups.get(chain);
         let records_max = match it.is_diverted() {
