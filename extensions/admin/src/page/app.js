@@ -26,7 +26,7 @@ async function request(method, route, params = {}, bearer = token) {
   if (response.ok) return body;
   // The server may have restarted with another token.
   if (response.status === 401 && bearer === token) setToken(null);
-  throw Object.assign(new Error(body.error ?? `HTTP status ${response.status}`), { status: response.status });
+  throw Object.assign(new Error(body.error ?? `HTTP status ${response.status}`), { status: response.status, body });
 }
 
 function setToken(value) {
@@ -66,14 +66,18 @@ function toast(text, tone = "") {
 
 // Actions
 
+// Asks for the token, and for a confirmation if there is a warning. Resolves to whether to go on.
+async function confirmAction(label, warning) {
+  if (!token && !(await askForToken("Actions need the token. It is kept until you close this tab."))) return false;
+  if (!warning) return true;
+  byId("confirm-title").textContent = `${label}?`;
+  byId("confirm-text").textContent = warning;
+  byId("confirm").textContent = label;
+  return ask(byId("confirm-dialog"));
+}
+
 async function act(label, route, params, warning) {
-  if (!token && !(await askForToken("Actions need the token. It is kept until you close this tab."))) return;
-  if (warning) {
-    byId("confirm-title").textContent = `${label}?`;
-    byId("confirm-text").textContent = warning;
-    byId("confirm").textContent = label;
-    if (!(await ask(byId("confirm-dialog")))) return;
-  }
+  if (!(await confirmAction(label, warning))) return;
   try {
     const answer = await request("POST", route, params);
     if ("changed" in answer) toast(`${label}: ${answer.changed ? "done" : "nothing changed"}.`);
@@ -405,7 +409,7 @@ async function refresh() {
   status = answer;
   document.body.classList.remove("unloaded");
   addSample(previous);
-  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderTenants, renderPartitions, renderMembers, renderWorkers, renderExplained]) render();
+  for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderTenants, renderPartitions, renderMembers, renderWorkers, renderExplained, ...panels]) render();
   refreshLetters();
   refreshExplained();
 }

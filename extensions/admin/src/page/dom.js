@@ -37,6 +37,13 @@ const button = (label, id, onclick, attributes = {}) =>
 
 const badge = (text, tone = "") => html("span", { class: `badge ${tone}` }, text);
 
+// Appends a section that another script owns. Its `render` runs after each poll.
+const panels = [];
+function addPanel(node, render) {
+  document.querySelector("main").append(node);
+  panels.push(render);
+}
+
 // Each column is [heading, class, function from a row to its content, tooltip].
 function showTable(table, columns, rows) {
   const heading = ([text, style, , title]) => html("th", { class: style, scope: "col", title }, text);
