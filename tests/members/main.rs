@@ -13,6 +13,7 @@ mod churn;
 mod claims;
 mod ends;
 mod first_reads;
+mod following;
 mod gates;
 mod handoffs;
 mod real_threads;

@@ -22,7 +22,7 @@ pub(crate) fn of_turn(config: &Config, turn: &Turn, worker: Option<usize>) -> Op
 
 #[inline(never)]
 fn create(config: &Config, turn: &Turn, worker: Option<usize>) -> Option<Box<Span>> {
-    let (subscription, log) = (&*config.subscription, config.name_of(turn.partition()));
+    let (subscription, log) = (&*config.subscription, &*config.borrow_name(turn.partition()));
     let span = tracing::info_span!(
         target: "procession::span",
         "process",

@@ -2,11 +2,12 @@
 
 use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
+use std::sync::Arc;
 
 use crate::ids::FencingToken;
 use crate::types::{
-    Claim, Epoch, GroupKey, Headers, LogUuid, Offset, OneOrMany, OneOrManyIntoIter, PartitionId,
-    RecordId, Sequence, Stored,
+    Claim, Epoch, GroupKey, Headers, KnownName, LogUuid, Offset, OneOrMany, OneOrManyIntoIter,
+    PartitionId, RecordId, Sequence, Stored,
 };
 
 /// The unit of ordering: a group within a partition of a log. Keys are compared by their bytes,
@@ -145,6 +146,15 @@ impl Turn {
     #[must_use]
     pub const fn partition(&self) -> PartitionId {
         self.claim.partition
+    }
+
+    /// The [name](crate::LogInfo::name) of the log that its records come from, such as the Kafka topic. It is looked
+    /// up by this call, so turns that do not ask pay nothing.
+    ///
+    /// It is empty if no consumer of this process has read that log, as in a worker process.
+    #[must_use]
+    pub fn log_name(&self) -> Arc<str> {
+        KnownName::of(self.log)
     }
 
     /// The claim's epoch. Pass it with every write to a sink that fences older owners.

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
-use crate::Error;
 use crate::log::{Chunk, Log};
 use crate::runtime::BoxFuture;
-use crate::types::{Budget, Claim, Offset, PartitionId, Progress};
+use crate::types::{Budget, Claim, LogId, Offset, PartitionId, Progress};
+use crate::{Error, ErrorKind};
 
 mod drain;
 mod local;
@@ -26,7 +26,7 @@ pub use status::MemberStatus;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum OutOfRange {
-    /// Stop with a [`Trimmed`](crate::ErrorKind::Trimmed) error, so that the loss is noticed.
+    /// Stop with a [`Trimmed`](ErrorKind::Trimmed) error, so that the loss is noticed.
     #[default]
     Fail,
     /// Continue at the earliest readable offset, and report
@@ -88,7 +88,7 @@ impl<M: Membership + ?Sized> Membership for Arc<M> {
 pub struct Subscription {
     /// The name. Members with the same name share partitions and progress.
     pub name: Arc<str>,
-    /// The logs, in the order of their [`LogId`](crate::LogId)s.
+    /// The logs at the start, in the order of their [`LogId`]s.
     pub logs: Vec<Arc<dyn Log>>,
     /// What to do when unprocessed records were deleted from a log.
     pub out_of_range: OutOfRange,
@@ -232,6 +232,25 @@ pub trait Inlet: Send + Sync {
     fn finished(&self, partition: PartitionId) -> Option<(Claim, Progress)> {
         let _ = partition;
         None
+    }
+
+    /// Adds a source log to a consumer that was built with
+    /// [`ConsumerBuilder::following`](crate::ConsumerBuilder::following). Returns the id under which to assign its
+    /// partitions, or `None` for a dead-letter, park or overflow log of the consumer, which must not be assigned.
+    ///
+    /// Partitions without progress start at their first record. A log that was removed recently gets its old id.
+    ///
+    /// # Errors
+    /// [`Config`](ErrorKind::Config) if the consumer's logs are fixed, or it has 65,536.
+    fn add_log(&self, log: Arc<dyn Log>) -> Result<Option<LogId>, Error> {
+        Err(Error::new(ErrorKind::Config, format!("add log \"{}\"", log.info().name))
+            .with_hint("this consumer has a fixed set of logs"))
+    }
+
+    /// Removes a log that no longer exists, and reports [`Warning::LogRemoved`](crate::Warning::LogRemoved). Its
+    /// partitions are released without a commit. After 256 later removals, its id may go to another log.
+    fn remove_log(&self, log: LogId) {
+        let _ = log;
     }
 
     /// Whether the consumer has stopped and starts no more turns. A turn that is blocked inside a

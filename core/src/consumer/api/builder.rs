@@ -3,6 +3,7 @@
 mod copies;
 mod external;
 mod finish;
+mod following;
 mod overflow;
 mod pins;
 mod selection;
@@ -18,6 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::following::Following;
 use crate::AbsentKey;
 use crate::consumer::config::{Announce, CircuitBreaker, Options, Policy, Retry, Start};
 use crate::consumer::report::Warning;
@@ -70,6 +72,7 @@ pub struct ConsumerBuilder {
     membership: Arc<dyn Membership>,
     executor: Option<Box<dyn GroupExecutor>>,
     progress_overflow: Option<Arc<dyn Log>>,
+    following: Option<Following>,
     pub(super) options: Options,
 }
 
@@ -87,8 +90,13 @@ impl ConsumerBuilder {
         log: impl Log + 'static,
         store: impl OffsetStore + 'static,
     ) -> Self {
+        Self::of(Subscription::new(name, vec![Arc::new(log)]), store)
+    }
+
+    fn of(subscription: Subscription, store: impl OffsetStore + 'static) -> Self {
         Self {
-            subscription: Subscription::new(name, vec![Arc::new(log)]),
+            subscription,
+            following: None,
             holds_retention: store.is_durable(),
             store: Arc::new(store),
             has_own_store: false,

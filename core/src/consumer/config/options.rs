@@ -11,6 +11,7 @@ use super::policy::{Policies, Policy};
 use super::retry::Retry;
 use crate::executor::{Order, TenantLimits, TenantOptions};
 use crate::failure::Classify;
+use crate::log::Log;
 use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::overflow::Overflow;
@@ -89,6 +90,10 @@ pub(crate) struct Options {
     pub(crate) turns_per_second: Option<u32>,
     pub(crate) turn_timeout: Option<Duration>,
     pub(crate) until_end: bool,
+    /// The membership may add and remove source logs.
+    pub(crate) adds_logs: bool,
+    /// With `adds_logs`, the log that was given to `progress_overflow`.
+    pub(crate) overflow_log: Option<Arc<dyn Log>>,
     pub(crate) traces_keys: bool,
     pub(crate) seed: Option<u64>,
     /// Accepts the loss of held groups; see `ConsumerBuilder::abandon_letters`.
@@ -135,6 +140,8 @@ impl Default for Options {
             turns_per_second: None,
             turn_timeout: None,
             until_end: false,
+            adds_logs: false,
+            overflow_log: None,
             traces_keys: false,
             seed: None,
             abandons_letters: false,
@@ -190,6 +197,13 @@ impl Options {
     /// Whether this progress must go through the overflow log.
     pub(crate) fn overflows(&self, progress: &Progress) -> bool {
         self.progress_overflow.as_ref().is_some_and(|overflow| !overflow.fits(progress))
+    }
+
+    /// Whether `log` is a dead-letter, park or overflow log of this consumer, or has replaced one under its name.
+    pub(crate) fn writes_to(&self, log: &dyn Log) -> bool {
+        // The identity without a topic id is the same for all topics of one name.
+        let name = |log: &dyn Log| log.former_uuid().unwrap_or_else(|| log.info().uuid);
+        self.policies.logs().iter().chain(&self.overflow_log).any(|own| name(&**own) == name(log))
     }
 
     /// Whether any option is set that only the default executor supports.

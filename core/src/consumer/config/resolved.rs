@@ -1,6 +1,7 @@
-//! The immutable facts that all parts of a running consumer share.
+//! The facts that all parts of a running consumer share.
 
-use std::sync::Arc;
+use std::borrow::Cow;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use super::options::Options;
 use super::policy::Action;
@@ -8,7 +9,8 @@ use crate::dead_letter::ControlRecord;
 use crate::failure::Class;
 use crate::log::Log;
 use crate::types::{
-    AbsentKey, Budget, Filter, KeyExtractor, LETTER_HEADER, LogUuid, PartitionId, Record, Stored,
+    AbsentKey, Budget, Filter, KeyExtractor, LETTER_HEADER, LogId, LogUuid, PartitionId, Record,
+    Stored,
 };
 use crate::{Error, ErrorKind};
 
@@ -20,8 +22,19 @@ pub(crate) struct Config {
     pub(crate) dead_letter_logs: Vec<Arc<dyn Log>>,
     /// Whether a setting needs a look at each turn before it starts.
     pub(crate) checks_turns: bool,
-    log_names: Arc<[String]>,
-    log_uuids: Vec<LogUuid>,
+    logs: SourceLogs,
+}
+
+/// Only a consumer that can gain logs pays for a lock.
+enum SourceLogs {
+    Fixed(Identities),
+    Changing(RwLock<Identities>),
+}
+
+/// Indexed by [`LogId`].
+struct Identities {
+    names: Arc<[String]>,
+    uuids: Vec<LogUuid>,
 }
 
 /// How [`Config::rekey`] has changed the size of a chunk.
@@ -38,18 +51,16 @@ impl Config {
         logs: impl IntoIterator<Item = (String, LogUuid)>,
         options: Options,
     ) -> Self {
-        let (names, log_uuids): (Vec<_>, _) = logs.into_iter().unzip();
+        let (names, uuids): (Vec<_>, _) = logs.into_iter().unzip();
+        let identities = Identities { names: names.into(), uuids };
+        let logs = match options.adds_logs {
+            true => SourceLogs::Changing(RwLock::new(identities)),
+            false => SourceLogs::Fixed(identities),
+        };
         let dead_letter_logs = options.policies.logs();
         let checks_turns =
             options.checks_keys() || options.filter.is_some() || options.keeps_newest;
-        Self {
-            subscription,
-            options,
-            dead_letter_logs,
-            checks_turns,
-            log_names: names.into(),
-            log_uuids,
-        }
+        Self { subscription, options, dead_letter_logs, checks_turns, logs }
     }
 
     /// What happens to a record whose failure of this class is not retried.
@@ -107,23 +118,62 @@ impl Config {
         self.options.extractor.as_ref().map(KeyExtractor::name)
     }
 
-    pub(crate) const fn log_count(&self) -> usize {
-        self.log_uuids.len()
+    #[inline]
+    fn identities<T>(&self, read: impl FnOnce(&Identities) -> T) -> T {
+        match &self.logs {
+            SourceLogs::Fixed(logs) => read(logs),
+            SourceLogs::Changing(logs) => {
+                read(&logs.read().unwrap_or_else(PoisonError::into_inner))
+            }
+        }
     }
 
+    /// Names an added log. `id` is a known one or the next.
+    pub(crate) fn set_log(&self, id: LogId, name: &str, uuid: LogUuid) {
+        let SourceLogs::Changing(logs) = &self.logs else { return };
+        let mut logs = logs.write().unwrap_or_else(PoisonError::into_inner);
+        let (index, mut names) = (id.get() as usize, logs.names.to_vec());
+        names.resize(names.len().max(index + 1), String::new());
+        name.clone_into(&mut names[index]);
+        logs.uuids.resize(names.len(), uuid);
+        (logs.uuids[index], logs.names) = (uuid, names.into());
+    }
+
+    /// Every [`LogId`] is below this.
+    pub(crate) fn log_count(&self) -> usize {
+        self.identities(|logs| logs.uuids.len())
+    }
+
+    #[inline]
     pub(crate) fn log_uuid(&self, partition: PartitionId) -> LogUuid {
         // Partitions of other logs are never claimed.
-        self.log_uuids[partition.log.get() as usize]
+        self.identities(|logs| logs.uuids[partition.log.get() as usize])
     }
 
-    pub(crate) fn name_of(&self, partition: PartitionId) -> &str {
-        &self.log_names[partition.log.get() as usize]
+    pub(crate) fn name_of(&self, partition: PartitionId) -> String {
+        self.identities(|logs| logs.names[partition.log.get() as usize].clone())
     }
 
-    /// The name of a partition's log, if the subscription has several logs.
-    pub(crate) fn log_name(&self, partition: PartitionId) -> Option<&str> {
-        let names = (self.log_names.len() > 1).then_some(&self.log_names)?;
-        names.get(partition.log.get() as usize).map(String::as_str)
+    /// Like [`name_of`](Self::name_of), without a copy if the logs are fixed.
+    pub(crate) fn borrow_name(&self, partition: PartitionId) -> Cow<'_, str> {
+        match &self.logs {
+            SourceLogs::Fixed(logs) => Cow::Borrowed(&logs.names[partition.log.get() as usize]),
+            SourceLogs::Changing(_) => Cow::Owned(self.name_of(partition)),
+        }
+    }
+
+    /// The name of the subscription's log, if it can only have that one.
+    pub(crate) fn only_log(&self) -> Option<&str> {
+        match &self.logs {
+            SourceLogs::Fixed(logs) if logs.names.len() == 1 => Some(&logs.names[0]),
+            _ => None,
+        }
+    }
+
+    /// The name of a partition's log, if the subscription can have several logs.
+    pub(crate) fn log_name(&self, partition: PartitionId) -> Option<String> {
+        let name = |logs: &Identities| logs.names.get(partition.log.get() as usize).cloned();
+        self.only_log().is_none().then(|| self.identities(name))?
     }
 
     /// A partition in a message: `3`, or `3 of log "refunds"` if the subscription has several logs.
@@ -134,12 +184,12 @@ impl Config {
 
     /// An error of this subscription.
     pub(crate) fn error(&self, kind: ErrorKind) -> Error {
-        Error::new(kind, format!("run subscription \"{}\"", self.subscription))
-            .among(&self.log_names)
+        let error = Error::new(kind, format!("run subscription \"{}\"", self.subscription));
+        self.identities(|logs| error.among(&logs.names))
     }
 
     /// Adds the source partition to an error from a store or a log.
     pub(crate) fn in_partition(&self, error: Error, partition: PartitionId) -> Error {
-        error.in_partition(partition).among(&self.log_names)
+        self.identities(|logs| error.in_partition(partition).among(&logs.names))
     }
 }

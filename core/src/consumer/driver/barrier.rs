@@ -7,12 +7,13 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::{join, join_all};
+use futures::future::join;
 use futures::lock::Mutex;
 use futures::{FutureExt, TryFutureExt};
 
-use self::splits::SplitCheck;
+use self::splits::{SplitCheck, SplitChecks};
 use super::dead_letter::{read_earlier, read_view};
+use super::each_log::for_each_log;
 use super::wait::{retry, run_jobs, sleep};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
@@ -36,14 +37,14 @@ enum Job {
 }
 
 pub(super) async fn run(engine: &Engine) {
-    let logs = (0..).map(LogId::new).zip(&engine.logs);
-    join(job_loop(engine), join_all(logs.map(|(id, log)| laggards::run(engine, id, &**log)))).await;
+    let laggards =
+        for_each_log(engine, |id, log| async move { laggards::run(engine, id, &*log).await });
+    join(job_loop(engine), laggards).await;
 }
 
 async fn job_loop(engine: &Engine) {
     let mut busy = HashSet::new();
-    let logs = (0..).map(LogId::new).zip(&engine.logs);
-    let checks: Vec<_> = logs.map(|(id, log)| Mutex::new(SplitCheck::new(id, &**log))).collect();
+    let mut checks = SplitChecks::default();
     run_jobs(engine, |jobs, finished: Option<Job>| {
         if let Some(job) = finished {
             busy.remove(&job);
@@ -56,7 +57,7 @@ async fn job_loop(engine: &Engine) {
         });
         for (claim, chunk) in queued {
             busy.insert(Job::Admit(claim));
-            let splits = &checks[claim.partition.log.get() as usize];
+            let splits = checks.of(engine, claim.partition);
             jobs.push(admit(engine, claim, chunk, splits).map(move |()| Job::Admit(claim)).boxed());
         }
         for source in awaited {
@@ -72,7 +73,7 @@ async fn job_loop(engine: &Engine) {
     .await;
 }
 
-async fn admit(engine: &Engine, claim: Claim, chunk: Chunk, splits: &Mutex<SplitCheck>) {
+async fn admit(engine: &Engine, claim: Claim, chunk: Chunk, splits: Arc<Mutex<SplitCheck>>) {
     let wanted = || !engine.is_cancelled(claim);
     let warning = |error| Warning::BarrierUnavailable { partition: claim.partition, error };
     let check = || async {

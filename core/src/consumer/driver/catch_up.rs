@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::join;
 
 use super::barrier::look_up;
+use super::each_log::for_each_log;
 use super::wait::{RETRY_AFTER, changed_before, sleep, until};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
@@ -27,12 +28,9 @@ const CHECK_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 type Read = (Claim, Offset, Budget);
 
 pub(super) async fn run(engine: &Engine) {
-    let logs = (0..).map(LogId::new).zip(&engine.logs);
-    join_all(
-        logs.map(|(id, log)| {
-            join(read_loop(engine, id, &**log), retention_loop(engine, id, &**log))
-        }),
-    )
+    for_each_log(engine, |id, log| async move {
+        join(read_loop(engine, id, &*log), retention_loop(engine, id, &*log)).await;
+    })
     .await;
 }
 

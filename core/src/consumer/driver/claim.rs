@@ -57,7 +57,7 @@ async fn claim(
     known: Arc<KnownPartitions>,
     partition: PartitionId,
 ) -> Result<Accepted, Error> {
-    let (config, log) = (&engine.config, engine.log(partition));
+    let (config, log) = (&engine.config, &*engine.log(partition));
     let subscription = Arc::clone(&config.subscription);
     let key = Arc::new(Key { subscription, log: log.info().uuid, partition: partition.partition });
     let error = |kind| config.error(kind).in_partition(partition);

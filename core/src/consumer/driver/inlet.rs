@@ -10,9 +10,10 @@ use crate::Error;
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::observe;
 use crate::consumer::report::Warning;
+use crate::log::Log;
 use crate::membership::{Drain, Event, Inlet};
 use crate::runtime::BoxFuture;
-use crate::types::{Claim, PartitionId, Progress};
+use crate::types::{Claim, LogId, PartitionId, Progress};
 
 pub(crate) struct EngineInlet(pub(crate) Arc<Engine>);
 
@@ -23,7 +24,8 @@ impl Inlet for EngineInlet {
             Event::Records(claim, chunk) => engine.admit(claim, chunk),
             Event::Assigned(partitions) => {
                 engine.update(|state, effects| state.assign(&partitions, effects));
-                if partitions.is_empty() {
+                // A pattern that matches nothing yet is no reason for a warning.
+                if partitions.is_empty() && !engine.logs().is_empty() {
                     engine.warn(&Warning::NothingAssigned);
                 }
             }
@@ -73,6 +75,14 @@ impl Inlet for EngineInlet {
         let now = self.0.runtime.now();
         let snapshot = self.0.locked(|state| state.final_snapshot(partition, now))?;
         Some((snapshot.claim, snapshot.progress))
+    }
+
+    fn add_log(&self, log: Arc<dyn Log>) -> Result<Option<LogId>, Error> {
+        self.0.add_log(log)
+    }
+
+    fn remove_log(&self, log: LogId) {
+        self.0.remove_log(log);
     }
 
     fn is_over(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Completes the status and the explanation of a group with what only the logs and the store know.
 
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::executor::Scope;
 use crate::inspect::Unfinished;
 use crate::log::{Chunk, Log, Position, Want};
 use crate::store::Key;
-use crate::types::{Budget, GroupKey, Offset, PartitionId, Progress};
+use crate::types::{Budget, GroupKey, LogId, Offset, PartitionId, Progress};
 
 /// A status does not wait longer for the ends of a log, or for the members.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
@@ -24,10 +25,11 @@ const ENDS_WITHIN: Duration = Duration::from_secs(2);
 const LETTERS_READ: Budget = Budget::new(256, 1 << 20);
 
 pub(crate) async fn status(engine: &Engine) -> Status {
-    let ends = join_all(engine.logs.iter().map(async |log| {
+    let logs = engine.logs();
+    let ends = join_all(logs.iter().map(async |(id, log)| {
         match select(pin!(appended_ends(&**log)), pin!(sleep(engine, ENDS_WITHIN))).await {
-            Either::Left((Ok(ends), _)) => ends,
-            _ => Vec::new(),
+            Either::Left((Ok(ends), _)) => (*id, ends),
+            _ => (*id, Vec::new()),
         }
     }));
     let members = async {
@@ -39,9 +41,12 @@ pub(crate) async fn status(engine: &Engine) -> Status {
     let (ends, members) = join(ends, members).await;
     let mut status = engine.status();
     status.members = members.unwrap_or_default();
-    add_ends(&mut status, &ends);
+    add_ends(&mut status, &ends.into_iter().collect());
     status
 }
+
+/// The ends of the partitions of each log.
+pub(super) type Ends = HashMap<LogId, Vec<Offset>>;
 
 /// The ends that lag is measured against. Records behind an open transaction count.
 pub(super) async fn appended_ends(log: &dyn Log) -> Result<Vec<Offset>, Error> {
@@ -49,9 +54,10 @@ pub(super) async fn appended_ends(log: &dyn Log) -> Result<Vec<Offset>, Error> {
 }
 
 /// Completes the partitions with the ends of each log, as far as they are known.
-pub(super) fn add_ends(status: &mut Status, ends: &[Vec<Offset>]) {
+pub(super) fn add_ends(status: &mut Status, ends: &Ends) {
     for it in &mut status.partitions {
-        let end = ends[it.partition.log.get() as usize].get(it.partition.number() as usize);
+        let end =
+            ends.get(&it.partition.log).and_then(|ends| ends.get(it.partition.number() as usize));
         // Records may have been read since the ends were.
         it.end = end.map(|end| it.position.max(*end));
         it.lag = it.end.map(|end| end.get().saturating_sub(it.committed.get()));
@@ -161,9 +167,14 @@ async fn search(
             engine.config.rekey(&mut chunk.records);
             chunk.records.retain(|stored| !engine.config.is_filtered(stored));
         };
-        found =
-            Unfinished::find_with(engine.log(partition), partition.partition, progress, key, rekey)
-                .await?;
+        found = Unfinished::find_with(
+            &*engine.log(partition),
+            partition.partition,
+            progress,
+            key,
+            rekey,
+        )
+        .await?;
     }
     let now = engine.now();
     let (mut status, cause) = engine.locked(|state| {

@@ -7,6 +7,7 @@ mod catch_up;
 mod claim;
 mod commit;
 mod dead_letter;
+mod each_log;
 mod growth;
 mod inlet;
 mod inspect;
@@ -113,7 +114,8 @@ async fn find_ends(engine: &Engine) {
     if !engine.options().until_end {
         return;
     }
-    let ends = try_join_all(engine.logs.iter().map(|log| log.ends(Position::End)));
+    let logs = engine.logs();
+    let ends = try_join_all(logs.iter().map(|(_, log)| log.ends(Position::End)));
     match unless_stopping(engine, ends).await {
         Ok(Some(ends)) => engine.locked(|state| state.assignment().set_ends(ends)),
         Ok(None) => {}

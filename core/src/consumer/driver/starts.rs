@@ -24,10 +24,11 @@ pub(super) async fn resolve(engine: &Engine) -> Result<Vec<Vec<Offset>>, Error> 
         Start::At(time) => Position::Time(time),
     };
     let (wanted, waits) = (|| !engine.is_stopping(), |error| Warning::StartWaits { error });
-    let infos: Vec<_> = engine.logs.iter().map(|log| log.info()).collect();
+    let logs = engine.logs();
+    let infos: Vec<_> = logs.iter().map(|(_, log)| log.info()).collect();
     let list = || engine.store.list_of(&engine.config.subscription, &infos);
     let known = retry(engine, wanted, waits, list).await?;
-    try_join_all(engine.logs.iter().zip(&infos).map(async |(log, info)| {
+    try_join_all(logs.iter().zip(&infos).map(async |((_, log), info)| {
         if known.iter().any(|key| key.log == info.uuid) {
             return Ok(Vec::new());
         }

@@ -8,6 +8,7 @@ mod hooks;
 mod log_limiter;
 mod ownership;
 mod shutdown;
+mod sources;
 mod status;
 mod turns;
 mod watchdog;
@@ -22,6 +23,7 @@ use futures::task::AtomicWaker;
 use self::excluded_time::ExcludedTime;
 use self::hooks::HookQueue;
 use self::log_limiter::LogLimiter;
+use self::sources::Sources;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
 use super::state::{Effects, Executor, KeySampler, Rates, State};
@@ -33,12 +35,10 @@ use crate::signal::Signal;
 use crate::store::OffsetStore;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::sync::{Mutex, MutexGuard, lock};
-use crate::types::PartitionId;
 
 pub(crate) struct Engine {
     pub(crate) config: Arc<Config>,
     pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) logs: Vec<Arc<dyn Log>>,
     pub(crate) store: Arc<dyn OffsetStore>,
     /// One for each dead-letter log.
     pub(crate) loaders: Vec<Loader>,
@@ -46,11 +46,14 @@ pub(crate) struct Engine {
     pub(crate) changed: Signal,
     /// Notified when claims have completed.
     pub(crate) claimed: Signal,
+    /// Notified when a source log was added or removed.
+    pub(crate) logs_changed: Signal,
     /// Notified when another consumer of this process releases the suspect lease.
     pub(crate) lease_released: Arc<Signal>,
     pub(crate) completion: Arc<Completion>,
     pub(crate) excluded_time: ExcludedTime,
     state: Mutex<State>,
+    sources: Mutex<Sources>,
     workers: OnceLock<Box<[WorkerWaker]>>,
     /// Wakes the membership when the byte budget allows more records.
     reader: AtomicWaker,
@@ -102,7 +105,8 @@ impl Engine {
             loaders: config.dead_letter_logs.iter().cloned().map(Loader::new).collect(),
             config,
             runtime,
-            logs,
+            sources: Mutex::new(Sources::new(logs)),
+            logs_changed: Signal::default(),
             store,
             changed: Signal::default(),
             claimed: Signal::default(),
@@ -186,11 +190,6 @@ impl Engine {
 
     pub(crate) fn options(&self) -> &Options {
         &self.config.options
-    }
-
-    /// The source log of a partition.
-    pub(crate) fn log(&self, partition: PartitionId) -> &dyn Log {
-        &*self.logs[partition.log.get() as usize]
     }
 
     /// What the executor holds, and what the membership has read ahead.

@@ -29,7 +29,7 @@ impl Engine {
     }
 
     pub(crate) fn admit(&self, claim: Claim, chunk: Chunk) {
-        let (log, options) = (self.log(claim.partition), self.options());
+        let (log, options) = (&*self.log(claim.partition), self.options());
         let has_barriers = log.has_barriers(&chunk)
             || (options.global_order || options.checks_splits()) && has_grown(log, options);
         match self.locked(|state| state.queue_for_barriers(claim, chunk, has_barriers)) {

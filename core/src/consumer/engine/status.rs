@@ -28,13 +28,10 @@ impl Engine {
 
     /// The partition that each log's router chooses for the key.
     pub(crate) fn routed(&self, key: &GroupKey) -> Vec<PartitionId> {
-        let route = |(id, log): (u32, &std::sync::Arc<dyn crate::Log>)| {
+        let route = |(id, log): (LogId, std::sync::Arc<dyn crate::Log>)| {
             let info = log.info();
-            PartitionId::new(
-                LogId::new(id),
-                Partition::new(info.router.route(key.as_ref(), info.partitions)),
-            )
+            PartitionId::new(id, Partition::new(info.router.route(key.as_ref(), info.partitions)))
         };
-        (0..).zip(&self.logs).map(route).collect()
+        self.logs().into_iter().map(route).collect()
     }
 }

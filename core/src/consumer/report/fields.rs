@@ -64,6 +64,7 @@ impl<'a> WarningFields<'a> {
             Warning::ClaimWaits { .. } => plain("claim_waits"),
             Warning::StartWaits { .. } => plain("start_waits"),
             Warning::MemberWaits { .. } => plain("member_waits"),
+            Warning::LogRemoved { .. } => plain("log_removed"),
             Warning::PartitionsChanged { .. } => plain("partitions_changed"),
             Warning::BarrierWaits { group, offset, .. } => {
                 of_record("barrier_waits", group, offset)

@@ -147,6 +147,13 @@ pub enum Warning {
         /// The likely cause.
         why: String,
     },
+    /// A log that matched the subscription's pattern was deleted, or is no source any more. Its running turns were
+    /// cancelled, and its unfinished records do not run. The other logs continue.
+    #[non_exhaustive]
+    LogRemoved {
+        /// The name of the log.
+        log: String,
+    },
     /// The partition count of a log has changed, so keys have moved to other partitions.
     #[non_exhaustive]
     PartitionsChanged {
@@ -473,6 +480,7 @@ impl Warning {
             | Self::NoWorkers
             | Self::NothingAssigned
             | Self::PartitionsUnread { .. }
+            | Self::LogRemoved { .. }
             | Self::PartitionsChanged { .. }
             | Self::CircuitOpened { .. }
             | Self::CatchUpWaits { .. }
@@ -494,6 +502,11 @@ impl fmt::Display for Warning {
                 "key \"{group}\" has at least {of_group} of {records} records: a key \
                  runs one turn at a time, so more concurrency will not help; use a finer key \
                  or `batch`"
+            ),
+            Self::LogRemoved { log } => write!(
+                f,
+                "log \"{log}\" was deleted or can no longer be read as a source; its unfinished and parked \
+                 records will not run; continuing with the other logs"
             ),
             Self::PartitionsChanged { log, from, to, ordered } => {
                 write!(

@@ -195,6 +195,11 @@ impl<F: Clone> Assignment<F> {
         self.owned.keys().copied().collect()
     }
 
+    /// The partitions that it owns or is claiming.
+    pub(crate) fn owned_and_pending(&self) -> impl Iterator<Item = PartitionId> {
+        self.owned.keys().chain(self.pending.keys()).copied()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.owned.len()
     }

@@ -56,6 +56,11 @@ impl RunningTurns {
         (slow.into_iter().map(|turn| turn.report(now)).collect(), next)
     }
 
+    /// The partition of each turn.
+    pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.turns.values().map(|turn| turn.partition)
+    }
+
     /// Names the oldest turns of a partition: `key "a" at offset 7, offset 9 and 2 more`.
     pub(crate) fn describe(&self, partition: PartitionId) -> String {
         let mut turns: Vec<_> =

@@ -24,6 +24,7 @@ impl ConsumerBuilder {
     /// # Errors
     /// [`Config`](crate::ErrorKind::Config) if a setting is invalid or conflicts with another.
     pub fn build(mut self) -> Result<Consumer, Error> {
+        self.resolve_following()?;
         self.options.check(&self.subscription)?;
         if self.executor.is_some() && self.options.shapes_chains() {
             return Err(self.options.refusal(
@@ -146,7 +147,8 @@ impl ConsumerBuilder {
     }
 
     fn chains(&self) -> Executor {
-        let rereadable = self.subscription.logs.iter().all(|log| log.info().rereadable);
+        let rereadable = !self.options.adds_logs
+            && self.subscription.logs.iter().all(|log| log.info().rereadable);
         let mut options = ChainsOptions::new()
             .budget(self.options.budget)
             .absent_key(self.options.absent_key)

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::lock::Mutex;
+
 use crate::consumer::engine::Engine;
 use crate::consumer::state::Splits;
 use crate::dead_letter::{Spans, read_next};
@@ -13,12 +15,29 @@ use crate::log::{Chunk, Log, Position};
 use crate::resize::Growth;
 use crate::store::Key;
 use crate::types::{
-    Budget, LogId, Offset, Partition, PartitionId, RoutingEpoch, Stored, Timestamp, UNKEYED_GROUP,
+    Budget, LogId, LogUuid, Offset, Partition, PartitionId, RoutingEpoch, Stored, Timestamp,
+    UNKEYED_GROUP,
 };
 use crate::{Error, ErrorKind};
 
 /// What a member reads for one chunk, in equal parts for the partitions. The next chunks catch up with the rest.
 const SURVEY_MAX: Budget = Budget::new(1 << 16, 256 << 20);
+
+/// The checks of all logs.
+#[derive(Default)]
+pub(super) struct SplitChecks(BTreeMap<LogId, (LogUuid, Arc<Mutex<SplitCheck>>)>);
+
+impl SplitChecks {
+    /// The check of a partition's log. A log that reuses an id gets a new one.
+    pub(super) fn of(&mut self, engine: &Engine, partition: PartitionId) -> Arc<Mutex<SplitCheck>> {
+        let (id, uuid) = (partition.log, engine.config.log_uuid(partition));
+        if self.0.get(&id).is_none_or(|(known, _)| *known != uuid) {
+            let check = SplitCheck::new(id, &*engine.log(partition));
+            self.0.insert(id, (uuid, Arc::new(Mutex::new(check))));
+        }
+        Arc::clone(&self.0[&id].1)
+    }
+}
 
 /// The check of one log.
 pub(super) struct SplitCheck {
@@ -31,7 +50,7 @@ pub(super) struct SplitCheck {
 }
 
 impl SplitCheck {
-    pub(super) fn new(id: LogId, log: &dyn Log) -> Self {
+    fn new(id: LogId, log: &dyn Log) -> Self {
         let original = match log.growth() {
             Growth::Multiples { original } => Some(original),
             Growth::Coordinated | Growth::Unordered => None,
@@ -41,7 +60,7 @@ impl SplitCheck {
 
     /// Fails if a group is in two partitions. The chunk's records must have their own keys.
     pub(super) async fn check(&mut self, engine: &Engine, chunk: &Chunk) -> Result<(), Error> {
-        let log = engine.log(PartitionId::new(self.id, chunk.partition));
+        let log = &*engine.log(PartitionId::new(self.id, chunk.partition));
         let has_epochs = log.growth() == Growth::Coordinated;
         for run in chunk.records.chunk_by(|a, b| a.routing == b.routing) {
             if !has_epochs || run[0].routing > RoutingEpoch::FIRST {

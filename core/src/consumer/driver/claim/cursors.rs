@@ -52,8 +52,9 @@ pub(super) async fn extend(
     (progress, keys): (&Progress, &KeyHistory),
     wanted: impl Fn() -> bool + Sync,
 ) -> Result<KeyHistory, Error> {
+    let log = &*engine.log(partition);
     let read = async || {
-        let offset_at = |position| engine.log(partition).end(partition.partition, position);
+        let offset_at = |position| log.end(partition.partition, position);
         let from = keys.end().max(offset_at(Position::Earliest).await?.unwrap_or_default());
         let to = progress.end().min(offset_at(Position::End).await?.unwrap_or_default());
         let mut keys = keys.clone();
@@ -119,7 +120,7 @@ async fn verify(
     {
         return Ok(Err(CHANGED));
     }
-    let (log, number) = (engine.log(partition), partition.partition);
+    let (log, number) = (&*engine.log(partition), partition.partition);
     let earliest = log.end(number, Position::Earliest).await?.unwrap_or_default();
     let end = log.end(number, Position::End).await?.unwrap_or_default();
     let Some(digest) = digest.filter(|it| it.to <= end && it.from <= progress.next.max(earliest))
@@ -158,7 +159,7 @@ async fn read_keys(
     keys: &mut KeyHistory,
     wanted: &(impl Fn() -> bool + Sync),
 ) -> Result<(), Error> {
-    let (log, mut spans) = (engine.log(partition), [(partition.partition, offsets)].into());
+    let (log, mut spans) = (&*engine.log(partition), [(partition.partition, offsets)].into());
     while let Some(chunks) = read_next(log, &mut spans).await.map_err(retry_if_trimmed)? {
         for mut chunk in chunks {
             engine.config.rekey(&mut chunk.records);
@@ -191,7 +192,7 @@ async fn witnesses_match(
         GroupCursor::hash(engine.config.rekeyed(&stored.record).key().map(AsRef::as_ref))
     };
     let (hashes, _) =
-        read_offsets(engine.log(partition), partition.partition, &witnesses, hash).await?;
+        read_offsets(&*engine.log(partition), partition.partition, &witnesses, hash).await?;
     let found = |cursor: &GroupCursor| hashes.get(&cursor.witness?);
     Ok(cursors.iter().all(|cursor| found(cursor).is_none_or(|hash| *hash == cursor.group)))
 }

@@ -88,7 +88,7 @@ async fn load_index(
     key: &Arc<Key>,
     progress: &Progress,
 ) -> Result<LoadedIndex, Error> {
-    let (log, source) = (loader.log(), engine.log(partition));
+    let (log, source) = (loader.log(), &*engine.log(partition));
     let info = log.info();
     let progress = &progress.with_renamed_log(log.former_uuid(), info.uuid);
     let wanted = || engine.locked(|state| state.assignment().wants(partition));
@@ -225,7 +225,7 @@ async fn with_predecessors(
     let shared =
         isolated.iter().flat_map(|it| last.keys().flat_map(|key| it.shared_by(key.as_ref())));
     let from = shared.map(|it| it.next).min().unwrap_or(progress.next);
-    let (source, number) = (engine.log(partition), partition.partition);
+    let (source, number) = (&*engine.log(partition), partition.partition);
     let from = from.max(end_of(source, number, Position::Earliest).await?);
     let mut spans = [(number, from..to)].into();
     while let Some(chunks) = read_next(source, &mut spans).await.map_err(retry_if_trimmed)? {

@@ -13,14 +13,13 @@ use futures::future::{Either, join_all, select};
 use self::member::Member;
 use self::series::Series;
 use self::updates::Updates;
-use super::inspect::{add_ends, appended_ends};
+use super::inspect::{Ends, add_ends, appended_ends};
 use super::wait::{sleep, until};
 use crate::consumer::engine::Engine;
 use crate::consumer::report::Status;
 use crate::consumer::state::Timings;
 use crate::metrics::{has_recorder, names};
 use crate::runtime::{later, yield_now};
-use crate::types::Offset;
 
 const PUBLISH_EVERY: Duration = Duration::from_secs(2);
 /// After a request for the ends, the next waits this many times as long as it took. A log may serve such requests
@@ -52,8 +51,7 @@ impl Publisher<'_> {
         until(engine, || has_recorder().then_some(())).await;
         let timings = Timings::new(engine.runtime.now(), engine.runtime.wall());
         engine.locked(|state| state.start_timings(timings));
-        let (mut ends, mut request_at) =
-            (vec![Vec::new(); engine.logs.len()], engine.runtime.now());
+        let (mut ends, mut request_at) = (Ends::new(), engine.runtime.now());
         loop {
             self.publish(&ends).await;
             sleep(engine, PUBLISH_EVERY).await;
@@ -68,23 +66,23 @@ impl Publisher<'_> {
     }
 
     /// Asks the logs for their ends, and keeps publishing with the last known ones until all have answered.
-    async fn refresh(&mut self, ends: &mut [Vec<Offset>]) {
+    async fn refresh(&mut self, ends: &mut Ends) {
         let engine = self.engine;
-        let mut request = join_all(engine.logs.iter().map(|log| appended_ends(&**log)));
+        let logs = engine.logs();
+        let mut request = join_all(logs.iter().map(|(_, log)| appended_ends(&**log)));
         let answers = loop {
             match select(&mut request, pin!(sleep(engine, PUBLISH_EVERY))).await {
                 Either::Left((answers, _)) => break answers,
                 Either::Right(_) => self.publish(ends).await,
             }
         };
-        for (known, answer) in ends.iter_mut().zip(answers) {
-            if let Ok(answer) = answer {
-                *known = answer;
-            }
+        let mut known = std::mem::take(ends);
+        for ((id, _), answer) in logs.iter().zip(answers) {
+            ends.extend(answer.ok().or_else(|| known.remove(id)).map(|answer| (*id, answer)));
         }
     }
 
-    async fn publish(&mut self, ends: &[Vec<Offset>]) {
+    async fn publish(&mut self, ends: &Ends) {
         let mut status = self.engine.status();
         add_ends(&mut status, ends);
         self.collect(&status);
@@ -98,7 +96,7 @@ impl Publisher<'_> {
         let engine = self.engine;
         let (series, _) = self.series.get_or_insert_with(|| {
             let member = Member::of(&engine.config.subscription);
-            let log = (engine.logs.len() == 1).then(|| engine.logs[0].info().name.clone());
+            let log = engine.config.only_log().map(str::to_owned);
             (Series::new(&engine.config.subscription, log, member.number()), member)
         });
         names::ALL.iter().for_each(|metric| metric.describe());

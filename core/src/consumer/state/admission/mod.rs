@@ -19,7 +19,7 @@ use crate::consumer::state::waits::Wait;
 use crate::executor::{Scope, Turn, TurnId};
 use crate::failure::Failure;
 use crate::runtime::later;
-use crate::types::{Claim, GroupKey, Offset, PartitionId};
+use crate::types::{Claim, GroupKey, LogId, Offset, PartitionId};
 
 /// While this many turns are being written to dead-letter logs, no turn starts. Each write holds a copy of its
 /// records outside the budget.
@@ -84,6 +84,11 @@ impl Admission {
     /// Returns whether anything changed. The caller must then take the deferred turns.
     pub(super) fn set_paused(&mut self, target: &PauseTarget, paused: bool) -> bool {
         self.pauses.set(target, paused)
+    }
+
+    /// The id now belongs to another log, whose partitions are not paused.
+    pub(crate) fn forget_log(&mut self, log: LogId) {
+        self.pauses.forget_log(log);
     }
 
     pub(crate) const fn is_paused(&self) -> bool {

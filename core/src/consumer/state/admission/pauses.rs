@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use crate::executor::Turn;
-use crate::types::{GroupKey, PartitionId};
+use crate::types::{GroupKey, LogId, PartitionId};
 
 /// What to pause or resume.
 #[derive(Clone, Debug)]
@@ -32,6 +32,10 @@ impl Pauses {
             (PauseTarget::Group(group), true) => self.groups.insert(group.detached()),
             (PauseTarget::Group(group), false) => self.groups.remove(group),
         }
+    }
+
+    pub(super) fn forget_log(&mut self, log: LogId) {
+        self.partitions.retain(|partition| partition.log != log);
     }
 
     pub(super) const fn is_consumer_paused(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Takes over partitions, admits their records, drains them and releases them.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ use crate::membership::{DrainState, Drained, Seat};
 use crate::observe::Asked;
 use crate::runtime::BoxFuture;
 use crate::store::Key;
-use crate::types::{Claim, Offset, PartitionId, Progress};
+use crate::types::{Claim, LogId, Offset, PartitionId, Progress};
 
 /// A claim in flight. It is shared, so that the member that takes the partition away can poll it too.
 pub(crate) type ClaimFuture = Shared<BoxFuture<'static, Result<Accepted, Error>>>;
@@ -220,6 +221,12 @@ impl State {
             (effects.hook, effects.wake_workers) = (Some(HookCall::Revoked(claims)), true);
         }
         forced
+    }
+
+    /// The logs that have a claim or a running turn.
+    pub(crate) fn busy_logs(&self) -> HashSet<LogId> {
+        let partitions = self.assignment.owned_and_pending().chain(self.running.partitions());
+        partitions.map(|partition| partition.log).collect()
     }
 
     /// Removes a released claim from every component, and returns the number of its open turns.

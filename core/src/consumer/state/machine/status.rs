@@ -155,7 +155,7 @@ impl State {
             ..ClaimOverview::default()
         });
         Some(PartitionStatus {
-            log: self.config.name_of(partition).to_owned(),
+            log: self.config.name_of(partition),
             partition,
             epoch: claim.epoch.get(),
             committed,
@@ -178,7 +178,7 @@ impl State {
 
     /// What is known about a group without reading a log. It is idle if this member has no record of it.
     pub(crate) fn group_status(&self, scope: &Scope, (now, wall): Now) -> GroupStatus {
-        let log = self.config.name_of(scope.partition).to_owned();
+        let log = self.config.name_of(scope.partition);
         let mut status = GroupStatus::new(log, scope.partition, scope.key.clone());
         let tenants = self.config.options.tenant.as_ref();
         status.tenant = tenants.and_then(|rule| rule.tenant_of(scope.key.as_ref()).ok());
