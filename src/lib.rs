@@ -155,8 +155,9 @@ pub mod consumer {
 
 /// Committed progress: reading it, seeking a subscription and skipping a record.
 ///
-/// Start at [`SubscriptionOffsets`].
+/// Start at [`SubscriptionOffsets`], or at [`Handle::seek`] for a running consumer.
 pub mod offsets {
+    pub use procession_core::{LiveSeek, LiveSkip, NotMoved, PartitionMove, SeekReport};
     pub use procession_core::{
         PartitionSeek, SeekRequest, SeekTo, SkipRequest, SkippedRecord, SubscriptionOffsets,
     };

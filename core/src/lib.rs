@@ -53,6 +53,7 @@ pub use consumer::{
     Status, Summary, Usage, Warning,
 };
 pub use consumer::{Lease, LeaseEnd, LeaseStatus, RegisteredWorker, WorkerRegistry, WorkerStatus};
+pub use consumer::{LiveSeek, LiveSkip, NotMoved, PartitionMove, SeekReport};
 pub use dead_letter::{GroupLetters, LETTER_HEADER, Letter, Letters, Placed, Whose};
 pub use error::{Error, ErrorKind};
 pub use executor::{

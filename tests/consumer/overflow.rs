@@ -573,3 +573,29 @@ fn nothing_is_written_while_the_progress_fits_or_has_no_limit() {
         assert_eq!((summary.isolations as usize, end), (site.groups, Offset::ZERO));
     }
 }
+
+#[test]
+fn a_live_skip_keeps_the_progress_in_the_overflow_log_and_a_live_seek_discards_it() {
+    let site = Site::new(1, 1_000);
+    site.run(site.builder(), async |handle| {
+        site.expect_healthy().await;
+        assert!(site.overflow_end().await > Offset::ZERO);
+        assert!(handle.skip(FIRST, Offset::new(7)).execute().await.unwrap().is_complete());
+        site.expect_healthy().await;
+        site.has_recovered.store(true, SeqCst);
+        handle.pause();
+        assert!(handle.skip(FIRST, Offset::new(8)).execute().await.unwrap().is_complete());
+        handle.resume();
+        site.world.sleep(ms(10_000)).await;
+        assert_eq!(site.effects.len(), site.groups * EACH + HEALTHY - 2);
+        assert!(!site.effects.all().contains(&("g7".to_owned(), 0)));
+
+        site.has_recovered.store(false, SeqCst);
+        for replays in 1..3 {
+            assert!(handle.seek(SeekTo::Earliest).execute().await.unwrap().is_complete());
+            site.world.sleep(ms(5_000)).await;
+            assert_eq!(site.effects.len(), site.groups * EACH + (1 + replays) * HEALTHY - 2);
+        }
+    });
+    assert_eq!(site.discards(), [""; 0]);
+}

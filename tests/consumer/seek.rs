@@ -1,6 +1,8 @@
 //! Seeking a subscription and skipping a record.
 
 mod custom_store;
+mod live;
+mod live_faults;
 mod several_logs;
 
 use std::sync::Mutex;

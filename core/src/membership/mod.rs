@@ -119,7 +119,8 @@ impl fmt::Debug for Subscription {
 /// claim that is older than the partition's latest.
 #[async_trait]
 pub trait Seat: Send + Sync {
-    /// Starts reading a newly claimed partition at `from`.
+    /// Starts reading a newly claimed partition at `from`. After a [live seek](crate::LiveSeek), the partition is
+    /// still being read under an older claim, and reading must restart at `from`.
     fn start(&self, claim: Claim, from: Offset);
 
     /// Sets the total that may be delivered under this claim since it was started. The total only

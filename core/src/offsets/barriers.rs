@@ -7,10 +7,15 @@ use std::collections::btree_map::Entry;
 
 use super::access::Access;
 use crate::Error;
-use crate::dead_letter::read_next;
+use crate::dead_letter::{end_of, read_next};
 use crate::log::{Chunk, Position};
-use crate::resize::{Barrier, Predecessor};
-use crate::types::{IsolatedProgress, Offset, Partition, Progress};
+use crate::resize::{Barrier, Growth, Predecessor};
+use crate::types::{IsolatedProgress, Offset, Partition, Progress, Timestamp};
+
+const ACROSS_RESIZE: &str = "a replay from before the resize must move all partitions at once; seek to a later \
+                             position, or leave one member running and repeat the seek for all partitions";
+/// How long a producer may route by the old partition count: Kafka's default `metadata.max.age.ms`.
+const GROWTH_NOTICED_WITHIN_MS: i64 = 300_000;
 
 /// The progress of a subscription as it will be after a change.
 pub(super) struct Planned<'a> {
@@ -19,11 +24,62 @@ pub(super) struct Planned<'a> {
     moved: BTreeMap<Partition, Offset>,
     /// The stored progress of each partition, and its earliest offset.
     stored: BTreeMap<Partition, (Progress, Offset)>,
+    /// Members run the partitions that are not moved.
+    is_live: bool,
 }
 
 impl<'a> Planned<'a> {
     pub(super) const fn new(access: &'a Access, moved: BTreeMap<Partition, Offset>) -> Self {
-        Self { access, moved, stored: BTreeMap::new() }
+        Self { access, moved, stored: BTreeMap::new(), is_live: false }
+    }
+
+    pub(super) const fn live(access: &'a Access, moved: BTreeMap<Partition, Offset>) -> Self {
+        Self { access, moved, stored: BTreeMap::new(), is_live: true }
+    }
+
+    /// A partition whose new position could reorder a group, and why.
+    pub(super) async fn conflict(&mut self) -> Result<Option<(Partition, String)>, Error> {
+        let resizes = self.access.log.resizes().await?;
+        let resizes: Vec<_> = resizes.into_iter().map(|resize| resize.ends).collect();
+        let grown = self.ends_at_growth().await?;
+        for (partition, to) in self.moved.clone() {
+            if let Some(end) = grown.get(partition.get() as usize)
+                && to < *end
+                && to < self.stored(partition).await?.0.end()
+            {
+                return Ok(Some((partition, ACROSS_RESIZE.to_owned())));
+            }
+            if !resizes.is_empty()
+                && let Some(cause) = self.seek_conflict(partition, to, &resizes).await?
+            {
+                return Ok(Some((partition, cause)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// For a log that lists no resizes: offsets from which no key has moved to a partition that keeps running.
+    async fn ends_at_growth(&self) -> Result<Vec<Offset>, Error> {
+        let log = &*self.access.log;
+        let (Growth::Multiples { original }, true) = (log.growth(), self.is_live) else {
+            return Ok(Vec::new());
+        };
+        let (mut grown_at, count) = (None, log.readable_partitions().get());
+        let added = (original..count).map(Partition::new);
+        for partition in added.filter(|it| !self.moved.contains_key(it)) {
+            let start = end_of(log, partition, Position::Earliest).await?;
+            let end = end_of(log, partition, Position::End).await?;
+            let mut spans = [(partition, start..end)].into();
+            while let Some(chunks) = read_next(log, &mut spans).await? {
+                if let Some(first) = chunks.iter().find_map(|chunk| chunk.records.first()) {
+                    grown_at = grown_at.max(Some(first.log_time.as_millis()));
+                    break;
+                }
+            }
+        }
+        let Some(millis) = grown_at else { return Ok(Vec::new()) };
+        let noticed = Timestamp::from_millis(millis.saturating_add(GROWTH_NOTICED_WITHIN_MS));
+        log.ends(Position::Time(noticed)).await
     }
 
     /// A record of the chunk whose barrier may still be closed, and what to do about it.
@@ -78,7 +134,7 @@ impl<'a> Planned<'a> {
     }
 
     /// Why the seek of `partition` to `to` could reorder a group, if it could.
-    pub(super) async fn seek_conflict(
+    async fn seek_conflict(
         &mut self,
         partition: Partition,
         to: Offset,
@@ -90,13 +146,17 @@ impl<'a> Planned<'a> {
         let (progress, start) = self.stored(partition).await?;
         let (from, finished_below) = (progress.next.max(*start), progress.end().max(*start));
         let count = self.access.log.readable_partitions().get();
-        let mut passed = to;
+        let (mut passed, is_live) = (to, self.is_live);
         for other in (0..count).map(Partition::new).filter(|it| *it != partition) {
             let moved = self.moved.get(&other).copied();
             let (progress, start) = self.stored(other).await?;
             for ends in resizes {
                 let (own_end, other_end) = (end(ends, partition), end(ends, other));
                 let is_replayed = to < own_end.min(finished_below);
+                // A member that has seen the predecessors finished does not look again.
+                if is_replayed && moved.is_none() && is_live {
+                    return Ok(Some(ACROSS_RESIZE.to_owned()));
+                }
                 if is_replayed && moved.is_none() && progress.end() > other_end.max(*start) {
                     return Ok(Some(format!(
                         "records from before it would run after their successors in partition {other}; seek all \

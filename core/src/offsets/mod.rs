@@ -4,20 +4,26 @@
 //! - `barriers`: keeps a change from reordering a group that a resize has moved.
 //! - `elsewhere`: tells a log's own store that the progress is in another.
 //! - `seek`, `skip`: one request each, with its change to the progress as a pure function.
+//! - `target`: where a seek goes.
 
 mod access;
 mod barriers;
 mod elsewhere;
 mod seek;
 mod skip;
+mod target;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use self::access::Access;
+use self::barriers::Planned;
 pub(crate) use self::elsewhere::note_elsewhere;
-pub use self::seek::{PartitionSeek, SeekRequest, SeekTo};
+pub(crate) use self::seek::moved as progress_after_seek;
+pub use self::seek::{PartitionSeek, SeekRequest};
 pub use self::skip::{SkipRequest, SkippedRecord};
+pub use self::target::SeekTo;
 use crate::Error;
 use crate::log::Log;
 use crate::membership::LocalMembership;
@@ -27,7 +33,8 @@ use crate::types::{Offset, Partition, Progress};
 /// Reads and changes the committed progress of one subscription in one log, without joining it.
 ///
 /// The file, Kafka and memory logs return one from `offsets(name)`. Changes are refused while the subscription has
-/// members, and apply when it next runs. Reads and dry runs work at any time.
+/// members, and apply when it next runs. Reads and dry runs work at any time. To change a running
+/// subscription, use [`Handle::seek`](crate::Handle::seek) and [`Handle::skip`](crate::Handle::skip).
 ///
 /// The file and memory logs refuse seeks and skips if the subscription last ran with a [custom
 /// store](crate::ConsumerBuilder::store). Pass that store to [`new`](Self::new).
@@ -106,6 +113,14 @@ impl SubscriptionOffsets {
     /// Returns a request to mark one record as finished without running it.
     pub fn skip(&self, partition: Partition, offset: Offset) -> SkipRequest {
         SkipRequest::new(self.0.clone(), partition, offset)
+    }
+
+    /// Refuses to move these partitions while the others run, if that could reorder a group that a resize has moved.
+    pub(crate) async fn check_live_seek(
+        &self,
+        moved: BTreeMap<Partition, Offset>,
+    ) -> Result<(), Error> {
+        seek::check_barriers(&self.0, Planned::live(&self.0, moved)).await
     }
 }
 

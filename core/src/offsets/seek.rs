@@ -4,27 +4,14 @@ use futures::future::try_join_all;
 
 use super::access::{Access, Change};
 use super::barriers::Planned;
+use super::target::SeekTo;
 use crate::log::Position;
-use crate::types::{Epoch, LogUuid, Marks, Offset, Partition, Progress, Timestamp};
+use crate::types::{Epoch, LogUuid, Marks, Offset, Partition, Progress};
 use crate::{Error, ErrorKind};
 
 const ACTION: &str = "seek";
 /// Concurrent claims share a sync in the file store, but take a thread each on Kafka.
 const CLAIMS_MAX: usize = 32;
-
-/// The target of a [seek](crate::SubscriptionOffsets::seek).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum SeekTo {
-    /// The oldest record in the log.
-    Earliest,
-    /// The end of the log: only records that are appended later are delivered.
-    Latest,
-    /// This offset, from the earliest one up to and including the end.
-    Offset(Offset),
-    /// The first record with a log time at or after this time, or the end if there is none.
-    Time(Timestamp),
-}
 
 /// A seek that has not run yet, created by [`SubscriptionOffsets::seek`](crate::SubscriptionOffsets::seek).
 ///
@@ -142,6 +129,14 @@ impl SeekRequest {
 
     async fn resolve(&self) -> Result<Vec<PartitionSeek>, Error> {
         self.access.check_store(ACTION).await?;
+        let seeks = self.positions().await?;
+        let moved = seeks.iter().map(|seek| (seek.partition, seek.to)).collect();
+        check_barriers(&self.access, Planned::new(&self.access, moved)).await?;
+        Ok(seeks)
+    }
+
+    /// The new positions, from the log alone.
+    pub(crate) async fn positions(&self) -> Result<Vec<PartitionSeek>, Error> {
         let starts = self.offsets(Position::Earliest).await?;
         let times = match self.to {
             SeekTo::Time(time) => self.offsets(Position::Time(time)).await?,
@@ -161,28 +156,7 @@ impl SeekRequest {
             };
             Ok(PartitionSeek { partition, from: None, to, end })
         };
-        let seeks = starts.into_iter().zip(ends).enumerate().map(seek);
-        let seeks = seeks.collect::<Result<Vec<_>, Error>>()?;
-        self.check_barriers(&seeks).await?;
-        Ok(seeks)
-    }
-
-    async fn check_barriers(&self, seeks: &[PartitionSeek]) -> Result<(), Error> {
-        let resizes = self.access.log.resizes().await?;
-        if resizes.is_empty() {
-            return Ok(());
-        }
-        let ends: Vec<_> = resizes.into_iter().map(|resize| resize.ends).collect();
-        let moved = seeks.iter().map(|seek| (seek.partition, seek.to)).collect();
-        let mut planned = Planned::new(&self.access, moved);
-        for &PartitionSeek { partition, to, .. } in seeks {
-            if let Some(cause) = planned.seek_conflict(partition, to, &ends).await? {
-                let error = self.access.error_in(ErrorKind::Unsupported, ACTION, partition);
-                return Err(error
-                    .with_hint(format!("it could reorder keys that a resize has moved: {cause}")));
-            }
-        }
-        Ok(())
+        starts.into_iter().zip(ends).enumerate().map(seek).collect()
     }
 
     /// The offset of `position` in each selected partition.
@@ -211,9 +185,16 @@ impl SeekRequest {
     }
 }
 
+/// Refuses positions that could reorder a group that a resize has moved.
+pub(super) async fn check_barriers(access: &Access, mut planned: Planned<'_>) -> Result<(), Error> {
+    let Some((partition, cause)) = planned.conflict().await? else { return Ok(()) };
+    let error = access.error_in(ErrorKind::Unsupported, ACTION, partition);
+    Err(error.with_hint(format!("it could reorder keys that a resize has moved: {cause}")))
+}
+
 /// The progress after a seek. It keeps only skips and the marks that protect parked groups, the latter at any offset,
 /// because another seek may follow before the next run.
-fn moved(progress: &Progress, to: Offset) -> Progress {
+pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     // A seek is the remedy for malformed marks.
     let Marks { letters, checkpoints, .. } =
         Marks::from_bytes(&progress.other_marks()).unwrap_or_default();

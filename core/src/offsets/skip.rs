@@ -99,7 +99,7 @@ impl SkipRequest {
         Ok(skipped)
     }
 
-    async fn record(&self) -> Result<Stored, Error> {
+    pub(crate) async fn record(&self) -> Result<Stored, Error> {
         let Self { access, partition, offset } = self;
         access.check_store(ACTION).await?;
         let missing = || access.no_partition(ACTION, *partition);
@@ -137,7 +137,7 @@ impl SkipRequest {
     }
 
     /// The result, and the progress to commit.
-    async fn plan(
+    pub(crate) async fn plan(
         &self,
         stored: Stored,
         old: &Progress,

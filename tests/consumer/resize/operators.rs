@@ -48,3 +48,25 @@ fn a_seek_does_not_pass_the_barrier_of_a_parked_group() {
     site.run_to_end(member(), false);
     block_on(seek.execute()).unwrap();
 }
+
+#[test]
+fn a_live_replay_across_a_resize_needs_all_partitions_and_waits_at_the_barriers_again() {
+    let site = Site::new(1);
+    site.backlog(2, 3, &[2]);
+    run_during(
+        &site.world,
+        site.member(),
+        |turn| site.slowly(turn),
+        async |handle| {
+            site.world.sleep(ms(2_000)).await;
+            let seek = handle.seek(SeekTo::Earliest);
+            let report = seek.clone().partition(Partition::new(0)).execute().await.unwrap();
+            assert!(
+                report.partitions[0].detail.as_ref().unwrap().contains("all partitions at once")
+            );
+            assert!(seek.execute().await.unwrap().is_complete());
+            site.world.sleep(ms(2_000)).await;
+        },
+    );
+    assert_eq!(site.done("g1"), [0, 1, 2, 3, 4, 5].repeat(2));
+}

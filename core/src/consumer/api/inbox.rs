@@ -1,16 +1,29 @@
 //! What the SQL inbox needs from its consumer. Hidden, because it is no use to an application.
 
+use std::sync::Arc;
+
 use super::builder::ConsumerBuilder;
 use super::handle::Handle;
+use crate::Error;
 use crate::consumer::report::Warning;
 use crate::executor::TurnId;
-use crate::types::{Offset, PartitionId};
+use crate::types::{LogUuid, Offset, Partition, PartitionId};
 
 #[doc(hidden)]
 impl ConsumerBuilder {
     /// Makes [`build`](Self::build) refuse the settings that an inbox does not support.
     pub const fn with_inbox(mut self) -> Self {
         self.options.has_inbox = true;
+        self
+    }
+
+    /// Sets how [`LiveSeek::forget`](crate::LiveSeek::forget) deletes the marks of a subscription and a log.
+    pub fn on_forget<F: Future<Output = Result<(), Error>> + Send + 'static>(
+        mut self,
+        forget: impl Fn(Arc<str>, LogUuid, Vec<(Partition, Offset)>) -> F + Send + Sync + 'static,
+    ) -> Self {
+        self.options.forget =
+            Some(Arc::new(move |name, log, from| Box::pin(forget(name, log, from))));
         self
     }
 }

@@ -7,6 +7,7 @@ mod delivery;
 mod handle;
 mod inbox;
 mod lease;
+mod seek;
 #[cfg(feature = "tower")]
 mod service;
 mod status;
@@ -20,4 +21,5 @@ pub use consumer::Consumer;
 pub use delivery::Delivery;
 pub use handle::Handle;
 pub use lease::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
+pub use seek::{LiveSeek, LiveSkip};
 pub use stream::Deliveries;

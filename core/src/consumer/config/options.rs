@@ -15,15 +15,23 @@ use crate::log::Log;
 use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::overflow::Overflow;
-use crate::runtime::Runtime;
+use crate::runtime::{BoxFuture, Runtime};
 use crate::store::Fence;
 use crate::types::{
-    Budget, Filter, GroupKey, IsolatedProgress, KeyExtractor, Progress, TenantRule, Timestamp,
+    Budget, Filter, GroupKey, IsolatedProgress, KeyExtractor, LogUuid, Offset, Partition, Progress,
+    TenantRule, Timestamp,
 };
 use crate::{AbsentKey, Error, ErrorKind};
 
 /// Makes a subscription count as running in a log, until the result is dropped.
 pub(crate) type Announce = Arc<dyn Fn(&Arc<str>) -> Box<dyn Send + Sync> + Send + Sync>;
+
+/// Deletes an inbox's marks from an offset on in some partitions, given the subscription and the log.
+pub(crate) type Forget = Arc<
+    dyn Fn(Arc<str>, LogUuid, Vec<(Partition, Offset)>) -> BoxFuture<'static, Result<(), Error>>
+        + Send
+        + Sync,
+>;
 
 /// Where a subscription starts in a log for which it has no progress. The position is resolved once
 /// and stored by the first claim; later runs resume from the stored progress and ignore this
@@ -77,6 +85,7 @@ pub(crate) struct Options {
     pub(crate) filter: Option<Filter>,
     pub(crate) keeps_newest: bool,
     pub(crate) has_inbox: bool,
+    pub(crate) forget: Option<Forget>,
     /// One for each further log whose store has a copy of the progress.
     pub(crate) guest_of: Vec<Announce>,
     pub(crate) fences: Vec<Arc<dyn Fence>>,
@@ -128,6 +137,7 @@ impl Default for Options {
             filter: None,
             keeps_newest: false,
             has_inbox: false,
+            forget: None,
             guest_of: Vec::new(),
             fences: Vec::new(),
             hooks: Hooks::default(),

@@ -26,7 +26,7 @@ use crate::{Error, ErrorKind};
 
 /// Claims that complete within this time of the first start together, and share the budget from the
 /// beginning. A slower claim does not delay the others further.
-const BATCH_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const BATCH_WITHIN: Duration = Duration::from_secs(1);
 
 pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions>) {
     let (name, logs) = (&engine.config.subscription, &engine.options().guest_of);
@@ -42,7 +42,7 @@ pub(super) async fn claim_loop(engine: &Arc<Engine>, known: &Arc<KnownPartitions
     .await;
 }
 
-async fn finish_in_batches(engine: &Engine, started: Vec<(PartitionId, ClaimFuture)>) {
+pub(super) async fn finish_in_batches(engine: &Engine, started: Vec<(PartitionId, ClaimFuture)>) {
     let (partitions, mut claims): (Vec<_>, FuturesUnordered<_>) = started.into_iter().unzip();
     while claims.next().await.is_some() {
         let others = claims.by_ref().for_each(|_| ready(()));
@@ -52,7 +52,7 @@ async fn finish_in_batches(engine: &Engine, started: Vec<(PartitionId, ClaimFutu
 }
 
 /// Claims a partition with an epoch above every one that the store, a fence or a dead-letter log has seen.
-async fn claim(
+pub(super) async fn claim(
     engine: Arc<Engine>,
     known: Arc<KnownPartitions>,
     partition: PartitionId,

@@ -15,6 +15,7 @@ mod inspect;
 mod metrics;
 mod overflow;
 mod reload;
+mod seek;
 mod shutdown;
 mod starts;
 mod wait;
@@ -69,6 +70,7 @@ impl Driver {
             let background = pin!(async {
                 futures::join!(
                     claim::claim_loop(engine, &known),
+                    seek::seek_loop(engine, &known),
                     reload::reload_loop(engine),
                     catch_up::run(engine),
                     barrier::run(engine),

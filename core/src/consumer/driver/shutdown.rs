@@ -18,7 +18,7 @@ use crate::{Error, ErrorKind};
 
 /// How long a worker gets to drop a cancelled turn. A turn that takes longer is blocked in its poll, and the
 /// consumer ends without it.
-const CANCEL_WITHIN: Duration = Duration::from_secs(1);
+pub(super) const CANCEL_WITHIN: Duration = Duration::from_secs(1);
 /// The minimum timeout of the last commit, even when `drain_within` has passed. A Kafka group may need two
 /// heartbeats to complete a rebalance.
 const COMMIT_WITHIN: Duration = Duration::from_secs(6);

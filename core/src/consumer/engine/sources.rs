@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::Engine;
 use crate::consumer::report::Warning;
 use crate::log::Log;
+use crate::offsets::SubscriptionOffsets;
 use crate::sync::lock;
 use crate::types::{KnownName, LogId, LogUuid, PartitionId};
 use crate::{Error, ErrorKind};
@@ -86,6 +87,17 @@ impl Engine {
         let sources = lock(&self.sources);
         let present = (0..).map(LogId::new).zip(&sources.slots).filter(|(_, it)| !it.is_removed);
         present.map(|(id, slot)| (id, Arc::clone(&slot.log))).collect()
+    }
+
+    /// The rules for changing the progress in one log.
+    pub(crate) fn offsets(&self, log: LogId) -> SubscriptionOffsets {
+        let log = Arc::clone(&lock(&self.sources).slots[log.get() as usize].log);
+        SubscriptionOffsets::new(
+            Arc::clone(&self.config.subscription),
+            log,
+            Arc::clone(&self.store),
+        )
+        .progress_bytes_max(self.options().progress_bytes_max.unwrap_or(usize::MAX))
     }
 
     /// The partition count of a log when the consumer got it.

@@ -1,11 +1,13 @@
 //! The values that a consumer reports.
 
 mod fields;
+mod seek;
 mod status;
 mod summary;
 mod warning;
 
 pub(crate) use fields::WarningFields;
+pub use seek::{NotMoved, PartitionMove, SeekReport};
 pub use status::{
     GroupCondition, GroupCounts, GroupStatus, HeadRecord, Health, HealthProblem, PartitionStatus,
     Status, Usage,

@@ -83,6 +83,11 @@ impl<F: Clone> Assignment<F> {
         }
     }
 
+    /// Assigns a partition that was just released, with a claim that has started.
+    pub(super) fn assign_in_flight(&mut self, partition: PartitionId, claim: F) {
+        self.pending.insert(partition, Pending { in_flight: Some(claim), intent: Intent::Keep });
+    }
+
     pub(super) const fn note_assignment(&mut self) {
         self.was_assigned = true;
     }
@@ -96,7 +101,7 @@ impl<F: Clone> Assignment<F> {
         self.owned.is_empty() && !self.pending.is_empty()
     }
 
-    pub(super) fn last_commit(&self, partition: PartitionId) -> Option<(Offset, Instant)> {
+    pub(crate) fn last_commit(&self, partition: PartitionId) -> Option<(Offset, Instant)> {
         self.owned.get(&partition).map(|owned| owned.committed)
     }
 

@@ -25,6 +25,7 @@ mod rates;
 mod reloads;
 mod retries;
 mod running;
+mod seeks;
 mod suspect_lease;
 #[cfg(feature = "metrics")]
 mod timings;
@@ -41,8 +42,9 @@ pub(crate) use executor::Executor;
 pub(crate) use key_history::KeyHistory;
 pub(crate) use key_sampler::KeySampler;
 pub(crate) use lifecycle::StopReason;
-pub(crate) use machine::{Accepted, ClaimFuture, Now, Snapshot, State, TOP_GROUPS};
+pub(crate) use machine::{Accepted, ClaimFuture, Now, Remaining, Snapshot, State, TOP_GROUPS};
 pub(crate) use rates::Rates;
 pub(crate) use running::SLOW_AFTER;
+pub(crate) use seeks::{Change, Reply, SeekJob, Target};
 #[cfg(feature = "metrics")]
 pub(crate) use timings::{Measured, Timings};

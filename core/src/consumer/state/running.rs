@@ -61,6 +61,16 @@ impl RunningTurns {
         self.turns.values().map(|turn| turn.partition)
     }
 
+    /// The turns of a partition, with their offsets.
+    pub(super) fn of(&self, partition: PartitionId) -> impl Iterator<Item = (TurnId, Offset)> {
+        let turns = self.turns.iter().filter(move |(_, turn)| turn.partition == partition);
+        turns.map(|(id, turn)| (*id, turn.offset))
+    }
+
+    pub(crate) fn has(&self, partition: PartitionId, offset: Offset) -> bool {
+        self.of(partition).any(|(_, head)| head == offset)
+    }
+
     /// Names the oldest turns of a partition: `key "a" at offset 7, offset 9 and 2 more`.
     pub(crate) fn describe(&self, partition: PartitionId) -> String {
         let mut turns: Vec<_> =

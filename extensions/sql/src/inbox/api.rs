@@ -200,7 +200,11 @@ impl<DB: Database> Inbox<DB> {
     /// workers run a [`handler`](Self::handler).
     pub fn for_workers(&self, builder: ConsumerBuilder) -> ConsumerBuilder {
         let builder = self.breaker.into_iter().fold(builder, ConsumerBuilder::circuit_breaker);
-        builder.with_inbox().fence(Arc::clone(&self.shared))
+        let shared = Arc::clone(&self.shared);
+        builder.with_inbox().fence(Arc::clone(&shared)).on_forget(move |name, log, from| {
+            let (shared, from) = (Arc::clone(&shared), from.into_iter().collect());
+            async move { prune::forget(&shared, &name, log, from).await.map(drop) }
+        })
     }
 
     /// Checks the tables, and returns a handler for a worker process that leases the turns of `subscription`.
@@ -274,7 +278,7 @@ impl<DB: Database> Inbox<DB> {
     }
 
     /// Executes a seek, and [forgets](Self::forget) the records from the new positions on, so that **they are applied
-    /// again**. Stop the subscription's consumers first.
+    /// again**. Stop the subscription's consumers first, or use [`LiveSeek::forget`](procession_core::LiveSeek::forget).
     ///
     /// ```
     /// # use procession_core::*;

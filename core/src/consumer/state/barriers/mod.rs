@@ -40,6 +40,8 @@ pub(crate) struct Barriers {
     sources: BTreeMap<PartitionId, Source>,
     /// Increases when this member changes what a view would show.
     generation: u64,
+    /// Views of earlier generations are from before a live seek.
+    valid_from: u64,
     /// The most [removals](Predecessor::Removed) that a barrier has named, by the partition that it refers to.
     removals: BTreeMap<PartitionId, u64>,
     /// The newest routing epoch that a queued record has had.
@@ -218,7 +220,7 @@ impl Barriers {
         (view, generation): (View, u64),
         now: Instant,
     ) -> Option<Vec<(Scope, Offset)>> {
-        let source = self.sources.get_mut(&id)?;
+        let source = self.sources.get_mut(&id).filter(|_| generation >= self.valid_from)?;
         source.generation = Some(generation);
         if source.view == view {
             source.is_stalled = later(*source.unchanged_since.get_or_insert(now), LONG_WAIT) <= now;
@@ -319,6 +321,15 @@ impl Barriers {
         self.generation += 1;
     }
 
+    /// A live seek may have moved the partition back, so that its view shows too much as finished.
+    pub(crate) fn forget_view(&mut self, id: PartitionId) {
+        self.note_stored();
+        self.valid_from = self.generation;
+        if let Some(source) = self.sources.get_mut(&id) {
+            (source.view, source.generation) = (View::default(), None);
+        }
+    }
+
     pub(super) fn committed(&mut self, claim: Claim, next: Offset) {
         self.note_stored();
         if let Some(claimed) = self.claims.get_mut(&claim.partition).filter(|it| it.claim == claim)
@@ -331,9 +342,9 @@ impl Barriers {
     pub(super) fn release(&mut self, partition: PartitionId) {
         let Some(Claimed { waiting, .. }) = self.claims.remove(&partition) else { return };
         waiting.values().for_each(|it| leave(&mut self.sources, partition, it.wait));
-        if self.claims.is_empty() {
-            // The subscription may be reset while this member owns nothing.
-            self.sources.clear();
+        if self.claims.keys().all(|id| id.log != partition.log) {
+            // The subscription may be reset while this member owns nothing of the log.
+            self.sources.retain(|id, _| id.log != partition.log);
         }
     }
 

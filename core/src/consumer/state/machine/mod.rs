@@ -12,6 +12,7 @@ mod ownership;
 mod parking;
 mod redrives;
 mod regrouped;
+mod seeks;
 mod selection;
 mod shutdown;
 mod status;
@@ -23,6 +24,7 @@ mod waits;
 
 pub(crate) use commits::Snapshot;
 pub(crate) use ownership::{Accepted, ClaimFuture};
+pub(crate) use seeks::Remaining;
 pub(crate) use status::{Now, TOP_GROUPS};
 
 use std::sync::Arc;
@@ -45,6 +47,7 @@ use super::lifecycle::Lifecycle;
 use super::reloads::Reloads;
 use super::retries::Retries;
 use super::running::RunningTurns;
+use super::seeks::Seeks;
 use super::suspect_lease::SuspectLease;
 #[cfg(feature = "metrics")]
 use super::timings::Timings;
@@ -73,6 +76,7 @@ pub(crate) struct State {
     retries: Retries,
     running: RunningTurns,
     reloads: Reloads,
+    seeks: Seeks,
     dead_letters: DeadLetterState,
     /// `None` if every policy stops the consumer, as a crash does anyway.
     crash_guard: Option<CrashGuard<Turn>>,
@@ -119,6 +123,7 @@ impl State {
             retries: Retries::default(),
             running: RunningTurns::default(),
             reloads: Reloads::default(),
+            seeks: Seeks::default(),
             dead_letters: DeadLetterState::new(log_names, options.seed),
             crash_guard: options.guards().then(guard),
             suspect_lease: SuspectLease::new(process, lease_released),
@@ -177,6 +182,10 @@ impl State {
 
     pub(crate) const fn reloads(&mut self) -> &mut Reloads {
         &mut self.reloads
+    }
+
+    pub(crate) const fn seeks(&mut self) -> &mut Seeks {
+        &mut self.seeks
     }
 
     pub(crate) const fn dead_letters(&mut self) -> &mut DeadLetterState {

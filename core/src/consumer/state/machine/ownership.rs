@@ -159,6 +159,7 @@ impl State {
         let drain = DrainState::new(partitions.to_vec());
         self.drains.push(Arc::clone(&drain));
         for &partition in partitions {
+            effects.wake_driver |= self.seeks.end_drain(partition);
             if self.assignment.cancel_claim(partition) {
                 // Reported when the store has answered.
                 continue;
@@ -202,6 +203,7 @@ impl State {
         self.return_deferred(now, effects);
         let (mut claims, mut forced) = (Vec::new(), Vec::new());
         for &partition in partitions {
+            effects.wake_driver |= self.seeks.end_drain(partition);
             self.assignment.cancel_claim(partition);
             self.cancel_guarded_turns(partition, now);
             let Some((claim, draining)) = self.assignment.release(partition) else { continue };
@@ -253,13 +255,16 @@ impl State {
     }
 
     /// Starts no more turns of the claim, and returns how many are open.
-    fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
-        self.dead_letters.revoke(claim, how) + self.executor.revoke(claim, how)
+    pub(super) fn revoke(&mut self, claim: Claim, how: Revoke) -> usize {
+        let zombies = self.seeks.zombies_in(claim.partition);
+        self.dead_letters.revoke(claim, how) + self.executor.revoke(claim, how) + zombies
     }
 
     /// The last turn of a draining claim has ended in one executor; the other may still have some.
     pub(super) fn report_if_drained(&mut self, claim: Claim, effects: &mut Effects) {
-        if !self.dead_letters.is_enabled() || self.revoke(claim, Revoke::Drain) == 0 {
+        let has_others =
+            self.dead_letters.is_enabled() || self.seeks.zombies_in(claim.partition) > 0;
+        if !has_others || self.revoke(claim, Revoke::Drain) == 0 {
             let drained = self.drained(claim.partition, 0);
             self.report_drained(drained, effects);
         }

@@ -84,7 +84,8 @@ impl State {
         self.crash_guard = None;
         self.release_suspect_lease(effects);
         let outcome = self.lifecycle.close(result.map(|()| self.summary()));
-        (outcome, (self.take_seat(), self.commit_in_flight.take(), self.assignment.take_pending()))
+        let (claims, seeks) = (self.assignment.take_pending(), self.seeks.take_jobs());
+        (outcome, (self.take_seat(), self.commit_in_flight.take(), claims, seeks))
     }
 
     /// A worker or a delivery was dropped. Returns the seat after the last one, to be dropped outside the lock.

@@ -189,6 +189,9 @@ impl State {
     pub(crate) fn end_turn(&mut self, mut ended: Ended, now: Instant, effects: &mut Effects) {
         let progressed = ended.verdict.terminal > 0;
         self.running.ended(ended.id);
+        if !self.seeks.ignores_turns() {
+            self.end_turn_for_seeks(ended.id, effects);
+        }
         self.retries.ended(ended.id, progressed || ended.exhausted.is_some());
         let summary = &mut self.summary;
         match ended.end {

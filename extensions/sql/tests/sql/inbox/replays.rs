@@ -120,6 +120,45 @@ crate::on_each_database! {
             assert_eq!(effects(&db.pool).await, ["a", "b", "c"]);
         }
 
+        async fn a_live_seek_applies_records_again_only_if_the_inbox_has_forgotten_them() {
+            let db = test_db().await;
+            let (inbox, log) = (setup(&db.pool).await, log_of([plain("a"), event("1", "b"), plain("c")]).await);
+            let consumer = inbox.build(log.subscribe("s")).await.unwrap();
+            let (handle, (applied, mut turns)) = (consumer.handle(), tokio::sync::mpsc::unbounded_channel());
+            let running = tokio::spawn(async move {
+                let mut deliveries = consumer.stream();
+                while let Some(delivery) = deliveries.next().await {
+                    delivery.unwrap().apply(insert).await.unwrap();
+                    applied.send(()).unwrap();
+                }
+            });
+            let mut after = async |count| {
+                for _ in 0..count {
+                    in_time(turns.recv()).await.unwrap();
+                }
+                effects(&db.pool).await.concat()
+            };
+            assert_eq!(after(3).await, "abc");
+            let seek = handle.seek(SeekTo::Offset(Offset::new(1)));
+            assert!(in_time(seek.execute()).await.unwrap().inbox_drops_replay);
+            assert_eq!(after(2).await, "abc");
+
+            // The position must not move unless every mark is gone.
+            let seek = seek.forget();
+            execute(&db.pool, "ALTER TABLE procession_inbox RENAME TO hidden").await;
+            let failed = in_time(seek.execute()).await.unwrap();
+            assert_eq!(failed.partitions[0].not_moved, Some(procession_core::NotMoved::Failed));
+            let progress = log.offsets("s").progress(failed.partitions[0].partition).await.unwrap();
+            assert_eq!(progress.unwrap().next.get(), 3);
+            execute(&db.pool, "ALTER TABLE hidden RENAME TO procession_inbox").await;
+
+            let report = in_time(seek.execute()).await.unwrap();
+            assert!(report.is_complete() && !report.inbox_drops_replay, "{report:?}");
+            assert_eq!(after(2).await, "abcbc");
+            handle.request_shutdown();
+            in_time(running).await.unwrap();
+        }
+
         async fn a_seek_through_the_inbox_applies_records_again_and_a_refused_one_forgets_nothing() {
             let db = test_db().await;
             let (inbox, log) = (setup(&db.pool).await, log_of([plain("a"), event("1", "b"), plain("c")]).await);
