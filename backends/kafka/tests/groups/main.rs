@@ -18,6 +18,7 @@ mod own_store;
 mod park_topics;
 mod paused;
 mod proxy;
+mod seeks;
 mod shutdown;
 mod stopped;
 #[path = "../support/mod.rs"]

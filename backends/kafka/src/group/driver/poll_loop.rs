@@ -36,8 +36,9 @@ use super::loop_config::LoopConfig;
 use crate::config::Protocol;
 use crate::group::commands::{Commands, LookupResult, Mailbox};
 use crate::group::state::{
-    AssignmentState, CommitTracker, Connectivity, Coverage, EpochBound, FetchBuffers, FlowControl,
-    Idle, LeaderEpochs, MissingTopics, SessionLease, Starvation, UnansweredCommits,
+    AssignmentState, CommitTracker, Connectivity, Coverage, DeferredRestarts, EpochBound,
+    FetchBuffers, FlowControl, Idle, LeaderEpochs, MissingTopics, SessionLease, Starvation,
+    UnansweredCommits,
 };
 use crate::native::{EventKind, Feed, GroupClient, PartitionOffset};
 use crate::support::errors::from_code;
@@ -82,6 +83,7 @@ pub(crate) struct PollLoop {
     missing: MissingTopics,
     check_ids_at: Instant,
     handoff: Option<Handoff>,
+    restarts: DeferredRestarts,
     /// Lost partitions that are still assigned in librdkafka, with their positions.
     pending_unassign: Vec<(PartitionId, Offset)>,
     lease: SessionLease,
@@ -166,6 +168,7 @@ impl PollLoop {
             missing: MissingTopics::default(),
             check_ids_at: Instant::now() + lookups::CHECK_IDS_EVERY,
             handoff: None,
+            restarts: DeferredRestarts::default(),
             pending_unassign: Vec::new(),
             lease: SessionLease::new(config.session, clock::now()),
             rejoining: None,
@@ -225,6 +228,9 @@ impl PollLoop {
 
     /// How long the loop may block on librdkafka.
     fn wait(&self) -> Duration {
+        if self.handoff.is_none() && !self.restarts.is_empty() {
+            return Duration::ZERO;
+        }
         let now = Instant::now();
         let handoff = self.handoff.as_ref().map(Handoff::deadline);
         let lookups = self.stalled_at().into_iter().chain(self.missing.request_at());
@@ -247,6 +253,9 @@ impl PollLoop {
         );
         let Commands { starts, windows, claims, commits, lookups, leave, .. } = self.mailbox.take();
         let now = Instant::now();
+        let (starts, windows) = self.restarts.pass(starts, windows, |partition| {
+            self.handoff.is_some() && self.buffers.position(partition).is_some()
+        });
         if !starts.is_empty() {
             self.start(starts);
         }
@@ -301,10 +310,8 @@ impl PollLoop {
             if let Some(started) = self.buffers.epochs(claim.partition) {
                 *started = epochs;
             }
-            // An earlier claim's start can arrive after the partition was reassigned here. Do not
-            // restart during a handoff: librdkafka would take the unassign as the answer to the
-            // revocation.
-            if is_read && self.handoff.is_none() {
+            // After a live seek, or if an earlier claim's start arrived after the partition was reassigned here.
+            if is_read {
                 let result = self.restart_fetcher(claim.partition, from);
                 self.check("start fetching", result);
             } else {

@@ -10,6 +10,7 @@ mod idle;
 mod leader_epochs;
 mod lease;
 mod missing;
+mod restarts;
 mod starvation;
 mod unanswered;
 
@@ -23,5 +24,6 @@ pub(super) use idle::Idle;
 pub(super) use leader_epochs::{EpochBound, LeaderEpochs};
 pub(super) use lease::SessionLease;
 pub(super) use missing::MissingTopics;
+pub(super) use restarts::DeferredRestarts;
 pub(super) use starvation::{Stalled, Starvation};
 pub(super) use unanswered::UnansweredCommits;
