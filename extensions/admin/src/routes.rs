@@ -16,7 +16,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 
 use crate::access::{Access, Grant};
-use crate::api::{actions, reads};
+use crate::api::{actions, reads, seek};
 use crate::consumers::Consumers;
 use crate::prometheus::{self, Render};
 use crate::refusal::Refusal;
@@ -46,6 +46,8 @@ pub(crate) fn router(
         .route("/api/release", post(actions::release))
         .route("/api/redrive", post(actions::redrive))
         .route("/api/discard", post(actions::discard))
+        .route("/api/seek", post(seek::seek))
+        .route("/api/skip", post(seek::skip))
         .route_layer(from_fn_with_state(on_action, guard_action));
     Router::new()
         .route("/", get(page::page))

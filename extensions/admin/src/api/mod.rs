@@ -4,3 +4,4 @@ pub(crate) mod actions;
 mod letters;
 mod params;
 pub(crate) mod reads;
+pub(crate) mod seek;

@@ -6,6 +6,7 @@ mod actions;
 mod guards;
 mod mounted;
 mod reads;
+mod seek;
 mod server;
 mod support;
 mod tenants;

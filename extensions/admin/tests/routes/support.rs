@@ -18,8 +18,15 @@ pub(crate) const TOKEN: &str = "0123456789abcdef";
 pub(crate) const BEARER: &str = "Authorization: Bearer 0123456789abcdef";
 pub(crate) const READS: [&str; 5] =
     ["/", "/metrics", "/api/status", "/api/explain?key=a", "/api/dead-letters"];
-pub(crate) const ACTIONS: [&str; 5] =
-    ["/api/pause", "/api/resume", "/api/release", "/api/redrive", "/api/discard"];
+pub(crate) const ACTIONS: [&str; 7] = [
+    "/api/pause",
+    "/api/resume",
+    "/api/release",
+    "/api/redrive",
+    "/api/discard",
+    "/api/seek",
+    "/api/skip",
+];
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running consumer. Payloads that start with `bad` fail permanently until [`fix`](Self::fix).
