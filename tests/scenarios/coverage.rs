@@ -59,5 +59,7 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         ("refused command", saw!(Event::Returned(Reply::Refused(why)) if !why.is_empty())),
         ("refused combination", saw!(Event::Stopped(_, Err((procession::ErrorKind::Config, _))))),
     ];
-    noted.map(|name| (name, outcome.fired.contains(name))).into_iter().chain(seen).collect()
+    let live = ["live seek", "live skip"].into_iter().filter(|_| scenario.has(Feature::Live));
+    let noted = noted.into_iter().chain(live).map(|name| (name, outcome.fired.contains(name)));
+    noted.chain(seen).collect()
 }

@@ -68,6 +68,8 @@ pub(crate) enum Reply {
         letters: Vec<Listed>,
         kept: Option<BTreeSet<Id>>,
     },
+    /// A live seek or skip may have taken effect, so the rest of the history cannot be judged.
+    Unknown,
     Resized,
     Trimmed,
 }

@@ -35,6 +35,15 @@ fn every_receipt_and_command_is_honoured() {
 }
 
 #[test]
+fn every_receipt_and_command_is_honoured_with_live_seeks() {
+    let (seeds, draw) =
+        (seeds(0..40), |seed| Scenario::draw(seed, false).with_options().with_live_commands());
+    let is_sample = seeds.end - seeds.start >= 40;
+    let coverage = check(seeds, draw);
+    assert!(coverage["live seek"] > 0 && coverage["live skip"] > 0 || !is_sample, "{coverage:?}");
+}
+
+#[test]
 fn seeds_that_found_rare_faults_pass() {
     // Redrives after a resize, abandoned replays, and a claim that commits nothing.
     for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {

@@ -10,8 +10,8 @@ use futures::future::{self, Either, RemoteHandle};
 use futures::{FutureExt, TryStreamExt};
 use procession::leases::{LeaseServer, LeaseWorker};
 use procession::{
-    Budget, CircuitBreaker, Consumer, ConsumerBuilder, Error, ErrorKind, Failure, Handle, Policy,
-    Retry, TenantLimits, Turn, Warning,
+    Budget, CircuitBreaker, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Fence,
+    Handle, Policy, Retry, TenantLimits, Turn, Warning,
 };
 use procession_slots::{Slots, SlotsOptions};
 
@@ -102,6 +102,7 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
                     !scenario.filters(decode(record.payload().expect("a payload")).0)
                 })
             }
+            Feature::Live => builder.fence(ClaimGate(Arc::clone(world))),
             Feature::KeepNewest => builder.keep_newest(),
             Feature::Slots => {
                 let options = SlotsOptions::new().slots(3).budget(budget);
@@ -111,6 +112,19 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
         };
     }
     builder
+}
+
+/// Delays claims until the reply to a live command is in the history, so that it separates the old turns from the new.
+struct ClaimGate(Arc<World>);
+
+#[async_trait::async_trait]
+impl Fence for ClaimGate {
+    async fn raise(&self, _: &procession::Key, epoch: Epoch) -> Result<Epoch, Error> {
+        while self.0.state().holds_claims {
+            self.0.sleep_ms(20).await;
+        }
+        Ok(epoch)
+    }
 }
 
 fn note(world: &World, warning: &Warning) {

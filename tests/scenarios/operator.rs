@@ -1,12 +1,15 @@
 //! Runs operator commands, and records what they answered.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession::{Budget, Error, Handle, Letters, PartitionSeek, SeekTo, Want};
+use futures::future::join_all;
+use procession::offsets::{NotMoved, SeekReport, SkippedRecord};
+use procession::{Budget, Error, Handle, Letters, SeekTo, Want};
 
-use crate::history::{Event, Listed, Reply};
+use crate::history::{Event, Listed, Replays, Reply};
 use crate::logs::Logs;
 use crate::scenario::{Command, Feature, Id, Key};
 use crate::world::{World, decode, encode};
@@ -23,6 +26,7 @@ impl Operator {
         let reply = Box::pin(self.execute(command)).await;
         let reply = reply.unwrap_or_else(|error| Reply::Refused(format!("{error:?}")));
         self.world.record(Event::Returned(reply));
+        self.world.state().holds_claims = false;
     }
 
     /// The unfinished letters of a key, or all of them.
@@ -87,6 +91,23 @@ impl Operator {
                     _ => None,
                 });
                 let Some((partition, offset)) = place else { return Ok(nothing) };
+                if self.is_live() {
+                    let skip = |it: &Handle| {
+                        let skip = it.skip(partition, offset);
+                        async move { skip.execute().await }
+                    };
+                    let Some(reports) = self.ask_members(skip).await else {
+                        return Ok(Reply::Unknown);
+                    };
+                    let mut skipped = reports.into_iter().filter_map(|report| report.skipped);
+                    let Some(SkippedRecord { was_finished, .. }) = skipped.next() else {
+                        return Ok(nothing);
+                    };
+                    if !was_finished {
+                        self.world.fire("live skip");
+                    }
+                    return Ok(Reply::Skipped { id, was_finished });
+                }
                 let skipped = self.logs.offsets.skip(partition, offset).execute().await?;
                 Reply::Skipped { id, was_finished: skipped.was_finished }
             }
@@ -112,20 +133,49 @@ impl Operator {
         self.list(Some(key)).await.into_iter().cycle().nth(nth)
     }
 
+    fn is_live(&self) -> bool {
+        self.world.scenario.has(Feature::Live) && !self.handles.is_empty()
+    }
+
+    /// Runs a live command on all members at once. `None` if the outcome in a partition is unknown.
+    async fn ask_members<F: Future<Output = Result<SeekReport, Error>> + Send>(
+        &self,
+        command: impl Fn(&Handle) -> F + Send,
+    ) -> Option<Vec<SeekReport>> {
+        self.world.state().holds_claims = true;
+        let asked = join_all(self.handles.iter().map(command).collect::<Vec<_>>());
+        // After an error, nothing has changed.
+        let reports: Vec<_> = asked.await.into_iter().flatten().collect();
+        let mut rows = reports.iter().flat_map(|report| &report.partitions);
+        rows.all(|row| row.not_moved != Some(NotMoved::Unknown)).then_some(reports)
+    }
+
     async fn seek(&self, to: SeekTo) -> Result<Reply, Error> {
-        let moved = self.logs.offsets.seek(to).execute().await?;
+        let to: Replays = if self.is_live() {
+            let seek = |it: &Handle| {
+                let seek = it.seek(to);
+                async move { seek.execute().await }
+            };
+            let Some(reports) = self.ask_members(seek).await else { return Ok(Reply::Unknown) };
+            let rows = reports.into_iter().flat_map(|report| report.partitions);
+            let moved = rows.filter(|row| row.not_moved.is_none());
+            let moved = moved.filter_map(|row| Some((row.partition, row.to?..row.end?)));
+            moved.inspect(|_| self.world.fire("live seek")).collect()
+        } else {
+            let moved = self.logs.offsets.seek(to).execute().await?;
+            moved.iter().map(|seek| (seek.partition, seek.to..seek.end)).collect()
+        };
         let mut kept = None;
         if self.world.scenario.has(Feature::Retention) {
-            kept = Some(self.or_report(self.read_from(&moved).await));
+            kept = Some(self.or_report(self.read_from(&to).await));
         }
-        let to = moved.iter().map(|seek| (seek.partition, seek.to..seek.end)).collect();
         Ok(Reply::Moved { to, letters: self.list(None).await, kept })
     }
 
     /// The records from the new positions on. Retention may have left gaps between them.
-    async fn read_from(&self, moved: &[PartitionSeek]) -> Result<BTreeSet<Id>, Error> {
+    async fn read_from(&self, moved: &Replays) -> Result<BTreeSet<Id>, Error> {
         let mut ids = BTreeSet::new();
-        for &PartitionSeek { partition, to: mut from, end, .. } in moved {
+        for (&partition, &Range { start: mut from, end }) in moved {
             while from < end {
                 let want = [Want { partition, from, max: Budget::MAX }];
                 for chunk in self.logs.source.read(&want, Budget::MAX).await? {

@@ -91,6 +91,10 @@ impl<'a> Model<'a> {
                 });
                 // Without its reply, the rest cannot be judged.
                 let Some(reply) = in_flight else { break };
+                if matches!(reply, Reply::Unknown) {
+                    model.refused = true;
+                    break;
+                }
                 model.called(reply);
             }
             if let Some(reply) = in_flight {
@@ -395,8 +399,10 @@ impl<'a> Model<'a> {
             let was_read = is_below(id, |to| to.end) && !is_below(id, |to| to.start);
             was_read && kept.is_some_and(|kept| !kept.contains(id))
         };
-        self.replay_is_blocked = false;
-        for (id, record) in &mut self.records {
+        // A live seek moves only some partitions.
+        let is_moved = |id: &Id| self.places.get(id).is_none_or(|(at, _)| to.contains_key(at));
+        self.replay_is_blocked &= !self.records.keys().all(is_moved);
+        for (id, record) in self.records.iter_mut().filter(|(id, _)| is_moved(id)) {
             let (key, letter) = (record.key, letters.iter().find(|letter| letter.id == *id));
             let is_passed = is_below(id, |to| to.start);
             // A letter whose source is gone stays, and so do the earlier ones of its key.

@@ -60,6 +60,8 @@ pub(crate) enum Feature {
     Postpone,
     Filter,
     KeepNewest,
+    /// While members run, seeks and skips go through their handles.
+    Live,
     Retention,
     Slots,
     Stream,
@@ -180,6 +182,31 @@ impl Scenario {
         let drawn = options.into_iter().filter(|(_, n, fits)| random.u8(..*n) == 0 && *fits);
         self.features.extend(drawn.map(|(feature, ..)| feature));
         self.features.extend((self.has(Tenants) && random.bool()).then_some(TenantPauses));
+        self
+    }
+
+    /// Adds seeks and skips among the steps, and runs them live.
+    pub(crate) fn with_live_commands(mut self) -> Self {
+        let mut random = Rng::with_seed(self.seed ^ (17 << 32));
+        self.features.insert(Feature::Live);
+        // Each takes two seconds on real threads.
+        for _ in 0..if self.is_simulated() { random.u8(2..8) } else { 2 } {
+            let at = random.usize(1..=self.steps.len());
+            let sent = self.steps[..at].iter().rev().filter_map(|step| match step {
+                Step::Send(id, _, handling) => Some((*id, *handling)),
+                _ => None,
+            });
+            let any = random.u8(..3) == 0;
+            let recent: Vec<_> = sent.filter(|it| any || it.1 != Handling::Works).take(4).collect();
+            let command = match (random.u8(..8), random.choice(recent)) {
+                (0..4, Some((id, _))) => Command::Skip(id),
+                (4, _) => Command::SeekLatest,
+                (5 | 6, _) => Command::SeekBackMs(random.u64(..500)),
+                _ => Command::SeekEarliest,
+            };
+            let step = if random.bool() { Step::Race(command) } else { Step::Run(command) };
+            self.steps.insert(at, step);
+        }
         self
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct State {
     /// How the handler treats each record now. Absent ones succeed.
     pub(crate) handling: BTreeMap<Id, Handling>,
     pub(crate) outage_until: Option<Instant>,
+    /// A live seek or skip has not been recorded yet, so claims wait.
+    pub(crate) holds_claims: bool,
     crashed: BTreeSet<Member>,
 }
 
