@@ -10,7 +10,8 @@ fn the_status_serializes_with_plain_numbers_and_keeps_binary_keys() {
     for key in [&b"<b>"[..], &[0xff, 0]] {
         block_on(log.producer().send(Record::new(key.to_vec(), "secret"))).unwrap();
     }
-    let consumer = log.subscribe("billing").on_exhausted(Policy::Block).build().unwrap();
+    let consumer =
+        log.subscribe("billing").member_name("web-1").on_exhausted(Policy::Block).build().unwrap();
     let handle = consumer.handle();
     let run = consumer.run(|_| async { Err::<(), _>(Failure::permanent("closed")) });
     let inspect = async {
@@ -34,7 +35,13 @@ fn the_status_serializes_with_plain_numbers_and_keeps_binary_keys() {
         status["health"],
         json!({"live": true, "ready": false, "problems": [{"kind": "paused"}]})
     );
-    assert_eq!(status["members"], json!([]));
+    let owned = json!([{"log": status["partitions"][0]["log"], "partition": 0}]);
+    let process = std::process::id();
+    assert_eq!(
+        status["members"],
+        json!([{"name": "web-1", "process": process, "partitions": [0], "owned": owned, "lease_left": 0.0}])
+    );
+    assert_eq!([&status["member"], &status["oldest"][0]["owner"]], ["web-1"; 2]);
     let partition = &status["partitions"][0];
     assert_eq!([&partition["partition"], &partition["committed"], &partition["lag"]], [0, 0, 2]);
     assert!(partition["oldest_age"].is_f64() && partition["commit_age"].is_f64());

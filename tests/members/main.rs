@@ -16,6 +16,7 @@ mod first_reads;
 mod following;
 mod gates;
 mod handoffs;
+mod names;
 mod real_threads;
 mod sessions;
 mod several_logs;

@@ -14,6 +14,7 @@ use crate::{Error, ErrorKind};
 
 mod drain;
 mod local;
+pub(crate) mod name;
 mod status;
 
 pub use drain::{Drain, Drained};
@@ -95,12 +96,21 @@ pub struct Subscription {
     /// The consumer's [`drain_within`](crate::ConsumerBuilder::drain_within), if it was set. A
     /// handoff must wait that long for running turns.
     pub drain_within: Option<Duration>,
+    /// The [name](crate::ConsumerBuilder::member_name) of the member that joins, for [`Seat::members`]: 1 to 128
+    /// bytes, without control characters. Two members may have the same name.
+    pub member: Arc<str>,
 }
 
 impl Subscription {
     /// Creates a subscription with [`OutOfRange::Fail`].
     pub fn new(name: impl Into<Arc<str>>, logs: Vec<Arc<dyn Log>>) -> Self {
-        Self { name: name.into(), logs, out_of_range: OutOfRange::default(), drain_within: None }
+        Self {
+            name: name.into(),
+            logs,
+            out_of_range: OutOfRange::default(),
+            drain_within: None,
+            member: name::process_name().into(),
+        }
     }
 }
 
@@ -146,9 +156,9 @@ pub trait Seat: Send + Sync {
         false
     }
 
-    /// Lists the members of the subscription for [`Handle::status`](crate::Handle::status); none by default or if
-    /// they cannot be determined. The future must not keep the member in the subscription, and is dropped after two
-    /// seconds.
+    /// Lists the members of the subscription, including this one, for [`Handle::status`](crate::Handle::status) and
+    /// [`Handle::explain_group`](crate::Handle::explain_group); none by default or if they cannot be determined. The
+    /// future must not keep the member in the subscription, and is dropped after two seconds.
     fn members(&self) -> BoxFuture<'static, Vec<MemberStatus>> {
         Box::pin(std::future::ready(Vec::new()))
     }

@@ -26,6 +26,7 @@ use crate::consumer::report::Warning;
 use crate::executor::{GroupExecutor, Order};
 use crate::failure::Class;
 use crate::log::Log;
+use crate::membership::name::escape;
 use crate::membership::{LocalMembership, Membership, OutOfRange, Subscription};
 use crate::runtime::Runtime;
 use crate::store::{Fence, OffsetStore};
@@ -385,6 +386,17 @@ impl ConsumerBuilder {
     pub const fn drain_within(mut self, limit: Duration) -> Self {
         self.options.drain_within = limit;
         self.subscription.drain_within = Some(limit);
+        self
+    }
+
+    /// Names this member, so that [`Handle::status`](crate::Handle::status) and the CLI can say who owns a partition.
+    /// Use what finds the process, such as the name of its pod.
+    ///
+    /// The default is the host name and the process id, such as `web-1:4242`. Further members of the subscription in
+    /// the same process get `#2` and so on. Control characters are escaped, and [`build`](Self::build) refuses a name
+    /// that is empty or longer than 128 bytes. The name has no effect on the assignment.
+    pub fn member_name(mut self, name: impl AsRef<str>) -> Self {
+        self.options.member_name = Some(escape(name.as_ref()).into());
         self
     }
 

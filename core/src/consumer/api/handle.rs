@@ -33,6 +33,7 @@ pub struct Handle {
     engine: Weak<Engine>,
     completion: Arc<Completion>,
     subscription: Arc<str>,
+    member: Arc<str>,
 }
 
 impl Handle {
@@ -41,6 +42,7 @@ impl Handle {
             engine: Arc::downgrade(engine),
             completion: Arc::clone(&engine.completion),
             subscription: Arc::clone(&engine.config.subscription),
+            member: engine.config.member().into(),
         }
     }
 
@@ -56,6 +58,12 @@ impl Handle {
     #[must_use]
     pub fn subscription(&self) -> &str {
         &self.subscription
+    }
+
+    /// The [name](crate::ConsumerBuilder::member_name) of this member.
+    #[must_use]
+    pub fn member(&self) -> &str {
+        &self.member
     }
 
     /// Starts a graceful shutdown and returns at once, so it suits signal handlers and `select!`

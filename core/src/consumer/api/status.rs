@@ -37,7 +37,7 @@ impl Handle {
     /// It asks each log for its ends and the membership for its members, and omits what is not answered within two
     /// seconds. Its cost grows with the partitions, but not with the groups. With a custom
     /// [`executor`](crate::ConsumerBuilder::executor), only the hottest groups are listed. After the consumer has
-    /// stopped, only the health and the counters are set.
+    /// stopped, only the names, the health and the counters are set.
     ///
     /// # Cancel safety
     /// Cancel safe: it only reads.
@@ -46,6 +46,7 @@ impl Handle {
             Some(engine) => status(&engine).await,
             None => Status {
                 subscription: self.subscription().to_owned(),
+                member: self.member().to_owned(),
                 health: self.health(),
                 counters: self.counts(),
                 ..Status::default()
@@ -58,7 +59,8 @@ impl Handle {
     /// The result has an entry for each log, and more if the key occurs in several partitions of one.
     /// It has the head record, and is also found for a group that is parked, idle, not fetched yet
     /// or owned by another member. For the last three this searches the partition that the log's router chooses, as
-    /// [`Unfinished::find`](crate::Unfinished::find) does.
+    /// [`Unfinished::find`](crate::Unfinished::find) does. Each entry names the [owner](GroupStatus::owner) of its
+    /// partition.
     ///
     /// ```
     /// # async fn f(handle: &procession_core::Handle) -> Result<(), procession_core::Error> {

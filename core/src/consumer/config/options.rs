@@ -12,6 +12,7 @@ use super::retry::Retry;
 use crate::executor::{Order, TenantLimits, TenantOptions};
 use crate::failure::Classify;
 use crate::log::Log;
+use crate::membership::name::NAME_BYTES_MAX;
 use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
 use crate::overflow::Overflow;
@@ -61,6 +62,8 @@ pub enum Start {
 
 pub(crate) struct Options {
     pub(crate) start: Start,
+    /// Set to the default at the build.
+    pub(crate) member_name: Option<Arc<str>>,
     pub(crate) concurrency: usize,
     pub(crate) retry: Retry,
     pub(crate) circuit_breaker: Option<CircuitBreaker>,
@@ -115,6 +118,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             start: Start::Earliest,
+            member_name: None,
             concurrency: 256,
             retry: Retry::default(),
             circuit_breaker: None,
@@ -265,6 +269,9 @@ impl Options {
         }
         if name.contains('\0') {
             return refuse("the subscription name must not contain a NUL byte");
+        }
+        if self.member_name.as_ref().is_some_and(|it| !(1..=NAME_BYTES_MAX).contains(&it.len())) {
+            return refuse("`member_name` must be 1 to 128 bytes long");
         }
         if self.extractor.as_ref().is_some_and(|it| !(1..=255).contains(&it.name().len())) {
             return refuse("the name given to `ordering_key` must be 1 to 255 bytes long");

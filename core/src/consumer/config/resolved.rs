@@ -63,6 +63,11 @@ impl Config {
         Self { subscription, options, dead_letter_logs, checks_turns, logs }
     }
 
+    /// The name of this member.
+    pub(crate) fn member(&self) -> &str {
+        self.options.member_name.as_deref().unwrap_or_default()
+    }
+
     /// What happens to a record whose failure of this class is not retried.
     pub(crate) fn action(&self, class: Class) -> Action {
         self.options.policies.act(class, &self.dead_letter_logs)

@@ -16,6 +16,7 @@ use crate::dead_letter::Letter;
 use crate::executor::Scope;
 use crate::inspect::Unfinished;
 use crate::log::{Chunk, Log, Position, Want};
+use crate::membership::MemberStatus;
 use crate::store::Key;
 use crate::types::{Budget, GroupKey, LogId, Offset, PartitionId, Progress};
 
@@ -32,21 +33,28 @@ pub(crate) async fn status(engine: &Engine) -> Status {
             _ => (*id, Vec::new()),
         }
     }));
-    let members = async {
-        match select(engine.members()?, pin!(sleep(engine, ENDS_WITHIN))).await {
-            Either::Left((members, _)) => Some(members),
-            Either::Right(_) => None,
-        }
-    };
-    let (ends, members) = join(ends, members).await;
+    let (ends, members) = join(ends, members(engine)).await;
     let mut status = engine.status();
-    status.members = members.unwrap_or_default();
+    status.members = members;
     add_ends(&mut status, &ends.into_iter().collect());
     status
 }
 
 /// The ends of the partitions of each log.
 pub(super) type Ends = HashMap<LogId, Vec<Offset>>;
+
+/// Empty if the membership does not answer in time.
+async fn members(engine: &Engine) -> Vec<MemberStatus> {
+    let Some(asked) = engine.members() else { return Vec::new() };
+    let Either::Left((members, _)) = select(asked, pin!(sleep(engine, ENDS_WITHIN))).await else {
+        return Vec::new();
+    };
+    let log_name = |id: PartitionId| {
+        let is_read = (id.log.get() as usize) < engine.config.log_count();
+        is_read.then(|| engine.config.name_of(id))
+    };
+    members.into_iter().map(|member| member.completed(log_name)).collect()
+}
 
 /// The ends that lag is measured against. Records behind an open transaction count.
 pub(super) async fn appended_ends(log: &dyn Log) -> Result<Vec<Offset>, Error> {
@@ -94,6 +102,13 @@ pub(crate) async fn explain_group(
         let found = search(engine, partition, key, position).await?;
         groups.retain(|it| it.partition != partition);
         groups.push(found);
+    }
+    if groups.iter().any(|group| group.owner.is_none()) {
+        let members = members(engine).await;
+        for group in groups.iter_mut().filter(|group| group.owner.is_none()) {
+            let owner = members.iter().find(|it| it.partitions.contains(&group.partition));
+            group.owner = owner.map(|member| member.name.clone());
+        }
     }
     Ok(groups)
 }

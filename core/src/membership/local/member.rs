@@ -17,6 +17,9 @@ use crate::types::{Budget, Claim, LogId, LogUuid, Offset, PartitionId};
 
 /// Used by the member's own seat, and by other members that take partitions over from it.
 pub(super) struct MemberHandle {
+    pub(super) name: Arc<str>,
+    /// It represents a member of another process.
+    pub(super) is_remote: bool,
     inlet: Arc<dyn Inlet>,
     /// Indexed by [`LogId`].
     logs: Vec<LogUuid>,
@@ -47,9 +50,14 @@ impl FetchPosition {
 }
 
 impl MemberHandle {
-    pub(super) fn new(inlet: Arc<dyn Inlet>, logs: Vec<LogUuid>) -> Self {
-        let (positions_changed, fresh_changed) = (Signal::default(), Signal::default());
-        Self { inlet, logs, positions: Mutex::default(), positions_changed, fresh_changed }
+    pub(super) fn new(
+        name: Arc<str>,
+        is_remote: bool,
+        inlet: Arc<dyn Inlet>,
+        logs: Vec<LogUuid>,
+    ) -> Self {
+        let (positions, positions_changed, fresh_changed) = Default::default();
+        Self { name, is_remote, inlet, logs, positions, positions_changed, fresh_changed }
     }
 
     /// Notifies the consumer that it owns these partitions.
@@ -181,7 +189,7 @@ impl MemberHandle {
     }
 
     /// Translates log identities to this member's log numbers.
-    fn partition_ids(&self, partitions: &[LogPartition]) -> Vec<PartitionId> {
+    pub(super) fn partition_ids(&self, partitions: &[LogPartition]) -> Vec<PartitionId> {
         let id = |(uuid, partition): &LogPartition| {
             let log = self.logs.iter().position(|log| log == uuid)?;
             Some(PartitionId::new(LogId::new(log as u32), *partition))

@@ -26,7 +26,7 @@ use async_trait::async_trait;
 use self::registry::{Guest, Registry};
 use self::seat::LocalSeat;
 use super::{Inlet, Membership, Seat, Subscription};
-use crate::{Error, PartitionId};
+use crate::{Error, LogUuid, Partition, PartitionId};
 
 /// A [`Membership`] for consumers in one process. Share one per log; clones share their state.
 ///
@@ -64,7 +64,7 @@ impl LocalMembership {
         inlet: Arc<dyn Inlet>,
         owned: &[PartitionId],
     ) -> Box<dyn Seat> {
-        let seat = LocalSeat::new(Arc::clone(&self.registry), subscription.clone(), inlet);
+        let seat = LocalSeat::new(Arc::clone(&self.registry), subscription.clone(), inlet, true);
         seat.adopt(owned);
         Box::new(seat)
     }
@@ -75,6 +75,19 @@ impl LocalMembership {
     #[must_use]
     pub fn guest(&self, subscription: &Arc<str>) -> Box<dyn Send + Sync> {
         Box::new(Guest::new(Arc::clone(&self.registry), Arc::clone(subscription)))
+    }
+
+    /// Calls `visit` with the subscription, the name and the partitions of each member that has not
+    /// [rejoined](Self::rejoin). For backends.
+    #[doc(hidden)]
+    pub fn each_member(&self, mut visit: impl FnMut(&str, &str, Vec<(LogUuid, Partition)>)) {
+        for subscription in self.registry.subscriptions() {
+            for (member, held) in self.registry.holders(&subscription) {
+                if !member.is_remote {
+                    visit(&subscription, &member.name, held);
+                }
+            }
+        }
     }
 
     /// The number of members of a subscription, including stopped ones that still have a running
@@ -98,6 +111,6 @@ impl Membership for LocalMembership {
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        Ok(Box::new(LocalSeat::new(Arc::clone(&self.registry), subscription.clone(), inlet)))
+        Ok(Box::new(LocalSeat::new(Arc::clone(&self.registry), subscription.clone(), inlet, false)))
     }
 }

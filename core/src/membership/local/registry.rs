@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use super::member::MemberHandle;
-use super::table::AssignmentTable;
+use super::table::{AssignmentTable, LogPartition};
 use crate::signal::{Seen, Signal};
 use crate::sync::{Mutex, lock};
 
@@ -24,6 +24,19 @@ impl Registry {
     pub(super) fn members(&self, subscription: &str) -> usize {
         let guests = lock(&self.guests).iter().filter(|name| ***name == *subscription).count();
         guests + lock(&self.tables).get(subscription).map_or(0, Table::members)
+    }
+
+    pub(super) fn subscriptions(&self) -> Vec<Arc<str>> {
+        lock(&self.tables).keys().cloned().collect()
+    }
+
+    /// Each member of a subscription, with the partitions in which it may run turns.
+    pub(super) fn holders(&self, name: &Arc<str>) -> Vec<(Arc<MemberHandle>, Vec<LogPartition>)> {
+        let holders: Vec<_> = self.with(name, |table| {
+            table.holders().map(|(it, held)| (Weak::clone(it), held)).collect()
+        });
+        // Outside the lock, because these may become the last references to a member.
+        holders.into_iter().filter_map(|(it, held)| Some((it.upgrade()?, held))).collect()
     }
 
     /// Locks a subscription's table. Call [`notify`](Self::notify) after a change that affects

@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::future::{Either, select, select_all};
@@ -14,7 +14,8 @@ use super::member::MemberHandle;
 use super::registry::{Registry, Table};
 use super::table::{LogPartition, MemberId};
 use crate::Error;
-use crate::membership::{Inlet, Seat, Subscription};
+use crate::membership::{Inlet, MemberStatus, Seat, Subscription};
+use crate::runtime::BoxFuture;
 use crate::signal::Seen;
 use crate::types::{Budget, Claim, LogId, Offset, PartitionId};
 
@@ -30,12 +31,14 @@ impl LocalSeat {
         registry: Arc<Registry>,
         subscription: Subscription,
         inlet: Arc<dyn Inlet>,
+        is_remote: bool,
     ) -> Self {
         let logs = subscription.logs.iter();
         let logs: Vec<_> =
             logs.map(|log| (log.info().uuid, log.readable_partitions().get())).collect();
-        let member =
-            Arc::new(MemberHandle::new(inlet, logs.iter().map(|(uuid, _)| *uuid).collect()));
+        let uuids = logs.iter().map(|(uuid, _)| *uuid).collect();
+        let name = Arc::clone(&subscription.member);
+        let member = Arc::new(MemberHandle::new(name, is_remote, inlet, uuids));
         let (id, has_partitions) =
             registry.with(&subscription.name, |table| table.join(logs, Arc::downgrade(&member)));
         if !has_partitions {
@@ -127,6 +130,16 @@ impl Seat for LocalSeat {
 
     fn live(&self) -> bool {
         true
+    }
+
+    fn members(&self) -> BoxFuture<'static, Vec<MemberStatus>> {
+        let describe = |(member, held): &(Arc<MemberHandle>, Vec<LogPartition>)| {
+            let process = if member.is_remote { 0 } else { std::process::id() };
+            MemberStatus::new(process, self.member.partition_ids(held), Duration::ZERO)
+                .named(&member.name)
+        };
+        let holders = self.registry.holders(&self.subscription.name);
+        Box::pin(std::future::ready(holders.iter().map(describe).collect()))
     }
 
     async fn drive(&self) -> Error {

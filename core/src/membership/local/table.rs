@@ -88,6 +88,21 @@ impl<H> AssignmentTable<H> {
         self.members.get(&member).map(|member| &member.handle)
     }
 
+    /// Each member, with the partitions in which it may run turns.
+    pub(super) fn holders(&self) -> impl Iterator<Item = (&H, Vec<LogPartition>)> {
+        let mut held: BTreeMap<MemberId, Vec<LogPartition>> = BTreeMap::new();
+        for (partition, entry) in &self.partitions {
+            let holder = match entry.state {
+                State::Moving { from, .. } => Some(from),
+                _ => entry.owner(),
+            };
+            if let Some(holder) = holder {
+                held.entry(holder).or_default().push(*partition);
+            }
+        }
+        self.members.iter().map(move |(id, it)| (&it.handle, held.remove(id).unwrap_or_default()))
+    }
+
     /// Adds a member that reads these logs, given with their partition counts. Also returns whether
     /// any partition is assigned to it.
     pub(super) fn join(&mut self, logs: Vec<(LogUuid, u32)>, handle: H) -> (MemberId, bool) {

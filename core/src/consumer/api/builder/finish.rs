@@ -15,6 +15,7 @@ use crate::consumer::report::Summary;
 use crate::consumer::state::Executor;
 use crate::executor::{Chains, ChainsOptions, Order, Turn};
 use crate::failure::BoxError;
+use crate::membership::name::default_name;
 use crate::runtime::Bare;
 
 /// # Building and running
@@ -80,7 +81,9 @@ impl ConsumerBuilder {
                 bytes_max,
             );
         }
-        let Self { mut subscription, store, membership, options, .. } = self;
+        let Self { mut subscription, store, membership, mut options, .. } = self;
+        let member = options.member_name.get_or_insert_with(|| default_name(&subscription.name));
+        subscription.member = Arc::clone(member);
         subscription.out_of_range = options.out_of_range;
         let runtime = options.runtime.clone().unwrap_or_else(|| Arc::new(Bare));
         let (logs, name) = (subscription.logs.clone(), Arc::clone(&subscription.name));

@@ -32,6 +32,7 @@ use crate::membership::OutOfRange;
 /// | `circuit_breaker` | `true` or `false` |
 /// | `start` | `"earliest"`, `"latest"` or a UTC time such as `"2027-01-31T12:00:00Z"` |
 /// | `out_of_range` | `"fail"`, `"earliest"` or `"latest"` |
+/// | `member_name` | [`member_name`](ConsumerBuilder::member_name) |
 ///
 /// Settings that the handler depends on, such as batches, the ordering key and the failure policy, stay in code.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -64,6 +65,7 @@ pub struct ConsumerSettings {
     start: Option<Start>,
     #[serde(deserialize_with = "out_of_range")]
     out_of_range: Option<OutOfRange>,
+    member_name: Option<String>,
 }
 
 impl ConsumerBuilder {
@@ -96,7 +98,11 @@ impl ConsumerBuilder {
             circuit_breaker,
             start,
             out_of_range,
+            ref member_name,
         } = *settings;
+        if let Some(name) = member_name {
+            self = self.member_name(name);
+        }
         let options = &mut self.options;
         options.concurrency = concurrency.unwrap_or(options.concurrency);
         options.workers = workers.or(options.workers);

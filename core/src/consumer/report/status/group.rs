@@ -18,6 +18,9 @@ pub struct GroupStatus {
     /// Its partition, which serializes as the partition number.
     #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::partition"))]
     pub partition: PartitionId,
+    /// The [name](crate::ConsumerBuilder::member_name) of the member that owns its partition. `None` if no member
+    /// does, or if the membership did not answer in time.
+    pub owner: Option<String>,
     /// Its key; `None` for records without one.
     pub key: Option<GroupKey>,
     /// Its [tenant](crate::ConsumerBuilder::tenant), if the consumer has tenants.
@@ -117,6 +120,7 @@ impl GroupStatus {
         Self {
             log,
             partition,
+            owner: None,
             key,
             tenant: None,
             state: GroupCondition::Idle,
@@ -221,6 +225,10 @@ impl fmt::Display for GroupStatus {
             if count > 0 {
                 write!(f, ", {count} {what}")?;
             }
+        }
+        if let Some(owner) = self.owner.as_ref().filter(|_| self.state == GroupCondition::NotOwned)
+        {
+            write!(f, ", owner: {owner}")?;
         }
         if self.isolated {
             f.write_str(", isolated")?;

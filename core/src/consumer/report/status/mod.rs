@@ -27,6 +27,8 @@ use crate::types::{GroupKey, Offset, PartitionId};
 pub struct Status {
     /// The name of the subscription.
     pub subscription: String,
+    /// The [name](crate::ConsumerBuilder::member_name) of this member.
+    pub member: String,
     /// Liveness and readiness.
     pub health: Health,
     /// The latest failure while the [circuit breaker](crate::CircuitBreaker) is open. It may be truncated.
@@ -39,8 +41,8 @@ pub struct Status {
     pub groups: GroupCounts,
     /// The owned partitions, ascending.
     pub partitions: Vec<PartitionStatus>,
-    /// The members of the subscription in all processes, on a shared file log. Empty on other logs, and if the
-    /// primary did not answer in time.
+    /// The members of the subscription in all processes, with their partitions. Empty until this member has joined, and
+    /// if the membership did not answer in time.
     pub members: Vec<MemberStatus>,
     /// The worker processes that lease its turns. Empty if it runs them itself.
     pub workers: Vec<WorkerStatus>,

@@ -111,6 +111,7 @@ impl State {
         slowest.retain(|group| group.state == GroupCondition::Running);
         Status {
             subscription: self.config.subscription.to_string(),
+            member: self.config.member().to_owned(),
             health,
             circuit_error: self.admission.circuit_error().map(str::to_owned),
             counters: self.summary(),
@@ -180,6 +181,8 @@ impl State {
     pub(crate) fn group_status(&self, scope: &Scope, (now, wall): Now) -> GroupStatus {
         let log = self.config.name_of(scope.partition);
         let mut status = GroupStatus::new(log, scope.partition, scope.key.clone());
+        status.owner =
+            self.assignment.claim(scope.partition).map(|_| self.config.member().to_owned());
         let tenants = self.config.options.tenant.as_ref();
         status.tenant = tenants.and_then(|rule| rule.tenant_of(scope.key.as_ref()).ok());
         status.worker = self.leases.holder(scope).map(str::to_owned);
