@@ -68,6 +68,18 @@ fn beside(builder: ConsumerBuilder, operator: impl FnOnce()) {
     member.join().unwrap().unwrap();
 }
 
+#[test]
+fn status_and_explain_name_a_member_in_the_process_that_holds_the_log() {
+    let folder = with_orders();
+    beside(folder.open("orders").subscribe("billing").member_name("<b>\x1b[2J"), || {
+        let member = format!(r"<b>\u{{1b}}[2J in process {} has partition 0", std::process::id());
+        for command in ["status orders", "explain orders a"] {
+            assert!(folder.ok(command).contains(&member), "{command}");
+        }
+        assert_eq!(folder.fields("status orders", "member/partitions"), json!([[0]]));
+    });
+}
+
 /// The incident of a record that stops its consumer, in a log of `ORDERS`.
 fn explain_skip_and_seek(
     folder: &Folder,
@@ -151,7 +163,9 @@ fn the_commands_work_on_kafka_and_the_broker_refuses_changes_beside_a_member() {
     explain_skip_and_seek(&folder, &url, &name, || consume(log.subscribe(&*name)));
     let of = format!("{url} --subscription {name}");
     folder.ok(&format!("seek {of} --to earliest --execute"));
-    beside(log.subscribe(&*name), || {
+    beside(log.subscribe(&*name).member_name("web-1"), || {
+        assert!(folder.ok(&format!("status {of}")).contains("member: web-1 has partition 0\n"));
+        assert_eq!(folder.fields(&format!("explain {of} a"), "member/name"), json!(["web-1"]));
         folder.refuses(&format!("seek {of} --to latest --execute"), 1, "active members");
         folder.refuses(
             &format!("skip {of} --partition 0 --offset 0 --execute"),

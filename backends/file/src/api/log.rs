@@ -82,7 +82,7 @@ use crate::worker::join_others;
 /// | `clean-shutdown` | The state of the newest segment, from a clean close until the next open. Safe to delete |
 /// | `lock` | Locked by the writing process |
 /// | `.socket` | The socket of the writing process. A crash leaves it behind, and the next open replaces it |
-/// | `.client-…`, `.leases` | The lock file of each shared handle, with its retention, and the partitions of all members. The primary removes stale lock files |
+/// | `.client-…`, `.leases` | The lock file of each shared handle, with its retention; the name of each of its members; and the partitions of all members. The primary removes stale lock files |
 /// | `.guests-…` | Locked while a subscription runs that has added a shared handle as a further log, so that seeks are refused |
 /// | `quarantine/` | Damaged bytes that `skip_corruption(true)` set aside |
 ///

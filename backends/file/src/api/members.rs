@@ -1,15 +1,16 @@
-//! Lists the members that hold leases.
+//! Lists the members of a subscription.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind, Log, LogUuid, Partition, spawn_blocking};
+use procession_core::{Error, ErrorKind, Log, LogUuid, MemberStatus, Partition, spawn_blocking};
 
 use super::file_reader::FileReader;
 use super::log::FileLog;
 use crate::socket::client::ask;
-use crate::socket::protocol::{Holder, Request, Response, pick};
+use crate::socket::names::MemberList;
+use crate::socket::protocol::Request;
 
 /// How long the primary gets to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,6 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Member {
     /// The name of its subscription.
     pub subscription: Arc<str>,
+    /// Its [name](procession_core::ConsumerBuilder::member_name); `process N` if its version has none.
+    pub name: String,
     /// The id of its process, as that process sees it.
     pub process: u32,
     /// Its partitions in this log, ascending, including those that it is handing over.
@@ -41,7 +44,7 @@ impl FileLog {
     /// - [`Timeout`](ErrorKind::Timeout): the primary has not answered for 5 s; the error names its process
     /// - [`Denied`](ErrorKind::Denied): no permission to write the log
     pub async fn members(&self, subscription: &str) -> Result<Vec<Member>, Error> {
-        list(self.path(), self.info().uuid, subscription).await
+        list(self.path(), self.info().uuid, subscription).await.map(only_leased)
     }
 }
 
@@ -51,28 +54,41 @@ impl FileReader {
     /// # Errors
     /// Those of `FileLog::members`.
     pub async fn members(&self, subscription: &str) -> Result<Vec<Member>, Error> {
+        list(self.path(), self.info().uuid, subscription).await.map(only_leased)
+    }
+
+    /// Like [`members`](Self::members), with those that use the primary's handle directly. Their lease is zero. For the
+    /// CLI.
+    ///
+    /// # Errors
+    /// Those of `FileLog::members`.
+    #[doc(hidden)]
+    pub async fn all_members(&self, subscription: &str) -> Result<Vec<Member>, Error> {
         list(self.path(), self.info().uuid, subscription).await
     }
 }
 
+fn only_leased(mut members: Vec<Member>) -> Vec<Member> {
+    members.retain(|member| !member.lease.is_zero());
+    members
+}
+
 async fn list(folder: &Path, log: LogUuid, subscription: &str) -> Result<Vec<Member>, Error> {
-    let (folder, pick) = (folder.to_owned(), pick!(Response::Members { members } => members));
-    let asked = spawn_blocking("list the members", move || {
-        match ask(&folder, TIMEOUT, &Request::Members, pick) {
-            Err(error) if error.kind() == ErrorKind::Unavailable => Ok(Vec::new()),
-            result => result,
-        }
-    });
-    let describe = |(holder, lease_left): (Holder, Duration)| {
-        let Holder { process, lease, subscription, logs, partitions, .. } = holder;
-        let here = partitions
-            .iter()
-            .filter(|id| logs.get(id.log.get() as usize).is_some_and(|it| it.0 == log));
-        let partitions = here.map(|id| id.partition).collect();
-        Member { subscription: subscription.into(), process, partitions, lease, lease_left }
-    };
-    let mut members: Vec<_> = asked.await?.into_iter().map(describe).collect();
-    members.retain(|member| *member.subscription == *subscription);
-    members.sort_by_key(|member| member.process);
-    Ok(members)
+    let (folder, subscription) = (folder.to_owned(), Arc::<str>::from(subscription));
+    spawn_blocking("list the members", move || {
+        let all = match ask(&folder, TIMEOUT, &Request::Members, MemberList::pick) {
+            Err(error) if error.kind() == ErrorKind::Unavailable => MemberList::default(),
+            result => result?,
+        };
+        let describe = |(member, lease): (MemberStatus, Duration)| Member {
+            subscription: Arc::clone(&subscription),
+            name: member.name,
+            process: member.process,
+            partitions: member.partitions.iter().map(|id| id.partition).collect(),
+            lease,
+            lease_left: member.lease_left,
+        };
+        Ok(all.describe(&folder, &subscription, &[log]).into_iter().map(describe).collect())
+    })
+    .await
 }

@@ -6,6 +6,7 @@
 //! | `address` | Binds and finds the socket file |
 //! | `acceptor` | Accepts connections, here and for worker leases |
 //! | `presence` | The lock file of each shared handle |
+//! | `names` | The names of members |
 //! | `wire` | Non-blocking framed I/O, and waiting for it |
 //! | `server` | The primary's thread |
 //! | `client` | A client's thread |
@@ -13,6 +14,7 @@
 pub(crate) mod acceptor;
 pub(crate) mod address;
 pub(crate) mod client;
+pub(crate) mod names;
 pub(crate) mod presence;
 pub(crate) mod protocol;
 pub(crate) mod server;

@@ -13,6 +13,7 @@ use crate::disk::owner;
 use crate::retention::policy::RetentionRules;
 
 const PREFIX: &str = ".client-";
+const MEMBER_INFIX: &str = ".member-";
 
 /// Identifies a shared handle. It is displayed as the name of its lock file, which is also that of its producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +23,15 @@ impl ClientId {
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let id = Self(u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok()?);
         (id.to_string() == name).then_some(id)
+    }
+
+    /// The file that has the name of one of its members.
+    pub(super) fn member_file(self, number: u64) -> String {
+        format!("{self}{MEMBER_INFIX}{number}")
+    }
+
+    fn of_member_file(name: &str) -> Option<Self> {
+        Self::parse(name.split_once(MEMBER_INFIX)?.0)
     }
 
     /// Whether the handle is closed or its process has exited; if so, removes its file. False if that cannot be
@@ -86,8 +96,14 @@ impl Drop for Presence {
 /// Removes the files of handles whose process has exited, and returns the retention of a remaining one.
 pub(super) fn survey(folder: &Path) -> Option<RetentionRules> {
     let names = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let clients = names.filter_map(|name| ClientId::parse(name.to_str()?));
+    let names: Vec<_> = names.filter_map(|name| name.into_string().ok()).collect();
+    let clients = names.iter().filter_map(|name| ClientId::parse(name));
     let open: BTreeSet<_> = clients.filter(|client| !client.is_gone(folder)).collect();
+    for name in &names {
+        if ClientId::of_member_file(name).is_some_and(|client| client.is_gone(folder)) {
+            let _ = fs::remove_file(folder.join(name));
+        }
+    }
     open.iter().find_map(|client| {
         RetentionRules::from_line(&fs::read_to_string(folder.join(client.to_string())).ok()?)
     })

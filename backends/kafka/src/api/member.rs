@@ -15,8 +15,10 @@ use procession_core::{
 use rdkafka::TopicPartitionList;
 
 use super::log::KafkaLog;
+use super::members::MemberLookup;
 use super::offset_client::{OffsetClient, adopt_copies, decode_commits, keys_of, progress_of};
 use super::seat::KafkaSeat;
+use crate::config::client_id;
 use crate::group::{
     ClaimRequest, CommitRequest, JoinConfig, LoopConfig, Mailbox, PollLoop, job_channel,
 };
@@ -204,6 +206,7 @@ impl Membership for Member {
         let config = JoinConfig {
             options: log.options().clone(),
             group: group.clone(),
+            client_id: client_id(&subscription.member),
             topics: topics.clone(),
             partitions: infos.iter().map(|info| info.partitions.get()).collect(),
             poll_interval: loop_config.poll_interval(),
@@ -248,6 +251,7 @@ impl Membership for Member {
             mailbox: Arc::clone(mailbox),
             ended: ended.shared(),
             jobs,
+            members: MemberLookup::new(Arc::clone(&subscription.member)),
             log: log.clone(),
             group,
             topics,

@@ -6,6 +6,7 @@ mod growth;
 mod lag;
 mod log;
 mod member;
+mod members;
 mod offset_client;
 mod origins;
 mod seat;

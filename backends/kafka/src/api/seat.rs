@@ -9,9 +9,12 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use futures::channel::oneshot;
 use futures::future::{Either, Shared, select};
-use procession_core::{Budget, Claim, Error, ErrorKind, Offset, PartitionId, Seat};
+use procession_core::{
+    BoxFuture, Budget, Claim, Error, ErrorKind, MemberStatus, Offset, PartitionId, Seat,
+};
 
 use super::log::KafkaLog;
+use super::members::MemberLookup;
 use super::offset_client::committed_at;
 use crate::group::{Jobs, Mailbox};
 use crate::support::{number, sleep_until};
@@ -27,6 +30,7 @@ pub(super) struct KafkaSeat {
     /// Resolves when the poll thread has ended.
     pub(super) ended: Shared<oneshot::Receiver<()>>,
     pub(super) jobs: Jobs,
+    pub(super) members: MemberLookup,
     pub(super) log: KafkaLog,
     pub(super) group: String,
     pub(super) topics: Vec<String>,
@@ -54,6 +58,14 @@ impl Seat for KafkaSeat {
 
     fn has_unread_partitions(&self) -> bool {
         self.mailbox.has_unread()
+    }
+
+    fn members(&self) -> BoxFuture<'static, Vec<MemberStatus>> {
+        if self.mailbox.is_down() {
+            return Box::pin(std::future::ready(Vec::new()));
+        }
+        let topics = self.topics.clone();
+        self.members.list(self.log.metadata_client(), &self.group, topics, self.mailbox.member_id())
     }
 
     /// Runs handoff jobs. Returns only if the poll thread ends, which means that it panicked.

@@ -80,6 +80,9 @@ impl KafkaOptions {
     /// `enable.auto.commit=false`). Other values, unknown properties and conflicting ones are refused with the
     /// reason when connecting.
     ///
+    /// Unless you set `client.id`, a member's is `procession:` and its name, which is how other
+    /// members learn the name; see [`KafkaLog::members`](crate::KafkaLog::members).
+    ///
     /// `enable.idempotence` is always `true`. Compression needs no crate feature.
     ///
     /// Unless you set `fetch.wait.max.ms`, a member raises it from 100 ms to 1 s and then 5 s if

@@ -33,6 +33,8 @@ pub(crate) struct Mailbox {
     has_unread: AtomicBool,
     /// No broker is reachable.
     is_down: AtomicBool,
+    /// The member id at the latest assignment.
+    member_id: Mutex<Option<String>>,
 }
 
 /// Pending commands, each kind in arrival order. Bounded by the partition count and one commit at a
@@ -175,6 +177,14 @@ impl Mailbox {
 
     pub(crate) fn set_is_down(&self, is_down: bool) {
         self.is_down.store(is_down, Ordering::Relaxed);
+    }
+
+    pub(crate) fn member_id(&self) -> Option<String> {
+        lock(&self.member_id).clone()
+    }
+
+    pub(crate) fn set_member_id(&self, id: Option<String>) {
+        *lock(&self.member_id) = id;
     }
 
     pub(crate) fn buffered_bytes(&self) -> u64 {

@@ -24,7 +24,7 @@ mod rebootstrap;
 mod topics;
 
 pub(crate) use admin::{create_partitions, create_topic, topic_config};
-pub(crate) use assignments::assigned_partitions;
+pub(crate) use assignments::{GroupMember, assigned_partitions, group_members};
 pub(crate) use client::{Metadata, controller};
 pub(crate) use consumer::Consumer;
 pub(crate) use event::{CommittedOffset, Event, EventKind, PartitionOffset, committed};

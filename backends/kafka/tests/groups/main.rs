@@ -14,6 +14,7 @@ mod isolation;
 mod leases;
 mod letters;
 mod members;
+mod names;
 mod own_store;
 mod park_topics;
 mod paused;

@@ -82,7 +82,7 @@ struct Explanation<'a> {
     attempts: Option<u32>,
     error: Option<&'a str>,
     advice: String,
-    /// The owner of the partition, in a shared file log.
+    /// The owner of the partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<Member>,
 }

@@ -47,7 +47,7 @@ struct Row<'a> {
     /// Whether the progress is in an overflow log, so that `isolated` is unknown.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_overflowed: bool,
-    /// The owner of the partition, in a shared file log.
+    /// The owner of the partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<Member>,
 }

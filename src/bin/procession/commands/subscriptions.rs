@@ -9,14 +9,19 @@ use serde::Serialize;
 
 use crate::error::CliError;
 use crate::location::{IfMissing, LogArgs, Readable};
+use crate::output::note;
 
-/// A consumer of a shared file log.
+/// A running consumer. It has no `process` on Kafka, and a lease only on a shared handle.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Member {
-    process: u32,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    process: Option<u32>,
     partitions: Vec<u32>,
-    lease_ms: u64,
-    lease_left_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_left_ms: Option<u64>,
 }
 
 impl Member {
@@ -33,12 +38,14 @@ impl fmt::Display for Member {
             [one] => format!("partition {one}"),
             many => format!("partitions {}", many.join(", ")),
         };
-        let [left, length] = [self.lease_left_ms, self.lease_ms].map(|ms| ms as f64 / 1e3);
-        write!(
-            f,
-            "process {} has {partitions}; {left:.1} s of its {length} s lease are left",
-            self.process
-        )
+        match self.process.map(|id| format!("process {id}")) {
+            Some(process) if process != self.name => write!(f, "{} in {process}", self.name)?,
+            _ => f.write_str(&self.name)?,
+        }
+        write!(f, " has {partitions}")?;
+        let Some(lease) = self.lease_left_ms.zip(self.lease_ms) else { return Ok(()) };
+        let [left, length] = [lease.0, lease.1].map(|ms| ms as f64 / 1e3);
+        write!(f, "; {left:.1} s of its {length} s lease are left")
     }
 }
 
@@ -84,24 +91,42 @@ impl Subscriptions {
         }
     }
 
-    /// The members that hold leases on a file log. If its primary cannot be asked, that is noted and there are none.
-    #[cfg_attr(not(unix), expect(unused_variables, reason = "sharing a log needs Unix"))]
+    /// The members of a subscription. If the primary or the coordinator cannot be asked, that is noted and there are
+    /// none.
+    #[allow(unused_variables, reason = "without Unix and without the feature `kafka`")]
     pub(super) async fn members(&self, name: &str) -> Vec<Member> {
-        #[cfg(unix)]
-        #[allow(irrefutable_let_patterns, reason = "without the feature `kafka`")]
-        if let Readable::File(log) = &self.readable {
-            let members = log.members(name).await;
-            let members = members
-                .inspect_err(|e| crate::output::note(&format!("members are not shown: {e}")));
-            let describe = |it: procession::file::Member| Member {
-                process: it.process,
-                partitions: it.partitions.iter().map(|partition| partition.get()).collect(),
-                lease_ms: it.lease.as_millis() as u64,
-                lease_left_ms: it.lease_left.as_millis() as u64,
-            };
-            return members.unwrap_or_default().into_iter().map(describe).collect();
-        }
-        Vec::new()
+        let members: Result<Vec<Member>, Error> = match &self.readable {
+            #[cfg(unix)]
+            Readable::File(log) => {
+                let describe = |it: procession::file::Member| {
+                    let millis = |time: std::time::Duration| {
+                        (!it.lease.is_zero()).then_some(time.as_millis() as u64)
+                    };
+                    Member {
+                        process: Some(it.process),
+                        partitions: it.partitions.iter().map(|partition| partition.get()).collect(),
+                        lease_ms: millis(it.lease),
+                        lease_left_ms: millis(it.lease_left),
+                        name: it.name,
+                    }
+                };
+                log.all_members(name).await.map(|all| all.into_iter().map(describe).collect())
+            }
+            #[cfg(not(unix))]
+            Readable::File(_) => Ok(Vec::new()),
+            #[cfg(feature = "kafka")]
+            Readable::Kafka(log) => {
+                let describe = |it: procession::MemberStatus| Member {
+                    name: it.name,
+                    process: None,
+                    partitions: it.owned.iter().map(|(_, partition)| partition.get()).collect(),
+                    lease_ms: None,
+                    lease_left_ms: None,
+                };
+                log.members(name).await.map(|all| all.into_iter().map(describe).collect())
+            }
+        };
+        members.inspect_err(|e| note(&format!("members are not shown: {e}"))).unwrap_or_default()
     }
 
     pub(super) fn offsets(&self, name: &str) -> SubscriptionOffsets {

@@ -1,6 +1,6 @@
 //! The handle through which requests are queued for the primary, whichever process that is.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::Wake;
@@ -105,6 +105,10 @@ impl Connection {
         }
         self.0.wakeup.wake_by_ref();
         self.request_renewals();
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.0.folder
     }
 
     pub(super) fn is_closed(&self) -> bool {

@@ -156,8 +156,9 @@ impl Driver {
     fn send(&mut self, link: &mut Link) {
         while let Some(call) = self.calls.pop_front() {
             self.last_id += 1;
-            link.wire.send(self.last_id, &call.request);
-            self.sent.insert(self.last_id, Sent::Call(call));
+            let id = self.last_id | call.request.id_flags();
+            link.wire.send(id, &call.request);
+            self.sent.insert(id, Sent::Call(call));
         }
         while let Some(next) = self.appends.next() {
             self.last_id += 1;

@@ -12,14 +12,15 @@ use futures::channel::mpsc;
 use futures::executor::block_on;
 use futures::future::{Either, select};
 use procession_core::{
-    BoxFuture, Budget, Claim, Drain, Error, ErrorKind, Event, Inlet, LocalMembership, MemberStatus,
-    Membership, Offset, PartitionId, Seat, Subscription,
+    BoxFuture, Budget, Claim, Drain, Error, ErrorKind, Event, Inlet, LocalMembership, LogUuid,
+    MemberStatus, Membership, Offset, PartitionId, Seat, Subscription, spawn_blocking,
 };
 
 use super::connection::Connection;
 use super::lease::MemberLease;
 use super::member::{Fetcher, Member};
-use crate::socket::protocol::{MemberId, Request, Response, pick};
+use crate::socket::names::{MemberList, NameFile};
+use crate::socket::protocol::{MemberId, Request};
 use crate::sync::IgnorePoison;
 use crate::worker::join_others;
 
@@ -40,6 +41,7 @@ impl Membership for SharedMembership {
             Arc::new(RecordsOnly { inlet: Arc::clone(&inlet), lease: Arc::clone(&lease) });
         let fetcher = Fetcher::new(LocalMembership::new().join(subscription, records).await?);
         let (id, connection) = (self.connection.add_member(&lease), self.connection.clone());
+        let name = NameFile::create(connection.folder(), id, &subscription.member);
         let (task, jobs) = mpsc::unbounded();
         let member = Member {
             id,
@@ -70,6 +72,8 @@ impl Membership for SharedMembership {
             fetcher,
             jobs: Mutex::new(Some(jobs)),
             threads,
+            logs: subscription.logs.iter().map(|log| log.info().uuid).collect(),
+            _name: name,
         }))
     }
 }
@@ -82,6 +86,8 @@ struct SharedSeat {
     fetcher: Arc<Fetcher>,
     jobs: Mutex<Option<mpsc::UnboundedReceiver<BoxFuture<'static, ()>>>>,
     threads: Vec<JoinHandle<()>>,
+    logs: Arc<[LogUuid]>,
+    _name: NameFile,
 }
 
 #[async_trait]
@@ -100,17 +106,13 @@ impl Seat for SharedSeat {
 
     fn members(&self) -> BoxFuture<'static, Vec<MemberStatus>> {
         let (connection, name) = (self.connection.clone(), Arc::clone(&self.lease.subscription));
+        let logs = Arc::clone(&self.logs);
         Box::pin(async move {
-            let pick = pick!(Response::Members { members } => members);
             // The member's thread reports a primary that does not answer.
-            let all = connection.call(Request::Members, pick).await.unwrap_or_default();
-            let mut members: Vec<_> = all
-                .into_iter()
-                .filter(|(holder, _)| *holder.subscription == *name)
-                .map(|(holder, left)| MemberStatus::new(holder.process, holder.partitions, left))
-                .collect();
-            members.sort_by_key(|member| member.process);
-            members
+            let all = connection.call(Request::Members, MemberList::pick).await.unwrap_or_default();
+            let describe = move || Ok(all.describe(connection.folder(), &name, &logs));
+            let members = spawn_blocking("list the members", describe).await.unwrap_or_default();
+            members.into_iter().map(|(member, _)| member).collect()
         })
     }
 

@@ -19,6 +19,8 @@ pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"PROCSOCK");
 pub(crate) const VERSION: u32 = 2;
 /// Set in the id of an append whose keyless records are sent under `AbsentKey::Serial`.
 pub(crate) const SERIAL: u64 = 1 << 63;
+/// Set in the id of `Request::Members` by a client that knows `Response::AllMembers`.
+pub(crate) const ALL_MEMBERS: u64 = 1 << 63;
 /// A longer list is malformed. This bounds the memory of a decoded frame, and of its response.
 pub(crate) const APPEND_RECORDS_MAX: usize = 4096;
 
@@ -144,6 +146,8 @@ tagged! {
         17 Reassigned,
         /// Each member with the rest of its lease.
         18 Members { members: Vec<(Holder, Duration)> },
+        /// Like `Members`, with the primary's own.
+        19 AllMembers { leased: Vec<(Holder, Duration)>, local: Vec<LocalMember> },
     }
 }
 
@@ -230,6 +234,36 @@ impl Field for Holder {
         let ((id, process, lease), subscription, logs, partitions) = Field::get(input)?;
         let holder = Self { id, process, lease, subscription, logs, partitions };
         (!holder.logs.is_empty()).then_some(holder)
+    }
+}
+
+/// A member in the primary's process that did not join through the socket, and has no lease.
+#[derive(Debug)]
+pub(crate) struct LocalMember {
+    pub(crate) subscription: String,
+    pub(crate) name: String,
+    pub(crate) process: u32,
+    pub(crate) partitions: Vec<(LogUuid, Partition)>,
+}
+
+impl Field for LocalMember {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.subscription.put(out);
+        self.name.put(out);
+        self.process.put(out);
+        self.partitions.put(out);
+    }
+
+    fn get(input: &mut &[u8]) -> Option<Self> {
+        let (subscription, name, process, partitions) = Field::get(input)?;
+        Some(Self { subscription, name, process, partitions })
+    }
+}
+
+impl Request {
+    /// The bits that a client sets in the id of this request.
+    pub(crate) const fn id_flags(&self) -> u64 {
+        if matches!(self, Self::Members) { ALL_MEMBERS } else { 0 }
     }
 }
 

@@ -9,7 +9,8 @@
 //!
 //! A client sends `Hello` and waits for `Welcome`. It may then send requests without waiting. Each gets one response
 //! with its id, in any order. Id 0 marks a message that answers no request. The highest bit of an append's id is
-//! [`SERIAL`]; a primary that does not know it returns it like the rest of the id.
+//! [`SERIAL`], and that of `Members` is [`ALL_MEMBERS`]; a primary that does not know them returns them like the rest
+//! of the id.
 //!
 //! The frame header, `Hello` and `Goodbye` are the same in every version, so that a mismatch can be reported.
 
@@ -22,6 +23,6 @@ pub(crate) mod tests;
 
 pub(crate) use self::frame::{BadFrame, Frame, Message, decode, encode};
 pub(crate) use self::message::{
-    Append, AppendRequest, AppendResult, Author, FolderId, Holder, LEASE_RANGE, MAGIC, MemberId,
-    Request, Response, SERIAL, VERSION, Welcome, pick,
+    ALL_MEMBERS, Append, AppendRequest, AppendResult, Author, FolderId, Holder, LEASE_RANGE,
+    LocalMember, MAGIC, MemberId, Request, Response, SERIAL, VERSION, Welcome, pick,
 };

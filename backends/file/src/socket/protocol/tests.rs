@@ -129,6 +129,15 @@ fn responses() -> Vec<Vec<u8>> {
         Response::Granted { partitions: holder().partitions, is_idle: false },
         Response::Reassigned,
         Response::Members { members: vec![(holder(), Duration::from_secs(1))] },
+        Response::AllMembers {
+            leased: vec![(holder(), Duration::from_secs(1))],
+            local: vec![LocalMember {
+                subscription: "billing".to_owned(),
+                name: "web-1:7".to_owned(),
+                process: 7,
+                partitions: vec![(log, Partition::new(1))],
+            }],
+        },
     ];
     responses.iter().map(frame).collect()
 }

@@ -14,8 +14,9 @@ use procession_core::{Error, ErrorKind, Key, LocalMembership, LogInfo, Partition
 
 use super::lease_file;
 use super::proxy::Proxy;
+use crate::socket::names::name_of;
 use crate::socket::presence::ClientId;
-use crate::socket::protocol::{Holder, LEASE_RANGE, MemberId, Response};
+use crate::socket::protocol::{Holder, LEASE_RANGE, LocalMember, MemberId, Response};
 
 /// How often the lock file of a member without a connection is checked.
 const PROBE_EVERY: Duration = Duration::from_millis(20);
@@ -162,6 +163,16 @@ impl Leases {
         self.members.values().map(describe).collect()
     }
 
+    /// The members that use the primary's handle directly.
+    pub(super) fn local_members(&self) -> Vec<LocalMember> {
+        let (mut members, process) = (Vec::new(), std::process::id());
+        self.membership.each_member(|subscription, name, partitions| {
+            let (subscription, name) = (subscription.to_owned(), name.to_owned());
+            members.push(LocalMember { subscription, name, process, partitions });
+        });
+        members
+    }
+
     pub(super) fn disconnected(&mut self, session: SessionId) {
         self.members
             .values_mut()
@@ -211,7 +222,8 @@ impl Leases {
 
     fn join(&self, mut holder: Holder, now: Instant) -> Member {
         holder.lease = holder.lease.min(*LEASE_RANGE.end());
-        let proxy = Proxy::join(&self.membership, &holder, &self.info, &self.server);
+        let name = name_of(&self.folder, &holder);
+        let proxy = Proxy::join(&self.membership, &holder, &name, &self.info, &self.server);
         let (ends_at, saved) = (now + holder.lease, BTreeSet::new());
         Member { ends_at, holder, saved, is_reported: false, proxy, session: None }
     }

@@ -51,6 +51,7 @@ impl Proxy {
     pub(super) fn join(
         membership: &LocalMembership,
         holder: &Holder,
+        name: &str,
         template: &LogInfo,
         server: &Waker,
     ) -> Self {
@@ -62,7 +63,8 @@ impl Proxy {
             let info = LogInfo { uuid: *uuid, ..template.clone() };
             Arc::new(RemoteLog { info, index, state: Arc::clone(&state) }) as Arc<dyn Log>
         });
-        let subscription = Subscription::new(&*holder.subscription, logs.collect());
+        let mut subscription = Subscription::new(&*holder.subscription, logs.collect());
+        subscription.member = name.into();
         let inlet = Arc::new(ProxyInlet(Arc::clone(&state)));
         let seat: Arc<dyn Seat> =
             membership.rejoin(&subscription, inlet, &holder.partitions).into();

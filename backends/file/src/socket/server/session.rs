@@ -11,7 +11,9 @@ use rustix::event::{PollFd, PollFlags};
 use super::leases::{Leases, SessionId};
 use super::sequencer::{Sequencer, Step};
 use super::service::{Call, Service};
-use crate::socket::protocol::{Author, BadFrame, FolderId, Frame, MAGIC, Request, Response};
+use crate::socket::protocol::{
+    ALL_MEMBERS, Author, BadFrame, FolderId, Frame, MAGIC, Request, Response,
+};
 use crate::socket::wire::Wire;
 
 /// The limit for the first frame.
@@ -237,9 +239,12 @@ impl Session {
                 return self.wire.send(id, &Response::Done);
             }
             (_, Request::Members) => {
-                return self
-                    .wire
-                    .send(id, &Response::Members { members: leases.list(Instant::now()) });
+                let leased = leases.list(Instant::now());
+                let response = match id & ALL_MEMBERS {
+                    0 => Response::Members { members: leased },
+                    _ => Response::AllMembers { leased, local: leases.local_members() },
+                };
+                return self.wire.send(id, &response);
             }
             (_, Request::Producers) => {
                 return self

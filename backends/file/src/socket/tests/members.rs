@@ -167,3 +167,29 @@ fn the_status_lists_the_members_of_its_subscription_on_all_handles() {
     owner.stop();
     other.stop();
 }
+
+#[test]
+fn members_of_the_primary_and_of_shared_handles_see_each_others_names() {
+    let (_parent, primary) = open();
+    let shared = connect(primary.path()).unwrap();
+    let own = Running::start(primary.subscribe("s").member_name("own"));
+    own.wait_for_partitions(1);
+    let guest = Running::start(shared.subscribe("s").member_name("<guest>\x1b"));
+    let expected = [(r"<guest>\u{1b}".to_owned(), 0), ("own".to_owned(), 1)];
+    let is_expected = |mut members: Vec<(String, usize)>| {
+        members.sort();
+        members == expected
+    };
+    for member in [&own, &guest] {
+        let members = || block_on(member.handle.status()).members.into_iter();
+        eventually(|| is_expected(members().map(|it| (it.name, it.owned.len())).collect()));
+        let groups = block_on(member.handle.explain_group("a")).unwrap();
+        assert_eq!(groups[0].owner.as_deref(), Some("own"));
+    }
+    let leased = block_on(shared.members("s")).unwrap();
+    assert_eq!((leased.len(), &leased[0].name), (1, &expected[0].0));
+    guest.stop();
+    own.stop();
+    let files = || std::fs::read_dir(primary.path()).unwrap().map(|it| it.unwrap().file_name());
+    eventually(|| !files().any(|name| name.to_string_lossy().contains(".member-")));
+}

@@ -16,6 +16,8 @@ use crate::support::errors::{error, from_code};
 pub(crate) struct JoinConfig {
     pub(crate) options: KafkaOptions,
     pub(crate) group: String,
+    /// The default of `client.id`.
+    pub(crate) client_id: String,
     pub(crate) topics: Vec<String>,
     /// The partition count of each topic when its log connected.
     pub(crate) partitions: Vec<u32>,
@@ -118,6 +120,7 @@ impl JoinConfig {
             ("fetch.queue.backoff.ms", "10"),
             ("queued.max.messages.kbytes", "16384"),
             ("fetch.wait.max.ms", fetch_wait.as_str()),
+            ("client.id", self.client_id.as_str()),
         ];
         let chosen = |name| options.settings.get(name);
         // Both name the limit for one partition. With any chosen limit, the others keep librdkafka's defaults.

@@ -62,6 +62,9 @@ pub(crate) struct Args {
     /// The subscription; on Kafka, the consumer group. A new one starts at the earliest record
     #[arg(long, value_name = "NAME")]
     subscription: String,
+    /// The name under which `status` and `explain` show this member [default: HOST:PID]
+    #[arg(long, value_name = "NAME")]
+    member_name: Option<String>,
     /// Stop after the records that the log has now
     #[arg(long)]
     until_end: bool,
@@ -150,6 +153,9 @@ async fn consume(
         });
     if args.until_end {
         builder = builder.until_end();
+    }
+    if let Some(name) = &args.member_name {
+        builder = builder.member_name(name);
     }
     if args.abandon_letters {
         builder = builder.abandon_letters();

@@ -21,7 +21,9 @@ impl PollLoop {
         self.coverage.assigned(partitions.is_empty(), Instant::now());
         let known = self.partitions(partitions);
         self.has_foreign = known.len() < partitions.len() && self.coverage.may_rebalance();
-        let actions = self.assignment.on_assign(&self.client.member_info(), known);
+        let member = self.client.member_info();
+        self.mailbox.set_member_id(member.member_id.clone());
+        let actions = self.assignment.on_assign(&member, known);
         self.perform(actions);
     }
 

@@ -29,6 +29,7 @@ fn driver(
     let join_config = JoinConfig {
         options,
         group,
+        client_id: "test".to_owned(),
         topics,
         partitions: vec![1],
         poll_interval: Duration::from_secs(300),
