@@ -80,6 +80,15 @@ fn status_and_explain_name_a_member_in_the_process_that_holds_the_log() {
     });
 }
 
+#[test]
+fn seek_takes_a_time_before_now() {
+    let folder = with_orders();
+    folder.ok("seek orders --subscription billing --to latest --execute");
+    let seek = "seek orders --subscription billing --to -1h --execute";
+    assert_eq!(folder.fields(seek, "from to"), json!([ORDERS.len(), 0]));
+    folder.refuses("seek orders --subscription billing --to --execute", 2, "-1h");
+}
+
 /// The incident of a record that stops its consumer, in a log of `ORDERS`.
 fn explain_skip_and_seek(
     folder: &Folder,

@@ -1,6 +1,6 @@
 //! `procession seek`: moves a subscription to another position.
 
-use procession::{Offset, Partition, PartitionSeek, SeekTo, SubscriptionOffsets, Timestamp};
+use procession::{Offset, Partition, PartitionSeek, SeekTo, SubscriptionOffsets};
 use serde::Serialize;
 
 use super::subscriptions::{Subscriptions, change};
@@ -16,7 +16,7 @@ use crate::output::{Output, json, note};
 /// Groups that are parked below the new position stay parked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  procession seek data/orders --subscription billing --to earliest
+  procession seek data/orders --subscription billing --to -1h
   procession seek data/orders --subscription billing --to 1042 --partition 3 --execute
   procession seek kafka://localhost:9092/orders --subscription billing --to 2026-03-01T08:00:00Z")]
 pub(crate) struct Args {
@@ -25,8 +25,8 @@ pub(crate) struct Args {
     /// The subscription to move
     #[arg(long, value_name = "NAME")]
     subscription: String,
-    /// `earliest`, `latest`, an offset, an RFC 3339 time, or a date (at 00:00 UTC)
-    #[arg(long, value_name = "POSITION", value_parser = position)]
+    /// `earliest`, `latest`, an offset, an RFC 3339 time, a date (at 00:00 UTC), or a time before now such as -1h
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: SeekTo,
     /// Move only this partition
     #[arg(long, value_name = "N")]
@@ -105,72 +105,4 @@ fn text(Args { subscription, execute, .. }: &Args, rows: &[Row<'_>]) -> String {
         ),
     };
     format!("{}{result}\n", table.print(None))
-}
-
-fn position(text: &str) -> Result<SeekTo, &'static str> {
-    match text {
-        "earliest" => Ok(SeekTo::Earliest),
-        "latest" => Ok(SeekTo::Latest),
-        _ => (text.parse().ok().map(Offset::new).map(SeekTo::Offset))
-            .or_else(|| time(text).map(Timestamp::from_millis).map(SeekTo::Time))
-            .ok_or(
-                "expected `earliest`, `latest`, an offset, a date such as 2026-03-01, or a time with its zone such \
-                 as 2026-03-01T08:00:00Z or 2026-03-01T09:00:00+01:00",
-            ),
-    }
-}
-
-/// Parses a date or an RFC 3339 time from 1970 on, into milliseconds since the Unix epoch.
-fn time(text: &str) -> Option<i64> {
-    let (date, clock) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00:00Z"));
-    let [year, month, day] = numbers(date, '-', [9_999, 12, 31])?;
-    let is_leap = |year: i64| year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let months = [31, 28 + i64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let (length, before) = months[..month as usize].split_last()?;
-    if year < 1970 || !(1..=*length).contains(&day) {
-        return None;
-    }
-    let years: i64 = (1970..year).map(|year| 365 + i64::from(is_leap(year))).sum();
-    let days = years + before.iter().sum::<i64>() + day - 1;
-
-    let (clock, zone) = clock.split_at(clock.find(['Z', 'z', '+', '-'])?);
-    let east_minutes = match zone.split_at(1) {
-        ("Z" | "z", "") => 0,
-        (sign @ ("+" | "-"), offset) => {
-            let [hours, minutes] = numbers(offset, ':', [23, 59])?;
-            (hours * 60 + minutes) * if sign == "+" { 1 } else { -1 }
-        }
-        _ => return None,
-    };
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let [hour, minute, second] = numbers(clock, ':', [23, 59, 60])?;
-    let [nanos] = numbers(&format!("{fraction:0<9}"), ':', [999_999_999])?;
-    let minutes = (days * 24 + hour) * 60 + minute - east_minutes;
-    Some((minutes * 60 + second) * 1_000 + nanos / 1_000_000).filter(|millis| *millis >= 0)
-}
-
-/// Exactly `N` decimal numbers, each at most its maximum.
-fn numbers<const N: usize>(text: &str, separator: char, maxima: [i64; N]) -> Option<[i64; N]> {
-    let number =
-        |part: &str| part.bytes().all(|c| c.is_ascii_digit()).then(|| part.parse().ok())?;
-    let all: Vec<i64> = text.split(separator).map(number).collect::<Option<_>>()?;
-    all.iter().zip(maxima).all(|(number, max)| *number <= max).then(|| all.try_into().ok())?
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_is_a_date_or_has_a_zone() {
-        assert_eq!(time("1970-01-01"), Some(0));
-        assert_eq!(time("2024-02-29T12:30:15.25Z"), Some(1_709_209_815_250));
-        assert_eq!(time("2026-03-01T09:00:00+01:00"), Some(1_772_352_000_000));
-        assert_eq!(time("2026-03-01 02:30:00-05:30"), Some(1_772_352_000_000));
-        let wrong = "2026-03-01T08:00:00 2026-02-29 2026-00-01 2026-13-01 2026-03-00 2026-03-01T24:00:00Z \
-                     2026-03-01T08:00Z 2026-03-01T08:00:00Zé 1969-12-31 26-03-01 2026-03 -1 yesterday";
-        for text in wrong.split(' ').chain([""]) {
-            assert!(position(text).is_err(), "{text}");
-        }
-    }
 }
