@@ -23,7 +23,9 @@ pub(super) fn process_name() -> String {
 /// `HOST:PID`, followed by `#2` or a higher number if the subscription has that name in this process already. A name
 /// is free again when its last clone is dropped.
 pub(crate) fn default_name(subscription: &Arc<str>) -> Arc<str> {
-    static TAKEN: Mutex<Vec<(Arc<str>, usize, Weak<str>)>> = Mutex::new(Vec::new());
+    /// A subscription, the number of a member, and its name.
+    type Taken = (Arc<str>, usize, Weak<str>);
+    static TAKEN: Mutex<Vec<Taken>> = Mutex::new(Vec::new());
     let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
     taken.retain(|(.., name)| name.strong_count() > 0);
     let numbers: HashSet<_> =
