@@ -273,9 +273,12 @@ impl Driver {
             let operator = self.operator();
             let letters = patiently(&world, "listing", operator.list(None).map(Ok)).await?;
             let model = Model::replay(&world.scenario, &world.state().events)?;
+            if model.is_refused() {
+                return Ok(());
+            }
             match goal(&model, &letters) {
-                Err(_) if !model.is_refused() && waited_ms < PATIENCE_MS => {}
-                result => return if model.is_refused() { Ok(()) } else { result },
+                Err(_) if waited_ms < PATIENCE_MS => {}
+                result => return result,
             }
             for key in model.failed_keys() {
                 operator.handles.iter().for_each(|handle| _ = handle.release(key.to_string()));

@@ -310,6 +310,7 @@ impl<'a> Model<'a> {
 
     /// A command that will succeed has been called.
     fn called(&mut self, reply: &Reply) {
+        let is_live = self.scenario.has(Feature::Live) && self.resized;
         match reply {
             Reply::Redriven(letters) => self.update(letters, |it| it.failed = false),
             Reply::LetterSkipped(letter) => self.update(&[*letter], Record::make_optional),
@@ -323,6 +324,19 @@ impl<'a> Model<'a> {
                     .for_each(|it| it.failed = false);
             }
             Reply::Resized => self.resized = true,
+            // Once a live command is committed, a successor in another partition may run before the reply.
+            Reply::Skipped { id, was_finished: false } if is_live => {
+                self.record(*id).make_optional()
+            }
+            Reply::Moved { to, .. } if is_live => {
+                let is_passed =
+                    |(at, offset): &Place| to.get(at).is_some_and(|to| *offset < to.start);
+                for (id, record) in &mut self.records {
+                    if self.places.get(id).is_some_and(is_passed) && record.stale_letter.is_none() {
+                        record.make_optional();
+                    }
+                }
+            }
             _ => {}
         }
     }

@@ -84,10 +84,13 @@ impl ProgressWriter {
         let mut replies = Vec::new();
         let now = self.context.clock.wall().as_millis();
         while let Some(request) = requests.pop_front() {
+            if let Err(error) = self.check_retained(&staged, &request) {
+                request.fail(&error);
+                continue;
+            }
             match request {
                 ProgressRequest::WithoutMembers(request) => {
-                    let checked = self.context.check_no_members(&request.keys());
-                    match checked.and_then(|()| self.check_retained(&staged, &request)) {
+                    match self.context.check_no_members(&request.keys()) {
                         Ok(()) => requests.push_front(*request),
                         Err(error) => request.fail(&error),
                     }
@@ -183,10 +186,11 @@ impl ProgressWriter {
     fn check_retained(&self, staged: &Staged, request: &ProgressRequest) -> Result<(), Error> {
         let ProgressRequest::Commit(items, _) = request else { return Ok(()) };
         let earliest = staged.earliest.as_deref().unwrap_or(&self.context.earliest);
-        for (key, _, new) in items {
-            let next = Progress::from_bytes(new)?.next;
-            let old = self.entry(staged, key).and_then(|entry| entry.progress.as_deref());
+        for (key, epoch, new) in items {
+            let (next, entry) = (Progress::from_bytes(new)?.next, self.entry(staged, key));
+            let old = entry.and_then(|entry| entry.progress.as_deref());
             if self.context.raise(key, next, earliest) > next
+                && matches!(check_commit(entry, key, *epoch), Committed::Done)
                 && old.map(Progress::from_bytes).transpose()?.is_some_and(|old| next < old.next)
             {
                 let error = Error::new(ErrorKind::Trimmed, format!("move the progress of {key}"));

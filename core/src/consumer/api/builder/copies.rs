@@ -73,8 +73,11 @@ impl OffsetStore for CopyingStore {
         lock(&self.epochs).insert(key.clone(), own_epoch);
         let marked = progress.with_copied(true);
         put(&*self.first, key, epoch, &marked).await?;
-        put(own, key, own_epoch, &marked).await?;
-        Ok(Some((epoch, progress)))
+        match put(own, key, own_epoch, &marked).await {
+            // `Trimmed`: the original is below what retention has kept, so `out_of_range` decides.
+            Err(error) if error.kind() != ErrorKind::Trimmed => Err(error),
+            _ => Ok(Some((epoch, progress))),
+        }
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::Error;
 use crate::store::{Commit, Committed, Key, OffsetStore};
 use crate::sync::{Mutex, lock};
 use crate::types::{Epoch, Progress};
+use crate::{Error, ErrorKind};
 
 /// Copies progress into a log's own store, after the custom store has it. The copy has another name, because changing
 /// it does not move the subscription.
@@ -26,7 +26,11 @@ impl Pins {
         if self.own.read(key).await?.as_ref() == Some(progress) {
             return Ok(());
         }
-        self.pin(key, progress).await
+        match self.pin(key, progress).await {
+            // The progress is below what retention has kept, so `out_of_range` decides.
+            Err(error) if error.kind() == ErrorKind::Trimmed => Ok(()),
+            result => result,
+        }
     }
 
     /// Advances the copies that these commits have. Those of other logs have none.

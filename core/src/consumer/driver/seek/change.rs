@@ -182,7 +182,14 @@ async fn store(engine: &Engine, claims: Vec<Claimed>, is_first: bool) -> Vec<Cla
     let batch =
         claims.iter().map(|it| Commit { key: &it.key, epoch: it.epoch, progress: &it.progress });
     let results = overflow::commit(engine, &batch.collect::<Vec<_>>()).await;
-    let results = results.unwrap_or_else(|error| vec![Committed::Unknown(error); claims.len()]);
+    let results = match results {
+        // The file log refuses to move back to records that its retention has just chosen to delete.
+        Err(error) if is_first && error.kind() == ErrorKind::Trimmed => {
+            claims.iter().for_each(|it| it.target.refuse(NotMoved::Refused, Some(&error)));
+            return Vec::new();
+        }
+        results => results.unwrap_or_else(|error| vec![Committed::Unknown(error); claims.len()]),
+    };
     let mut again = Vec::new();
     for (claimed, result) in claims.into_iter().zip(results) {
         match result {
