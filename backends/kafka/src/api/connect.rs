@@ -14,11 +14,13 @@ use super::log::{KafkaLog, Shared};
 use super::source_check::SourceCheck;
 use super::topic_state::TopicState;
 use crate::append::{DEFAULT_BATCH_BYTES, Limits, Sender, SharedProducer, check_producer};
-use crate::cluster::{MetadataClient, count_partitions, create, describe, identify, log_uuid};
+use crate::cluster::{
+    Clients, Isolation, MetadataClient, count_partitions, create, describe, identify, log_uuid,
+};
 use crate::config::{KafkaOptions, check_pattern, check_topic};
-use crate::native::Consumer;
 use crate::read::Reader;
 use crate::support::errors::{error, from_code};
+use crate::support::pool::Lane;
 use crate::support::{spawn_blocking, time_left};
 
 /// How often connecting checks for an authentication failure.
@@ -37,9 +39,9 @@ impl KafkaOptions {
     ///   was not called.
     /// - [`Denied`](ErrorKind::Denied): authentication or authorization failed.
     pub fn connect_blocking(self) -> Result<KafkaLog, Error> {
-        check(&self)?;
+        let clients = check(&self)?;
         check_topic(&self.topic)?;
-        open(self)
+        open(self, &clients)
     }
 
     /// Treats the topic name as a regular expression, such as `orders-.*`, and connects to every
@@ -60,8 +62,7 @@ impl KafkaOptions {
     /// ```
     ///
     /// The pattern is resolved once. To pick up a topic that is created later, restart the members
-    /// one by one; meanwhile its partitions are assigned only to restarted members. Each topic has
-    /// its own connections, so avoid patterns that match thousands.
+    /// one by one; meanwhile its partitions are assigned only to restarted members.
     ///
     /// Kafka's internal topics, whose names begin with two underscores, never match. Dead-letter and park
     /// topics are left out with a warning. An empty one cannot be recognized: a consumer of it stops with
@@ -105,24 +106,35 @@ impl IntoFuture for KafkaOptions {
     /// Runs [`connect_blocking`](KafkaOptions::connect_blocking) on a background thread. If the
     /// future is dropped, connecting continues, so the topic may still be created.
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(spawn_blocking("connect to the topic", move || self.connect_blocking()))
+        Box::pin(async move {
+            // Shared threads, because a program may await hundreds of topics at once.
+            let clients = Clients::of(&self.settings);
+            let held = Arc::clone(&clients);
+            let connect = move |_| {
+                let log = self.connect_blocking();
+                drop(held);
+                log
+            };
+            clients.pool().run(Lane::new(), "connect to the topic", connect).await
+        })
     }
 }
 
-/// Validates the options without contacting a broker.
-fn check(options: &KafkaOptions) -> Result<(), Error> {
+/// Validates the options without contacting a broker, and returns the clients for them.
+pub(super) fn check(options: &KafkaOptions) -> Result<Arc<Clients>, Error> {
     options.check()?;
-    check_producer(options)
+    let clients = Clients::of(&options.settings);
+    clients.check_producer(|| check_producer(options))?;
+    Ok(clients)
 }
 
 /// Connects to the topic, creating it if requested. The options must have been validated.
-fn open(options: KafkaOptions) -> Result<KafkaLog, Error> {
+pub(super) fn open(options: KafkaOptions, clients: &Arc<Clients>) -> Result<KafkaLog, Error> {
     let operation = format!("connect to topic \"{}\"", options.topic);
     let failed = |cause| error(operation.clone(), cause);
-    let config = options.settings.client(&[], &[]);
-    let metadata_client = MetadataClient::new(config).map_err(failed)?;
+    let metadata_client = clients.connect().map_err(failed)?;
     let deadline = Instant::now() + options.connect_within;
-    let cluster = cluster_id(&metadata_client.client(), &operation, &options, deadline)?;
+    let cluster = cluster_id(&metadata_client, &operation, &options, deadline)?;
     if let Some((partitions, replicas)) = options.create {
         create(&metadata_client, &options, partitions, replicas, deadline)?;
     }
@@ -177,15 +189,22 @@ fn open(options: KafkaOptions) -> Result<KafkaLog, Error> {
                 refresh_interval(&options),
                 refresh,
             )),
-            reader: Reader::new(options.clone(), partitions.get() as usize),
+            reader: Reader::new(
+                &options,
+                clients,
+                Isolation::Configured,
+                partitions.get() as usize,
+            ),
             watermarks: Reader::new(
-                options.clone().set("isolation.level", "read_uncommitted"),
+                &options,
+                clients,
+                Isolation::Uncommitted,
                 partitions.get() as usize,
             ),
             info: Mutex::new(Arc::new(info)),
             refreshing: Mutex::default(),
             origins: Mutex::default(),
-            metadata_client: Arc::new(metadata_client),
+            metadata_client,
             options,
         }
     });
@@ -204,11 +223,19 @@ fn refresh_interval(options: &KafkaOptions) -> Duration {
 /// Fetches the cluster id. Fails early on a wrong password or certificate, which librdkafka would
 /// retry until the deadline.
 fn cluster_id(
-    client: &Consumer,
+    metadata_client: &MetadataClient,
     operation: &str,
     options: &KafkaOptions,
     deadline: Instant,
 ) -> Result<String, Error> {
+    let mut client = metadata_client.client();
+    // A shared client remembers the id during an outage, and after the cluster was replaced.
+    if client.client().fetch_cluster_id(Duration::ZERO).is_some()
+        && client.fetch_metadata(Some(&options.topic), time_left(deadline) / 4).is_err()
+    {
+        metadata_client.reconnect().map_err(|cause| error(operation.to_owned(), cause))?;
+        client = metadata_client.client();
+    }
     loop {
         let left = time_left(deadline);
         if let Some(cluster) = client.client().fetch_cluster_id(left.min(AUTH_CHECK_EVERY)) {
@@ -235,12 +262,12 @@ fn cluster_id(
 }
 
 fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
-    check(&options)?;
+    let clients = check(&options)?;
     check_pattern(&options.topic)?;
     options.create = None;
     let pattern = std::mem::take(&mut options.topic);
     let operation = format!("connect to topics matching \"{pattern}\"");
-    let topics = topics(&options, &pattern, &operation)?;
+    let topics = topics(&options, &clients, &pattern, &operation)?;
     if topics.is_empty() {
         return Err(Error::new(ErrorKind::NotFound, operation).with_hint(
             "no topic matches; the pattern must match the whole name, and the topic needs \
@@ -255,14 +282,18 @@ fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
 }
 
 /// The names of all topics that match, sorted.
-fn topics(options: &KafkaOptions, pattern: &str, operation: &str) -> Result<Vec<String>, Error> {
+fn topics(
+    options: &KafkaOptions,
+    clients: &Clients,
+    pattern: &str,
+    operation: &str,
+) -> Result<Vec<String>, Error> {
     let regex = Regex::new(&format!("^(?:{pattern})$")).map_err(|cause| {
         let hint = format!("invalid regular expression: {cause}");
         Error::new(ErrorKind::Config, operation.to_owned()).with_hint(hint).caused_by(cause)
     })?;
     let failed = |cause| error(operation.to_owned(), cause);
-    let config = options.settings.client(&[], &[]);
-    let client = Consumer::new(&config).map_err(failed)?;
+    let client = clients.connect().map_err(failed)?.client();
     let asked = Instant::now();
     let metadata = client.fetch_metadata(None, options.connect_within).map_err(|cause| {
         failed(cause).with_hint(client.auth_failure().unwrap_or_else(|| {

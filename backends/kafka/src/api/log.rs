@@ -20,6 +20,9 @@ use crate::config::KafkaOptions;
 
 /// A Kafka topic as a [`Log`]. Clones are cheap and share the same connections.
 ///
+/// Logs with equal brokers and properties, and the same token provider, share their clients for metadata and offset
+/// queries. A log has clients of its own only once it has sent records, and for ten seconds after a read.
+///
 /// # Ordering
 /// One idempotent producer sends all records in call order. Retries do not reorder them. After partitions were
 /// added, it completes its sends in flight before it sends a key to a new partition.

@@ -20,7 +20,13 @@ impl SourceCheck {
     /// that were sent back with their headers.
     pub(super) async fn holds_dead_letters(&self, log: &dyn Log) -> Result<bool, Error> {
         loop {
-            let starts = (0..).map(Partition::new).zip(log.ends(Position::Earliest).await?);
+            let earliest = log.ends(Position::Earliest).await?;
+            // A read would need a client of its own.
+            if log.ends(Position::End).await? == earliest {
+                self.is_unverified.store(true, Ordering::Relaxed);
+                return Ok(false);
+            }
+            let starts = (0..).map(Partition::new).zip(earliest);
             let want = |(partition, from)| Want { partition, from, max: SAMPLE_MAX };
             match log.read(&starts.map(want).collect::<Vec<_>>(), SAMPLE_MAX).await {
                 Ok(chunks) => {

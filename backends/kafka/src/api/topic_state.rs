@@ -19,8 +19,7 @@ pub(super) struct TopicState {
     pub(super) metadata_client: Arc<MetadataClient>,
     pub(super) info: Mutex<Arc<LogInfo>>,
     pub(super) reader: Reader,
-    /// Queries high watermarks, for barriers and lag. The ends of `reader` stop at an open transaction, and its queries wait
-    /// behind reads.
+    /// Queries high watermarks, for barriers and lag. The ends of `reader` stop at an open transaction.
     pub(super) watermarks: Reader,
     pub(super) producer: Arc<SharedProducer>,
     /// Held by the background refresh, so that only one runs.

@@ -55,6 +55,14 @@ impl Settings {
         Ok(())
     }
 
+    /// Whether both would create the same clients, with the same credentials.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        let Self { brokers, tokens, properties, reserved, message_bytes_max } = self;
+        (brokers, properties, reserved, message_bytes_max)
+            == (&other.brokers, &other.properties, &other.reserved, &other.message_bytes_max)
+            && tokens.as_ref().map(Arc::as_ptr) == other.tokens.as_ref().map(Arc::as_ptr)
+    }
+
     /// Refuses a reserved property unless its value `agrees` with this crate's.
     pub(crate) fn check_reserved(&self, agrees: impl Fn(&str, &str) -> bool) -> Result<(), Error> {
         for (name, value) in &self.reserved {

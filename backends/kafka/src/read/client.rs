@@ -101,7 +101,7 @@ impl Client {
     pub(super) fn check_auth(&self) -> Result<(), Error> {
         // A request that succeeds clears the failure: the broker has refused only one login.
         if self.consumer.auth_failure().is_some() {
-            let _ = self.knows_topic();
+            let _ = self.offsets().knows_topic();
         }
         let Some(reason) = self.consumer.auth_failure() else { return Ok(()) };
         Err(Error::new(ErrorKind::Denied, format!("read log \"{}\"", self.topic)).with_hint(reason))
@@ -117,6 +117,27 @@ impl Client {
         Instant::now() + self.timeout
     }
 
+    pub(super) fn ends(
+        &self,
+        partitions: &[Partition],
+        at: Position,
+    ) -> Result<Vec<Offset>, Error> {
+        self.offsets().ends(partitions, at)
+    }
+
+    fn offsets(&self) -> Offsets<'_> {
+        Offsets { consumer: &self.consumer, topic: &self.topic, timeout: self.timeout }
+    }
+}
+
+/// Queries the offsets of one topic, on any client.
+pub(super) struct Offsets<'a> {
+    pub(super) consumer: &'a Consumer,
+    pub(super) topic: &'a str,
+    pub(super) timeout: Duration,
+}
+
+impl Offsets<'_> {
     /// The offset at `at` in each partition. With `read_committed`, the end is the last stable
     /// offset.
     pub(super) fn ends(
@@ -136,7 +157,7 @@ impl Client {
         let request = || -> KafkaResult<Vec<KafkaOffset>> {
             let mut list = TopicPartitionList::new();
             for partition in partitions {
-                list.add_partition_offset(&self.topic, number(*partition), asked)?;
+                list.add_partition_offset(self.topic, number(*partition), asked)?;
             }
             let answers = self.consumer.offsets_for_times(list, self.timeout)?;
             let answers: HashMap<_, _> =
@@ -147,7 +168,7 @@ impl Client {
             };
             partitions.iter().map(offset).collect()
         };
-        let deadline = self.deadline();
+        let deadline = Instant::now() + self.timeout;
         let answers = loop {
             match request() {
                 Ok(answers) => break answers,
@@ -188,7 +209,7 @@ impl Client {
 
     /// Fetches metadata, which also tells this client of new partitions.
     fn knows_topic(&self) -> KafkaResult<bool> {
-        let metadata = self.consumer.fetch_metadata(Some(&self.topic), self.timeout)?;
+        let metadata = self.consumer.fetch_metadata(Some(self.topic), self.timeout)?;
         Ok(metadata.topics.iter().any(|(name, found)| *name == self.topic && found.is_ok()))
     }
 }

@@ -54,10 +54,6 @@ impl Fetcher {
         Ok(Self { client, ahead: ReadAhead::default(), options: options.clone(), wait: SHORT_WAIT })
     }
 
-    pub(super) const fn client(&self) -> &Client {
-        &self.client
-    }
-
     pub(super) fn read(
         &mut self,
         end_offsets: &EndOffsets,

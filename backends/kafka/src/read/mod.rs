@@ -1,7 +1,8 @@
 //! Reading at any offset without a consumer group.
 //!
 //! ```text
-//!  read, ends ──> Reader ──> Fetcher ──> brokers  one thread, which runs jobs in order
+//!  read ──> Reader ──> Fetcher ──> brokers        one thread while it has a client; runs jobs in order
+//!  ends ──> Reader ──> Clients ──> brokers        a pool and a client that all topics share
 //!  changed ──> EndOffsets <── watch <── Client    one thread while there are waiters
 //!  leader_epochs ──> a temporary client           detects truncation after an outage
 //! ```
@@ -12,46 +13,55 @@ mod end_offsets;
 mod fetcher;
 mod leader_epochs;
 mod read_ahead;
+mod thread;
 mod watch;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 
 use futures::channel::oneshot;
 use procession_core::{
     Budget, Chunk, Error, ErrorKind, LogInfo, Offset, Partition, Position, Version, Want,
 };
 
-use crate::cluster::sleep_before_retry;
+use crate::cluster::{Clients, Isolation, sleep_before_retry};
 use crate::config::KafkaOptions;
-use crate::support::errors::spawn_failed;
-use crate::support::{lock, spawn, time_left};
+use crate::support::errors::{error, spawn_failed};
+use crate::support::pool::Lane;
+use client::Offsets;
 use end_offsets::EndOffsets;
 use fetcher::Fetcher;
 pub(crate) use leader_epochs::{TopicPartition, leader_epochs};
+use thread::ReaderThread;
 
 /// Serves the reads and offset queries of one log.
 pub(crate) struct Reader {
     options: KafkaOptions,
     end_offsets: Arc<EndOffsets>,
-    /// The reader thread's queue, once it has started.
-    jobs: Mutex<Option<Sender<Job>>>,
+    thread: ReaderThread,
+    clients: Arc<Clients>,
+    isolation: Isolation,
+    /// A topic that fails occupies one thread of the pool, however many queries wait.
+    lane: Lane,
 }
 
-/// Returns whether the client is still usable.
-type Job = Box<dyn FnOnce(Result<&mut Fetcher, Error>) -> bool + Send>;
-
-/// How long an idle client is kept. It is not polled meanwhile, so connection errors would
-/// accumulate.
-const IDLE_MAX: Duration = Duration::from_secs(10);
-
 impl Reader {
-    pub(crate) fn new(options: KafkaOptions, partitions: usize) -> Self {
+    pub(crate) fn new(
+        options: &KafkaOptions,
+        clients: &Arc<Clients>,
+        isolation: Isolation,
+        partitions: usize,
+    ) -> Self {
+        let options = match isolation {
+            Isolation::Configured => options.clone(),
+            Isolation::Uncommitted => options.clone().set("isolation.level", "read_uncommitted"),
+        };
+        let thread = ReaderThread::new(options.clone(), Arc::downgrade(clients));
         let end_offsets = Arc::new(EndOffsets::new(partitions));
-        Self { options, end_offsets, jobs: Mutex::default() }
+        let (clients, lane) = (Arc::clone(clients), Lane::new());
+        Self { options, end_offsets, thread, clients, isolation, lane }
     }
 
     /// Partitions were added.
@@ -78,16 +88,16 @@ impl Reader {
         .await
     }
 
-    /// The offset at `at` in every partition. `refresh` runs on the reader thread and may block.
+    /// The offset at `at` in every partition. `refresh` runs on the pool and may block.
     pub(crate) async fn ends(
         &self,
         refresh: impl FnOnce() -> Result<Arc<LogInfo>, Error> + Send + 'static,
         at: Position,
     ) -> Result<Vec<Offset>, Error> {
         let end_offsets = Arc::clone(&self.end_offsets);
-        self.request(move |fetcher| {
+        self.query(move |client| {
             let partitions: Vec<_> = (0..refresh()?.partitions.get()).map(Partition::new).collect();
-            let ends = fetcher.client().ends(&partitions, at)?;
+            let ends = client.ends(&partitions, at)?;
             if at == Position::End {
                 partitions.into_iter().zip(&ends).for_each(|(p, end)| end_offsets.advance(p, *end));
             }
@@ -106,9 +116,8 @@ impl Reader {
     ) -> Result<Option<Offset>, Error> {
         let known = self.end_offsets.partitions() as u32;
         let end_offsets = Arc::clone(&self.end_offsets);
-        self.request(move |fetcher| {
-            let client = fetcher.client();
-            let deadline = client.deadline();
+        self.query(move |client| {
+            let deadline = Instant::now() + client.timeout;
             // Metadata grows with the topic, so it is requested only for a partition that is not known yet.
             while partition.get() >= known && partition.get() >= refresh()?.partitions.get() {
                 if !sleep_before_retry(deadline) {
@@ -138,6 +147,29 @@ impl Reader {
         .await
     }
 
+    /// Runs `query` on the shared pool and client, after this reader's earlier ones.
+    async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(Offsets<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        const OPERATION: &str = "list the offsets of a log";
+        let (clients, isolation) = (Arc::clone(&self.clients), self.isolation);
+        let (topic, timeout) = (self.options.topic.clone(), self.options.connect_within);
+        let job = move |is_awaited: bool| {
+            if !is_awaited {
+                return Err(Error::new(ErrorKind::Closed, OPERATION));
+            }
+            let failed = |cause| error(format!("read log \"{topic}\""), cause);
+            let consumer = clients.queries(isolation).map_err(failed)?;
+            let answer = query(Offsets { consumer: &consumer, topic: &topic, timeout });
+            if !is_answered(&answer) {
+                clients.retire(&consumer);
+            }
+            answer
+        };
+        self.clients.pool().run(self.lane, OPERATION, job).await
+    }
+
     /// Runs `request` on the reader thread, starting that if necessary.
     async fn request<T: Send + 'static>(
         &self,
@@ -146,37 +178,17 @@ impl Reader {
         let (reply, answer) = oneshot::channel();
         let job = move |fetcher: Result<&mut Fetcher, Error>| {
             let answer = fetcher.and_then(request);
-            let no_response = [ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Denied];
-            let answered = !answer.as_ref().is_err_and(|error| no_response.contains(&error.kind()));
+            let answered = is_answered(&answer);
             // The future may have been dropped.
             drop(reply.send(answer));
             answered
         };
-        self.send(Box::new(job))?;
+        self.thread.send(Box::new(job)).map_err(|cause| spawn_failed(self.operation(), &cause))?;
         let panicked = |_| {
             let error = Error::new(ErrorKind::Unavailable, self.operation());
             Err(error.with_hint("the reader thread panicked; see stderr"))
         };
         answer.await.unwrap_or_else(panicked)
-    }
-
-    fn send(&self, job: Job) -> Result<(), Error> {
-        let mut jobs = lock(&self.jobs);
-        let job = match &*jobs {
-            Some(sender) => match sender.send(job) {
-                Ok(()) => return Ok(()),
-                Err(mpsc::SendError(job)) => job,
-            },
-            None => job,
-        };
-        let (sender, receiver) = mpsc::channel::<Job>();
-        let options = self.options.clone();
-        spawn("read", move || serve(&options, &receiver))
-            .map_err(|cause| spawn_failed(self.operation(), &cause))?;
-        // The receiver is alive: the thread has just started.
-        let _ = sender.send(job);
-        *jobs = Some(sender);
-        Ok(())
     }
 
     fn operation(&self) -> String {
@@ -190,25 +202,8 @@ impl Drop for Reader {
     }
 }
 
-/// The reader thread. Jobs run in order, so an offset query waits only for those before it.
-fn serve(options: &KafkaOptions, jobs: &Receiver<Job>) {
-    let mut fetcher: Option<Fetcher> = None;
-    loop {
-        let stops_at = fetcher.as_ref().and_then(Fetcher::stops_at);
-        let next = match &fetcher {
-            Some(_) => jobs.recv_timeout(stops_at.map_or(IDLE_MAX, time_left)),
-            None => jobs.recv().map_err(RecvTimeoutError::from),
-        };
-        let is_kept = match (next, &mut fetcher) {
-            (Ok(job), Some(fetcher)) => job(Ok(fetcher)),
-            (Ok(job), None) => match Fetcher::new(options) {
-                Ok(made) => job(Ok(fetcher.insert(made))),
-                Err(error) => job(Err(error)),
-            },
-            (Err(RecvTimeoutError::Timeout), _) => stops_at.is_some(),
-            (Err(RecvTimeoutError::Disconnected), _) => return,
-        };
-        // A client that got no response may never reconnect (see `native::Rebootstrap`).
-        fetcher.take_if(|fetcher| !is_kept || fetcher.expire(Instant::now()).is_err());
-    }
+/// A client that got no response may never reconnect (see `native::Rebootstrap`).
+fn is_answered<T>(answer: &Result<T, Error>) -> bool {
+    let no_response = [ErrorKind::Unavailable, ErrorKind::Timeout, ErrorKind::Denied];
+    !answer.as_ref().is_err_and(|error| no_response.contains(&error.kind()))
 }

@@ -4,6 +4,7 @@ pub(crate) mod buffers;
 pub(crate) mod clock;
 pub(crate) mod errors;
 pub(crate) mod logging;
+pub(crate) mod pool;
 pub(crate) mod timestamps;
 
 use std::future::poll_fn;
