@@ -1,11 +1,12 @@
 //! Connects a [`KafkaLog`] to its topic, or to all topics that match a pattern.
 
 use std::future::{Future, IntoFuture};
+use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use procession_core::{Durability, Error, ErrorKind, LogInfo, RoutingEpoch};
+use procession_core::{CleanupPolicy, Durability, Error, ErrorKind, LogInfo, RoutingEpoch};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use regex_lite::Regex;
 
@@ -18,6 +19,7 @@ use crate::cluster::{
     Clients, Isolation, MetadataClient, count_partitions, create, describe, identify, log_uuid,
 };
 use crate::config::{KafkaOptions, check_pattern, check_topic};
+use crate::native::{Consumer, TopicId};
 use crate::read::Reader;
 use crate::support::errors::{error, from_code};
 use crate::support::pool::Lane;
@@ -61,8 +63,8 @@ impl KafkaOptions {
     /// # Ok(()) }
     /// ```
     ///
-    /// The pattern is resolved once. To pick up a topic that is created later, restart the members
-    /// one by one; meanwhile its partitions are assigned only to restarted members.
+    /// The pattern is resolved once. To pick up topics that are created later, use
+    /// [`subscribe_matching`](Self::subscribe_matching).
     ///
     /// Kafka's internal topics, whose names begin with two underscores, never match. Dead-letter and park
     /// topics are left out with a warning. An empty one cannot be recognized: a consumer of it stops with
@@ -81,7 +83,9 @@ impl KafkaOptions {
         let all = spawn_blocking("connect to the matching topics", move || connect_to_all(self));
         let mut sources = Vec::new();
         for log in all.await? {
-            if log.0.source_check.holds_dead_letters(&log).await? {
+            let holds_dead_letters = log.0.source_check.holds_dead_letters(&log).await?;
+            log.0.state.reader.close_client();
+            if holds_dead_letters {
                 tracing::warn!(
                     target: "procession::kafka",
                     "{operation}: leaving out \"{}\", which is a dead-letter or park topic",
@@ -133,8 +137,10 @@ pub(super) fn open(options: KafkaOptions, clients: &Arc<Clients>) -> Result<Kafk
     let operation = format!("connect to topic \"{}\"", options.topic);
     let failed = |cause| error(operation.clone(), cause);
     let metadata_client = clients.connect().map_err(failed)?;
+    let is_reused = has_connected(&metadata_client.client());
     let deadline = Instant::now() + options.connect_within;
-    let cluster = cluster_id(&metadata_client, &operation, &options, deadline)?;
+    let cluster =
+        cluster_id(&metadata_client, &operation, &options, Some(&options.topic), deadline)?;
     if let Some((partitions, replicas)) = options.create {
         create(&metadata_client, &options, partitions, replicas, deadline)?;
     }
@@ -163,10 +169,29 @@ pub(super) fn open(options: KafkaOptions, clients: &Arc<Clients>) -> Result<Kafk
     };
     let limits = Limits::new(&options.settings, topic_bytes);
     let cleanup = described.map(|topic| topic.cleanup_policy());
-    let id = identify(&metadata_client, &[&options.topic], deadline)
-        .map_err(|code| from_code(operation.clone(), code))?;
+    let ask = || {
+        let ids = identify(&metadata_client, &[&options.topic], deadline);
+        ids.map(|ids| ids[0]).map_err(|code| from_code(operation.clone(), code))
+    };
+    let mut id = ask()?;
+    // A connection keeps the protocol versions that it began with, also if the topics have gained ids since.
+    if id.is_none() && is_reused {
+        metadata_client.reconnect().map_err(failed)?;
+        id = ask()?;
+    }
+    Ok(assemble(options, (clients, metadata_client), (cluster, id), partitions, (limits, cleanup)))
+}
+
+/// Creates the log from what the brokers have said about its topic.
+pub(super) fn assemble(
+    options: KafkaOptions,
+    (clients, metadata_client): (&Arc<Clients>, Arc<MetadataClient>),
+    (cluster, id): (String, Option<TopicId>),
+    partitions: NonZeroU32,
+    (limits, cleanup): (Limits, Result<CleanupPolicy, Code>),
+) -> KafkaLog {
     let info = LogInfo {
-        uuid: log_uuid(&cluster, &options.topic, id[0]),
+        uuid: log_uuid(&cluster, &options.topic, id),
         name: options.topic.clone(),
         partitions,
         routing: RoutingEpoch::new(1),
@@ -210,7 +235,7 @@ pub(super) fn open(options: KafkaOptions, clients: &Arc<Clients>) -> Result<Kafk
     });
     let sender = Sender::new(Arc::clone(&state.producer));
     let source_check = SourceCheck::default();
-    Ok(KafkaLog(Arc::new(Shared { state, cluster, sender, cleanup, source_check })))
+    KafkaLog(Arc::new(Shared { state, cluster, sender, cleanup, source_check }))
 }
 
 /// librdkafka's metadata refresh interval. A negative value disables refreshing.
@@ -220,18 +245,25 @@ fn refresh_interval(options: &KafkaOptions) -> Duration {
     u64::try_from(millis).map_or(Duration::MAX, Duration::from_millis)
 }
 
+fn has_connected(client: &Consumer) -> bool {
+    client.client().fetch_cluster_id(Duration::ZERO).is_some()
+}
+
 /// Fetches the cluster id. Fails early on a wrong password or certificate, which librdkafka would
 /// retry until the deadline.
-fn cluster_id(
+pub(super) fn cluster_id(
     metadata_client: &MetadataClient,
     operation: &str,
     options: &KafkaOptions,
+    topic: Option<&str>,
     deadline: Instant,
 ) -> Result<String, Error> {
     let mut client = metadata_client.client();
     // A shared client remembers the id during an outage, and after the cluster was replaced.
-    if client.client().fetch_cluster_id(Duration::ZERO).is_some()
-        && client.fetch_metadata(Some(&options.topic), time_left(deadline) / 4).is_err()
+    if has_connected(&client)
+        && !client
+            .fetch_metadata(topic, time_left(deadline) / 4)
+            .is_ok_and(|it| !it.brokers.is_empty())
     {
         metadata_client.reconnect().map_err(|cause| error(operation.to_owned(), cause))?;
         client = metadata_client.client();
@@ -243,7 +275,7 @@ fn cluster_id(
         }
         // After all brokers have hung, a response may list no brokers and no cluster id. If that
         // was the first response, librdkafka sends no further request, so force one.
-        let _ = client.fetch_metadata(Some(&options.topic), left.min(AUTH_CHECK_EVERY));
+        let _ = client.fetch_metadata(topic, left.min(AUTH_CHECK_EVERY));
         if let Some(reason) = client.auth_failure() {
             return Err(Error::new(ErrorKind::Denied, operation.to_owned()).with_hint(reason));
         }
@@ -263,11 +295,12 @@ fn cluster_id(
 
 fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
     let clients = check(&options)?;
-    check_pattern(&options.topic)?;
     options.create = None;
     let pattern = std::mem::take(&mut options.topic);
     let operation = format!("connect to topics matching \"{pattern}\"");
-    let topics = topics(&options, &clients, &pattern, &operation)?;
+    let regex = compile(&pattern, &operation)?;
+    let client = clients.connect().map_err(|cause| error(operation.clone(), cause))?;
+    let topics = matching_names(&options, &client.client(), &regex, &operation)?;
     if topics.is_empty() {
         return Err(Error::new(ErrorKind::NotFound, operation).with_hint(
             "no topic matches; the pattern must match the whole name, and the topic needs \
@@ -281,19 +314,24 @@ fn connect_to_all(mut options: KafkaOptions) -> Result<Vec<KafkaLog>, Error> {
     topics.into_iter().map(connect).collect()
 }
 
-/// The names of all topics that match, sorted.
-fn topics(
-    options: &KafkaOptions,
-    clients: &Clients,
-    pattern: &str,
-    operation: &str,
-) -> Result<Vec<String>, Error> {
-    let regex = Regex::new(&format!("^(?:{pattern})$")).map_err(|cause| {
+/// A regular expression for whole names.
+pub(super) fn compile(pattern: &str, operation: &str) -> Result<Regex, Error> {
+    check_pattern(pattern)?;
+    // Alone first: `a)|(b` is valid only between parentheses.
+    Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$"))).map_err(|cause| {
         let hint = format!("invalid regular expression: {cause}");
         Error::new(ErrorKind::Config, operation.to_owned()).with_hint(hint).caused_by(cause)
-    })?;
+    })
+}
+
+/// The names of all topics that match, sorted.
+pub(super) fn matching_names(
+    options: &KafkaOptions,
+    client: &Consumer,
+    regex: &Regex,
+    operation: &str,
+) -> Result<Vec<String>, Error> {
     let failed = |cause| error(operation.to_owned(), cause);
-    let client = clients.connect().map_err(failed)?.client();
     let asked = Instant::now();
     let metadata = client.fetch_metadata(None, options.connect_within).map_err(|cause| {
         failed(cause).with_hint(client.auth_failure().unwrap_or_else(|| {
@@ -305,6 +343,10 @@ fn topics(
             )
         }))
     })?;
+    // After an outage, a response may list no brokers and no topics.
+    if metadata.brokers.is_empty() {
+        return Err(from_code(operation.to_owned(), Code::BrokerNotAvailable));
+    }
     let names = metadata.topics.iter().map(|(name, _)| name.as_str());
     let matching = names.filter(|name| !name.starts_with("__") && regex.is_match(name));
     let mut topics: Vec<String> = matching.map(str::to_owned).collect();

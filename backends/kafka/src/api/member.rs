@@ -2,15 +2,15 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use procession_core::{
-    Claim, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Inlet, Key, LogId,
-    LogInfo, Membership, Offset, OffsetStore, PartitionId, Progress, Seat, Subscription,
+    Claim, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Inlet, Key, Log,
+    LogId, LogInfo, Membership, Offset, OffsetStore, PartitionId, Progress, Seat, Subscription,
 };
 use rdkafka::TopicPartitionList;
 
@@ -20,12 +20,13 @@ use super::offset_client::{OffsetClient, adopt_copies, decode_commits, keys_of, 
 use super::seat::KafkaSeat;
 use crate::config::client_id;
 use crate::group::{
-    ClaimRequest, CommitRequest, JoinConfig, LoopConfig, Mailbox, PollLoop, job_channel,
+    ClaimRequest, CommitRequest, JoinConfig, LogTable, LoopConfig, Mailbox, PollLoop, Search,
+    job_channel,
 };
 use crate::native::committed_by;
 use crate::offsets::progress_bytes_max;
 use crate::support::errors::spawn_failed;
-use crate::support::{spawn, spawn_blocking};
+use crate::support::{lock, spawn, spawn_blocking};
 
 /// A commit costs a round trip to the group's coordinator.
 const COMMIT_EVERY: Duration = Duration::from_millis(250);
@@ -118,7 +119,7 @@ impl KafkaLog {
     /// - A commit copied by MirrorMaker 2 resumes at its offset, and records finished above it run
     ///   again. If it has parked groups, the consumer refuses to start: redrive them at the source
     ///   first, or call `abandon_letters()` (`consume --abandon-letters` in the CLI).
-    /// - A member stops if its topic is recreated, before it reads a record of the new one. Brokers
+    /// - Except under a [pattern](crate::KafkaOptions::subscribe_matching), a member stops if its topic is recreated, before it reads a record of the new one. Brokers
     ///   before Kafka 3.1 do not check the topic's id in a fetch, so stop the members first; they
     ///   could break the order for about 15 s. The next run starts at the first record (Kafka 2.8
     ///   or later). Old dead letters remain but do not apply.
@@ -130,9 +131,25 @@ impl KafkaLog {
     ///   seek. A restart can miss it if the last commit came from a seek, a skip or another client,
     ///   or if the record before the committed offset is compacted or is a transaction marker.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        let member = Member::new(self.clone());
-        ConsumerBuilder::new(name, self.clone(), member.clone())
-            .membership(member)
+        let member = Member::new(self.clone(), None);
+        self.with_defaults(
+            ConsumerBuilder::new(name, self.clone(), member.clone()).membership(member),
+        )
+    }
+
+    /// A member with this log's options that starts with `logs`, and then follows `search`.
+    pub(super) fn subscribe_following(
+        &self,
+        name: Arc<str>,
+        logs: Vec<Arc<dyn Log>>,
+        search: Search,
+    ) -> ConsumerBuilder {
+        let member = Member::new(self.clone(), Some(search));
+        self.with_defaults(ConsumerBuilder::following(name, logs, member.clone(), member))
+    }
+
+    fn with_defaults(&self, builder: ConsumerBuilder) -> ConsumerBuilder {
+        builder
             .commit_every(COMMIT_EVERY)
             .progress_bytes_max(progress_bytes_max(self.options().progress_bytes_max))
     }
@@ -146,8 +163,11 @@ struct Member(Arc<Inner>);
 struct Inner {
     log: KafkaLog,
     mailbox: Arc<Mailbox>,
-    /// The subscription's logs, indexed by [`LogId`]. Set when joining.
-    logs: OnceLock<Vec<Arc<LogInfo>>>,
+    /// Set when joining.
+    logs: LogTable,
+    has_joined: AtomicBool,
+    /// Set for a pattern.
+    search: Option<Search>,
     /// Progress is stored in Kafka, and not in a user's store.
     keeps_progress: Arc<AtomicBool>,
     /// Reads the progress of partitions that this member does not own.
@@ -155,15 +175,21 @@ struct Inner {
 }
 
 impl Member {
-    fn new(log: KafkaLog) -> Self {
-        let (mailbox, logs) = (Arc::default(), OnceLock::new());
-        let (keeps_progress, offset_client) = Default::default();
-        Self(Arc::new(Inner { log, mailbox, logs, keeps_progress, offset_client }))
+    fn new(log: KafkaLog, search: Option<Search>) -> Self {
+        let (mailbox, logs, has_joined, keeps_progress, offset_client) = Default::default();
+        Self(Arc::new(Inner {
+            log,
+            mailbox,
+            logs,
+            has_joined,
+            search,
+            keeps_progress,
+            offset_client,
+        }))
     }
 
     fn partition(&self, key: &Key) -> Result<PartitionId, Error> {
-        let logs = self.0.logs.get().map_or(&[][..], Vec::as_slice);
-        let log = logs.iter().position(|log| log.uuid == key.log);
+        let log = lock(&self.0.logs).iter().position(|log| log.uuid == key.log);
         let Some(log) = log else {
             let hint = "this member stores progress only for the logs that it subscribes to";
             return Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint));
@@ -183,7 +209,7 @@ impl Membership for Member {
         subscription: &Subscription,
         inlet: Arc<dyn Inlet>,
     ) -> Result<Box<dyn Seat>, Error> {
-        let Inner { log, mailbox, logs, keeps_progress, .. } = &*self.0;
+        let Inner { log, mailbox, logs, has_joined, search, keeps_progress, .. } = &*self.0;
         let operation = || format!("join subscription \"{}\"", subscription.name);
         let refused =
             |hint: String| Err(Error::new(ErrorKind::Config, operation()).with_hint(hint));
@@ -196,10 +222,11 @@ impl Membership for Member {
             );
             return refused(hint);
         }
-        if logs.set(infos.clone()).is_err() {
+        if has_joined.swap(true, Ordering::SeqCst) {
             let hint = "this member has already joined; call `subscribe` once for each consumer";
             return refused(hint.to_owned());
         }
+        lock(logs).clone_from(&infos);
         let topics: Vec<_> = infos.iter().map(|info| info.name.clone()).collect();
         let group = subscription.name.to_string();
         let loop_config = LoopConfig::new(log.options(), subscription);
@@ -207,9 +234,10 @@ impl Membership for Member {
             options: log.options().clone(),
             group: group.clone(),
             client_id: client_id(&subscription.member),
-            topics: topics.clone(),
+            topics,
             partitions: infos.iter().map(|info| info.partitions.get()).collect(),
             poll_interval: loop_config.poll_interval(),
+            follows_pattern: search.is_some(),
             fetch_wait: JoinConfig::FETCH_WAIT,
             uuids: infos.iter().map(|info| info.uuid).collect(),
             cluster: log.0.cluster.clone(),
@@ -236,8 +264,11 @@ impl Membership for Member {
         let (client, feed) = config.join()?;
         mailbox.open(client.queue());
         let (task, jobs) = job_channel();
-        let poll_loop =
+        let mut poll_loop =
             PollLoop::new(client, feed, config, (inlet, task), Arc::clone(mailbox), loop_config);
+        if let Some(search) = search {
+            poll_loop.follow(Arc::clone(search), Arc::clone(logs));
+        }
         let (alive, ended) = oneshot::channel::<()>();
         let run = move || {
             poll_loop.run();
@@ -254,7 +285,7 @@ impl Membership for Member {
             members: MemberLookup::new(Arc::clone(&subscription.member)),
             log: log.clone(),
             group,
-            topics,
+            logs: Arc::clone(logs),
             keeps_progress: Arc::clone(keeps_progress),
         }))
     }
@@ -289,11 +320,10 @@ impl OffsetStore for Member {
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
-        let topic = self.0.logs.get().and_then(|logs| logs.iter().find(|log| log.uuid == key.log));
+        let topic = lock(&self.0.logs).iter().find(|log| log.uuid == key.log).cloned();
         match topic {
             Some(topic) => {
-                progress_of(&self.0.log, Arc::clone(&self.0.offset_client), key, Arc::clone(topic))
-                    .await
+                progress_of(&self.0.log, Arc::clone(&self.0.offset_client), key, topic).await
             }
             None => self.0.log.store().read(key).await,
         }

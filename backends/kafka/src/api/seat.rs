@@ -16,8 +16,8 @@ use procession_core::{
 use super::log::KafkaLog;
 use super::members::MemberLookup;
 use super::offset_client::committed_at;
-use crate::group::{Jobs, Mailbox};
-use crate::support::{number, sleep_until};
+use crate::group::{Jobs, LogTable, Mailbox};
+use crate::support::{lock, number, sleep_until};
 
 /// The interval for polling other members' commits, which Kafka does not announce.
 const POLL_EVERY: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ pub(super) struct KafkaSeat {
     pub(super) members: MemberLookup,
     pub(super) log: KafkaLog,
     pub(super) group: String,
-    pub(super) topics: Vec<String>,
+    pub(super) logs: LogTable,
     /// Progress is stored in Kafka, and not in a user's store.
     pub(super) keeps_progress: Arc<AtomicBool>,
 }
@@ -64,7 +64,7 @@ impl Seat for KafkaSeat {
         if self.mailbox.is_down() {
             return Box::pin(std::future::ready(Vec::new()));
         }
-        let topics = self.topics.clone();
+        let topics = lock(&self.logs).iter().map(|log| log.name.clone()).collect();
         self.members.list(self.log.metadata_client(), &self.group, topics, self.mailbox.member_id())
     }
 
@@ -86,7 +86,7 @@ impl Seat for KafkaSeat {
             return;
         }
         let locate = |(partition, _): &(PartitionId, Offset)| {
-            (self.topics[partition.log.get() as usize].clone(), number(*partition))
+            (lock(&self.logs)[partition.log.get() as usize].name.clone(), number(*partition))
         };
         let (log, partitions) = (&self.log, ends.iter().map(locate).collect::<Vec<_>>());
         let stall_timeout = 2 * log.options().settings.session();

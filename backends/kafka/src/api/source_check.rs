@@ -16,6 +16,11 @@ pub(super) struct SourceCheck {
 }
 
 impl SourceCheck {
+    /// Has the topic checked at its first dead letter.
+    pub(super) fn enable(&self) {
+        self.is_unverified.store(true, Ordering::Relaxed);
+    }
+
     /// Whether the topic's first records are all dead letters or control records. A source may have some dead letters
     /// that were sent back with their headers.
     pub(super) async fn holds_dead_letters(&self, log: &dyn Log) -> Result<bool, Error> {
@@ -23,7 +28,7 @@ impl SourceCheck {
             let earliest = log.ends(Position::Earliest).await?;
             // A read would need a client of its own.
             if log.ends(Position::End).await? == earliest {
-                self.is_unverified.store(true, Ordering::Relaxed);
+                self.enable();
                 return Ok(false);
             }
             let starts = (0..).map(Partition::new).zip(earliest);

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use procession_core::{CleanupPolicy, Error, ErrorKind};
@@ -48,10 +49,18 @@ pub(crate) fn describe(
     topic: &str,
     deadline: Instant,
 ) -> Result<TopicConfig, Code> {
-    let metadata = metadata_client.metadata(topic, deadline);
-    let metadata = metadata.map_err(|cause| cause.rdkafka_error_code().unwrap_or(Code::Fail))?;
+    let (client, metadata) = loop {
+        let client = metadata_client.client();
+        let metadata = metadata_client.metadata(topic, deadline);
+        let metadata =
+            metadata.map_err(|cause| cause.rdkafka_error_code().unwrap_or(Code::Fail))?;
+        // Another log may have replaced the client, and only the one that has asked knows the controller.
+        if Arc::ptr_eq(&client, &metadata_client.client()) || Instant::now() >= deadline {
+            break (client, metadata);
+        }
+    };
     // The request would wait for a controller until it times out.
-    if !metadata.brokers.contains(&controller(metadata_client.client().client())) {
+    if !metadata.brokers.contains(&controller(client.client())) {
         return Err(Code::NotController);
     }
     loop {

@@ -1,6 +1,7 @@
 //! Commands for the poll thread, and the mailbox that delivers them.
 
 use std::collections::{BTreeSet, HashMap};
+use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures::channel::oneshot;
 use futures::task::ArcWake;
 use procession_core::{
-    Budget, Claim, Committed, Epoch, Error, ErrorKind, Offset, PartitionId, Progress,
+    Budget, Claim, Committed, Epoch, Error, ErrorKind, Log, LogInfo, Offset, PartitionId, Progress,
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
@@ -54,6 +55,21 @@ pub(crate) struct Commands {
 
 pub(crate) type Claimed = Result<Option<(Epoch, Progress)>, Error>;
 
+/// The subscription's logs, indexed by [`LogId`](procession_core::LogId). A removed one stays until its id is reused.
+pub(crate) type LogTable = Arc<Mutex<Vec<Arc<LogInfo>>>>;
+
+/// Returns the logs that match a pattern now. Blocks.
+pub(crate) type Search = Arc<dyn Fn() -> Result<Vec<Arc<dyn Log>>, Error> + Send + Sync>;
+
+/// The result of a [`Search`].
+pub(crate) struct Sources(pub(crate) Vec<Arc<dyn Log>>);
+
+impl fmt::Debug for Sources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|log| log.info())).finish()
+    }
+}
+
 /// A request to claim a partition.
 #[derive(Debug)]
 pub(crate) struct ClaimRequest {
@@ -89,6 +105,8 @@ pub(crate) enum LookupResult {
     Ends(HashMap<(String, i32), u64>),
     /// Whether the coordinator has answered a probe.
     Probed(bool),
+    /// The topics that match the pattern.
+    Matched(Result<Sources, Error>),
 }
 
 /// A partition and its commit.

@@ -7,7 +7,7 @@ mod commands;
 mod driver;
 mod state;
 
-pub(crate) use commands::{ClaimRequest, CommitRequest, Mailbox};
+pub(crate) use commands::{ClaimRequest, CommitRequest, LogTable, Mailbox, Search};
 #[cfg(test)]
 pub(crate) use driver::testing::RecordingInlet;
 pub(crate) use driver::{Jobs, JoinConfig, LoopConfig, PollLoop, job_channel};

@@ -110,10 +110,14 @@ impl GroupClient {
         Ok((member, feed))
     }
 
-    fn subscribe(&self, topics: &[String]) -> Result<(), Code> {
+    /// Replaces the subscription. Empty names are left out, and without any other the client does not join.
+    pub(crate) fn subscribe(&self, topics: &[String]) -> Result<(), Code> {
         let mut list = TopicPartitionList::new();
-        for topic in topics {
+        for topic in topics.iter().filter(|topic| !topic.is_empty()) {
             list.add_partition(topic, PARTITION_UA);
+        }
+        if list.count() == 0 {
+            return Ok(());
         }
         // SAFETY: both are alive, and the list is copied.
         result(unsafe { bindings::rd_kafka_subscribe(self.native(), list.ptr()) })

@@ -64,6 +64,11 @@ impl Reader {
         Self { options, end_offsets, thread, clients, isolation, lane }
     }
 
+    /// No read is expected soon.
+    pub(crate) fn close_client(&self) {
+        self.thread.close_client();
+    }
+
     /// Partitions were added.
     pub(crate) fn add_partitions(&self, partitions: usize) {
         self.end_offsets.add_partitions(partitions);

@@ -34,7 +34,7 @@ struct Shared {
 enum Message {
     Run(Job),
     /// Closes the client, and then drops the sender.
-    MakeRoom(Sender<()>),
+    Close(Sender<()>),
 }
 
 impl ReaderThread {
@@ -59,6 +59,11 @@ impl ReaderThread {
         let _ = sender.send(message);
         *queue = Some(sender);
         Ok(())
+    }
+
+    /// Closes the client after the earlier jobs, without waiting for that.
+    pub(super) fn close_client(&self) {
+        drop(self.0.close_client());
     }
 }
 
@@ -88,7 +93,7 @@ impl Shared {
                         Err(error) => job(Err(error)),
                     }
                 }
-                (Ok(Message::MakeRoom(closed)), _) => {
+                (Ok(Message::Close(closed)), _) => {
                     *lock(&self.displaced_at) = Some(Instant::now());
                     drop((fetcher.take(), closed));
                     false
@@ -115,11 +120,17 @@ impl Shared {
         let Some(clients) = self.clients.upgrade().filter(|_| !is_regular) else { return };
         let this = Arc::downgrade(self);
         clients.add_occasional_reader(Box::new(move || {
-            let (closed, waiting) = mpsc::channel();
-            let queue = this.upgrade().and_then(|this| lock(&this.queue).clone());
-            if queue.is_some_and(|queue| queue.send(Message::MakeRoom(closed)).is_ok()) {
-                let _ = waiting.recv_timeout(CLOSE_WITHIN);
+            if let Some(closed) = this.upgrade().map(|this| this.close_client()) {
+                let _ = closed.recv_timeout(CLOSE_WITHIN);
             }
         }));
+    }
+
+    /// The result disconnects when the client is closed.
+    fn close_client(&self) -> Receiver<()> {
+        let (closing, closed) = mpsc::channel();
+        // Without a thread there is no client.
+        drop(lock(&self.queue).as_ref().map(|queue| queue.send(Message::Close(closing))));
+        closed
     }
 }

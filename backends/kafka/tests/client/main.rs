@@ -8,6 +8,7 @@ mod errors;
 mod explain;
 mod foreign_topics;
 mod forgetful;
+mod many_topics;
 mod mocked;
 mod ordering_keys;
 mod outages;

@@ -17,6 +17,7 @@ mod members;
 mod names;
 mod own_store;
 mod park_topics;
+mod patterns;
 mod paused;
 mod proxy;
 mod seeks;

@@ -54,8 +54,7 @@ use crate::{Error, ErrorKind};
 ///   in whole milliseconds.
 /// - Lag uses the last known end of the log, so during an outage it is a lower bound. One request
 ///   for the ends is in flight at a time, and the next waits 20 times as long as it took, up to 5
-///   minutes. On Kafka, that request shares a queue with the reads for isolated groups and evicted
-///   records, which wait for it while a partition has no leader.
+///   minutes.
 /// - A shrinking backlog does not raise the stall time. With a custom executor, such as slots, the
 ///   stall time follows the committed offset and stands in for the oldest age, and the states
 ///   `ready` and `waiting` stay at 0.

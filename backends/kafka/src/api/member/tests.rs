@@ -39,7 +39,7 @@ fn a_panic_of_the_thread_that_serves_the_group_is_told_and_leaves_the_group() {
     let cluster = MockCluster::new(1).unwrap();
     cluster.create_topic("topic", 1, 1).unwrap();
     let log = KafkaLog::connect(cluster.bootstrap_servers(), "topic").connect_blocking().unwrap();
-    let member = Member::new(log.clone());
+    let member = Member::new(log.clone(), None);
     let subscription = Subscription::new("broken", vec![Arc::new(log)]);
     let seat = block_on(member.join(&subscription, Arc::new(Broken))).unwrap();
     assert_eq!(block_on(seat.drive()).kind(), ErrorKind::Unknown);
@@ -59,7 +59,8 @@ fn a_claim_is_read_from_its_own_place_whatever_was_started_before() {
     (0..10).for_each(|n| assert!(matches!(block_on(send(n)).as_slice(), [Outcome::Stored(_)])));
     let recorder = Arc::new(RecordingInlet::default());
     let subscription = Subscription::new("late", vec![Arc::new(log.clone())]);
-    let seat = block_on(Member::new(log).join(&subscription, Arc::clone(&recorder) as _)).unwrap();
+    let seat =
+        block_on(Member::new(log, None).join(&subscription, Arc::clone(&recorder) as _)).unwrap();
     let partitions = match recorder.next_event() {
         Event::Assigned(partitions) => partitions,
         other => panic!("{other:?}"),

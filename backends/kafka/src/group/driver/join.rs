@@ -18,7 +18,10 @@ pub(crate) struct JoinConfig {
     pub(crate) group: String,
     /// The default of `client.id`.
     pub(crate) client_id: String,
+    /// By log index. A topic that a pattern has lost has an empty name.
     pub(crate) topics: Vec<String>,
+    /// Topics may be deleted and recreated while the member runs.
+    pub(crate) follows_pattern: bool,
     /// The partition count of each topic when its log connected.
     pub(crate) partitions: Vec<u32>,
     /// `max.poll.interval.ms`.
@@ -70,6 +73,10 @@ impl JoinConfig {
     /// Fails if a topic was recreated since its log connected. A user's store would apply the old
     /// progress to it.
     pub(crate) fn check_topics(&self) -> Result<(), Error> {
+        // The first search replaces such a topic.
+        if self.follows_pattern {
+            return Ok(());
+        }
         let operation = || format!("join subscription \"{}\"", self.group);
         let names: Vec<_> = self.topics.iter().map(String::as_str).collect();
         let deadline = Instant::now() + self.options.connect_within;

@@ -11,6 +11,7 @@
 mod claims;
 mod failures;
 mod lookups;
+mod pattern;
 mod rebalance;
 mod session;
 mod unread;
@@ -28,6 +29,7 @@ use procession_core::{Claim, Event, Inlet, Offset, OutOfRange, PartitionId};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
+use self::pattern::Pattern;
 use super::consumer_task::ConsumerTask;
 use super::handoff::Handoff;
 use super::intake::RecordIntake;
@@ -98,6 +100,7 @@ pub(crate) struct PollLoop {
     /// The group has assigned partitions of topics that this member does not subscribe to.
     has_foreign: bool,
     starvation: Starvation,
+    pattern: Option<Pattern>,
     leave: Option<oneshot::Sender<()>>,
 }
 
@@ -173,6 +176,7 @@ impl PollLoop {
             lease: SessionLease::new(config.session, clock::now()),
             rejoining: None,
             reported_waiting: false,
+            pattern: None,
             leave: None,
         }
     }
@@ -194,6 +198,7 @@ impl PollLoop {
         // Deliver before blocking: a command may have made room for buffered records.
         self.deliver();
         self.poll_handoff();
+        self.poll_pattern(Instant::now());
         self.replace_client();
         self.poll_stalled();
         self.poll_missing();
@@ -228,7 +233,7 @@ impl PollLoop {
 
     /// How long the loop may block on librdkafka.
     fn wait(&self) -> Duration {
-        if self.handoff.is_none() && !self.restarts.is_empty() {
+        if self.handoff.is_none() && !self.restarts.is_empty() && !self.may_have_lost_topic() {
             return Duration::ZERO;
         }
         let now = Instant::now();
@@ -236,11 +241,14 @@ impl PollLoop {
         let lookups = self.stalled_at().into_iter().chain(self.missing.request_at());
         let lookups = lookups.filter(|_| handoff.is_none());
         let next = handoff.into_iter().chain(self.tracker.claims_at()).chain(lookups);
+        let next = next.chain(self.pattern.as_ref().and_then(Pattern::search_at));
         let next = next.chain(self.tracker.resend_at()).chain(self.coverage.check_at());
         let next = next.chain([self.starvation.sample_at()]).chain(self.buffers.resumes_at()).min();
         let left = next.map_or(Duration::MAX, |at| at.saturating_duration_since(now));
         // Requests time out sooner while the brokers are down.
-        let is_failing = self.tracker.is_waiting() && self.connectivity.is_down(now);
+        let is_failing = self.tracker.is_waiting() && self.connectivity.is_down(now)
+            // No event says that librdkafka has stopped reporting a loss.
+            || self.pattern.is_some() && !self.restarts.is_empty();
         left.min(self.lease.wait_max()).min(if is_failing { EXPIRE_EVERY } else { Duration::MAX })
     }
 
@@ -253,8 +261,9 @@ impl PollLoop {
         );
         let Commands { starts, windows, claims, commits, lookups, leave, .. } = self.mailbox.take();
         let now = Instant::now();
+        let is_lost = self.may_have_lost_topic();
         let (starts, windows) = self.restarts.pass(starts, windows, |partition| {
-            self.handoff.is_some() && self.buffers.position(partition).is_some()
+            is_lost || self.handoff.is_some() && self.buffers.position(partition).is_some()
         });
         if !starts.is_empty() {
             self.start(starts);
@@ -276,6 +285,7 @@ impl PollLoop {
                     self.out_of_range(position, watermarks);
                 }
                 LookupResult::Topics(known) => self.on_topics(known),
+                LookupResult::Matched(found) => self.on_matched(found),
                 LookupResult::Woken => self.is_waking = false,
                 LookupResult::Recreated(topic) => self.recreated(&topic),
                 LookupResult::Assigned(assigned) => self.on_described(assigned),
@@ -294,7 +304,8 @@ impl PollLoop {
     /// Starts fetching each claim at its offset.
     fn start(&mut self, starts: Vec<(Claim, Offset)>) {
         // A revocation is pending. Assigning now would make the loss look like a planned handoff.
-        if self.client.assignment_lost() {
+        // Under a pattern, they have waited for that to end.
+        if self.pattern.is_none() && self.client.assignment_lost() {
             return;
         }
         let mut fresh = TopicPartitionList::new();
@@ -390,6 +401,9 @@ impl PollLoop {
     }
 
     fn deliver(&mut self) {
+        if self.has_stale_client() {
+            return;
+        }
         if let Some(topic) = self.client.recreated_topic() {
             return self.recreated(topic);
         }
@@ -438,7 +452,9 @@ impl PollLoop {
     // ---- Names -----------------------------------------------------------------------------
 
     fn topic(&self, partition: PartitionId) -> &str {
-        &self.join_config.topics[partition.log.get() as usize]
+        let log = partition.log.get() as usize;
+        let removed = self.pattern.as_ref().and_then(|pattern| pattern.removed_name(log));
+        removed.unwrap_or(&self.join_config.topics[log])
     }
 
     fn log_of(&self, topic: &str) -> Option<usize> {

@@ -49,6 +49,10 @@ pub(super) fn fetch_commits(
         if topic.is_some_and(|topic| !is_same(topic)) {
             return Err(Code::InconsistentTopicId);
         }
+        // Without the id, the commit could be taken for one of a later topic of that name.
+        if config.follows_pattern && topic.is_none() {
+            return Err(Code::UnknownTopicOrPartition);
+        }
         result?;
         let here = (config.origin(&at.topic).ok_or(Code::UnknownTopic)?, topic);
         let offset = u64::try_from(at.offset).map(Offset::new);

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use procession_core::PartitionId;
+use procession_core::{LogId, PartitionId};
 
 use crate::config::Protocol;
 use crate::native::MemberInfo;
@@ -285,6 +285,12 @@ impl AssignmentState {
     pub(crate) fn lose(&mut self, lost: Vec<PartitionId>) -> Action {
         self.owned.retain(|partition| !lost.contains(partition));
         Action::Lose(lost)
+    }
+
+    /// Drops the partitions of a topic that no longer exists.
+    pub(crate) fn lose_log(&mut self, log: LogId) -> Action {
+        self.unconfirmed.retain(|partition| partition.log != log);
+        self.lose(self.owned.iter().copied().filter(|partition| partition.log == log).collect())
     }
 
     pub(crate) fn lose_all(&mut self) -> Action {

@@ -7,7 +7,9 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
-use procession_core::{Claim, Committed, Epoch, Error, ErrorKind, Offset, PartitionId, Progress};
+use procession_core::{
+    Claim, Committed, Epoch, Error, ErrorKind, LogId, Offset, PartitionId, Progress,
+};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use crate::group::commands::{ClaimRequest, CommitRequest};
@@ -49,6 +51,8 @@ pub(crate) struct CommitTracker {
     is_used: bool,
     /// When `UNKNOWN_TOPIC_OR_PARTITION` was first seen since the last successful commit.
     missing_since: Option<Instant>,
+    /// A missing topic never ends the run, because the member removes it.
+    expects_deletions: bool,
 }
 
 /// A request that waits for its response.
@@ -113,6 +117,16 @@ impl CommitTracker {
 
     pub(crate) fn uncommitted(&self, partition: PartitionId) -> Option<&UncommittedProgress> {
         self.uncommitted.get(&partition)
+    }
+
+    pub(crate) const fn expect_deletions(&mut self) {
+        self.expects_deletions = true;
+    }
+
+    /// A topic no longer exists, and its partitions are [lost](Self::lost).
+    pub(crate) fn forget(&mut self, log: LogId) {
+        self.uncommitted.retain(|partition, _| partition.log != log);
+        self.requested_at.retain(|partition, _| partition.log != log);
     }
 
     /// When the next claim is due.
@@ -241,7 +255,7 @@ impl CommitTracker {
             return is_retryable(code);
         }
         let since = *self.missing_since.get_or_insert(now);
-        now.saturating_duration_since(since) < MISSING_WITHIN
+        self.expects_deletions || now.saturating_duration_since(since) < MISSING_WITHIN
     }
 
     fn send(&mut self, kind: RequestKind, now: Instant) -> usize {

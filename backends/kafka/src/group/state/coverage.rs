@@ -45,6 +45,11 @@ impl Coverage {
         }
     }
 
+    /// A new client has joined, which may have inherited an assignment for other topics.
+    pub(crate) const fn restart(&mut self, may_rebalance: bool) {
+        *self = Self::new(self.grace, may_rebalance);
+    }
+
     pub(crate) fn assigned(&mut self, is_empty: bool, now: Instant) {
         self.is_inherited = !std::mem::replace(&mut self.was_assigned, true) && !is_empty;
         (self.check_at, self.unowned_since) = (Some(now + CHECK_AFTER), None);

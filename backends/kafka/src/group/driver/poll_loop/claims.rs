@@ -99,7 +99,7 @@ impl PollLoop {
 
     fn cannot_claim(&mut self, request: ClaimRequest, code: Code) {
         let now = Instant::now();
-        if code == Code::InconsistentTopicId {
+        if code == Code::InconsistentTopicId && !self.suspect_deletion() {
             let error =
                 self.error(ErrorKind::NotFound, request.partition).with_hint(RECREATED_HINT);
             return drop(request.reply.send(Err(error)));

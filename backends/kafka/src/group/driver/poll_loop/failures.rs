@@ -30,6 +30,9 @@ impl PollLoop {
         if self.replace_if_self_fenced() {
             return;
         }
+        if self.excuse(code, location) {
+            return log_transient(Some(code), reason);
+        }
         let partition = location.and_then(|location| self.partition(location));
         // `Code::Fatal` stands for an underlying error, which the client reports separately.
         let fatal = self.client.fatal_error();
@@ -130,6 +133,9 @@ impl PollLoop {
 
     /// Ends the run at a record that took the offset of a finished one.
     pub(super) fn log_rewritten(&mut self, partition: PartitionId, offset: Offset) {
+        if self.has_stale_client() {
+            return;
+        }
         let error = self.error(ErrorKind::NotYetWritten, partition).at_offset(offset);
         self.inlet.event(Event::Failed(error.with_hint(format!(
             "the log was truncated by an unclean leader election after the last commit, and new \
@@ -171,8 +177,12 @@ impl PollLoop {
     /// Handles a metadata response, and ends the run if a topic stays missing.
     pub(super) fn on_topics(&mut self, known: Option<BTreeSet<String>>) {
         let topics = &self.join_config.topics;
-        let knows = known.map(|known| move |topic: usize| known.contains(&topics[topic]));
-        if let Some(gone) = self.missing.on_response(knows, Instant::now()) {
+        let knows = known.map(|known| {
+            move |topic: usize| topics[topic].is_empty() || known.contains(&topics[topic])
+        });
+        if let Some(gone) = self.missing.on_response(knows, Instant::now())
+            && self.pattern.is_none()
+        {
             let error =
                 Error::new(ErrorKind::NotFound, format!("consume topic \"{}\"", topics[gone]));
             let hint = "the topic does not exist on the brokers; create it and connect again";
@@ -181,6 +191,10 @@ impl PollLoop {
     }
 
     pub(super) fn recreated(&self, topic: &str) {
+        // The next iteration replaces the client.
+        if self.pattern.is_some() {
+            return;
+        }
         let error = Error::new(ErrorKind::NotFound, format!("consume topic \"{topic}\""));
         self.inlet.event(Event::Failed(error.with_hint(RECREATED_HINT)));
     }
@@ -193,7 +207,7 @@ impl PollLoop {
     ) {
         let (partition, now) = (claim.partition, Instant::now());
         // A revocation is pending, and a restart would be taken as its answer.
-        if self.handoff.is_some() || self.client.assignment_lost() {
+        if self.handoff.is_some() || self.client.assignment_lost() || self.has_stale_client() {
             return self.stalled.push((now + LOOKUP_BACKOFF, partition));
         }
         // The watermarks apply to the position at the time of the request, not to the current one.

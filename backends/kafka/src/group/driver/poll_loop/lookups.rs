@@ -59,7 +59,8 @@ impl PollLoop {
     /// Checks the ids of the topics, if that is due. Brokers before Kafka 3.1 are asked for records by name, so
     /// the client may read a recreated topic without noticing.
     pub(super) fn check_topic_ids(&mut self, now: Instant) {
-        if now < self.check_ids_at {
+        // The search of a pattern compares them.
+        if now < self.check_ids_at || self.pattern.is_some() {
             return;
         }
         self.check_ids_at = now + CHECK_IDS_EVERY;

@@ -132,6 +132,7 @@ impl PollLoop {
                 self.unanswered = UnansweredCommits::default();
                 self.starvation =
                     Starvation::new(self.join_config.chosen_fetch_wait(), Instant::now());
+                self.pattern_rejoined();
                 // Dropping it leaves the group, which blocks.
                 self.spawn_joined(move || drop(old));
             }

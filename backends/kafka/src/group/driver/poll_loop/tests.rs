@@ -31,6 +31,7 @@ fn driver(
         group,
         client_id: "test".to_owned(),
         topics,
+        follows_pattern: false,
         partitions: vec![1],
         poll_interval: Duration::from_secs(300),
         fetch_wait: JoinConfig::FETCH_WAIT,

@@ -106,7 +106,7 @@ impl PollLoop {
         }
     }
 
-    fn publish_unread(&self) {
+    pub(super) fn publish_unread(&self) {
         self.mailbox.set_has_unread(self.coverage.is_reported() || self.starvation.is_reported());
     }
 
