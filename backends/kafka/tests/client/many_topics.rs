@@ -64,6 +64,9 @@ fn names(prefix: &str) -> Vec<String> {
 }
 
 fn consume_and_count(how: &str, prefix: &str) {
+    // The mock clusters of the parent's other tests do not close their sockets on exec.
+    let inherited = sockets();
+    let sockets = || sockets() - inherited;
     let is_started = AtomicBool::new(false);
     let (member, peak) = thread::scope(|scope| {
         let sampler = scope.spawn(|| {
@@ -83,7 +86,7 @@ fn consume_and_count(how: &str, prefix: &str) {
     let (idle_max, sockets_max) = (25 + 4 * (brokers - 1), 1 + 4 * brokers);
     member.wait("idle state", |_| threads() <= idle_max && sockets() <= sockets_max);
     println!(
-        "{how}: {peak} threads while starting; {} threads and {} sockets after",
+        "{how}: {peak} threads while starting; then {} threads and {} sockets, beside {inherited} inherited",
         threads(),
         sockets()
     );
