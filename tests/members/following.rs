@@ -61,7 +61,7 @@ impl Pattern {
             script(&handle).await;
             handle.request_shutdown();
         };
-        let run = consumer.run_local(|turn| handler(turn));
+        let run = consumer.run_local(handler);
         self.world.block_on(futures::future::join(run, script)).0.unwrap();
     }
 

@@ -126,7 +126,7 @@ impl Pattern {
                 Ok(log) => drop(known.insert(name, Arc::new(MatchedLog::new(log, &self.clients)))),
                 // The other topics must not wait for it.
                 Err(error) => {
-                    tracing::warn!(target: "procession::kafka", "{}: {error}; retrying", self.operation)
+                    tracing::warn!(target: "procession::kafka", "{}: {error}; retrying", self.operation);
                 }
             }
         }

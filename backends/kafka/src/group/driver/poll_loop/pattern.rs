@@ -63,7 +63,7 @@ impl PollLoop {
                         .with_hint("a thread panicked; see stderr"))
                 });
                 mailbox.send(|commands| {
-                    commands.lookups.push(LookupResult::Matched(found.map(Sources)))
+                    commands.lookups.push(LookupResult::Matched(found.map(Sources)));
                 });
             });
             if started.is_err() {
