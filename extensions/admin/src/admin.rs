@@ -9,6 +9,7 @@ use procession_core::{Error, ErrorKind, Handle};
 
 use crate::access::Access;
 use crate::consumers::Consumers;
+use crate::peers::Forwarder;
 use crate::prometheus::{self, Render};
 use crate::routes::{self, OnAction};
 use crate::server::AdminServer;
@@ -32,6 +33,7 @@ pub struct Admin {
     consumers: Consumers,
     token: Option<String>,
     hosts: Vec<String>,
+    peers: Vec<String>,
     open_reads: bool,
     render: Option<Render>,
     on_action: Option<OnAction>,
@@ -40,9 +42,17 @@ pub struct Admin {
 impl Admin {
     /// Creates read-only routes for a consumer.
     pub fn new(handle: Handle) -> Self {
-        let (consumers, hosts) = (Consumers::default(), Vec::new());
-        Self { consumers, token: None, hosts, open_reads: false, render: None, on_action: None }
-            .consumer(handle)
+        let (consumers, hosts, peers) = (Consumers::default(), Vec::new(), Vec::new());
+        Self {
+            consumers,
+            token: None,
+            hosts,
+            peers,
+            open_reads: false,
+            render: None,
+            on_action: None,
+        }
+        .consumer(handle)
     }
 
     /// Adds another consumer of this process. The health routes succeed only if all consumers are healthy.
@@ -69,6 +79,30 @@ impl Admin {
     /// site cannot reach the routes by DNS rebinding.
     pub fn allow_host(mut self, name: impl Into<String>) -> Self {
         self.hosts.push(name.into());
+        self
+    }
+
+    /// Adds the other replicas, so that the page and the API cover the whole subscription.
+    ///
+    /// A peer is `HOST:PORT`, or `http://HOST:PORT/PREFIX` for a mounted [`router`](Self::router). A host name stands
+    /// for all its addresses, and is resolved for each request. The peers may include this replica. All need the same
+    /// [token](Self::token), and the same names for their [consumers](Self::consumer).
+    ///
+    /// ```
+    /// # fn f(admin: procession_admin::Admin) {
+    /// // In Kubernetes: a headless service with `publishNotReadyAddresses: true`.
+    /// let admin = admin.peers(["billing-peers:9464"]);
+    /// # }
+    /// ```
+    ///
+    /// A key or tenant that is paused through the API is paused in all replicas, and stays so as long as one of them
+    /// runs. **Call [`serve`](Self::serve) or `router` before running the consumers:** they block until they have
+    /// learned these pauses. That takes one request, or up to 7 s if the peers are slow or cannot be resolved.
+    ///
+    /// The token goes only to these peers, without TLS, and never through a proxy or a redirect. A forwarded request
+    /// carries it only if its caller sent it.
+    pub fn peers(mut self, peers: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.peers.extend(peers.into_iter().map(Into::into));
         self
     }
 
@@ -116,10 +150,14 @@ impl Admin {
     /// ```
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) if the token or an allowed host is invalid.
+    /// [`Config`](ErrorKind::Config) if the token, an allowed host or a peer is invalid.
+    /// [`Unavailable`](ErrorKind::Unavailable) if there are [peers](Self::peers), and a thread cannot be started.
     pub fn router(self) -> Result<Router, Error> {
         let access = Access::new(self.token.as_deref(), &self.hosts, self.open_reads)?;
-        Ok(self.routes(access))
+        let forwarder = self.forwarder()?;
+        let router = self.routes(&forwarder, access);
+        forwarder.follow_peers()?;
+        Ok(router)
     }
 
     /// Serves the routes on a new thread until the returned server is dropped. It needs no async runtime,
@@ -128,8 +166,8 @@ impl Admin {
     /// A host name is resolved on the calling thread.
     ///
     /// # Errors
-    /// [`Config`](ErrorKind::Config) if the address, the token or an allowed host is invalid, or if the address
-    /// is not loopback and there is no token. [`Unavailable`](ErrorKind::Unavailable) if it cannot be bound.
+    /// [`Config`](ErrorKind::Config) if the address, the token, an allowed host or a peer is invalid, or if the
+    /// address is not loopback and there is no token. [`Unavailable`](ErrorKind::Unavailable) if it cannot be bound.
     pub fn serve(self, address: impl ToSocketAddrs) -> Result<AdminServer, Error> {
         let addresses = resolve(address)?;
         let remote = addresses.iter().find(|it| !it.ip().to_canonical().is_loopback());
@@ -141,18 +179,26 @@ impl Admin {
             .with_hint("other hosts can reach this address; set a token, or use 127.0.0.1"));
         }
         let access = Access::new(self.token.as_deref(), &self.hosts, remote.is_none())?;
-        TcpListener::bind(&addresses[..])
-            .and_then(|listener| AdminServer::start(listener, self.routes(access)))
+        let forwarder = self.forwarder()?;
+        let server = TcpListener::bind(&addresses[..])
+            .and_then(|listener| AdminServer::start(listener, self.routes(&forwarder, access)))
             .map_err(|cause| {
                 let operation = format!("serve the admin routes on {}", addresses[0]);
                 Error::new(ErrorKind::Unavailable, operation)
                     .with_hint(format!("{cause}; use another address, or port 0 for a free port"))
-            })
+            })?;
+        // It serves already, so it also gets the pauses that are made while it asks.
+        forwarder.follow_peers()?;
+        Ok(server)
     }
 
-    fn routes(self, access: Access) -> Router {
+    fn forwarder(&self) -> Result<Arc<Forwarder>, Error> {
+        Forwarder::new(self.consumers.clone(), &self.peers, self.token.as_deref())
+    }
+
+    fn routes(self, forwarder: &Arc<Forwarder>, access: Access) -> Router {
         let render = self.render.or_else(prometheus::default_render);
-        routes::router(self.consumers, access, render, self.on_action)
+        routes::router(forwarder, access, render, self.on_action)
     }
 }
 
@@ -173,6 +219,7 @@ impl fmt::Debug for Admin {
         f.debug_struct("Admin")
             .field("consumers", &self.consumers)
             .field("hosts", &self.hosts)
+            .field("peers", &self.peers.len())
             .field("open_reads", &self.open_reads)
             .finish_non_exhaustive()
     }

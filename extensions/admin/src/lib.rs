@@ -19,8 +19,10 @@
 //! | `GET /` | The web page |
 //! | `GET /health/live`, `/health/ready` | 200, or 503 with the reasons |
 //! | `GET /metrics` | The Prometheus text format |
-//! | `GET /api/status`, `/api/explain`, `/api/dead-letters` | The state of the consumers, of one key, and of their dead letters |
+//! | `GET /api/subscription`, `/api/status` | The state of all replicas, and of this one |
+//! | `GET /api/explain`, `/api/dead-letters` | The state of one key, and the dead letters |
 //! | `POST /api/pause`, `/api/resume`, `/api/release`, `/api/redrive`, `/api/discard` | Actions, which need the token |
+//! | `POST /api/seek`, `/api/skip` | Move the subscription, or skip one record. They need the token |
 //!
 //! # Requests
 //! Parameters go in the query string, and unknown ones are refused. With several consumers, add
@@ -35,28 +37,47 @@
 //! - `/metrics` answers 501 if the application has its own recorder and has not called
 //!   `Admin::metrics`.
 //! - `/api/status` returns the status, and the names of all `consumers`.
+//! - `/api/subscription` returns the same fields for all [replicas](#replicas): counts are summed,
+//!   and lists are joined. Groups and partitions have an `owner`, and health problems a `member`.
+//!   A partition whose owner did not answer has `known: false`, and no figures.
 //! - `/api/explain` takes `key`, and returns the key's `groups` with their state. `payload=true`
 //!   adds the first 64 KiB of the head record's payload.
 //! - `/api/dead-letters` takes `limit` (default 100), and returns the `groups` that have dead
 //!   letters, parked ones first, and their `total`. It reads the whole dead-letter log.
 //!
 //! # Actions
-//! All actions are safe to repeat.
+//! All actions but a seek are safe to repeat.
 //!
 //! - `/api/pause` and `/api/resume` apply to the whole consumer, to a `key`, to a `tenant`
 //!   (or `tenant_hex`; the status is 400 if the consumer has no tenants), or to a `partition`
-//!   (with `log` if there are several), and return `changed`. A pause affects only this member, and
-//!   ends with its process.
+//!   (with `log` if there are several), and return `changed`. Without [peers](#replicas), a pause
+//!   affects only this member, and ends with its process.
 //! - `/api/release` takes `key`, retries a blocked group, and returns `changed`. With
 //!   `reorder=true`, the newer records of a parked or cascading group overtake its dead letters.
 //! - `/api/redrive` and `/api/discard` take `key`, `keyless=true` or `all=true`, and optionally
 //!   `partition`. They return the number of `groups` and `dead_letters`. The request is durable,
 //!   and the partition's owner then carries it out. Records that are sent after a discard or
 //!   release run.
+//! - `/api/seek` takes `to` (`earliest`, `latest`, an offset, a time, or one before now such as
+//!   `-1h`), and optionally `log`, `partition` and `forget=true`. `/api/skip` takes `partition`,
+//!   `offset` and optionally `log`. Both are dry runs without `execute=true`. They return the
+//!   `partitions`, each with `moved` or a `reason`, and cancel turns that run for another 20 s.
+//!
+//! # Replicas
+//! With [`Admin::peers`], `/api/subscription`, `/api/explain` and the actions cover all replicas.
+//! `local=true` keeps a request in one process. These fields say how far it got:
+//!
+//! | Field | Meaning |
+//! |---|---|
+//! | `complete` | Whether every replica that matters has answered |
+//! | `warning` | If not, what is missing. Without peers, it and `owner` name the member that owns a key |
+//! | `replicas` | The `address`, `member`, `state` and `error` of each. The states are `ok`, `unreachable`, `slow`, `older_version`, `unauthorized`, `failed`, and `not_asked` for a member that no peer answered for |
+//!
+//! A forwarded action that is not complete gets a 502, and stays in effect where it arrived.
+//! Replicas read the paused keys and tenants from each other at `/api/pauses`, which is not stable.
 //!
 //! # The page
-//! On a shared file log, the page also lists the members of the subscription, with their process
-//! ids, partitions and remaining leases. With worker processes, it lists the workers and their
+//! The page shows `/api/subscription`. With worker processes, it also lists the workers and their
 //! leases.
 //!
 //! It loads nothing from elsewhere, and its content security policy forbids parsing any string as
@@ -68,11 +89,14 @@ mod api;
 mod consumers;
 mod health;
 mod page;
+mod peers;
 mod prometheus;
 mod refusal;
 mod routes;
 mod server;
 
 pub use admin::Admin;
+#[doc(hidden)]
+pub use peers::call;
 pub use prometheus::install_recorder;
 pub use server::AdminServer;

@@ -17,7 +17,7 @@ use axum::{Extension, Router};
 
 use crate::access::{Access, Grant};
 use crate::api::{actions, reads, seek};
-use crate::consumers::Consumers;
+use crate::peers::{self, Forwarder};
 use crate::prometheus::{self, Render};
 use crate::refusal::Refusal;
 use crate::{health, page};
@@ -29,16 +29,20 @@ const QUERY_BYTES_MAX: usize = 16 << 10;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 pub(crate) fn router(
-    consumers: Consumers,
+    forwarder: &Arc<Forwarder>,
     access: Access,
     render: Option<Render>,
     on_action: Option<OnAction>,
 ) -> Router {
+    let forward = from_fn_with_state(Arc::clone(forwarder), peers::forward);
     let reads = Router::new()
-        .route("/metrics", get(prometheus::scrape).with_state(render))
+        .route("/api/subscription", get(reads::status))
         .route("/api/status", get(reads::status))
         .route("/api/explain", get(reads::explain))
         .route("/api/dead-letters", get(reads::dead_letters))
+        .route_layer(forward.clone())
+        .route("/api/pauses", get(peers::list_pauses))
+        .route("/metrics", get(prometheus::scrape).with_state(render))
         .route_layer(from_fn(guard_read));
     let actions = Router::new()
         .route("/api/pause", post(actions::pause))
@@ -48,6 +52,7 @@ pub(crate) fn router(
         .route("/api/discard", post(actions::discard))
         .route("/api/seek", post(seek::seek))
         .route("/api/skip", post(seek::skip))
+        .route_layer(forward)
         .route_layer(from_fn_with_state(on_action, guard_action));
     Router::new()
         .route("/", get(page::page))
@@ -55,8 +60,10 @@ pub(crate) fn router(
         .route("/health/ready", get(health::ready))
         .merge(reads)
         .merge(actions)
+        .layer(Extension(Arc::clone(&forwarder.pauses)))
+        .layer(from_fn_with_state(Arc::clone(forwarder), peers::refuse_own))
         .layer(from_fn_with_state(Arc::new(access), guard_any))
-        .with_state(Arc::new(consumers))
+        .with_state(Arc::clone(&forwarder.consumers))
 }
 
 async fn guard_any(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {

@@ -17,6 +17,9 @@
 //! `case-hanging`, whose handler never returns; an application would set `turn_timeout`. For Kafka,
 //! use `--features admin,kafka` and `--log kafka://HOST:PORT/TOPIC`.
 //!
+//! For several replicas on Kafka, give each its own `--admin` address, all the addresses as `--peer`,
+//! and the same `PROCESSION_ADMIN_TOKEN`. Start all but one with `--no-traffic`.
+//!
 //! At Ctrl-C, or after `--seconds N`, it prints how many records were skipped, duplicated or
 //! reordered. `scripts/check-page --screenshot docs/admin.png` uses the page in headless Chromium,
 //! and saves the picture for the manual.
@@ -60,9 +63,21 @@ struct Args {
     /// The address of the page. Its token is random, unless PROCESSION_ADMIN_TOKEN is set
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:9464")]
     admin: String,
+    /// The admin address of a replica; repeat it for each. All need the same PROCESSION_ADMIN_TOKEN
+    #[arg(long, value_name = "HOST:PORT")]
+    peer: Vec<String>,
+    /// The name of this member [default: HOST:PID]
+    #[arg(long, value_name = "NAME")]
+    member_name: Option<String>,
+    /// Only consume, because another replica sends the events
+    #[arg(long)]
+    no_traffic: bool,
     /// Add a key whose handler never returns
     #[arg(long)]
     hang: bool,
+    /// Add a second consumer, `audit`, which has no incidents
+    #[arg(long)]
+    audit: bool,
     /// Add a poison record with this key
     #[arg(long, value_name = "KEY")]
     poison: Vec<String>,
@@ -94,17 +109,27 @@ async fn run(args: Args) -> Result<(), BoxError> {
     let temporary = tempfile::Builder::new().prefix("incidents-").tempdir()?;
     let dir = std::path::absolute(args.dir.as_deref().unwrap_or_else(|| temporary.path()))?;
     let causes = Arc::new(Causes::create(&dir, &args.poison)?);
-    let logs = logs::open(&dir, args.log.as_deref(), args.partitions, SUBSCRIPTION).await?;
+    let subscriptions = (SUBSCRIPTION, args.audit.then_some("audit"));
+    let logs = logs::open(&dir, args.log.as_deref(), args.partitions, subscriptions).await?;
 
-    let consumer = logs
-        .subscription
+    let member = match &args.member_name {
+        Some(name) => logs.subscription.member_name(name.as_str()),
+        None => logs.subscription,
+    };
+    let consumer = member
         .concurrency(32)
         .circuit_breaker(CircuitBreaker::default())
         .on_exhausted(Policy::park(logs.parked))
         .drain_within(Duration::from_secs(2))
         .build()?;
     let token = std::env::var("PROCESSION_ADMIN_TOKEN").unwrap_or_else(|_| random_token());
-    let server = Admin::new(consumer.handle()).token(&token).serve(&args.admin)?;
+    let mut admin = Admin::new(consumer.handle()).token(&token).peers(&args.peer);
+    if let Some(audit) = logs.audit {
+        let audit = audit.build()?;
+        admin = admin.consumer(audit.handle());
+        tokio::spawn(audit.run(|_| async { Ok::<_, BoxError>(()) }));
+    }
+    let server = admin.serve(&args.admin)?;
     println!("admin: {}\ntoken: {token}\nsubscription: {SUBSCRIPTION}", server.url());
     println!("dir: {}\nlog: {}\npark log: {}", dir.display(), logs.names.0, logs.names.1);
 
@@ -116,7 +141,12 @@ async fn run(args: Args) -> Result<(), BoxError> {
         let (causes, handle) = (Arc::clone(&causes), consumer.handle());
         let duration = args.seconds.map_or(Duration::MAX, Duration::from_secs);
         async move {
-            let sending = traffic::send(&producer, &causes, args.hang);
+            let sending = async {
+                if args.no_traffic {
+                    std::future::pending::<()>().await;
+                }
+                traffic::send(&producer, &causes, args.hang).await
+            };
             let sent = tokio::time::timeout(duration, sending).await;
             handle.request_shutdown();
             sent.unwrap_or(Ok(()))

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use procession_core::{Error, ErrorKind, GroupKey, GroupLetters, Handle, Letters, PartitionId};
+use axum::{Extension, Json};
+use procession_core::{Error, ErrorKind, GroupKey, GroupLetters, Handle, Letters, PartitionStatus};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use super::letters::{self, require_running};
 use super::params::{Params, optional_bytes, optional_key, required_key};
 use crate::consumers::Consumers;
+use crate::peers::{Forwarded, Kind, SharedPauses, Stamp, Target};
 use crate::refusal::Refusal;
 
 type Answer = Result<Json<Value>, Refusal>;
@@ -34,37 +35,59 @@ pub(crate) struct PauseParams {
 
 pub(crate) async fn pause(
     State(consumers): State<Arc<Consumers>>,
+    Extension(shared): Extension<Arc<SharedPauses>>,
+    forwarded: Option<Extension<Forwarded>>,
     Params(params): Params<PauseParams>,
 ) -> Answer {
-    let handle = consumers.select(params.consumer.as_deref())?;
-    let changed = match pause_target(handle, &params).await? {
-        PauseTarget::Consumer => handle.pause(),
-        PauseTarget::Partition(id) => handle.pause_partition(id),
-        PauseTarget::Group(key) => handle.pause_group(key),
-        PauseTarget::Tenant(name) => handle.pause_tenant(name).map_err(tenant_refusal)?,
-    };
-    Ok(Json(json!({"changed": changed})))
+    set_paused(&consumers, &shared, forwarded.as_deref(), &params, true).await
 }
 
 pub(crate) async fn resume(
     State(consumers): State<Arc<Consumers>>,
+    Extension(shared): Extension<Arc<SharedPauses>>,
+    forwarded: Option<Extension<Forwarded>>,
     Params(params): Params<PauseParams>,
 ) -> Answer {
+    set_paused(&consumers, &shared, forwarded.as_deref(), &params, false).await
+}
+
+async fn set_paused(
+    consumers: &Consumers,
+    shared: &SharedPauses,
+    forwarded: Option<&Forwarded>,
+    params: &PauseParams,
+    paused: bool,
+) -> Answer {
     let handle = consumers.select(params.consumer.as_deref())?;
-    let changed = match pause_target(handle, &params).await? {
-        PauseTarget::Consumer => handle.resume(),
-        PauseTarget::Partition(id) => handle.resume_partition(id),
-        PauseTarget::Group(key) => handle.resume_group(key),
-        PauseTarget::Tenant(name) => handle.resume_tenant(name).map_err(tenant_refusal)?,
+    let target = pause_target(handle, params).await?;
+    let apply = || match (&target, paused) {
+        (PauseTarget::Consumer, true) => Ok(handle.pause()),
+        (PauseTarget::Consumer, false) => Ok(handle.resume()),
+        (PauseTarget::Partition(it), true) if it.draining && forwarded.is_some() => {
+            let message = "the partition is moving to another member; repeat the request";
+            Err(Refusal::new(StatusCode::CONFLICT, message))
+        }
+        (PauseTarget::Partition(it), true) => Ok(handle.pause_partition(it.partition)),
+        (PauseTarget::Partition(it), false) => Ok(handle.resume_partition(it.partition)),
+        (PauseTarget::Named(kind, name), _) => {
+            kind.set_paused(handle, name.clone(), paused).map_err(tenant_refusal)
+        }
+    };
+    let changed = match (&target, forwarded.and_then(|it| it.version)) {
+        (PauseTarget::Named(kind, name), Some(version)) => {
+            let consumer = params.consumer.as_deref().unwrap_or_else(|| handle.subscription());
+            let (consumer, name) = (consumer.to_owned(), name.as_bytes().to_vec());
+            shared.set(&Target { consumer, kind: *kind, name }, Stamp { version, paused }, apply)?
+        }
+        _ => apply()?,
     };
     Ok(Json(json!({"changed": changed})))
 }
 
 enum PauseTarget {
     Consumer,
-    Partition(PartitionId),
-    Group(GroupKey),
-    Tenant(GroupKey),
+    Partition(Box<PartitionStatus>),
+    Named(Kind, GroupKey),
 }
 
 /// Repeating the request does not help if the consumer has no tenants.
@@ -81,8 +104,8 @@ async fn pause_target(handle: &Handle, params: &PauseParams) -> Result<PauseTarg
     let tenant = optional_bytes("tenant", params.tenant.as_deref(), params.tenant_hex.as_deref())?;
     match (key, tenant, params.partition, params.log.as_deref()) {
         (None, None, None, None) => Ok(PauseTarget::Consumer),
-        (Some(key), None, None, None) => Ok(PauseTarget::Group(key)),
-        (None, Some(name), None, None) => Ok(PauseTarget::Tenant(name)),
+        (Some(key), None, None, None) => Ok(PauseTarget::Named(Kind::Key, key)),
+        (None, Some(name), None, None) => Ok(PauseTarget::Named(Kind::Tenant, name)),
         (None, None, Some(number), log) => {
             owned_partition(handle, number, log).await.map(PauseTarget::Partition)
         }
@@ -96,15 +119,15 @@ async fn owned_partition(
     handle: &Handle,
     number: u32,
     log: Option<&str>,
-) -> Result<PartitionId, Refusal> {
+) -> Result<Box<PartitionStatus>, Refusal> {
     let mut owned = handle.status().await.partitions;
     owned.retain(|it| it.partition.number() == number && log.is_none_or(|log| it.log == log));
     match &owned[..] {
-        [only] => Ok(only.partition),
+        [only] => Ok(Box::new(only.clone())),
         [] => Err(Refusal::new(
             StatusCode::NOT_FOUND,
             format!(
-                "this member does not own partition {number}; /api/status lists its partitions"
+                "this member does not own partition {number}; /api/subscription lists the owners"
             ),
         )),
         _ => {
@@ -127,12 +150,15 @@ pub(crate) struct ReleaseParams {
 /// Retries a blocked group, or lets the newer records of a parked or cascading one run.
 pub(crate) async fn release(
     State(consumers): State<Arc<Consumers>>,
+    forwarded: Option<Extension<Forwarded>>,
     Params(params): Params<ReleaseParams>,
 ) -> Answer {
     let handle = consumers.select(params.consumer.as_deref())?;
     let key = required_key(params.key.as_deref(), params.key_hex.as_deref())?;
-    if handle.retry_blocked(key.clone()) {
-        return Ok(Json(json!({"changed": true})));
+    let changed = handle.retry_blocked(key.clone());
+    // The replica that forwards the request has looked at the dead letters.
+    if changed || forwarded.is_some() {
+        return Ok(Json(json!({"changed": changed})));
     }
     let mut held = letters::list(handle).await?;
     held.retain(|(_, it)| it.kind.holds() && it.group.as_ref() == Some(&key));

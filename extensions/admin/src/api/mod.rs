@@ -2,6 +2,6 @@
 
 pub(crate) mod actions;
 mod letters;
-mod params;
+pub(crate) mod params;
 pub(crate) mod reads;
 pub(crate) mod seek;

@@ -24,7 +24,7 @@ impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
 }
 
 /// The key from the parameters `key` and `key_hex`.
-pub(super) fn optional_key(
+pub(crate) fn optional_key(
     text: Option<&str>,
     hex: Option<&str>,
 ) -> Result<Option<GroupKey>, Refusal> {

@@ -15,6 +15,7 @@ use super::letters;
 use super::params::{Params, required_key};
 use crate::access::Grant;
 use crate::consumers::Consumers;
+use crate::peers::Forwarded;
 use crate::refusal::Refusal;
 
 /// Longer payloads are truncated.
@@ -56,13 +57,23 @@ pub(crate) struct ExplainParams {
 pub(crate) async fn explain(
     State(consumers): State<Arc<Consumers>>,
     Extension(grant): Extension<Grant>,
+    forwarded: Option<Extension<Forwarded>>,
     Params(params): Params<ExplainParams>,
 ) -> Result<Json<Value>, Refusal> {
     if params.payload {
         grant.token()?;
     }
     let key = required_key(params.key.as_deref(), params.key_hex.as_deref())?;
-    let found = consumers.select(params.consumer.as_deref())?.explain_group(key).await?;
+    let handle = consumers.select(params.consumer.as_deref())?;
+    // A search reads the log, so a peer that has nothing to do with the key skips it.
+    let is_involved = |wanted: &Vec<u32>| {
+        handle.explain(key.clone()).is_some()
+            || handle.partitions().iter().any(|it| wanted.contains(&it.number()))
+    };
+    if !forwarded.as_ref().and_then(|it| it.partitions.as_ref()).is_none_or(is_involved) {
+        return Ok(Json(json!({"groups": []})));
+    }
+    let found = handle.explain_group(key).await?;
     let groups = found.iter().map(|group| {
         let mut value = json!(group);
         value["summary"] = json!(group.to_string());

@@ -5,6 +5,7 @@
 mod actions;
 mod guards;
 mod mounted;
+mod peers;
 mod reads;
 mod seek;
 mod server;

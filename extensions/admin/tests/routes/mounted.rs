@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 use crate::support::{App, BEARER, Client, READS, TOKEN};
 
 /// Serves `router` until the test process exits.
-fn serve(router: Router) -> Client {
+pub(crate) fn serve(router: Router) -> Client {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let client = Client::at(listener.local_addr().unwrap().port());

@@ -16,8 +16,15 @@ use serde_json::Value;
 
 pub(crate) const TOKEN: &str = "0123456789abcdef";
 pub(crate) const BEARER: &str = "Authorization: Bearer 0123456789abcdef";
-pub(crate) const READS: [&str; 5] =
-    ["/", "/metrics", "/api/status", "/api/explain?key=a", "/api/dead-letters"];
+pub(crate) const READS: [&str; 7] = [
+    "/",
+    "/metrics",
+    "/api/status",
+    "/api/subscription",
+    "/api/explain?key=a",
+    "/api/dead-letters",
+    "/api/pauses",
+];
 pub(crate) const ACTIONS: [&str; 7] = [
     "/api/pause",
     "/api/resume",
@@ -48,6 +55,15 @@ impl App {
     }
 
     pub(crate) fn start(log: &MemoryLog, builder: ConsumerBuilder) -> Self {
+        Self::start_after(log, builder, |_| ()).0
+    }
+
+    /// Calls `prepare` before the consumer runs.
+    pub(crate) fn start_after<T>(
+        log: &MemoryLog,
+        builder: ConsumerBuilder,
+        prepare: impl FnOnce(Admin) -> T,
+    ) -> (Self, T) {
         install_recorder().unwrap();
         let consumer = builder.absent_key(AbsentKey::Serial).build().unwrap();
         let (is_fixed, handled) = (Arc::<AtomicBool>::default(), Arc::<Mutex<Vec<_>>>::default());
@@ -64,9 +80,10 @@ impl App {
             handled.lock().unwrap().push(String::from_utf8_lossy(turn.payload()).into_owned());
             Ok(())
         };
+        let prepared = prepare(app.admin());
         thread::spawn(move || block_on(consumer.run_blocking(2, handler)));
         wait_until(|| app.handle.health().ready);
-        app
+        (app, prepared)
     }
 
     pub(crate) fn admin(&self) -> Admin {

@@ -1,0 +1,240 @@
+//! Runs an action on all replicas, and reports success only if it reached those that matter.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use procession_core::{GroupCondition, GroupKey, Handle};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::call::{Call, respond};
+use super::directory::{Forwarded, PROMPT};
+use super::pause_sync::SharedPauses;
+use super::replica::{Replica, State, add_missing, describe_silent, items};
+use crate::api::params::optional_key;
+use crate::api::seek;
+use crate::refusal::Refusal;
+
+/// The action has taken effect by then, so a log that does not answer must not delay the reply for long.
+const OWNER_WITHIN: Duration = Duration::from_secs(3);
+/// A plan reads the logs.
+const PLAN_WITHIN: Duration = Duration::from_secs(10);
+/// A seek also waits for running turns. This stays below the limit on the whole request.
+const SEEK_WITHIN: Duration = Duration::from_secs(27);
+
+/// What an action applies to. Its handler validates it.
+#[derive(Debug, Deserialize)]
+pub(super) struct Selection {
+    key: Option<String>,
+    key_hex: Option<String>,
+    tenant: Option<String>,
+    tenant_hex: Option<String>,
+    partition: Option<String>,
+    log: Option<String>,
+    execute: Option<String>,
+}
+
+impl Selection {
+    fn key(&self) -> Option<GroupKey> {
+        optional_key(self.key.as_deref(), self.key_hex.as_deref()).ok().flatten()
+    }
+
+    const fn has_tenant(&self) -> bool {
+        self.tenant.is_some() || self.tenant_hex.is_some()
+    }
+}
+
+/// Pauses or resumes. A partition needs only its owner; the rest needs every member, because keys move.
+pub(super) async fn pause(
+    call: &Call<'_>,
+    selection: &Selection,
+    pauses: &SharedPauses,
+) -> Result<Response, Refusal> {
+    if !call.has_peers {
+        return Ok(alone(call, selection).await);
+    }
+    if let Some(partition) = &selection.partition {
+        return pause_partition(call, partition, selection.log.is_some()).await;
+    }
+    let forwarded = Forwarded { version: Some(pauses.next_version()), ..Forwarded::default() };
+    Ok(match run_everywhere(call, forwarded).await {
+        Ok(replicas) => conclude(call, selection.key(), replicas).await,
+        Err(refused) => respond(refused.status, refused.body),
+    })
+}
+
+pub(super) async fn release(call: &Call<'_>, selection: &Selection) -> Response {
+    if !call.has_peers {
+        return alone(call, selection).await;
+    }
+    // Only this process releases a parked key, through the log. The peers retry a blocked one.
+    let here = call.run_here(None).await;
+    if !here.is_ok() {
+        return respond(here.status, here.body);
+    }
+    let mut replicas = vec![here];
+    replicas.extend(call.ask_peers(Forwarded::default(), PROMPT).await);
+    if has_changed(&replicas) {
+        return success(&replicas);
+    }
+    conclude(call, selection.key(), replicas).await
+}
+
+/// Seeks or skips. Each replica moves its own partitions, all at the same time.
+pub(super) async fn seek(mut call: Call<'_>, selection: &Selection) -> Response {
+    call.query = seek::pin_time(&call.query);
+    let is_executed = selection.execute.as_deref() == Some("true");
+    let peers =
+        call.ask_peers(Forwarded::default(), if is_executed { SEEK_WITHIN } else { PLAN_WITHIN });
+    let (here, peers) = tokio::join!(call.run_here(None), peers);
+    if !call.has_peers || !(here.is_ok() || peers.iter().any(Replica::is_ok)) {
+        return respond(here.status, here.body);
+    }
+    let replicas = Vec::from_iter([here].into_iter().chain(peers));
+    let (answered, silent): (Vec<_>, Vec<_>) = replicas.iter().partition(|it| it.is_ok());
+    let silent = Vec::from_iter(silent.iter().map(|it| it.name().to_owned()));
+    let mut body = seek::merge(answered.iter().map(|it| it.body.clone()).collect(), &silent);
+    body["replicas"] = json!(replicas);
+    if is_executed && body["complete"] == false {
+        body["error"] = json!("not all partitions were moved; `partitions` has the reasons");
+        return respond(StatusCode::BAD_GATEWAY, body);
+    }
+    respond(StatusCode::OK, body)
+}
+
+async fn pause_partition(
+    call: &Call<'_>,
+    partition: &str,
+    has_log: bool,
+) -> Result<Response, Refusal> {
+    let members = members(call.handle).await;
+    let owned = items(&members).iter().flat_map(|it| items(&it["partitions"]));
+    if !has_log && owned.filter(|it| it.as_u64() == partition.parse().ok()).count() > 1 {
+        let message = format!("several logs have a partition {partition}; set `log`");
+        return Err(Refusal::bad_request(message));
+    }
+    let mut replicas = match run_everywhere(call, Forwarded::default()).await {
+        Ok(replicas) => replicas,
+        Err(refused) => return Ok(respond(refused.status, refused.body)),
+    };
+    let has_owner = replicas.iter().any(Replica::is_ok);
+    for other in replicas.iter_mut().filter(|it| it.status == StatusCode::NOT_FOUND) {
+        (other.state, other.error) = (State::Ok, None);
+    }
+    if has_owner {
+        return Ok(success(&replicas));
+    }
+    if has_reached_all(&mut replicas, &members) {
+        let message = format!("no member owns partition {partition}; it is moving, or unknown");
+        return Err(Refusal::new(StatusCode::NOT_FOUND, message));
+    }
+    let error = format!("the owner did not confirm it: {}", describe_silent(&replicas));
+    Ok(failure(&replicas, &error, None))
+}
+
+/// A request that this process refuses as invalid goes no further.
+async fn run_everywhere(
+    call: &Call<'_>,
+    forwarded: Forwarded,
+) -> Result<Vec<Replica>, Box<Replica>> {
+    let here = call.run_here(Some(forwarded.clone())).await;
+    if here.status.is_client_error() && here.status != StatusCode::NOT_FOUND {
+        return Err(Box::new(here));
+    }
+    let mut replicas = vec![here];
+    replicas.extend(call.ask_peers(forwarded, PROMPT).await);
+    Ok(replicas)
+}
+
+/// Lists the members after the action, so that one that joined meanwhile is noticed.
+async fn conclude(call: &Call<'_>, key: Option<GroupKey>, mut replicas: Vec<Replica>) -> Response {
+    if has_reached_all(&mut replicas, &members(call.handle).await) {
+        return success(&replicas);
+    }
+    let owner = match key {
+        Some(key) => owners(call.handle, key).await.into_iter().flatten().find_map(|it| it.name),
+        None => None,
+    };
+    let is_reached = |owner: &str| replicas.iter().any(|it| it.is_ok() && it.name() == owner);
+    let of_owner = match &owner {
+        Some(owner) if is_reached(owner) => format!("; the key's owner {owner} has applied it"),
+        Some(owner) => format!("; the key's owner {owner} has not confirmed it"),
+        None => String::new(),
+    };
+    let silent = describe_silent(&replicas);
+    let error = format!("not confirmed by {silent}{of_owner}; it is safe to repeat");
+    failure(&replicas, &error, owner.as_deref())
+}
+
+/// A peer that is down does not count, if the membership confirms that it is no member.
+fn has_reached_all(replicas: &mut Vec<Replica>, members: &Value) -> bool {
+    add_missing(replicas, members);
+    replicas.iter().all(|it| it.is_ok() || (it.is_down() && !items(members).is_empty()))
+}
+
+fn has_changed(replicas: &[Replica]) -> bool {
+    replicas.iter().any(|it| it.body["changed"] == true)
+}
+
+fn success(replicas: &[Replica]) -> Response {
+    let body = json!({"changed": has_changed(replicas), "complete": true, "replicas": replicas});
+    respond(StatusCode::OK, body)
+}
+
+fn failure(replicas: &[Replica], error: &str, owner: Option<&str>) -> Response {
+    let changed = has_changed(replicas);
+    let body = json!({
+        "error": error, "changed": changed, "complete": false, "owner": owner, "replicas": replicas,
+    });
+    respond(StatusCode::BAD_GATEWAY, body)
+}
+
+/// Without peers, the status stays 200, because a script may call each replica in turn.
+async fn alone(call: &Call<'_>, selection: &Selection) -> Response {
+    let here = call.run_here(None).await;
+    if !here.is_ok() {
+        return respond(here.status, here.body);
+    }
+    let mut body = here.body;
+    let is_released = call.parts.uri.path() == "/api/release" && body["changed"] == true;
+    let mut doubt = None;
+    if let Some(key) = selection.key().filter(|_| !is_released) {
+        match owners(call.handle, key).await.map(|it| it.into_iter().find(|it| !it.is_here)) {
+            Some(None) => {}
+            Some(Some(Owner { name: Some(name), .. })) => {
+                doubt = Some(format!("the member {name} owns the key"));
+                body["owner"] = json!(name);
+            }
+            _ => doubt = Some("the key's owner is not known".to_owned()),
+        }
+    } else if selection.has_tenant() && items(&members(call.handle).await).len() > 1 {
+        doubt = Some("the subscription has other members".to_owned());
+    }
+    body["complete"] = json!(doubt.is_none());
+    if let Some(doubt) = doubt {
+        let member = call.handle.member();
+        body["warning"] = json!(format!(
+            "it applies only to {member}, but {doubt}; repeat it there, or configure `Admin::peers`"
+        ));
+    }
+    respond(StatusCode::OK, body)
+}
+
+struct Owner {
+    name: Option<String>,
+    is_here: bool,
+}
+
+/// The owner of the key in each log, or `None` if a log does not answer.
+async fn owners(handle: &Handle, key: GroupKey) -> Option<Vec<Owner>> {
+    let groups = timeout(OWNER_WITHIN, handle.explain_group(key)).await.ok()?.ok()?.into_iter();
+    Some(Vec::from_iter(
+        groups.map(|it| Owner { is_here: it.state != GroupCondition::NotOwned, name: it.owner }),
+    ))
+}
+
+async fn members(handle: &Handle) -> Value {
+    json!(handle.status().await.members)
+}

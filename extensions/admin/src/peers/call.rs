@@ -1,0 +1,93 @@
+//! One request, which can run in this process and on its peers.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use procession_core::Handle;
+use serde_json::Value;
+
+use super::directory::{Directory, Forwarded, Question};
+use super::replica::{Answer, Replica};
+
+pub(super) struct Call<'a> {
+    pub(super) directory: &'a Directory,
+    pub(super) handle: &'a Handle,
+    /// The name of that consumer, which is the same on the peers.
+    pub(super) consumer: &'a str,
+    /// Whether the request may leave this process.
+    pub(super) has_peers: bool,
+    /// Whether the caller sent the token. Only then do the peers get it, so their guards see the caller's rights.
+    pub(super) has_token: bool,
+    /// As it was sent, without `local`.
+    pub(super) query: String,
+    pub(super) parts: Parts,
+    pub(super) next: Next,
+}
+
+impl Call<'_> {
+    pub(super) async fn run_here(&self, forwarded: Option<Forwarded>) -> Replica {
+        let (status, answer) = self.answer(forwarded).await;
+        Replica::answered(None, status, answer)
+    }
+
+    pub(super) async fn answer(&self, forwarded: Option<Forwarded>) -> (StatusCode, Answer) {
+        let mut request = with_query(self.parts.clone(), &self.query);
+        if let Some(forwarded) = forwarded {
+            request.extensions_mut().insert(forwarded);
+        }
+        let (head, body) = self.next.clone().run(request).await.into_parts();
+        let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
+        let answer = Answer {
+            instance: self.directory.instance().to_owned(),
+            member: Some(self.handle.member().to_owned()),
+            partitions: self.handle.partitions().iter().map(|it| it.number()).collect(),
+            body: serde_json::from_slice(&body).unwrap_or_default(),
+        };
+        (head.status, answer)
+    }
+
+    pub(super) async fn ask_peers(&self, forwarded: Forwarded, within: Duration) -> Vec<Replica> {
+        self.ask_peers_at(self.parts.uri.path(), forwarded, within).await
+    }
+
+    pub(super) async fn ask_peers_at(
+        &self,
+        path: &str,
+        forwarded: Forwarded,
+        within: Duration,
+    ) -> Vec<Replica> {
+        if !self.has_peers {
+            return Vec::new();
+        }
+        // An older version refuses `local`, so it is recognised and runs nothing.
+        let mut target = format!("{path}?local=true&consumer=");
+        self.consumer.bytes().for_each(|byte| _ = write!(target, "%{byte:02x}"));
+        _ = write!(target, "&{}", without(&self.query, "consumer"));
+        let (method, with_token) = (self.parts.method.as_str(), self.has_token);
+        self.directory.ask(Question { method, target, forwarded, with_token, within }).await
+    }
+}
+
+/// Removes a parameter, and leaves the encoding of the others as it is.
+pub(super) fn without(query: &str, name: &str) -> String {
+    Vec::from_iter(query.split('&').filter(|pair| pair.split('=').next() != Some(name))).join("&")
+}
+
+pub(super) fn with_query(mut parts: Parts, query: &str) -> Request {
+    // If this failed, the handler would refuse the unknown parameter `local`.
+    if let Ok(uri) = format!("{}?{query}", parts.uri.path()).parse() {
+        parts.uri = uri;
+    }
+    Request::from_parts(parts, Body::empty())
+}
+
+pub(super) fn respond(status: StatusCode, body: Value) -> Response {
+    (status, Json(body)).into_response()
+}

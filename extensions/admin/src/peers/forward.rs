@@ -1,0 +1,143 @@
+//! Decides where a request runs. It follows the access checks, and precedes the handlers, which know one process.
+
+use std::sync::{Arc, OnceLock};
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use procession_core::{Error, ErrorKind};
+use serde::Deserialize;
+
+use super::actions::{self, Selection};
+use super::call::{Call, with_query, without};
+use super::directory::{Directory, FORWARDED_HEADER, Forwarded};
+use super::pause_sync::{PauseSync, SharedPauses};
+use super::{explain, view};
+use crate::access::Grant;
+use crate::api::params::Params;
+use crate::consumers::Consumers;
+use crate::refusal::Refusal;
+
+/// The consumers of this process, and its peers.
+pub(crate) struct Forwarder {
+    pub(crate) consumers: Arc<Consumers>,
+    pub(crate) pauses: Arc<SharedPauses>,
+    directory: Arc<Directory>,
+    /// Runs as long as the routes exist.
+    sync: OnceLock<PauseSync>,
+}
+
+impl Forwarder {
+    pub(crate) fn new(
+        consumers: Consumers,
+        peers: &[String],
+        token: Option<&str>,
+    ) -> Result<Arc<Self>, Error> {
+        let (consumers, directory) = (Arc::new(consumers), Arc::new(Directory::new(peers, token)?));
+        let pauses = Arc::new(SharedPauses::new(Arc::clone(&consumers), &directory));
+        Ok(Arc::new(Self { consumers, pauses, directory, sync: OnceLock::new() }))
+    }
+
+    /// Blocks until the consumers have the pauses of the peers, and keeps them up to date from then on.
+    pub(crate) fn follow_peers(&self) -> Result<(), Error> {
+        if !self.directory.is_empty() {
+            let sync = PauseSync::start(Arc::clone(&self.directory), Arc::clone(&self.pauses));
+            _ = self.sync.set(sync.map_err(|cause| {
+                Error::new(ErrorKind::Unavailable, "start the thread that asks the admin peers")
+                    .with_hint(cause.to_string())
+            })?);
+        }
+        Ok(())
+    }
+}
+
+/// The handler checks the other parameters.
+#[derive(Debug, Deserialize)]
+pub(crate) struct Routing {
+    consumer: Option<String>,
+    #[serde(default)]
+    local: bool,
+    #[serde(flatten)]
+    selection: Selection,
+}
+
+enum Route {
+    Status,
+    Subscription,
+    Explain,
+    Pause,
+    Release,
+    Seek,
+}
+
+pub(crate) async fn forward(
+    State(forwarder): State<Arc<Forwarder>>,
+    Extension(grant): Extension<Grant>,
+    Params(routing): Params<Routing>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    let Forwarder { consumers, directory, pauses, .. } = &*forwarder;
+    let (parts, _) = request.into_parts();
+    let query = without(parts.uri.query().unwrap_or_default(), "local");
+    let forwarded = forwarded(&parts.headers)?;
+    let route = match parts.uri.path() {
+        "/api/status" if forwarded.is_some() => Some(Route::Status),
+        "/api/subscription" => Some(Route::Subscription),
+        "/api/explain" => Some(Route::Explain),
+        "/api/pause" | "/api/resume" => Some(Route::Pause),
+        "/api/release" => Some(Route::Release),
+        "/api/seek" | "/api/skip" => Some(Route::Seek),
+        // The others use a log or a database that all replicas share.
+        _ => None,
+    };
+    let has_peers = !directory.is_empty() && !routing.local;
+    let (Some(route), Some((first, _))) = (route, consumers.iter().next()) else {
+        return Ok(next.run(with_query(parts, &query)).await);
+    };
+    // A client learns the names from the view, so that defaults to the first consumer.
+    let default = matches!(route, Route::Subscription).then_some(first);
+    let name = routing.consumer.as_deref().or(default);
+    let call = Call {
+        directory,
+        handle: consumers.select(name)?,
+        consumer: name.unwrap_or(first),
+        has_peers,
+        has_token: grant.token().is_ok(),
+        query,
+        parts,
+        next,
+    };
+    Ok(match (route, forwarded) {
+        (Route::Subscription, None) => view::subscription(&call).await,
+        (Route::Explain, None) => explain::explain(&call).await,
+        (Route::Pause, None) => actions::pause(&call, &routing.selection, pauses).await?,
+        (Route::Release, None) => actions::release(&call, &routing.selection).await,
+        (Route::Seek, None) => actions::seek(call, &routing.selection).await,
+        (_, forwarded) => {
+            let (status, answer) = call.answer(forwarded).await;
+            (status, Json(answer)).into_response()
+        }
+    })
+}
+
+/// The peers can include this process, which must not run or log a request twice.
+pub(crate) async fn refuse_own(
+    State(forwarder): State<Arc<Forwarder>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    if forwarded(request.headers())?.is_some_and(|it| it.by == forwarder.directory.instance()) {
+        return Err(Refusal::new(StatusCode::LOOP_DETECTED, "this process sent the request"));
+    }
+    Ok(next.run(request).await)
+}
+
+fn forwarded(headers: &HeaderMap) -> Result<Option<Forwarded>, Refusal> {
+    let parsed = headers.get(FORWARDED_HEADER).map(|it| serde_json::from_slice(it.as_bytes()));
+    parsed.transpose().map_err(|error| {
+        Refusal::bad_request(format!("the header `{FORWARDED_HEADER}` is invalid: {error}"))
+    })
+}

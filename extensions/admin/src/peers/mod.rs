@@ -1,0 +1,20 @@
+//! One view of all replicas: forwards requests to the configured peers, and merges their answers.
+//!
+//! `docs/decisions/0037-peers.md` gives the reasons.
+
+mod actions;
+mod call;
+mod client;
+mod directory;
+mod explain;
+mod forward;
+mod pause_sync;
+mod pause_table;
+mod replica;
+mod view;
+
+pub use client::call;
+pub(crate) use directory::Forwarded;
+pub(crate) use forward::{Forwarder, forward, refuse_own};
+pub(crate) use pause_sync::{SharedPauses, list_pauses};
+pub(crate) use pause_table::{Kind, Stamp, Target};

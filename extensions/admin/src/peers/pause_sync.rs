@@ -1,0 +1,197 @@
+//! Keeps the paused keys and tenants the same in all replicas.
+//!
+//! An action goes to all peers at once. Each replica also reads the tables of its peers, at its start and then
+//! periodically, and so learns what it has missed.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::{Duration, SystemTime};
+use std::{io, thread};
+
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use procession_core::HealthProblem;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::client::block_on;
+use super::directory::{Directory, Forwarded, PROMPT, Question};
+use super::pause_table::{Kind, PauseTable, Stamp, Target};
+use super::replica::{Answer, Replica, State, describe_silent, items};
+use crate::consumers::Consumers;
+use crate::refusal::Refusal;
+
+/// Long enough for a second attempt after a timeout.
+const LEARN_WITHIN: Duration = Duration::from_secs(7);
+const INTERVAL: Duration = Duration::from_secs(5);
+/// An action notices that it has missed a replica only once that is a member.
+const INTERVAL_WHILE_JOINING: Duration = Duration::from_millis(500);
+
+/// The table, and the consumers that follow it.
+#[derive(Debug)]
+pub(crate) struct SharedPauses {
+    consumers: Arc<Consumers>,
+    instance: String,
+    /// Held while a consumer is changed, so that it sees the changes in the order of their versions.
+    table: Mutex<PauseTable>,
+    /// False until it has read the tables of its peers.
+    has_started: AtomicBool,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Entry {
+    consumer: String,
+    kind: Kind,
+    name_base64: String,
+    version: u64,
+    paused: bool,
+}
+
+impl SharedPauses {
+    pub(super) fn new(consumers: Arc<Consumers>, directory: &Directory) -> Self {
+        let (instance, has_started) =
+            (directory.instance().to_owned(), directory.is_empty().into());
+        Self { consumers, instance, table: Mutex::default(), has_started }
+    }
+
+    pub(super) fn next_version(&self) -> u64 {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.table().next_version(now.as_millis().try_into().unwrap_or_default())
+    }
+
+    /// Records an operator's action, which `apply` carries out.
+    pub(crate) fn set(
+        &self,
+        target: &Target,
+        stamp: Stamp,
+        apply: impl FnOnce() -> Result<bool, Refusal>,
+    ) -> Result<bool, Refusal> {
+        let mut table = self.table();
+        if table.get(target).is_some_and(|it| it > stamp && it.paused != stamp.paused) {
+            let message = "a later pause or resume has replaced this one";
+            return Err(Refusal::new(StatusCode::CONFLICT, message));
+        }
+        if stamp.paused && !table.has_room(target) {
+            let message = "too many keys and tenants are paused; resume some, or pause a tenant";
+            return Err(Refusal::new(StatusCode::CONFLICT, message));
+        }
+        let changed = apply()?;
+        table.merge(target, stamp);
+        Ok(changed)
+    }
+
+    /// Applies only changes of the table, so that an old resume does not end a pause that the application made.
+    fn learn(&self, entry: &Value) -> Option<()> {
+        let Entry { consumer, kind, name_base64, version, paused } =
+            Entry::deserialize(entry).ok()?;
+        let handle = self.consumers.select(Some(&consumer)).ok()?;
+        let target = Target { consumer, kind, name: STANDARD.decode(name_base64).ok()? };
+        let mut table = self.table();
+        if table.merge(&target, Stamp { version, paused })
+            && let Err(error) = kind.set_paused(handle, target.name.into(), paused)
+        {
+            tracing::warn!(%error, "cannot apply a peer's pause or resume");
+        }
+        Some(())
+    }
+
+    fn is_joining(&self) -> bool {
+        self.consumers.iter().any(|(_, it)| it.health().problems.contains(&HealthProblem::Joining))
+    }
+
+    fn table(&self) -> MutexGuard<'_, PauseTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The route from which peers read the table.
+pub(crate) async fn list_pauses(Extension(pauses): Extension<Arc<SharedPauses>>) -> Json<Value> {
+    let has_started = pauses.has_started.load(Ordering::Acquire);
+    let entries = Vec::from_iter(pauses.table().iter().map(|(target, stamp)| Entry {
+        consumer: target.consumer.clone(),
+        kind: target.kind,
+        name_base64: STANDARD.encode(&target.name),
+        version: stamp.version,
+        paused: stamp.paused,
+    }));
+    let body = json!({"started": has_started, "entries": entries});
+    let instance = pauses.instance.clone();
+    Json(json!(Answer { instance, member: None, partitions: Vec::new(), body }))
+}
+
+/// A thread that reads the tables of the peers until this is dropped.
+pub(super) struct PauseSync {
+    _stop: oneshot::Sender<()>,
+}
+
+impl PauseSync {
+    /// Returns once the first reading has ended.
+    pub(super) fn start(directory: Arc<Directory>, pauses: Arc<SharedPauses>) -> io::Result<Self> {
+        let ((stop, stopped), (report, started)) = (oneshot::channel(), mpsc::channel());
+        let run = async move {
+            learn_at_start(&directory, &pauses).await;
+            _ = report.send(());
+            let repeat = async {
+                loop {
+                    sleep(if pauses.is_joining() { INTERVAL_WHILE_JOINING } else { INTERVAL })
+                        .await;
+                    read_peers(&directory, &pauses).await;
+                }
+            };
+            tokio::select! {
+                _ = stopped => {}
+                () = repeat => {}
+            }
+        };
+        let thread =
+            thread::Builder::new().name("procession-peers".into()).spawn(|| block_on(run))?;
+        if started.recv().is_err() {
+            thread.join().map_err(|_| io::Error::other("its thread panicked"))??;
+        }
+        Ok(Self { _stop: stop })
+    }
+}
+
+/// Repeats while a peer may be running, but none that has the pauses has answered.
+async fn learn_at_start(directory: &Directory, pauses: &SharedPauses) {
+    if pauses.consumers.iter().any(|(_, handle)| !handle.partitions().is_empty()) {
+        tracing::warn!(
+            "paused keys may have run; call `serve` or `router` before running a consumer"
+        );
+    }
+    let mut replicas = Vec::new();
+    let has_learned = |replicas: &[Replica]| replicas.iter().any(|it| it.body["started"] == true);
+    let learn = async {
+        loop {
+            replicas = read_peers(directory, pauses).await;
+            let may_answer = |it: &Replica| matches!(it.state, State::Slow | State::Unresolved);
+            if has_learned(&replicas) || !replicas.iter().any(may_answer) {
+                return;
+            }
+            sleep(INTERVAL_WHILE_JOINING).await;
+        }
+    };
+    _ = timeout(LEARN_WITHIN, learn).await;
+    pauses.has_started.store(true, Ordering::Release);
+    if !has_learned(&replicas) && replicas.iter().any(|it| !it.is_ok()) {
+        let peers = describe_silent(&replicas);
+        tracing::warn!(
+            peers,
+            "no running peer answered, so this replica starts without their pauses"
+        );
+    }
+}
+
+async fn read_peers(directory: &Directory, pauses: &SharedPauses) -> Vec<Replica> {
+    let (target, forwarded) = ("/api/pauses".to_owned(), Forwarded::default());
+    let question = Question { method: "GET", target, forwarded, with_token: true, within: PROMPT };
+    let replicas = directory.ask(question).await;
+    for entry in replicas.iter().flat_map(|it| items(&it.body["entries"])) {
+        pauses.learn(entry);
+    }
+    replicas
+}

@@ -1,0 +1,397 @@
+//! Several replicas, each with its own server, as members of one subscription.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::mpsc;
+use std::thread;
+
+use axum::Router;
+use procession_admin::Admin;
+use procession_core::{ConsumerBuilder, ErrorKind, Policy};
+use procession_memory::MemoryLog;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+
+use crate::mounted;
+use crate::support::{App, BEARER, Client, TOKEN, block_on, wait_until};
+
+/// A port that refuses connections until a server binds it. Only Linux lets it stay reserved meanwhile.
+struct Port {
+    address: String,
+    _reserved: Option<TcpSocket>,
+}
+
+impl Port {
+    fn new() -> Self {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        Self { address, _reserved: cfg!(target_os = "linux").then_some(socket) }
+    }
+}
+
+/// A log with four partitions, and the addresses of its replicas.
+struct Site {
+    log: MemoryLog,
+    ports: [Port; 2],
+}
+
+struct Replica {
+    app: App,
+    client: Client,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self { log: MemoryLog::new(4), ports: [Port::new(), Port::new()] }
+    }
+
+    fn member(&self, name: &str) -> ConsumerBuilder {
+        let builder = self.log.subscribe("billing").member_name(name).on_exhausted(Policy::Block);
+        builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()))
+    }
+
+    fn start(&self, at: usize) -> Replica {
+        self.start_with(at, |admin| {
+            admin.token(TOKEN).peers(self.ports.iter().map(|it| &it.address))
+        })
+    }
+
+    fn start_with(&self, at: usize, configure: impl FnOnce(Admin) -> Admin) -> Replica {
+        let serve = |admin| Client::of(configure(admin).serve(&self.ports[at].address).unwrap());
+        let (app, client) = App::start_after(&self.log, self.member(["a", "b"][at]), serve);
+        Replica { app, client }
+    }
+
+    fn start_both(&self) -> [Replica; 2] {
+        balanced([self.start(0), self.start(1)])
+    }
+}
+
+fn balanced(replicas: [Replica; 2]) -> [Replica; 2] {
+    wait_until(|| replicas.iter().all(|it| it.app.handle.partitions().len() == 2));
+    replicas
+}
+
+impl Replica {
+    /// A key of one of its partitions.
+    fn key(&self, prefix: &str) -> String {
+        let is_owned = |key: &String| self.explain(&format!("{key}&local=true"))["state"] == "idle";
+        (0..).map(|number| format!("{prefix}{number}")).find(is_owned).unwrap()
+    }
+
+    fn explain(&self, key: &str) -> Value {
+        self.client.get(&format!("/api/explain?key={key}")).ok()["groups"][0].take()
+    }
+
+    fn view(&self) -> Value {
+        self.client.get("/api/subscription").ok()
+    }
+
+    fn paused_keys(&self) -> Value {
+        self.client.get("/api/status").ok()["paused_groups"].take()
+    }
+
+    /// Returns once it has left, and has run nothing.
+    fn stop(self) {
+        block_on(self.app.handle.shutdown());
+        self.app.wait_for_handled(&[]);
+    }
+}
+
+fn column(rows: &Value, field: &str) -> Value {
+    rows.as_array().unwrap().iter().map(|row| row[field].clone()).collect()
+}
+
+/// The state of the replica with this address or member name.
+fn state<'a>(answer: &'a Value, name: &str) -> &'a Value {
+    let replicas = answer["replicas"].as_array().unwrap();
+    &replicas.iter().find(|it| it["address"] == name || it["member"] == name).unwrap()["state"]
+}
+
+/// A server that reports the head of each request, and answers it with `response` or never.
+fn mock(response: Option<String>) -> (String, mpsc::Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, (report, heads)) = (listener.local_addr().unwrap(), mpsc::channel());
+    thread::spawn(move || {
+        let mut open = Vec::new();
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head = Vec::from_iter(lines.take_while(|it| !it.is_empty())).join("\n");
+            // As in every version before peers.
+            let is_unknown = head.starts_with("GET /api/pauses");
+            _ = report.send(head);
+            match &response {
+                _ if is_unknown => _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\n\r\n"),
+                Some(response) => _ = stream.write_all(response.as_bytes()),
+                None => open.push(stream),
+            }
+        }
+    });
+    (address.to_string(), heads)
+}
+
+#[test]
+fn any_replica_finds_and_releases_a_key_of_another() {
+    let site = Site::new();
+    let [a, b] = site.start_both();
+    let key = b.key("acme/");
+    b.app.send(&key, "bad secret");
+    wait_until(|| b.app.handle.counts().groups_blocked == 1);
+
+    let view = a.view();
+    assert_eq!([&view["complete"], &view["health"]["ready"]], [true, true]);
+    assert_eq!(column(&view["replicas"], "member"), json!(["a", "b"]));
+    assert_eq!(column(&view["partitions"], "known"), json!([true, true, true, true]));
+    assert_eq!([&view["blocked"][0]["key"], &view["blocked"][0]["owner"]], [&key, "b"]);
+    assert_eq!(
+        (&view["groups"]["blocked"], &view["tenants"][0]["name"]),
+        (&json!(1), &json!("acme"))
+    );
+    let group = a.explain(&key);
+    assert_eq!([&group["state"], &group["owner"]], ["blocked", "b"]);
+
+    let with_payload = format!("/api/explain?key={key}&payload=true");
+    a.client.get(&with_payload).refused(401, "needs the token");
+    assert!(a.client.request("GET", &with_payload, &[BEARER]).body.contains("bad secret"));
+    let release = format!("/api/release?key={key}");
+    a.client.request("POST", &release, &[]).refused(401, "needs the token");
+    b.app.fix();
+    assert_eq!(a.client.post(&release).ok()["changed"], true);
+    b.app.wait_for_handled(&["bad secret"]);
+}
+
+#[test]
+fn a_tenant_of_two_replicas_is_listed_once() {
+    let site = Site::new();
+    let replicas = site.start_both();
+    replicas.iter().for_each(|it| it.app.send(it.key("acme/"), "bad"));
+    wait_until(|| replicas[0].view()["groups"]["blocked"] == 2);
+    let tenants = &replicas[0].view()["tenants"];
+    assert_eq!([column(tenants, "groups"), column(tenants, "members")], [json!([2]), json!([2])]);
+}
+
+#[test]
+fn pauses_of_keys_and_tenants_survive_a_rolling_restart() {
+    let site = Site::new();
+    let [a, b] = site.start_both();
+    let keys = [b.key("order-"), a.key("acme/")];
+    for selector in [&format!("key={}", keys[0]), "tenant=acme"] {
+        for changed in [true, false] {
+            let answer = a.client.post(&format!("/api/pause?{selector}")).ok();
+            assert_eq!([&answer["changed"], &answer["complete"]], [changed, true]);
+        }
+    }
+    keys.iter().for_each(|key| a.app.send(key, "held"));
+    let wait_for_pauses = |it: &Replica| {
+        wait_until(|| keys.iter().all(|key| it.explain(key)["state"] == "paused"));
+    };
+    a.stop();
+    wait_for_pauses(&b);
+    let a = site.start(0);
+    b.stop();
+    wait_for_pauses(&a);
+    let b = site.start(1);
+    a.stop();
+    wait_for_pauses(&b);
+    b.app.wait_for_handled(&[]);
+
+    // The other peer is down and no member, so it is not needed.
+    b.client.post(&format!("/api/resume?key={}", keys[0])).ok();
+    b.app.wait_for_handled(&["held"]);
+    b.client.post("/api/resume?tenant=acme").ok();
+    b.app.wait_for_handled(&["held", "held"]);
+}
+
+#[test]
+fn a_mounted_router_has_the_pauses_before_it_returns_and_is_a_peer_under_its_prefix() {
+    let site = Site::new();
+    let a = site.start(0);
+    a.client.post("/api/pause?key_hex=ff").ok();
+    let consumer = site.member("b").build().unwrap();
+    let by_name = site.ports[0].address.replace("127.0.0.1", "localhost");
+    let router = Admin::new(consumer.handle()).token(TOKEN).peers([by_name]).router().unwrap();
+    assert!(!consumer.handle().pause_group(vec![0xff]), "it is paused already");
+
+    let mounted = mounted::serve(Router::new().nest_service("/ops", router));
+    let view = mounted.request("GET", "/ops/api/subscription", &[BEARER]).ok();
+    assert_eq!(column(&view["replicas"], "member"), json!(["b", "a"]));
+    // The router needs the token for reads, and a caller without it does not get it from a peer.
+    let peer = format!("127.0.0.1:{}", mounted.port);
+    let open = Client::serve(a.app.admin().token(TOKEN).peers([format!("http://{peer}/ops/")]));
+    assert_eq!(state(&open.get("/api/subscription").ok(), &peer), "unauthorized");
+    assert_eq!(state(&open.request("GET", "/api/subscription", &[BEARER]).ok(), &peer), "ok");
+}
+
+#[test]
+fn a_replica_that_missed_a_resume_learns_it_and_does_not_undo_it() {
+    let site = Site::new();
+    let a = site.start(0);
+    a.client.post("/api/pause?key=old").ok();
+    // It can ask, but serves at an address that is no peer. It never joins, so it asks often.
+    let consumer = site.member("b").build().unwrap();
+    let admin = Admin::new(consumer.handle()).token(TOKEN);
+    let b = Client::serve(admin.peers([&site.ports[0].address]));
+    let paused_keys = || b.get("/api/status").ok()["paused_groups"].take();
+    assert_eq!(paused_keys(), json!(["old"]));
+    let stale = b.get("/api/pauses").body;
+    a.client.post("/api/resume?key=old").ok();
+    a.client.post("/api/pause?key=new").ok();
+    wait_until(|| paused_keys() == json!(["new"]));
+
+    let stale = Router::new().route("/api/pauses", axum::routing::get(async || stale));
+    let peers =
+        [site.ports[0].address.clone(), format!("127.0.0.1:{}", mounted::serve(stale).port)];
+    assert_eq!(site.start_with(1, |it| it.token(TOKEN).peers(peers)).paused_keys(), json!(["new"]));
+}
+
+#[test]
+fn a_partition_is_paused_at_its_owner_and_a_consumer_everywhere() {
+    let site = Site::new();
+    let [a, b] = site.start_both();
+    let number = b.app.handle.partitions()[0].number();
+    assert_eq!(a.client.post(&format!("/api/pause?partition={number}")).ok()["changed"], true);
+    assert_eq!(b.client.get("/api/status").ok()["partitions"][0]["paused"], true);
+    a.client.post("/api/pause?partition=7").refused(404, "no member owns partition 7");
+    a.client.post("/api/pause?kye=a").refused(400, "unknown field");
+    a.client.post("/api/pause").ok();
+    a.client.post("/api/resume?local=true").ok();
+    assert_eq!([&a, &b].map(|it| it.app.handle.is_paused()), [false, true]);
+    assert_eq!(column(&a.view()["health"]["problems"], "member"), json!(["b"]));
+}
+
+#[test]
+fn a_seek_moves_the_partitions_of_all_replicas() {
+    let site = Site::new();
+    let [a, b] = site.start_both();
+    b.app.send(b.key("order-"), "1");
+    b.app.wait_for_handled(&["1"]);
+    let answer = a.client.post("/api/seek?to=-1h&execute=true").ok();
+    assert_eq!(column(&answer["partitions"], "moved"), json!([true, true, true, true]));
+    b.app.wait_for_handled(&["1", "1"]);
+}
+
+#[test]
+fn an_action_that_misses_the_owner_fails_and_its_partitions_are_unknown() {
+    let site = Site::new();
+    let [a, b] = site.start_both();
+    let (key, partition) = (b.key("order-"), b.app.handle.partitions()[0].number());
+    drop(b.client);
+
+    let view = a.view();
+    assert_eq!([&view["complete"], &view["health"]["ready"]], [false, false]);
+    assert_eq!(
+        [state(&view, &site.ports[1].address), state(&view, "b")],
+        ["unreachable", "not_asked"]
+    );
+    let unknown = &view["partitions"][partition as usize];
+    assert_eq!((&unknown["known"], &unknown["owner"]), (&json!(false), &json!("b")));
+    let explained = a.client.get(&format!("/api/explain?key={key}")).ok();
+    assert_eq!(explained["complete"], false);
+    assert!(explained["warning"].as_str().unwrap().contains("owner b did not answer"));
+    for action in ["pause", "resume", "release"] {
+        a.client
+            .post(&format!("/api/{action}?key={key}"))
+            .refused(502, "owner b has not confirmed");
+    }
+    a.client.post(&format!("/api/pause?partition={partition}")).refused(502, "did not confirm");
+    a.client.post("/api/seek?to=latest&execute=true").refused(502, "not all partitions");
+}
+
+#[test]
+fn without_peers_a_replica_names_the_owner() {
+    let site = Site::new();
+    let [a, b] = balanced([0, 1].map(|at| site.start_with(at, |admin| admin.token(TOKEN))));
+    let pause = format!("/api/pause?key={}", b.key("order-"));
+    let answer = a.client.post(&pause).ok();
+    assert_eq!((&answer["complete"], &answer["owner"]), (&json!(false), &json!("b")));
+    assert!(answer["warning"].as_str().unwrap().contains("the member b owns the key"));
+    assert_eq!(b.paused_keys(), json!([]));
+    assert_eq!(b.client.post(&pause).ok(), json!({"changed": true, "complete": true}));
+    assert_eq!(a.client.post("/api/pause?tenant=acme").ok()["complete"], false);
+    let view = a.view();
+    assert_eq!((&view["complete"], state(&view, "b")), (&json!(false), &json!("not_asked")));
+}
+
+#[test]
+fn a_peer_that_is_slow_older_redirecting_or_has_another_token_is_shown_as_such() {
+    let site = Site::new();
+    let _other = site.start_with(1, |admin| admin.token("another"));
+    let (elsewhere, redirected) = mock(None);
+    let refusal = r#"{"error":"Failed to deserialize query string: local: unknown field `local`"}"#;
+    let older = mock(Some(format!("HTTP/1.1 400 Bad Request\r\n\r\n{refusal}"))).0;
+    let moved =
+        mock(Some(format!("HTTP/1.1 307 Moved\r\nlocation: http://{elsewhere}/\r\n\r\n"))).0;
+    let expected = [
+        (mock(None).0, "slow"),
+        (older, "older_version"),
+        (moved, "failed"),
+        (site.ports[1].address.clone(), "unauthorized"),
+    ];
+    let a = site.start_with(0, |it| it.token(TOKEN).peers(expected.iter().map(|it| &it.0)));
+    let (view, pause) = thread::scope(|scope| {
+        let pause = scope.spawn(|| a.client.post("/api/pause?key=a"));
+        (a.client.request("GET", "/api/subscription", &[BEARER]).ok(), pause.join().unwrap())
+    });
+    pause.refused(502, "another token");
+    for (address, wanted) in &expected {
+        assert_eq!([state(&view, address), state(&pause.json(), address)], [wanted, wanted]);
+    }
+    assert_eq!(view["health"]["ready"], false);
+    assert!(redirected.try_recv().is_err());
+}
+
+#[test]
+fn a_request_runs_once_in_each_replica_and_is_not_forwarded_again() {
+    let (site, (report, reported)) = (Site::new(), mpsc::channel());
+    let (third, heads) = mock(Some("HTTP/1.1 500 Error\r\n\r\n".to_owned()));
+    let start = |at: usize, more: Option<&String>| {
+        let (report, peers) = (report.clone(), site.ports.iter().map(|it| &it.address).chain(more));
+        site.start_with(at, |it| {
+            it.token(TOKEN).peers(peers).on_action(move |_| _ = report.send(at))
+        })
+    };
+    let (a, _b) = (start(0, None), start(1, Some(&third)));
+    a.client.post("/api/pause?key=a").ok();
+    assert_eq!(Vec::from_iter(reported.try_iter()), [0, 1]);
+    assert!(heads.try_iter().all(|head| head.starts_with("GET /api/pauses")));
+    let as_peer = r#"procession-forwarded: {"by":"x"}"#;
+    a.client.request("POST", "/api/pause", &[as_peer]).refused(401, "needs the token");
+    a.client.request("POST", "/api/pause", &[as_peer, BEARER, "Host: a.test"]).refused(403, "Host");
+}
+
+#[test]
+fn a_pause_reaches_only_the_selected_consumer_of_each_replica() {
+    let (site, other) = (Site::new(), MemoryLog::new(1));
+    let audits = [0, 1].map(|_| App::start(&other, other.subscribe("audit")));
+    let [a, b] = [0, 1].map(|at| {
+        let peers = site.ports.iter().map(|it| &it.address);
+        site.start_with(at, |it| it.consumer(audits[at].handle.clone()).token(TOKEN).peers(peers))
+    });
+    a.client.post("/api/pause?key=a").refused(400, "set `consumer`");
+    a.client.post("/api/pause?key=a&consumer=audit").ok();
+    assert_eq!(b.client.get("/api/status?consumer=audit").ok()["paused_groups"], json!(["a"]));
+    assert_eq!(
+        (&a.view()["consumer"], &a.view()["paused_groups"]),
+        (&json!("billing"), &json!([]))
+    );
+}
+
+#[test]
+fn invalid_peers_are_refused_at_the_start() {
+    let app = App::parking();
+    for peer in [
+        "",
+        "localhost",
+        ":1",
+        "https://localhost:1",
+        "u:secret@localhost:1",
+        "localhost:1/?a",
+        "localhost:x",
+    ] {
+        let error = app.admin().peers([peer]).router().unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Config, "{peer}");
+        assert!(!error.to_string().contains("secret"));
+    }
+}
