@@ -21,8 +21,8 @@
 //! and the same `PROCESSION_ADMIN_TOKEN`. Start all but one with `--no-traffic`.
 //!
 //! At Ctrl-C, or after `--seconds N`, it prints how many records were skipped, duplicated or
-//! reordered. `scripts/check-page --screenshot docs/admin.png` uses the page in headless Chromium,
-//! and saves the picture for the manual.
+//! reordered. `scripts/check-page` uses the page in headless Chromium. With
+//! `--replicas --screenshot docs/admin.png`, it saves the picture for the manual.
 
 mod archive;
 mod causes;

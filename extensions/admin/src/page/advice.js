@@ -8,7 +8,7 @@ const STATES = {
   idle: ["Idle", "good", "It has no unfinished record. If you expected one, check the key and the producer's partitioner."],
   not_fetched: ["Not fetched", "warn", "Its next record has not been read from the log yet."],
   behind_transaction: ["Behind a transaction", "warn", "Its next record cannot be read until a Kafka producer commits or aborts an open transaction."],
-  not_owned: ["Not owned", "", "This member does not own its partition. Open the page of the member that does."],
+  not_owned: ["Not owned", "", "Only the member that owns its partition knows its state."],
   unknown: ["Not found", "", "It has no unfinished record in the part of the log that could be searched."],
   ready: ["Ready", "accent", "It waits for a concurrency slot. If that lasts, raise the concurrency or add members."],
   running: ["Running", "accent", "Its handler is running."],
@@ -34,6 +34,15 @@ const TENANT_STATES = {
   limited: ["At its limit", "warn"],
   paused: ["Paused", "warn"],
   circuit_open: ["Circuit open", "bad"],
+};
+
+// By the `state` of a peer that gave no status.
+const REPLICA_STATES = {
+  unreachable: "Unreachable",
+  slow: "Slow",
+  older_version: "Older version",
+  unauthorized: "Unauthorized",
+  failed: "Failed",
 };
 
 // By the `kind` of a health problem.

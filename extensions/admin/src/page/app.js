@@ -3,11 +3,13 @@
 const POLL_MS = 1000;
 const LETTERS_MS = 30000;
 const LETTERS_LIMIT = 50;
+const TAB_ROWS_MAX = 20;
 // The page is served with or without a trailing slash, under any prefix.
 const API = `${location.origin}${location.pathname.replace(/\/?$/, "/")}api/`;
 
 let token = sessionStorage.getItem(API);
-let consumer = new URLSearchParams(location.hash.slice(1)).get("consumer") ?? undefined;
+let consumer;
+// The view of all replicas, or null until the selected consumer has answered.
 let status = null;
 let samples = [];
 let tab = "attention";
@@ -20,7 +22,7 @@ let explained = null;
 async function request(method, route, params = {}, bearer = token) {
   const query = new URLSearchParams(Object.entries({ consumer, ...params }).filter(([, value]) => value !== undefined));
   const headers = bearer ? { Authorization: `Bearer ${bearer}` } : {};
-  const signal = AbortSignal.timeout(route === "status" ? 10000 : 35000);
+  const signal = AbortSignal.timeout(["status", "subscription"].includes(route) ? 10000 : 35000);
   const response = await fetch(`${API}${route}?${query}`, { method, headers, signal });
   const body = await response.json().catch(() => ({}));
   if (response.ok) return body;
@@ -80,10 +82,11 @@ async function act(label, route, params, warning) {
   if (!(await confirmAction(label, warning))) return;
   try {
     const answer = await request("POST", route, params);
-    if ("changed" in answer) toast(`${label}: ${answer.changed ? "done" : "nothing changed"}.`);
+    if (answer.warning) toast(`${label}: ${answer.warning}.`, "warn");
+    else if ("changed" in answer) toast(`${label}: ${answer.changed ? "done" : "nothing changed"}.`);
     else toast(`${label}: requested for ${plural(answer.dead_letters, "record")}.`);
   } catch (error) {
-    toast(`${label} failed: ${error.message}`, "bad");
+    toast(`${label} ${error.body?.complete === false ? "is incomplete" : "failed"}: ${error.message}`, "bad");
   }
   letters.signature = null;
 }
@@ -138,17 +141,18 @@ function keyLink(key) {
 
 function renderHeader() {
   const { live, ready, problems } = status.health;
-  const [text, tone] = ready ? ["Ready", "good"] : live ? ["Not ready", "warn"] : ["Not live", "bad"];
+  const [text, tone] = !live ? ["Not live", "bad"] : !status.complete ? ["Partial view", "warn"] : ready ? ["Ready", "good"] : ["Not ready", "warn"];
   Object.assign(byId("health"), { textContent: text, className: `badge ${tone}` });
   document.title = `${status.consumer}: ${text.toLowerCase()} · procession`;
   show(byId("consumer"), status.consumers.map((name) => html("option", { value: name, selected: name === status.consumer }, name)));
   byId("consumer").disabled = status.consumers.length === 1;
   byId("unlock").hidden = status.actions !== "need_token";
   const isPaused = problems.some((problem) => problem.kind === "paused");
-  show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, " consumer", {}));
-  show(byId("problems"), problems.map(({ kind, error, remedy }) => {
+  const partial = status.warning && html("p", { class: "problem warn" }, `Keys and figures may be missing: ${visible(status.warning)}.`);
+  show(byId("consumer-actions"), status.actions === "disabled" ? badge("Read-only") : pauseButton(isPaused, status.peers ? " all replicas" : " consumer", {}));
+  show(byId("problems"), partial, problems.map(({ kind, error, remedy, member }) => {
     const cause = kind === "circuit_open" ? status.circuit_error : error;
-    return html("p", { class: `problem ${ready ? "warn" : tone}` }, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Last error: ${visible(cause)}`);
+    return html("p", { class: `problem ${ready ? "warn" : tone}` }, hasSeveralReplicas() && `${visible(member)}: `, PROBLEMS[kind] ?? kind, remedy && ` Remedy: ${remedy}.`, cause && ` Last error: ${visible(cause)}`);
   }));
 }
 
@@ -163,9 +167,9 @@ function renderTiles() {
     byId("tiles"),
     tile("Records per second", count(sample.done), `${count(counters.records_done)} since the start`),
     tile("Unfinished records", count(sample.unfinished), `${Math.round(budget * 100)} % of the budget in use`),
-    tile("Oldest unfinished", duration(oldest), `in ${plural(partitions.length, "partition")}`, oldest >= SLOW_SECONDS && "warn"),
+    tile("Oldest unfinished", duration(oldest), `in ${plural(partitions.filter((it) => it.known).length, "partition")}`, oldest >= SLOW_SECONDS && "warn"),
     tile("Running turns", `${count(usage.turns)} / ${count(usage.turns_max)}`, `${plural(groups.active, "key")}, ${count(groups.isolated)} isolated`),
-    tile("Stuck keys", count(stuck), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked`, stuck > 0 && "bad"),
+    tile("Stuck keys", count(stuck) + (status.complete ? "" : "+"), `${count(groups.parked)} parked, ${count(groups.blocked)} blocked`, stuck > 0 && "bad"),
     tile("Dead letters", count(sum(partitions, "dead_letters")), `${count(counters.records_redriven)} redriven since the start`),
   );
 }
@@ -193,11 +197,13 @@ function groupsNeedingAttention() {
 }
 
 function noAttentionNote() {
+  if (!status.complete) return "None in the members that answered. Search for a key to find its owner.";
   if (status.groups.parked > 0 && !letters.error) return "Listing the parked keys…";
   return status.health.problems.length === 0 ? "No key is parked, blocked, failing or behind." : "No single key is at fault. See the problem at the top of the page.";
 }
 
 function renderGroups() {
+  if (!status) return;
   const attention = groupsNeedingAttention();
   const tabs = { attention: `Need attention (${attention.length})`, hottest: "Hottest", most_backlogged: "Most backlogged", slowest: "Slowest", oldest: "Oldest" };
   const select = (name) => () => {
@@ -206,7 +212,7 @@ function renderGroups() {
   };
   show(byId("tabs"), Object.entries(tabs).map(([name, label]) => button(label, name, select(name), { "aria-pressed": `${name === tab}` })));
   show(byId("group-actions"), letters.total > 1 && actionButton("Redrive all", "redrive", { all: true }));
-  const rows = tab === "attention" ? attention : status[tab];
+  const rows = tab === "attention" ? attention : status[tab].slice(0, TAB_ROWS_MAX);
   const rate = (group) => status.hottest.find((it) => it.partition === group.partition && keyHex(it.key) === keyHex(group.key))?.records_per_second;
   const hasSeveralLogs = new Set(status.partitions.map((it) => it.log)).size > 1;
   showTable(byId("groups"), [
@@ -214,6 +220,7 @@ function renderGroups() {
     ...(rows.some((it) => it.tenant != null) ? [["Tenant", "name", (it) => it.tenant != null && tenantText(it.tenant)]] : []),
     ["State", "", (it) => [badge(...describeGroup(it)), it.isolated && badge("Isolated")]],
     ["Partition", "number", (it) => count(it.partition) + (hasSeveralLogs && it.log ? ` of ${it.log}` : "")],
+    ...(hasSeveralReplicas() ? [["Owner", "name", (it) => memberName(it.owner ?? ownerOf(it.partition))]] : []),
     tab === "slowest"
       ? ["Running for", "number", (it) => duration(it.state_age)]
       : ["Waiting for", "number", (it) => duration(it.head?.age), "The age of its first unfinished record"],
@@ -247,12 +254,13 @@ function renderTenants() {
     ["", "", (it) => tenantButton(it.name)],
   ], rows);
   const total = Object.values(status.tenant_counts).reduce((a, b) => a + b, 0);
-  byId("tenants-note").textContent = total > status.tenants.length ? `Showing ${status.tenants.length} of ${count(total)} tenants with unfinished records.` : "";
+  byId("tenants-note").textContent = total > sum(status.tenants, "members") ? "More tenants have unfinished records. Each member lists ten, first those that wait." : "";
 }
 
 function renderPartitions() {
   const age = (it) => html("span", { class: it.oldest_age >= SLOW_SECONDS && "toned warn" }, duration(it.oldest_age));
   const flags = (it) => [
+    !it.known && badge("Unknown", "warn"),
     it.paused && badge("Paused", "warn"),
     it.blocked && badge("Blocked by lagging keys", "bad"),
     it.draining && badge("Draining"),
@@ -264,25 +272,17 @@ function renderPartitions() {
   showTable(byId("partitions"), [
     ["Log", "name", (it) => html("span", { title: it.log }, it.log)],
     ["Partition", "number", (it) => count(it.partition)],
+    ["Owner", "name", (it) => memberName(it.owner)],
     ["Committed", "number", (it) => count(it.committed)],
     ["End", "number", (it) => count(it.end)],
     ["Committed lag", "number", (it) => count(it.lag), "From the committed offset to the end. One stuck record makes it grow"],
     ["Unfinished", "number", (it) => count(it.unfinished), "Records that have not finished, without the backlog of isolated keys"],
     ["Oldest unfinished", "number", age],
-    ["Last commit", "number", (it) => `${duration(it.commit_age)} ago`],
+    ["Last commit", "number", (it) => (it.known ? `${duration(it.commit_age)} ago` : UNKNOWN)],
     ["", "wide", flags],
-    ["", "", (it) => pauseButton(it.paused, "", { log: it.log, partition: it.partition })],
+    ["", "", (it) => it.known && pauseButton(it.paused, "", { log: it.log, partition: it.partition })],
   ], status.partitions);
-  byId("partitions-note").textContent = status.partitions.length ? "" : "This member owns no partitions.";
-}
-
-function renderMembers() {
-  byId("members-card").hidden = status.members.length === 0;
-  showTable(byId("members"), [
-    ["Process", "number", (it) => String(it.process)],
-    ["Lease left", "number", (it) => duration(it.lease_left), "Until it loses its partitions, unless it renews the lease"],
-    ["Partitions", "wide", (it) => it.partitions.join(", ") || "none"],
-  ], status.members);
+  byId("partitions-note").textContent = status.partitions.length ? "" : "No partition has an owner.";
 }
 
 function renderWorkers() {
@@ -299,9 +299,9 @@ function renderWorkers() {
 function renderExplained() {
   byId("explained").hidden = !explained;
   if (!explained || !status) return;
-  const { key, groups, error } = explained;
+  const { key, groups, error, warning } = explained;
   const message = html("p", { class: error ? "toned bad" : "muted" }, error ? `Cannot explain ${keyText(key)}: ${visible(error)}` : "Searching…");
-  show(byId("explanation"), groups && !error ? groups.map(explanation) : message);
+  show(byId("explanation"), groups && !error ? [warning && html("p", { class: "toned warn" }, `Not fully known: ${visible(warning)}.`), ...groups.map(explanation)] : message);
 }
 
 function barrierText({ partition, offset, all_below, parked }) {
@@ -315,6 +315,7 @@ function explanation(group) {
     group.tenant != null && ["Tenant", tenantText(group.tenant)],
     ["Log", group.log],
     ["Partition", count(group.partition)],
+    group.owner != null && ["Owner", visible(group.owner)],
     group.head && ["First unfinished offset", count(group.head.offset)],
     group.head && ["Age of that record", duration(group.head.age)],
     group.state_age != null && ["In this state for", duration(group.state_age)],
@@ -346,12 +347,13 @@ function explanation(group) {
 
 function addSample(previous) {
   const [at, last] = [Date.now() / 1000, samples.at(-1)];
+  // Only a replica that answered twice has a rate. Its counters decrease when its process restarts.
   const rate = (field) => {
-    const growth = last && status.counters[field] - previous.counters[field];
-    // A counter decreases when the process restarts.
-    return growth >= 0 && at > last.at ? growth / (at - last.at) : null;
+    const before = (replica) => previous?.replicas.find((it) => it.address === replica.address && it.member === replica.member);
+    const growths = status.replicas.map((it) => it.counters?.[field] - before(it)?.counters?.[field]).filter((growth) => growth >= 0);
+    return growths.length > 0 && at > last?.at ? growths.reduce((a, b) => a + b) / (at - last.at) : null;
   };
-  const lag = status.partitions.some((it) => it.lag === null) ? null : sum(status.partitions, "lag");
+  const lag = status.partitions.some((it) => it.lag == null) ? null : sum(status.partitions, "lag");
   const sample = { at, done: rate("records_done"), failed: rate("turns_failed"), lag, unfinished: sum(status.partitions, "unfinished") };
   samples = [...samples.filter((it) => at - it.at <= HISTORY_SECONDS), sample];
 }
@@ -359,17 +361,18 @@ function addSample(previous) {
 // Listing reads the whole dead-letter log, so it is repeated only if the status suggests a change, or rarely.
 async function refreshLetters() {
   const mine = letters;
+  const isLive = status.replicas[0].health.live;
   const signature = `${status.groups.parked} ${sum(status.partitions, "dead_letters")}`;
   const isRedriving = mine.groups.some((group) => group.redrive_requested);
   const isCurrent = mine.signature === signature && !mine.error && !isRedriving && Date.now() - mine.at < LETTERS_MS;
-  if (isCurrent || !status.health.live) return;
+  if (isCurrent || !isLive) return;
   mine.signature = signature;
   if (await load(mine, "dead-letters", { limit: LETTERS_LIMIT })) renderGroups();
   else mine.signature = null;
 }
 
 async function refreshExplained() {
-  if (explained && (await load(explained, "explain", { ...keyParams(explained.key), payload: token ? true : undefined }))) renderExplained();
+  if (status && explained && (await load(explained, "explain", { ...keyParams(explained.key), payload: token ? true : undefined }))) renderExplained();
 }
 
 // Stores an answer or its `error` in `target`, and returns whether it asked. These requests can read a log, so
@@ -380,33 +383,50 @@ async function load(target, route, params) {
   target.next = Infinity;
   const answer = await request("GET", route, params).catch((error) => ({ error: error.message }));
   const at = Date.now();
-  Object.assign(target, { error: null, at, next: at + Math.min(9 * (at - started), LETTERS_MS) }, answer);
+  Object.assign(target, { error: null, warning: null, at, next: at + Math.min(9 * (at - started), LETTERS_MS) }, answer);
   return true;
 }
 
-// The fragment makes a search a link: #key=case-7 or #key_hex=ff00.
+// The fragment makes a search a link: #key=case-7, #key_hex=ff00 or #consumer=billing&key=case-7.
 function search(key) {
   explained = key === null ? null : { key };
   byId("key").value = key?.hex ?? key ?? "";
   byId("hex").checked = key?.hex !== undefined;
-  const fragment = new URLSearchParams({ ...(consumer && { consumer }), ...(explained && keyParams(key)) });
-  history.replaceState(null, "", `#${fragment}`);
+  writeFragment();
   renderExplained();
   if (explained) byId("explained").scrollIntoView({ block: "nearest" });
   refreshExplained();
 }
 
+function writeFragment() {
+  const fragment = new URLSearchParams({ ...(consumer && { consumer }), ...(explained && keyParams(explained.key)) });
+  history.replaceState(null, "", `#${fragment}`);
+}
+
+// Nothing of the previous consumer stays, so that no button acts on it.
+function selectConsumer(name) {
+  if (name === consumer) return;
+  [consumer, status, samples, letters] = [name, null, [], { total: 0, groups: [] }];
+  document.body.classList.add("unloaded");
+  show(byId("consumer-actions"));
+}
+
 function searchFromFragment() {
   const fragment = new URLSearchParams(location.hash.slice(1));
-  const key = fragment.has("key_hex") ? { hex: fragment.get("key_hex") } : fragment.get("key");
-  if (key !== null) search(key);
+  selectConsumer(fragment.get("consumer") ?? consumer);
+  search(fragment.has("key_hex") ? { hex: fragment.get("key_hex") } : fragment.get("key"));
 }
 
 async function refresh() {
   const [asked, previous] = [consumer, status];
-  const answer = await request("GET", "status");
-  if (asked !== consumer) return;
+  const answer = await request("GET", "subscription");
+  if (asked !== consumer || previous !== status) return;
   status = answer;
+  // The other routes need the name if there are several consumers.
+  if (consumer === undefined && status.consumers.length > 1) {
+    consumer = status.consumer;
+    writeFragment();
+  }
   document.body.classList.remove("unloaded");
   addSample(previous);
   for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderTenants, renderPartitions, renderMembers, renderWorkers, renderExplained, ...panels]) render();
@@ -424,7 +444,11 @@ async function poll() {
     Object.assign(byId("health"), { textContent: isLocked ? "Locked" : "Unreachable", className: "badge bad" });
     show(byId("problems"), html("p", { class: "problem bad" }, isLocked ? "This page needs the admin token. Choose Enter token." : `Cannot get the status; retrying. ${error.message}`));
     // The consumer in the link does not exist.
-    if (error.status === 404) consumer = undefined;
+    if (error.status === 404 && consumer !== undefined) {
+      toast(error.message, "bad");
+      selectConsumer(undefined);
+      search(null);
+    }
     if (isLocked) byId("unlock").hidden = false;
   }
   setTimeout(poll, POLL_MS);
@@ -437,7 +461,7 @@ byId("search").onsubmit = (event) => {
 };
 byId("close-explained").onclick = () => search(null);
 byId("consumer").onchange = (event) => {
-  [consumer, samples, letters] = [event.target.value, [], { total: 0, groups: [] }];
+  selectConsumer(event.target.value);
   search(explained?.key ?? null);
 };
 byId("unlock").onclick = () => askForToken("It is kept until you close this tab.");

@@ -6,7 +6,7 @@ const compactFormat = new Intl.NumberFormat("en", { notation: "compact", maximum
 const count = (value) => (value == null ? UNKNOWN : Math.round(value).toLocaleString("en"));
 const compact = (value) => compactFormat.format(value);
 const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
-const sum = (items, field) => items.reduce((total, item) => total + item[field], 0);
+const sum = (items, field) => items.reduce((total, item) => total + (item[field] ?? 0), 0);
 
 function duration(seconds) {
   if (seconds == null) return UNKNOWN;

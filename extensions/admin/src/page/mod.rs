@@ -16,6 +16,7 @@ const SCRIPT: &str = concat!(
     include_str!("dom.js"),
     include_str!("chart.js"),
     include_str!("advice.js"),
+    include_str!("members.js"),
     include_str!("seek.js"),
     include_str!("app.js"),
 );
