@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use procession::admin::{self, Admin};
-use procession::{BoxError, CircuitBreaker, Policy, Producer};
+use procession::{BoxError, CircuitBreaker, ConsumerBuilder, Policy, Producer};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -123,13 +123,14 @@ async fn run(args: Args) -> Result<(), BoxError> {
         .drain_within(Duration::from_secs(2))
         .build()?;
     let token = std::env::var("PROCESSION_ADMIN_TOKEN").unwrap_or_else(|_| random_token());
-    let mut admin = Admin::new(consumer.handle()).token(&token).peers(&args.peer);
-    if let Some(audit) = logs.audit {
-        let audit = audit.build()?;
-        admin = admin.consumer(audit.handle());
+    let audit = logs.audit.map(ConsumerBuilder::build).transpose()?;
+    let admin = Admin::new(consumer.handle()).token(&token).peers(&args.peer);
+    let admin = audit.iter().fold(admin, |admin, it| admin.consumer(it.handle()));
+    // This learns the pauses of the peers, so it precedes running the consumers.
+    let server = admin.serve(&args.admin)?;
+    if let Some(audit) = audit {
         tokio::spawn(audit.run(|_| async { Ok::<_, BoxError>(()) }));
     }
-    let server = admin.serve(&args.admin)?;
     println!("admin: {}\ntoken: {token}\nsubscription: {SUBSCRIPTION}", server.url());
     println!("dir: {}\nlog: {}\npark log: {}", dir.display(), logs.names.0, logs.names.1);
 
