@@ -8,13 +8,16 @@ use axum::Router;
 use procession_core::{Error, ErrorKind, Handle};
 
 use crate::access::Access;
+use crate::api::outbox::Tables;
 use crate::consumers::Consumers;
 use crate::peers::Forwarder;
 use crate::prometheus::{self, Render};
 use crate::routes::{self, OnAction};
 use crate::server::AdminServer;
 
-/// Configures the admin routes of one or more consumers.
+/// Configures the admin routes of the consumers and outboxes of a process.
+///
+/// Start with [`new`](Self::new), or with `Admin::default()` in a process that has a relay but no consumer.
 ///
 /// # Access
 ///
@@ -27,10 +30,11 @@ use crate::server::AdminServer;
 /// Actions from another origin are refused, and so is any request whose `Host` is not an IP address,
 /// `localhost` or an [allowed name](Self::allow_host). There is no TLS: on an untrusted network, use a proxy.
 /// The token is compared in constant time, and no CORS headers are sent.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 #[must_use = "nothing is served until `serve` or `router` is called"]
 pub struct Admin {
     consumers: Consumers,
+    tables: Tables,
     token: Option<String>,
     hosts: Vec<String>,
     peers: Vec<String>,
@@ -42,17 +46,7 @@ pub struct Admin {
 impl Admin {
     /// Creates read-only routes for a consumer.
     pub fn new(handle: Handle) -> Self {
-        let (consumers, hosts, peers) = (Consumers::default(), Vec::new(), Vec::new());
-        Self {
-            consumers,
-            token: None,
-            hosts,
-            peers,
-            open_reads: false,
-            render: None,
-            on_action: None,
-        }
-        .consumer(handle)
+        Self::default().consumer(handle)
     }
 
     /// Adds another consumer of this process. The health routes succeed only if all consumers are healthy.
@@ -61,6 +55,33 @@ impl Admin {
     /// `billing.2`, `billing.3` and so on.
     pub fn consumer(mut self, handle: Handle) -> Self {
         self.consumers.add(handle);
+        self
+    }
+
+    /// Shows an outbox's backlog, its age and its held keys, and lets an operator retry or discard their records. This
+    /// process need not run the relay. The health routes do not depend on it.
+    ///
+    /// The routes take no connection from `pool`. They open up to two of their own for each pool, with its settings and
+    /// hooks, and close them when they are idle. A database that does not answer within 5 s is shown as unavailable.
+    /// Further outboxes of the same name are shown as `orders.2`, `orders.3` and so on.
+    #[cfg(feature = "sql")]
+    pub fn outbox<DB: procession_sql::Database>(
+        mut self,
+        outbox: &procession_sql::Outbox,
+        pool: &sqlx::Pool<DB>,
+    ) -> Self {
+        self.tables.add_outbox(outbox, pool);
+        self
+    }
+
+    /// Shows the keys whose buffered versions wait or have failed. It connects as [`outbox`](Self::outbox) does.
+    #[cfg(feature = "sql")]
+    pub fn versions<DB: procession_sql::Database>(
+        mut self,
+        versions: &procession_sql::Versions,
+        pool: &sqlx::Pool<DB>,
+    ) -> Self {
+        self.tables.add_versions(versions, pool);
         self
     }
 
@@ -198,7 +219,7 @@ impl Admin {
 
     fn routes(self, forwarder: &Arc<Forwarder>, access: Access) -> Router {
         let render = self.render.or_else(prometheus::default_render);
-        routes::router(forwarder, access, render, self.on_action)
+        routes::router(forwarder, self.tables, access, render, self.on_action)
     }
 }
 

@@ -31,6 +31,7 @@ impl Consumers {
     pub(crate) fn select(&self, name: Option<&str>) -> Result<&Handle, Refusal> {
         let names = || self.names().join(", ");
         match (name, &self.0[..]) {
+            (_, []) => Err(Refusal::new(StatusCode::NOT_FOUND, "this process has no consumer")),
             (None, [(_, only)]) => Ok(only),
             (None, _) => {
                 Err(Refusal::bad_request(format!("set `consumer` to one of: {}", names())))

@@ -23,6 +23,7 @@
 //! | `GET /api/explain`, `/api/dead-letters` | The state of one key, and the dead letters |
 //! | `POST /api/pause`, `/api/resume`, `/api/release`, `/api/redrive`, `/api/discard` | Actions, which need the token |
 //! | `POST /api/seek`, `/api/skip` | Move the subscription, or skip one record. They need the token |
+//! | `GET /api/outbox`, `POST /api/outbox/retry`, `/api/outbox/discard` | Outboxes and version buffers |
 //!
 //! # Requests
 //! Parameters go in the query string, and unknown ones are refused. With several consumers, add
@@ -75,6 +76,17 @@
 //!
 //! A forwarded action that is not complete gets a 502, and stays in effect where it arrived.
 //! Replicas read the paused keys and tenants from each other at `/api/pauses`, which is not stable.
+//!
+//! # Outboxes
+//! These routes ask the database, and take no `consumer`.
+//!
+//! - `/api/outbox` returns `outboxes` with their `held` records, and `versions` with their `gaps`.
+//!   `key` and `limit` (default 100) narrow those lists, and `outbox` selects one outbox. An entry
+//!   that cannot be read within 5 s has only a `name` and an `error`. The `backlog` is counted up
+//!   to 100,000, above which `backlog_capped` is true.
+//! - `/api/outbox/retry` takes `id`, `key` or `all=true`, and `/api/outbox/discard` takes `id`. Add
+//!   `outbox` if there are several. They return the number of `records`, or 404 if the record is
+//!   not held. The request is durable, and the relay that has the lease carries it out.
 //!
 //! # The page
 //! The page shows `/api/subscription`. With worker processes, it also lists the workers and their

@@ -16,7 +16,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 
 use crate::access::{Access, Grant};
-use crate::api::{actions, reads, seek};
+use crate::api::{actions, outbox, reads, seek};
 use crate::peers::{self, Forwarder};
 use crate::prometheus::{self, Render};
 use crate::refusal::Refusal;
@@ -30,11 +30,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 pub(crate) fn router(
     forwarder: &Arc<Forwarder>,
+    tables: outbox::Tables,
     access: Access,
     render: Option<Render>,
     on_action: Option<OnAction>,
 ) -> Router {
     let forward = from_fn_with_state(Arc::clone(forwarder), peers::forward);
+    let tables = Arc::new(tables);
     let reads = Router::new()
         .route("/api/subscription", get(reads::status))
         .route("/api/status", get(reads::status))
@@ -43,6 +45,7 @@ pub(crate) fn router(
         .route_layer(forward.clone())
         .route("/api/pauses", get(peers::list_pauses))
         .route("/metrics", get(prometheus::scrape).with_state(render))
+        .route("/api/outbox", get(outbox::list).with_state(Arc::clone(&tables)))
         .route_layer(from_fn(guard_read));
     let actions = Router::new()
         .route("/api/pause", post(actions::pause))
@@ -53,6 +56,8 @@ pub(crate) fn router(
         .route("/api/seek", post(seek::seek))
         .route("/api/skip", post(seek::skip))
         .route_layer(forward)
+        .route("/api/outbox/retry", post(outbox::retry).with_state(Arc::clone(&tables)))
+        .route("/api/outbox/discard", post(outbox::discard).with_state(tables))
         .route_layer(from_fn_with_state(on_action, guard_action));
     Router::new()
         .route("/", get(page::page))

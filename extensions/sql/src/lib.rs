@@ -21,7 +21,9 @@ mod versions;
 
 pub use database::Database;
 pub use errors::classify;
-pub use inbox::{Inbox, InboxConsumer, InboxDelivery, InboxHandler};
+pub use inbox::{Inbox, InboxConsumer, InboxDelivery, InboxHandler, typed};
+#[doc(hidden)]
+pub use outbox::Overview;
 pub use outbox::{HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary};
 pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};
 pub use schema::{Migration, migrate, migrations};

@@ -89,9 +89,16 @@ pub async fn migrate<DB: Database>(pool: &Pool<DB>) -> Result<(), Error> {
 
 /// Fails with `NotFound` if the tables are missing or older than this release, and with `Version` if it cannot use them.
 pub(crate) async fn check<DB: Database>(pool: &Pool<DB>) -> Result<(), Error> {
+    check_on(Session::acquire(pool).await).await
+}
+
+/// Like [`check`], on the result of acquiring a session.
+pub(crate) async fn check_on<DB: Database>(
+    session: sqlx::Result<Session<DB>>,
+) -> Result<(), Error> {
     const OPERATION: &str = "check procession's tables";
     let read = async {
-        let mut session = Session::acquire(pool).await?;
+        let mut session = session?;
         let version = session.run(|connection| async move {
             let tables = find::<DB>(connection).await?;
             version::<DB>(connection, tables.as_ref()).await

@@ -7,6 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use futures_intrusive::sync::SharedSemaphoreReleaser;
 // The runtime on which the pool runs its own tasks and timers.
 pub(crate) use sqlx::__rt::{sleep, spawn, timeout};
 use sqlx::Pool;
@@ -20,6 +21,9 @@ pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an idle connection may take to answer the pool's ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A place in a relay's limits on connections.
+pub(crate) type Permit = [SharedSemaphoreReleaser; 2];
+
 /// A connection for this crate's own statements.
 #[derive(Debug)]
 pub(crate) struct Session<DB: Database> {
@@ -27,12 +31,21 @@ pub(crate) struct Session<DB: Database> {
     /// `None` only while it is dropped.
     connection: Option<PoolConnection<DB>>,
     damage: Damage,
+    permit: Option<Permit>,
 }
 
 impl<DB: Database> Session<DB> {
     pub(crate) async fn acquire(pool: &Pool<DB>) -> sqlx::Result<Self> {
+        Self::acquire_with(pool, None).await
+    }
+
+    /// Keeps `permit` until the connection is back in the pool, or closed.
+    pub(crate) async fn acquire_with(
+        pool: &Pool<DB>,
+        permit: Option<Permit>,
+    ) -> sqlx::Result<Self> {
         let connection = Some(acquire(pool).await?);
-        Ok(Self { pool: pool.clone(), connection, damage: Damage::None })
+        Ok(Self { pool: pool.clone(), connection, damage: Damage::None, permit })
     }
 
     /// Runs statements that together take at most [`STATEMENT_TIMEOUT`].
@@ -67,8 +80,17 @@ impl<DB: Database> Session<DB> {
 
 impl<DB: Database> Drop for Session<DB> {
     fn drop(&mut self) {
-        if let Some(connection) = self.connection.take() {
-            release(&self.pool, connection, self.damage);
+        let Some(mut connection) = self.connection.take() else { return };
+        match self.permit.take() {
+            // Otherwise the next statement would open another connection while this one is on its way back.
+            Some(permit) if self.damage == Damage::None => {
+                let returning = connection.return_to_pool();
+                drop(spawn(async move {
+                    _ = timeout(STATEMENT_TIMEOUT, returning).await;
+                    drop(permit);
+                }));
+            }
+            _ => release(&self.pool, connection, self.damage),
         }
     }
 }

@@ -36,7 +36,9 @@ pub(crate) async fn status(
 ) -> Result<Json<Value>, Refusal> {
     let names = consumers.names();
     // A client learns the names from this route, so it defaults to the first consumer.
-    let name = params.consumer.as_deref().unwrap_or(names[0]);
+    let Some(name) = params.consumer.as_deref().or_else(|| names.first().copied()) else {
+        return Ok(Json(json!({"consumers": names, "actions": grant.actions()})));
+    };
     let mut status = json!(consumers.select(Some(name))?.status().await);
     status["consumer"] = json!(name);
     status["consumers"] = json!(names);

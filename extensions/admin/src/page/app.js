@@ -156,6 +156,14 @@ function renderHeader() {
   }));
 }
 
+function renderWithoutConsumer() {
+  Object.assign(byId("health"), { textContent: "No consumer", className: "badge" });
+  byId("unlock").hidden = status.actions !== "need_token";
+  show(byId("consumer-actions"), status.actions === "disabled" && badge("Read-only"));
+  show(byId("problems"));
+  for (const render of panels) render();
+}
+
 function renderTiles() {
   const { groups, usage, counters, partitions } = status;
   const [sample, stuck] = [samples.at(-1), groups.parked + groups.blocked];
@@ -428,6 +436,8 @@ async function refresh() {
     writeFragment();
   }
   document.body.classList.remove("unloaded");
+  document.body.classList.toggle("no-consumer", status.consumers.length === 0);
+  if (status.consumers.length === 0) return renderWithoutConsumer();
   addSample(previous);
   for (const render of [renderHeader, renderTiles, renderCharts, renderGroups, renderTenants, renderPartitions, renderMembers, renderWorkers, renderExplained, ...panels]) render();
   refreshLetters();

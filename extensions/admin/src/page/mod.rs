@@ -18,6 +18,7 @@ const SCRIPT: &str = concat!(
     include_str!("advice.js"),
     include_str!("members.js"),
     include_str!("seek.js"),
+    include_str!("outbox.js"),
     include_str!("app.js"),
 );
 

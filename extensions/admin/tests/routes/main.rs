@@ -5,6 +5,7 @@
 mod actions;
 mod guards;
 mod mounted;
+mod outbox;
 mod peers;
 mod reads;
 mod seek;

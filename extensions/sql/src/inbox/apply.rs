@@ -247,7 +247,7 @@ impl<DB: Database> Applier<DB> {
 const DUPLICATES: &str = "procession.inbox.duplicates";
 
 /// The turn with only the records at `offsets`, which are ascending and not empty.
-fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
+pub(super) fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
     let records = turn.records().iter().filter(|it| offsets.binary_search(&it.offset).is_ok());
     // Only the first record of a turn can have had earlier attempts.
     let attempt = NonZeroU32::new(turn.attempt()).filter(|_| offsets[0] == turn.offset());

@@ -16,9 +16,11 @@ mod shared;
 mod shares;
 mod tables;
 mod transaction;
+mod typed;
 
 pub use api::Inbox;
 pub use apply::InboxHandler;
 pub use consumer::{InboxConsumer, InboxDelivery};
 pub(crate) use identity::is_event;
 pub(crate) use tables::{Mark, find_marks, pruned_below};
+pub use typed::typed;

@@ -43,16 +43,17 @@ pub(super) async fn list<DB: Database>(
 ) -> Result<Vec<HeldRecord>, Error> {
     let sql = sql!("SELECT id, key, sequence, error, " now " - held_at_ms FROM procession_outbox_holds
         WHERE outbox = $1 AND action IS NULL ORDER BY id LIMIT $2");
-    let decode = |row: &DB::Row| {
-        Ok(HeldRecord {
-            id: int_at::<DB>(row, 0)?,
-            key: DB::bytes(row, 1)?.unwrap_or_default().into(),
-            sequence: unsigned_at::<DB>(row, 2)?,
-            error: DB::text(row, 3)?.unwrap_or_default().into(),
-            held_for: Duration::from_millis(unsigned_at::<DB>(row, 4)?),
-        })
-    };
-    table.query("list the held records of", sql, &[int(limit.into())], decode).await
+    table.query("list the held records of", sql, &[int(limit.into())], decode::<DB>).await
+}
+
+pub(super) fn decode<DB: Database>(row: &DB::Row) -> sqlx::Result<HeldRecord> {
+    Ok(HeldRecord {
+        id: int_at::<DB>(row, 0)?,
+        key: DB::bytes(row, 1)?.unwrap_or_default().into(),
+        sequence: unsigned_at::<DB>(row, 2)?,
+        error: DB::text(row, 3)?.unwrap_or_default().into(),
+        held_for: Duration::from_millis(unsigned_at::<DB>(row, 4)?),
+    })
 }
 
 pub(super) async fn resolve<DB: Database>(

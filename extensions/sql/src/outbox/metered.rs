@@ -8,6 +8,7 @@ const PUBLISHED: &str = "procession.outbox.published";
 const BACKLOG: &str = "procession.outbox.backlog";
 const OLDEST_AGE: &str = "procession.outbox.oldest_age";
 const HELD_KEYS: &str = "procession.outbox.held_keys";
+const RELAY_UP: &str = "procession.outbox.relay_up";
 
 /// Looks its series up at each use, so that a recorder may be installed after the relay has started.
 pub(super) struct RelayMetrics {
@@ -24,7 +25,20 @@ impl RelayMetrics {
         counter!(PUBLISHED, self.labels.iter()).increment(records);
     }
 
+    pub(super) fn set_up(&self, is_up: bool) {
+        describe_gauge!(
+            RELAY_UP,
+            "1 while the relay runs and can read its outbox, with or without the lease."
+        );
+        gauge!(RELAY_UP, self.labels.iter()).set(u8::from(is_up));
+    }
+
     pub(super) fn set_status(&self, status: OutboxStatus) {
+        self.set_up(true);
+        self.set_gauges(status);
+    }
+
+    fn set_gauges(&self, status: OutboxStatus) {
         describe_counter!(PUBLISHED, Unit::Count, "Records that a relay published, with repeats.");
         describe_gauge!(BACKLOG, Unit::Count, "Committed records that are not published yet.");
         describe_gauge!(OLDEST_AGE, Unit::Seconds, "Age of the oldest unpublished record.");
@@ -39,6 +53,7 @@ impl RelayMetrics {
 impl Drop for RelayMetrics {
     /// The gauges of a stopped relay become 0, so that `max` over all relays stays correct.
     fn drop(&mut self) {
-        self.set_status(OutboxStatus::default());
+        self.set_up(false);
+        self.set_gauges(OutboxStatus::default());
     }
 }

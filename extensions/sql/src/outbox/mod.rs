@@ -7,9 +7,11 @@ mod lease;
 #[cfg(feature = "metrics")]
 mod metered;
 mod numbers;
+mod operator;
 mod prune;
 mod publisher;
 mod queue;
+mod quota;
 mod relay;
 mod round;
 mod schedule;
@@ -20,6 +22,7 @@ mod task;
 pub use holds::HeldRecord;
 pub use numbers::OUTBOX_SEQUENCE_HEADER;
 pub(crate) use numbers::{is_first, number};
+pub use operator::Overview;
 pub use relay::Relay;
 pub use status::OutboxStatus;
 pub use task::RelaySummary;
@@ -107,6 +110,12 @@ impl Outbox {
         Self { name: name.into() }
     }
 
+    /// The name that [`new`](Self::new) was given.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Adds a record to the transaction, with one statement, and returns its
     /// [sequence number](OUTBOX_SEQUENCE_HEADER).
     ///
@@ -159,9 +168,9 @@ impl Outbox {
         enqueue::all::<DB>(&self.name, transaction, records.into_iter().collect())
     }
 
-    /// Creates a relay that publishes this outbox to `log`.
+    /// Creates a relay that publishes this outbox to `log`. [`Relay::outbox`] adds more outboxes to it.
     pub fn relay<DB: Database>(&self, pool: Pool<DB>, log: impl Log + 'static) -> Relay<DB> {
-        Relay::new(Table::new(Arc::clone(&self.name), pool), Arc::new(log))
+        Relay::new(pool).outbox(self, log)
     }
 
     /// Reads the backlog and its age. The cost grows with the backlog.

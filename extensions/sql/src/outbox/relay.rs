@@ -1,12 +1,18 @@
 //! The settings and entry points of a relay.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Error, Log};
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
+use procession_core::{Error, ErrorKind, Log};
+use sqlx::Pool;
 
+use super::Outbox;
+use super::quota::Quota;
 use super::statement::Table;
 use super::task::{self, RelaySummary, Settings};
 use crate::database::Database;
@@ -46,25 +52,38 @@ use crate::database::Database;
 /// commits after a later one can wait for up to 30 s.
 ///
 /// # Metrics
-/// With the `metrics` feature, every relay reports the gauges `procession.outbox.backlog`, `.oldest_age` (seconds) and
-/// `.held_keys`, and the counter `procession.outbox.published`. Their labels are `procession.outbox.name` and
+/// With the `metrics` feature, every relay reports the gauges `procession.outbox.backlog`, `.oldest_age` (seconds),
+/// `.held_keys` and `.relay_up`, and the counter `procession.outbox.published`. Their labels are `procession.outbox.name` and
 /// `messaging.destination.name`. The gauges are read every 2 s, or less often if that takes over 100 ms.
 #[must_use = "a relay does nothing until it is run"]
 pub struct Relay<DB: Database> {
-    table: Table<DB>,
-    log: Arc<dyn Log>,
+    pool: Pool<DB>,
+    outboxes: Vec<(Arc<str>, Arc<dyn Log>)>,
     settings: Settings,
 }
 
 impl<DB: Database> Relay<DB> {
-    pub(super) fn new(table: Table<DB>, log: Arc<dyn Log>) -> Self {
+    pub(super) fn new(pool: Pool<DB>) -> Self {
         let settings = Settings {
             lease: Duration::from_secs(10),
             poll_interval: Duration::from_millis(50),
             on_warning: None,
             until_empty: false,
         };
-        Self { table, log, settings }
+        Self { pool, outboxes: Vec::new(), settings }
+    }
+
+    /// Also publishes `outbox`, which is in the same database, to `log`.
+    ///
+    /// Each outbox has its own lease, pages, polling and backoff. Together they use at most four connections of the
+    /// pool, and each at most two. The summary is their sum.
+    ///
+    /// If one fails permanently, the others continue. Its error is logged and reported to
+    /// [`on_warning`](Self::on_warning) at once, and returned when the others have ended. Adding an outbox twice makes
+    /// the run fail with [`Config`](ErrorKind::Config).
+    pub fn outbox(mut self, outbox: &Outbox, log: impl Log + 'static) -> Self {
+        self.outboxes.push((Arc::clone(&outbox.name), Arc::new(log)));
+        self
     }
 
     /// Sets how long other relays wait after this one has crashed or stalled, by the database's clock. The default is
@@ -112,7 +131,24 @@ impl<DB: Database> Relay<DB> {
         self,
         shutdown: impl Future<Output = ()> + Send,
     ) -> Result<RelaySummary, Error> {
-        task::run(self.table, self.log, self.settings, shutdown).await
+        let mut names = HashSet::new();
+        if let Some((name, _)) = self.outboxes.iter().find(|(name, _)| !names.insert(&**name)) {
+            return Err(Error::new(ErrorKind::Config, format!("publish outbox \"{name}\""))
+                .with_hint("it was added to the relay twice; an outbox is published to one log"));
+        }
+        let (shutdown, mut tasks) = (shutdown.boxed().shared(), Vec::new());
+        for ((name, log), quota) in self.outboxes.iter().zip(Quota::for_each_outbox()) {
+            let quota = (self.outboxes.len() > 1).then_some(quota);
+            let table = Table::new(Arc::clone(name), self.pool.clone()).with_quota(quota);
+            tasks.push(self.publish(table, Arc::clone(log), shutdown.clone()));
+        }
+        let mut total = RelaySummary::default();
+        for summary in join_all(tasks).await {
+            let RelaySummary { published, refused } = summary?;
+            total.published += published;
+            total.refused += refused;
+        }
+        Ok(total)
     }
 
     /// Publishes until only the records of [held keys](crate::Outbox#refused-records) are left. If another relay has
@@ -127,15 +163,34 @@ impl<DB: Database> Relay<DB> {
         self.settings.until_empty = true;
         self.run().await
     }
+
+    fn publish<'a>(
+        &'a self,
+        table: Table<DB>,
+        log: Arc<dyn Log>,
+        shutdown: impl Future<Output = ()> + Send + 'a,
+    ) -> BoxFuture<'a, Result<RelaySummary, Error>> {
+        Box::pin(async move {
+            let operation = format!("publish outbox \"{}\"", table.name());
+            let result = task::run(table, log, &self.settings, shutdown).await;
+            if let (Err(error), Some(hook), 2..) =
+                (&result, &self.settings.on_warning, self.outboxes.len())
+            {
+                let hint = format!(
+                    "it has stopped until a restart, and the other outboxes continue: {error}"
+                );
+                hook(&Error::new(error.kind(), operation).with_hint(hint));
+            }
+            result
+        })
+    }
 }
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl<DB: Database> fmt::Debug for Relay<DB> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Relay")
-            .field("outbox", &self.table.name())
-            .field("log", &self.log.info().name)
-            .finish_non_exhaustive()
+        let outboxes = self.outboxes.iter().map(|(name, log)| (name, log.info().name.clone()));
+        f.debug_struct("Relay").field("outboxes", &Vec::from_iter(outboxes)).finish_non_exhaustive()
     }
 }

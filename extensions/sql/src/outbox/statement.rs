@@ -7,13 +7,15 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::future::{Either, select};
+use futures::future::{Either, OptionFuture, select};
 use procession_core::{Bare, Error, Runtime};
 use sha2::{Digest, Sha256};
 use sqlx::Pool;
 
+use super::quota::Quota;
 use crate::database::{Database, Param};
 use crate::errors::failed;
+use crate::schema;
 use crate::session::Session;
 
 /// Bounds the wait on a connection whose server has disappeared without closing it.
@@ -41,21 +43,27 @@ pub(super) struct Table<DB: Database> {
     /// The connection for the next statement.
     reserved: Mutex<Option<Session<DB>>>,
     timeout: Duration,
+    quota: Option<Quota>,
 }
 
 impl<DB: Database> Table<DB> {
     pub(super) const fn new(name: Arc<str>, pool: Pool<DB>) -> Self {
-        Self { name, pool, reserved: Mutex::new(None), timeout: STATEMENT_TIMEOUT }
+        Self { name, pool, reserved: Mutex::new(None), timeout: STATEMENT_TIMEOUT, quota: None }
+    }
+
+    pub(super) fn with_quota(self, quota: Option<Quota>) -> Self {
+        Self { quota, ..self }
     }
 
     /// Returns a table for statements whose time grows with the number of rows.
     pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..Self::new(Arc::clone(&self.name), self.pool.clone()) }
+            .with_quota(self.quota.clone())
     }
 
     /// Returns a table whose first statement is sent in its first poll, because it has a connection already.
     pub(super) async fn reserve(&self) -> sqlx::Result<Self> {
-        let reserved = Mutex::new(Some(Session::acquire(&self.pool).await?));
+        let reserved = Mutex::new(Some(self.session().await?));
         Ok(Self { reserved, ..self.with_timeout(self.timeout) })
     }
 
@@ -63,8 +71,13 @@ impl<DB: Database> Table<DB> {
         &self.name
     }
 
-    pub(super) const fn pool(&self) -> &Pool<DB> {
-        &self.pool
+    pub(super) async fn check_schema(&self) -> Result<(), Error> {
+        schema::check_on(self.session().await).await
+    }
+
+    async fn session(&self) -> sqlx::Result<Session<DB>> {
+        let permit = OptionFuture::from(self.quota.as_ref().map(Quota::acquire)).await;
+        Session::acquire_with(&self.pool, permit).await
     }
 
     /// Runs `sql` with the outbox's name as `$1`, followed by `params`. `verb` describes it in an error.
@@ -80,7 +93,7 @@ impl<DB: Database> Table<DB> {
         let run = async {
             let mut session = match reserved {
                 Some(session) => session,
-                None => Session::acquire(&self.pool).await?,
+                None => self.session().await?,
             };
             let rows = session.run_within(self.timeout, |it| DB::fetch(it, sql, &params)).await?;
             rows.iter().map(decode).collect::<sqlx::Result<_>>()

@@ -19,7 +19,6 @@ use super::round::{Receipts, Round};
 use super::statement::{Table, sleep, timeout};
 use super::status;
 use crate::database::Database;
-use crate::schema;
 
 const STANDBY_INTERVAL: Duration = Duration::from_millis(250);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -51,7 +50,7 @@ pub(super) struct Settings {
 pub(super) async fn run<DB: Database>(
     table: Table<DB>,
     log: Arc<dyn Log>,
-    settings: Settings,
+    settings: &Settings,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<RelaySummary, Error> {
     let task = Task {
@@ -86,7 +85,7 @@ pub(super) async fn run<DB: Database>(
 struct Task<'a, DB: Database> {
     table: Table<DB>,
     log: Arc<dyn Log>,
-    settings: Settings,
+    settings: &'a Settings,
     lease: Lease,
     shutdown: Shared<BoxFuture<'a, ()>>,
     dead_rows: DeadRows,
@@ -115,7 +114,7 @@ struct Term {
 
 impl<DB: Database> Task<'_, DB> {
     async fn run(&self) -> Result<(), Error> {
-        let mut result = self.retry(Error::is_retryable, || schema::check(self.table.pool())).await;
+        let mut result = self.retry(Error::is_retryable, || self.table.check_schema()).await;
         while result.is_ok() && !self.is_stopping() {
             match self.lead_or_wait().await {
                 Ok(true) => break,
@@ -148,7 +147,7 @@ impl<DB: Database> Task<'_, DB> {
             return Ok(false);
         };
         // A newer release may have migrated the tables while this relay waited.
-        schema::check(self.table.pool()).await?;
+        self.table.check_schema().await?;
         tracing::debug!(target: "procession::sql", outbox = self.table.name(), epoch, "acquired the lease");
         select_biased! {
             result = self.lead(epoch).boxed().fuse() => result,
@@ -302,6 +301,8 @@ impl<DB: Database> Task<'_, DB> {
         loop {
             let started = Instant::now();
             let Ok(status) = status::read(&self.table).await else {
+                #[cfg(feature = "metrics")]
+                self.metrics.set_up(false);
                 sleep(STATUS_EVERY).await;
                 continue;
             };

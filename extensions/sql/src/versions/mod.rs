@@ -64,8 +64,8 @@ use crate::session::Session;
 ///
 /// # Metrics
 /// With the `metrics` feature, the counter `procession.versions.failures` counts the failures of buffered records, and
-/// [`watch`](Self::watch) sets the gauges `procession.versions.buffered` and `.failed_keys`. Their label is
-/// `procession.versions.name`.
+/// [`watch`](Self::watch) sets the gauges `procession.versions.buffered`, `.oldest_age` (seconds) and `.failed_keys`.
+/// Their label is `procession.versions.name`.
 ///
 /// # Storage
 /// Each key has one row in `procession_versions`, which is never deleted. Keys may be binary and of any length. The
@@ -85,6 +85,12 @@ impl Versions {
     /// Creates a handle that rejects gaps. Each `name` has its own versions, so use one per table or subscription.
     pub fn new(name: impl Into<String>) -> Self {
         Self { reporter: Reporter::new(name.into().into()), buffer: None }
+    }
+
+    /// The name that [`new`](Self::new) was given.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.reporter.name()
     }
 
     /// Makes [`apply`](Self::apply) and [`accept`](Self::accept) store early records in the database instead of rejecting them.

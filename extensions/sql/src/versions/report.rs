@@ -146,6 +146,7 @@ mod metered {
     const FAILURES: &str = "procession.versions.failures";
     const BUFFERED: &str = "procession.versions.buffered";
     const FAILED_KEYS: &str = "procession.versions.failed_keys";
+    const OLDEST_AGE: &str = "procession.versions.oldest_age";
     const NAME: &str = "procession.versions.name";
 
     pub(super) fn count_failures(name: &str, failures: u64) {
@@ -156,7 +157,10 @@ mod metered {
     pub(super) fn set_gaps(name: &str, gaps: &[VersionGap]) {
         describe_gauge!(BUFFERED, Unit::Count, "Records in the buffer of a version check.");
         describe_gauge!(FAILED_KEYS, Unit::Count, "Keys whose next buffered record has failed.");
+        describe_gauge!(OLDEST_AGE, Unit::Seconds, "Age of the oldest buffered record.");
         count_failures(name, 0);
+        let oldest = gaps.iter().map(|gap| gap.age).max().unwrap_or_default();
+        gauge!(OLDEST_AGE, NAME => name.to_owned()).set(oldest.as_secs_f64());
         let buffered: u64 = gaps.iter().map(|gap| gap.buffered).sum();
         let failed = gaps.iter().filter(|gap| gap.missing.is_empty()).count();
         gauge!(BUFFERED, NAME => name.to_owned()).set(buffered as f64);

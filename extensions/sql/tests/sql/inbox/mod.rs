@@ -12,3 +12,4 @@ mod replays;
 mod resizing;
 mod selection;
 mod traces;
+mod typed;

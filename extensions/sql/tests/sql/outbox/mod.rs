@@ -10,4 +10,5 @@ mod logs;
 mod numbers;
 mod relays;
 mod schemas;
+mod several;
 mod snapshots;

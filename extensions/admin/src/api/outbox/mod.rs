@@ -1,0 +1,166 @@
+//! The routes of outboxes and version buffers. They ask the database, so every replica gives the same answer.
+
+#![cfg_attr(
+    not(feature = "sql"),
+    allow(dead_code, reason = "without a database there is nothing to show")
+)]
+
+#[cfg(feature = "sql")]
+mod sql;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use procession_core::{BoxFuture, Error, GroupKey};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::params::{Params, optional_key};
+use crate::refusal::Refusal;
+
+const DATABASE_WITHIN: Duration = Duration::from_secs(5);
+const NO_ANSWER: &str = "the database did not answer within 5 s";
+const LIMIT_DEFAULT: u32 = 100;
+
+type Answer = Result<Json<Value>, Refusal>;
+type Pending<T> = BoxFuture<'static, Result<T, Error>>;
+/// Takes a key and a limit for the list in its answer.
+type Read = Arc<dyn Fn(Option<GroupKey>, u32) -> Pending<Value> + Send + Sync>;
+/// Returns the number of held records that it has resolved.
+type Resolve = Arc<dyn Fn(Command) -> Pending<usize> + Send + Sync>;
+
+/// The outboxes and version buffers behind the routes.
+#[derive(Clone, Default)]
+pub(crate) struct Tables {
+    outboxes: Vec<Table<Resolve>>,
+    versions: Vec<Table<()>>,
+    #[cfg(feature = "sql")]
+    pools: sql::Pools,
+}
+
+#[derive(Clone)]
+struct Table<R> {
+    name: String,
+    read: Read,
+    resolve: R,
+}
+
+/// With neither `id` nor `key`, it applies to all held records.
+struct Command {
+    id: Option<i64>,
+    key: Option<GroupKey>,
+    discard: bool,
+}
+
+impl Tables {
+    /// The name is optional if there is only one outbox.
+    fn select(&self, name: Option<&str>) -> Result<&Table<Resolve>, Refusal> {
+        let names = Vec::from_iter(self.outboxes.iter().map(|it| it.name.as_str())).join(", ");
+        let not_found = |message: String| Refusal::new(StatusCode::NOT_FOUND, message);
+        match (name, &self.outboxes[..]) {
+            (_, []) => Err(not_found("this process has no outbox; call `Admin::outbox`".into())),
+            (None, [only]) => Ok(only),
+            (None, _) => Err(Refusal::bad_request(format!("set `outbox` to one of: {names}"))),
+            (Some(name), all) => all.iter().find(|it| it.name == name).ok_or_else(|| {
+                not_found(format!("no outbox is named {name:?}; use one of: {names}"))
+            }),
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ListParams {
+    outbox: Option<String>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    limit: Option<u32>,
+}
+
+/// A table that cannot be read has an `error`, and does not hide the others.
+pub(crate) async fn list(
+    State(tables): State<Arc<Tables>>,
+    Params(params): Params<ListParams>,
+) -> Answer {
+    let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    let (outboxes, versions) = match params.outbox.as_deref() {
+        Some(name) => (std::slice::from_ref(tables.select(Some(name))?), &[][..]),
+        None => (&tables.outboxes[..], &tables.versions[..]),
+    };
+    let outboxes = outboxes.iter().map(|it| ("outboxes", &it.name, &it.read));
+    let versions = versions.iter().map(|it| ("versions", &it.name, &it.read));
+    let mut reads = Vec::new();
+    for (list, name, read) in outboxes.chain(versions) {
+        let read = read(key.clone(), params.limit.unwrap_or(LIMIT_DEFAULT));
+        reads.push((list, name, tokio::spawn(timeout(DATABASE_WITHIN, read))));
+    }
+    let mut answer = json!({"outboxes": [], "versions": []});
+    for (list, name, read) in reads {
+        let mut entry = match read.await {
+            Ok(Ok(Ok(entry))) => entry,
+            Ok(Ok(Err(error))) => json!({"error": Refusal::from(error).message()}),
+            Ok(Err(_)) => json!({"error": NO_ANSWER}),
+            Err(error) => json!({"error": error.to_string()}),
+        };
+        entry["name"] = json!(name);
+        answer[list].as_array_mut().expect("it is a list").push(entry);
+    }
+    Ok(Json(answer))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ResolveParams {
+    outbox: Option<String>,
+    id: Option<i64>,
+    key: Option<String>,
+    key_hex: Option<String>,
+    #[serde(default)]
+    all: bool,
+}
+
+pub(crate) async fn retry(
+    State(tables): State<Arc<Tables>>,
+    Params(params): Params<ResolveParams>,
+) -> Answer {
+    resolve(&tables, &params, false).await
+}
+
+pub(crate) async fn discard(
+    State(tables): State<Arc<Tables>>,
+    Params(params): Params<ResolveParams>,
+) -> Answer {
+    if params.id.is_none() {
+        let message = "set `id`, which /api/outbox lists: a repeated discard by key would delete \
+                       the key's next record too";
+        return Err(Refusal::bad_request(message));
+    }
+    resolve(&tables, &params, true).await
+}
+
+async fn resolve(tables: &Tables, params: &ResolveParams, discard: bool) -> Answer {
+    let outbox = tables.select(params.outbox.as_deref())?;
+    let key = optional_key(params.key.as_deref(), params.key_hex.as_deref())?;
+    if [params.id.is_some(), key.is_some(), params.all].into_iter().filter(|set| *set).count() != 1
+    {
+        return Err(Refusal::bad_request("set one of `id`, `key`, `key_hex` and `all=true`"));
+    }
+    let unavailable = |message: &str| {
+        let message = format!("{message}; the request may have been stored, and is safe to repeat");
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    };
+    let records =
+        timeout(DATABASE_WITHIN, (outbox.resolve)(Command { id: params.id, key, discard }))
+            .await
+            .map_err(|_| unavailable(NO_ANSWER))?
+            .map_err(|error| unavailable(Refusal::from(error).message()))?;
+    if records == 0 && !params.all {
+        let message = "no such record is held; /api/outbox lists those that are";
+        return Err(Refusal::new(StatusCode::NOT_FOUND, message));
+    }
+    Ok(Json(json!({"outbox": outbox.name, "records": records})))
+}

@@ -1,0 +1,144 @@
+//! Connects the routes to procession-sql.
+
+use std::any::Any;
+use std::ptr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use procession_core::GroupKey;
+use procession_sql::{Database, Outbox, Overview, VersionGap, Versions};
+use serde_json::{Value, json};
+use sqlx::Pool;
+
+use super::{Command, DATABASE_WITHIN, Read, Resolve, Table, Tables};
+
+const CONNECTIONS_MAX: u32 = 2;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Tables {
+    pub(crate) fn add_outbox<DB: Database>(&mut self, outbox: &Outbox, pool: &Pool<DB>) {
+        let name = free_name(&self.outboxes, outbox.name());
+        let shared = (outbox.clone(), self.pools.of(pool));
+        let for_reads = shared.clone();
+        let read: Read = Arc::new(move |key, limit| {
+            let (outbox, pool) = for_reads.clone();
+            Box::pin(async move {
+                Ok(describe_outbox(&outbox.overview(pool.get(), key.as_ref(), limit).await?))
+            })
+        });
+        let resolve: Resolve = Arc::new(move |Command { id, key, discard }| {
+            let (outbox, pool) = shared.clone();
+            Box::pin(async move { outbox.resolve(pool.get(), (id, key.as_ref()), discard).await })
+        });
+        self.outboxes.push(Table { name, read, resolve });
+    }
+
+    pub(crate) fn add_versions<DB: Database>(&mut self, versions: &Versions, pool: &Pool<DB>) {
+        let name = free_name(&self.versions, versions.name());
+        let shared = (versions.clone(), self.pools.of(pool));
+        let read: Read = Arc::new(move |key, limit| {
+            let (versions, pool) = shared.clone();
+            Box::pin(async move {
+                Ok(describe_gaps(&versions.gaps(pool.get()).await?, key.as_ref(), limit))
+            })
+        });
+        self.versions.push(Table { name, read, resolve: () });
+    }
+}
+
+/// Two databases can have tables of the same name.
+fn free_name<R>(tables: &[Table<R>], wanted: &str) -> String {
+    let (mut name, mut number) = (wanted.to_owned(), 1);
+    while tables.iter().any(|it| it.name == name) {
+        number += 1;
+        name = format!("{wanted}.{number}");
+    }
+    name
+}
+
+fn describe_outbox(overview: &Overview) -> Value {
+    let held = overview.held.iter().map(|it| {
+        json!({
+            "id": it.id,
+            "key": it.key,
+            "sequence": it.sequence,
+            "error": it.error,
+            "held_for": it.held_for.as_secs_f64(),
+        })
+    });
+    json!({
+        "error": null,
+        "backlog": overview.status.backlog,
+        "backlog_capped": overview.is_backlog_capped,
+        "oldest_age": overview.status.oldest_age.as_secs_f64(),
+        "has_relay": overview.has_relay,
+        "held_keys": overview.status.held_keys,
+        "held": Vec::from_iter(held),
+    })
+}
+
+/// Lists failed keys first, and then the oldest.
+fn describe_gaps(gaps: &[VersionGap], key: Option<&GroupKey>, limit: u32) -> Value {
+    let (failed, waiting): (Vec<_>, Vec<_>) = gaps.iter().partition(|it| it.missing.is_empty());
+    let listed = failed.iter().chain(&waiting).filter(|it| key.is_none_or(|key| it.key == *key));
+    let listed = listed.take(limit as usize).map(|it| {
+        json!({
+            "key": it.key,
+            "state": if it.missing.is_empty() { "failed" } else { "waiting" },
+            "next_version": it.missing.start,
+            "missing": it.missing.end.saturating_sub(it.missing.start),
+            "buffered": it.buffered,
+            "age": it.age.as_secs_f64(),
+            "error": it.error,
+        })
+    });
+    json!({
+        "error": null,
+        "buffered": gaps.iter().map(|it| it.buffered).sum::<u64>(),
+        "waiting_keys": waiting.len(),
+        "failed_keys": failed.len(),
+        "oldest_age": gaps.iter().map(|it| it.age).max().unwrap_or_default().as_secs_f64(),
+        "gaps": Vec::from_iter(listed),
+    })
+}
+
+/// An [`OwnPool`] for each pool of the application.
+#[derive(Clone, Default)]
+pub(super) struct Pools(Vec<Arc<dyn Any + Send + Sync>>);
+
+impl Pools {
+    fn of<DB: Database>(&mut self, pool: &Pool<DB>) -> Arc<OwnPool<DB>> {
+        let mut known =
+            self.0.iter().filter_map(|it| Arc::clone(it).downcast::<OwnPool<DB>>().ok());
+        known.find(|it| ptr::eq(it.application.options(), pool.options())).unwrap_or_else(|| {
+            let new = Arc::new(OwnPool { application: pool.clone(), own: OnceLock::new() });
+            self.0.push(Arc::<OwnPool<DB>>::clone(&new));
+            new
+        })
+    }
+}
+
+/// A small pool with the settings and hooks of the application's.
+///
+/// A connection belongs to the runtime that opened it. One of the application's would not answer while that runtime is
+/// blocked, and one that the admin thread left in the application's pool would break when the thread ends.
+struct OwnPool<DB: Database> {
+    application: Pool<DB>,
+    own: OnceLock<Pool<DB>>,
+}
+
+impl<DB: Database> OwnPool<DB> {
+    /// Call it on the runtime that serves the routes.
+    fn get(&self) -> &Pool<DB> {
+        let current = || (*self.application.connect_options()).clone();
+        let pool = self.own.get_or_init(|| {
+            let options = self.application.options().clone();
+            let options = options.min_connections(0).max_connections(CONNECTIONS_MAX);
+            let options = options.idle_timeout(IDLE_TIMEOUT).acquire_timeout(2 * DATABASE_WITHIN);
+            options.connect_lazy_with(current())
+        });
+        // The application may have replaced a password.
+        pool.set_connect_options(current());
+        pool
+    }
+}
