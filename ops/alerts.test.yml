@@ -211,3 +211,73 @@ tests:
       - expr: count by (messaging_consumer_group_name) (ALERTS{alertname="ProcessionTenantCircuitOpen", alertstate="firing"})
         eval_time: 5m
         exp_samples: [{labels: '{messaging_consumer_group_name="a"}', value: 1}]
+
+  - name: an outbox fires once for all relays, without the old values of one that is down
+    interval: 30s
+    input_series:
+      - series: 'procession_outbox_relay_up{procession_outbox_name="held", instance="a"}'
+        values: 1x9
+      - series: 'procession_outbox_held_keys{procession_outbox_name="held", instance="a"}'
+        values: 2x9
+      - series: 'procession_outbox_oldest_age{procession_outbox_name="held", instance="a"}'
+        values: 400x9
+      - series: 'procession_outbox_relay_up{procession_outbox_name="held", instance="b"}'
+        values: 1x9
+      - series: 'procession_outbox_held_keys{procession_outbox_name="held", instance="b"}'
+        values: 2x9
+      - series: 'procession_outbox_oldest_age{procession_outbox_name="held", instance="b"}'
+        values: 400x9
+      - series: 'procession_outbox_relay_up{procession_outbox_name="fine", instance="a"}'
+        values: 1x9
+      - series: 'procession_outbox_held_keys{procession_outbox_name="fine", instance="a"}'
+        values: 0x9
+      - series: 'procession_outbox_oldest_age{procession_outbox_name="fine", instance="a"}'
+        values: 5x9
+      - series: 'procession_outbox_relay_up{procession_outbox_name="fine", instance="b"}'
+        values: 0x9
+      - series: 'procession_outbox_held_keys{procession_outbox_name="fine", instance="b"}'
+        values: 2x9
+      - series: 'procession_outbox_oldest_age{procession_outbox_name="fine", instance="b"}'
+        values: 400x9
+      - series: 'procession_outbox_relay_up{procession_outbox_name="down", instance="a"}'
+        values: 1 0x8
+      - series: 'procession_outbox_relay_up{procession_outbox_name="gone", instance="a"}'
+        values: 1 stale
+    promql_expr_test:
+      - expr: count by (procession_outbox_name) (ALERTS{alertname="ProcessionOutboxKeysHeld", alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (procession_outbox_name) (ALERTS{alertname="ProcessionOutboxKeysHeld", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{procession_outbox_name="held"}', value: 1}]
+      - expr: count by (procession_outbox_name) (ALERTS{alertname="ProcessionOutboxBehind", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{procession_outbox_name="held"}', value: 1}]
+      - expr: count by (procession_outbox_name) (ALERTS{alertname="ProcessionOutboxRelayDown", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (procession_outbox_name) (ALERTS{alertname="ProcessionOutboxRelayDown", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{procession_outbox_name="down"}', value: 1}, {labels: '{procession_outbox_name="gone"}', value: 1}]
+
+  - name: a version gap fires only if it lasts
+    interval: 30s
+    input_series:
+      - series: 'procession_versions_oldest_age{procession_versions_name="lasting", instance="a"}'
+        values: 270+30x9
+      - series: 'procession_versions_oldest_age{procession_versions_name="short", instance="a"}'
+        values: 20x9
+      - series: 'procession_versions_failed_keys{procession_versions_name="failed", instance="a"}'
+        values: 1x9
+      - series: 'procession_versions_failed_keys{procession_versions_name="short", instance="a"}'
+        values: 1 0x8
+    promql_expr_test:
+      - expr: count by (procession_versions_name) (ALERTS{alertname="ProcessionVersionsWaiting", alertstate="firing"})
+        eval_time: 90s
+        exp_samples: []
+      - expr: count by (procession_versions_name) (ALERTS{alertname="ProcessionVersionsWaiting", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{procession_versions_name="lasting"}', value: 1}]
+      - expr: count by (procession_versions_name) (ALERTS{alertname="ProcessionVersionsFailed", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{procession_versions_name="failed"}', value: 1}]

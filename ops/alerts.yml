@@ -25,8 +25,10 @@ groups:
             Lagging keys block partition {{ $labels.messaging_destination_partition_id }} of
             {{ $labels.messaging_destination_name }} in {{ $labels.messaging_consumer_group_name }}
           description: >-
-            More keys lag than can be isolated, so other keys wait. Fix the lagging keys, raise `budget`, or set
-            `tenant`, `park_when_full` or, on Kafka, `progress_overflow`.
+            More keys lag than can be isolated, so other keys wait. Fix the lagging keys, which the admin page lists.
+            On Kafka, set `progress_overflow` first: without it, only about 140 keys or 30 tenants per partition can be
+            isolated, whatever the budget. Otherwise raise `budget`, set `tenant` if the keys belong to a few
+            customers, or set `park_when_full` if they are failing. See "Hot and stuck keys" in docs/limits.md.
 
       - alert: ProcessionPartitionBehind
         expr: procession_partition_oldest_age > 900
@@ -116,3 +118,51 @@ groups:
         annotations:
           summary: "{{ $labels.messaging_consumer_group_name }} has keys near their retry limit: {{ $value }}"
           description: The failure policy applies when their attempts are used up. The process's log has the errors.
+
+      # Every relay reports its whole outbox. One that cannot read it keeps its last values, which are ignored.
+      - alert: ProcessionOutboxBehind
+        expr: max by (procession_outbox_name) (procession_outbox_oldest_age unless procession_outbox_relay_up == 0) > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Outbox {{ $labels.procession_outbox_name }} has a record that has waited for {{ $value | humanizeDuration }}
+          description: Resolve its held keys on the admin page. If there are none, the relay's log says why it cannot publish.
+
+      - alert: ProcessionOutboxKeysHeld
+        expr: max by (procession_outbox_name) (procession_outbox_held_keys unless procession_outbox_relay_up == 0) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Outbox {{ $labels.procession_outbox_name }} has keys whose next record the log has refused: {{ $value }}"
+          description: The admin page has the errors. Fix the cause and retry the records, or discard them.
+
+      - alert: ProcessionOutboxRelayDown
+        expr: |
+          group by (procession_outbox_name) (last_over_time(procession_outbox_relay_up[1d]))
+          unless group by (procession_outbox_name) (procession_outbox_relay_up == 1)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: No relay can read outbox {{ $labels.procession_outbox_name }}
+          description: Its database is down, or its relays have stopped. If it was retired, silence this alert for a day.
+
+      - alert: ProcessionVersionsWaiting
+        expr: max by (procession_versions_name) (procession_versions_oldest_age) > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A record of {{ $labels.procession_versions_name }} has been buffered for {{ $value | humanizeDuration }}
+          description: The admin page names the key and the version that it waits for. Send that again, or call `Versions::skip_to`.
+
+      - alert: ProcessionVersionsFailed
+        expr: max by (procession_versions_name) (procession_versions_failed_keys) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.procession_versions_name }} has keys whose buffered record has failed: {{ $value }}"
+          description: The admin page has the errors. Fix the cause, then call `Versions::resume`.
