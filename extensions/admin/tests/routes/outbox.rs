@@ -27,7 +27,7 @@ macro_rules! test_database {
 
             fn run<'a>(connection: &'a mut Self::Connection, sql: String) -> BoxFuture<'a, ()> {
                 let done = sqlx::Executor::execute(connection, sqlx::raw_sql(AssertSqlSafe(sql)));
-                Box::pin(async { drop(done.await.unwrap()) })
+                Box::pin(async { _ = done.await.unwrap() })
             }
         }
     };
