@@ -11,6 +11,7 @@ mod consume;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod letters;
+mod live;
 mod operations;
 mod owners;
 mod resize;

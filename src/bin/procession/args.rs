@@ -15,6 +15,7 @@ use crate::output::Output;
 #[command(after_help = "Examples:
   procession send data/orders --file orders.csv --key order
   procession consume data/orders --subscription billing --exec ./bill.sh
+  procession admin status --url 127.0.0.1:9464
   procession parked list --log letters/parked
   procession parked redrive --log letters/parked case-7
 
@@ -37,6 +38,7 @@ enum Command {
     Explain(commands::explain::Args),
     Seek(commands::seek::Args),
     Skip(commands::skip::Args),
+    Admin(commands::admin::Args),
     Resize(commands::resize::Args),
     Verify(commands::verify::Args),
     /// Parked keys: a failed record and the later records with its key
@@ -62,6 +64,7 @@ impl Cli {
             Command::Explain(args) => commands::explain::run(args, out).await,
             Command::Seek(args) => commands::seek::run(args, out).await,
             Command::Skip(args) => commands::skip::run(args, out).await,
+            Command::Admin(args) => commands::admin::run(args, out),
             Command::Resize(args) => commands::resize::run(args, out).await,
             Command::Verify(args) => commands::verify::run(&args, out),
             Command::Parked(command) => letters::run(Kind::Parked, command, out).await,

@@ -15,8 +15,9 @@ use super::opaque::Opaque;
 use super::subscriptions::{Member, Subscriptions};
 use crate::error::CliError;
 use crate::location::{Location, LogArgs, Readable};
-use crate::output::phrases::count;
-use crate::output::{Output, names};
+use crate::output::Output;
+use crate::output::names::{self, shell_word};
+use crate::output::phrases::{count, duration};
 
 /// Say why a key is stuck, and what to do next
 ///
@@ -239,7 +240,7 @@ async fn explain<'a>(
             _ if found.records >= LONG_BACKLOG => "If the head record advances between two calls, the key is hot: slow down its producer or speed up its turns. Otherwise check that a member is running; its admin page or log shows retries and pauses.",
             _ => "Check that a member is running. The application's log or `Handle::explain` shows retries and pauses.",
         }.to_owned());
-        let (log, name) = (quote(&args.log.location.to_string()), quote(subscription));
+        let (log, name) = (shell_word(&args.log.location.to_string()), shell_word(subscription));
         advice.push(format!(
             "If the record can never succeed, stop the members and run: procession skip {log} --subscription={name} \
              --partition {partition} --offset {}",
@@ -293,21 +294,12 @@ fn redrive_advice((location, group): &Entry<'_>) -> String {
         return "A redrive has been requested. It proceeds while a member is running.".to_owned();
     }
     let kind = if group.kind == LetterKind::Parked { "parked" } else { "dead" };
-    let (log, key) = (quote(&location.to_string()), names::of_group(group.group.as_ref()));
+    let (log, key) = (shell_word(&location.to_string()), names::of_group(group.group.as_ref()));
     let separator = if key.starts_with('-') { "-- " } else { "" };
     format!(
         "Fix the cause, then run: procession {kind} redrive --log {log} {separator}{}",
-        quote(&key)
+        shell_word(&key)
     )
-}
-
-/// A word that is safe to print, and to paste into a POSIX shell.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", names::escaped(word).replace('\'', "'\\''")),
-    }
 }
 
 fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
@@ -353,11 +345,4 @@ fn text(key: &GroupKey, it: &Explanation<'_>) -> String {
         let _ = writeln!(text, "  {line}");
         text
     })
-}
-
-fn duration(seconds: u64) -> String {
-    let units = [(86_400, "d"), (3_600, "h"), (60, "min")];
-    let (length, unit) =
-        units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
-    format!("{} {unit}", seconds / length)
 }

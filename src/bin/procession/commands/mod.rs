@@ -1,5 +1,6 @@
 //! One module per command, each with its arguments and a `run` function.
 
+pub(crate) mod admin;
 pub(crate) mod cat;
 pub(crate) mod completions;
 pub(crate) mod consume;
@@ -13,4 +14,5 @@ pub(crate) mod send;
 pub(crate) mod skip;
 pub(crate) mod status;
 mod subscriptions;
+mod token;
 pub(crate) mod verify;

@@ -83,12 +83,7 @@ fn text(Args { subscription, execute, .. }: &Args, rows: &[Row<'_>]) -> String {
     let [a, b, c, d] = ["PARTITION", "FROM", "TO", "END"].map(|head| (head, Side::Right));
     let mut table = Table::new([a, b, c, d, ("CHANGE", Side::Left)]);
     for Row { partition, from, to, end, .. } in rows {
-        let change = match *from {
-            None => "new".to_owned(),
-            Some(from) if from > *to => format!("back {}", from - to),
-            Some(from) if from < *to => format!("forward {}", to - from),
-            Some(_) => "same offset".to_owned(),
-        };
+        let change = change_of(*from, *to);
         let from = from.map_or_else(|| "-".to_owned(), |from| from.to_string());
         table.row(
             [partition.to_string(), from, to.to_string(), end.to_string(), change],
@@ -105,4 +100,14 @@ fn text(Args { subscription, execute, .. }: &Args, rows: &[Row<'_>]) -> String {
         ),
     };
     format!("{}{result}\n", table.print(None))
+}
+
+/// How far a partition moves.
+pub(super) fn change_of(from: Option<u64>, to: u64) -> String {
+    match from {
+        None => "new".to_owned(),
+        Some(from) if from > to => format!("back {}", from - to),
+        Some(from) if from < to => format!("forward {}", to - from),
+        Some(_) => "same offset".to_owned(),
+    }
 }

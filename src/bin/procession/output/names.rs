@@ -43,6 +43,15 @@ pub(crate) fn escaped(text: &str) -> String {
     line
 }
 
+/// A word that is safe to print, and to paste into a POSIX shell.
+pub(crate) fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", escaped(word).replace('\'', "'\\''")),
+    }
+}
+
 /// `hex:` and two digits per byte.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(HEX.to_owned(), |mut name, byte| {

@@ -11,6 +11,14 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+/// `45 s`, `12 min`
+pub(crate) fn duration(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3_600, "h"), (60, "min")];
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "s"));
+    format!("{} {unit}", seconds / length)
+}
+
 /// The number of records in these groups: `4 records`.
 pub(crate) fn records(list: &[GroupLetters]) -> String {
     let letters = list.iter().map(|group| group.letters).sum::<u64>();

@@ -1,19 +1,13 @@
 //! `--admin`: serves the health routes, the metrics and the web page of the consumer.
 
-use std::env::{self, VarError};
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::PathBuf;
 
 use procession::Handle;
 use procession::admin::{Admin, AdminServer, install_recorder};
 
+use crate::commands::token::{self, TOKEN_VARIABLE};
 use crate::error::CliError;
 use crate::output::note;
-
-/// The token is not an argument, because other users can read command lines.
-pub(super) const TOKEN_VARIABLE: &str = "PROCESSION_ADMIN_TOKEN";
-const TOKEN_BYTES_MAX: u64 = 4096;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Admin page")]
@@ -46,7 +40,7 @@ impl AdminArgs {
         let Some(address) = &self.admin else { return Ok(None) };
         let admin = Admin::new(handle).on_action(|line| note(&line));
         let mut admin = self.admin_host.iter().fold(admin, Admin::allow_host);
-        if let Some(token) = self.token()? {
+        if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
         }
         let server = admin.serve(address).map_err(|error| {
@@ -55,24 +49,5 @@ impl AdminArgs {
         })?;
         note(&format!("admin: {}", server.url()));
         Ok(Some(server))
-    }
-
-    fn token(&self) -> Result<Option<String>, CliError> {
-        let Some(path) = &self.admin_token_file else {
-            return match env::var(TOKEN_VARIABLE) {
-                Ok(token) => Ok(Some(token)),
-                Err(VarError::NotPresent) => Ok(None),
-                Err(VarError::NotUnicode(_)) => {
-                    Err(format!("{TOKEN_VARIABLE} is not ASCII").into())
-                }
-            };
-        };
-        let read = File::open(path).and_then(|it| io::read_to_string(it.take(TOKEN_BYTES_MAX + 1)));
-        let cause = match read {
-            Ok(token) if token.len() as u64 <= TOKEN_BYTES_MAX => return Ok(Some(token)),
-            Ok(_) => format!("it is longer than {TOKEN_BYTES_MAX} bytes"),
-            Err(error) => error.to_string(),
-        };
-        Err(format!("cannot read the admin token from {}: {cause}", path.display()).into())
     }
 }

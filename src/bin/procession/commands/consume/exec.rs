@@ -9,9 +9,9 @@ use std::{io, thread};
 use procession::backend::Claim;
 use procession::{Failure, Turn};
 
-use super::admin::TOKEN_VARIABLE;
 use super::processes::{self, Group, Processes, kill, terminate};
 use super::verdict::{Halt, Verdict};
+use crate::commands::token::TOKEN_VARIABLE;
 use crate::error::CliError;
 use crate::output::{names, note};
 use crate::stop;

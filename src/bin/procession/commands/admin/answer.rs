@@ -1,0 +1,57 @@
+//! Reads the JSON of a server, which may have more or fewer fields than this version knows.
+
+use procession::GroupKey;
+use serde_json::Value;
+
+use crate::error::CliError;
+use crate::output::names::{self, shell_word};
+use crate::output::phrases;
+
+/// A string or a number that is safe to print; `-` if it is missing.
+pub(super) fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => names::escaped(text),
+        other => names::escaped(&other.to_string()),
+    }
+}
+
+/// The name of a state, such as `backing_off`, in words.
+pub(super) fn words(value: &Value) -> String {
+    text(value).replace('_', " ")
+}
+
+pub(super) fn age(seconds: &Value) -> String {
+    seconds.as_f64().map_or_else(|| "-".to_owned(), |it| phrases::duration(it as u64))
+}
+
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn key(value: &Value) -> Option<GroupKey> {
+    match value.as_str() {
+        Some(text) => Some(text.into()),
+        None => names::group(&format!("hex:{}", value["hex"].as_str()?)).ok(),
+    }
+}
+
+/// A key or a tenant, as commands accept it.
+pub(super) fn key_name(value: &Value) -> String {
+    names::of_group(key(value).as_ref())
+}
+
+/// A key as the last argument of a command.
+pub(super) fn key_argument(value: &Value) -> String {
+    let name = key_name(value);
+    format!("{}{}", if name.starts_with('-') { "-- " } else { "" }, shell_word(&name))
+}
+
+/// Fails if the request did not reach a replica that matters.
+pub(super) fn require_complete(answer: &Value) -> Result<(), CliError> {
+    if answer["complete"] != false {
+        return Ok(());
+    }
+    let cause = [&answer["error"], &answer["warning"]].into_iter().find(|it| it.is_string());
+    Err(cause.map_or_else(|| "some replicas did not answer".to_owned(), text).into())
+}

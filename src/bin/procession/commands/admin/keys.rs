@@ -1,0 +1,137 @@
+//! `procession admin explain`, `pause`, `resume` and `retry`.
+
+use procession::GroupKey;
+use serde_json::Value;
+
+use super::answer::{age, items, key_argument, key_name, require_complete, text, words};
+use super::server::{Query, Server};
+use crate::error::CliError;
+use crate::output::names::{self, shell_word};
+use crate::output::{Output, note};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct KeyArgs {
+    /// The key: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "KEY", value_parser = names::group)]
+    key: GroupKey,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("target").required(true))]
+pub(super) struct TargetArgs {
+    /// The key: text, or bytes such as `hex:00ff`
+    #[arg(value_name = "KEY", value_parser = names::group, group = "target")]
+    key: Option<GroupKey>,
+    /// All keys of this tenant
+    #[arg(long, value_name = "NAME", value_parser = names::group, group = "target")]
+    tenant: Option<GroupKey>,
+    /// All keys of this partition, as long as its owner keeps it
+    #[arg(long, value_name = "N", group = "target")]
+    partition: Option<u32>,
+    /// The log of the partition, if the subscription has several
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "tenant"])]
+    log: Option<String>,
+}
+
+pub(super) fn explain(server: &Server, args: &KeyArgs, out: Output) -> Result<(), CliError> {
+    let answer = server.get("explain", Query::default().key("key", &args.key))?;
+    let mut lines = Vec::new();
+    for group in items(&answer["groups"]) {
+        lines.push(format!("{}\n", text(&group["summary"])));
+        lines.push(format!("  log: {}, owner: {}\n", text(&group["log"]), text(&group["owner"])));
+        lines.extend(remedies(server, group).iter().map(|line| format!("  {line}\n")));
+    }
+    out.report(&answer, &lines.concat())?;
+    require_complete(&answer)
+}
+
+pub(super) fn set_paused(
+    server: &Server,
+    args: &TargetArgs,
+    is_paused: bool,
+    out: Output,
+) -> Result<(), CliError> {
+    let query = Query::default().optional("log", args.log.as_ref());
+    let (query, target) = match (&args.key, &args.tenant, args.partition) {
+        (Some(key), ..) => (query.key("key", key), names::quoted(Some(key))),
+        (_, Some(name), _) => {
+            (query.key("tenant", name), format!("tenant \"{}\"", names::of_group(Some(name))))
+        }
+        (.., Some(number)) => (query.with("partition", number), format!("partition {number}")),
+        // Without a target, the request would apply to the whole consumer.
+        _ => return Err("name a key, a tenant or a partition".into()),
+    };
+    let answer = server.post(if is_paused { "pause" } else { "resume" }, query)?;
+    let result = match (is_paused, answer["changed"] == true) {
+        (true, true) => format!("paused {target}; a running turn continues"),
+        (true, false) => format!("{target} is paused already"),
+        (false, true) => format!("resumed {target}"),
+        (false, false) => format!("{target} is not paused"),
+    };
+    report_action(&answer, Some(result), out)
+}
+
+pub(super) fn retry(server: &Server, args: &KeyArgs, out: Output) -> Result<(), CliError> {
+    let answer = server.post("release", Query::default().key("key", &args.key))?;
+    let (key, is_changed) = (names::quoted(Some(&args.key)), answer["changed"] == true);
+    report_action(&answer, is_changed.then(|| format!("retrying {key}")), out)?;
+    match is_changed {
+        true => Ok(()),
+        false => {
+            Err(format!("{key} is not blocked; `procession admin explain` shows its state").into())
+        }
+    }
+}
+
+/// Prints `result` only if the action has reached the owner.
+fn report_action(answer: &Value, result: Option<String>, out: Output) -> Result<(), CliError> {
+    let complete = require_complete(answer);
+    let result = result.filter(|_| complete.is_ok()).map(|line| line + "\n");
+    out.report(answer, &result.unwrap_or_default())?;
+    if answer["complete"].is_null() {
+        note(
+            &"the server has an older version, so this applies only to that process, which may not own the key",
+        );
+    }
+    complete
+}
+
+/// The state of a group and the time in it.
+pub(super) fn state(group: &Value) -> String {
+    match group["state_age"].is_null() {
+        true => words(&group["state"]),
+        false => format!("{} for {}", words(&group["state"]), age(&group["state_age"])),
+    }
+}
+
+/// The commands that change the state of a group.
+pub(super) fn remedies(server: &Server, group: &Value) -> Vec<String> {
+    let keyed = |purpose: &str, verb: &str| {
+        let command = server.command(&format!("{verb} {}", key_argument(&group["key"])));
+        (!group["key"].is_null()).then(|| format!("{purpose}: {command}"))
+    };
+    let skip = || {
+        let (log, offset) = (shell_word(group["log"].as_str()?), group["head"]["offset"].as_u64()?);
+        let partition = group["partition"].as_u64()?;
+        let words = format!("skip --log={log} --partition {partition} --offset {offset} --execute");
+        Some(format!("to drop this record: {}", server.command(&words)))
+    };
+    let lines = match group["state"].as_str().unwrap_or_default() {
+        "blocked" => vec![keyed("after fixing the cause", "retry"), skip()],
+        "running" | "backing_off" | "postponed" => {
+            vec![keyed("to start no more turns", "pause"), skip()]
+        }
+        "paused" => {
+            let tenant = (!group["tenant"].is_null()).then(|| {
+                let words = format!("resume --tenant={}", shell_word(&key_name(&group["tenant"])));
+                format!("if its tenant is paused: {}", server.command(&words))
+            });
+            vec![keyed("if the key is paused", "resume"), tenant, skip()]
+        }
+        "parked" | "cascading" => {
+            vec![Some("after fixing the cause, redrive it on the admin page or with `procession parked` or `dead`".to_owned())]
+        }
+        _ => Vec::new(),
+    };
+    lines.into_iter().flatten().collect()
+}

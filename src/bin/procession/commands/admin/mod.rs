@@ -1,0 +1,61 @@
+//! `procession admin`: inspects and operates a running subscription through its admin routes.
+
+mod answer;
+mod keys;
+mod outbox;
+mod seek;
+mod server;
+mod status;
+
+use self::server::{Server, ServerArgs};
+use crate::error::CliError;
+use crate::output::Output;
+
+/// Inspect and operate a running subscription, through the admin server of any replica
+///
+/// A replica that has peers answers for all of them. Actions need the token, from PROCESSION_ADMIN_TOKEN or
+/// --token-file.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  export PROCESSION_ADMIN_URL=http://10.0.0.7:9464
+  procession admin status
+  procession admin pause order-17
+  procession admin seek --to -1h --execute
+  procession admin outbox retry order-17")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Show the members, partitions, stuck keys and tenants, and the commands that help
+    Status,
+    /// Say what a key is doing, and in which member
+    Explain(keys::KeyArgs),
+    /// Start no more turns of a key, a tenant or a partition; a running turn continues
+    Pause(keys::TargetArgs),
+    /// End the pause of a key, a tenant or a partition
+    Resume(keys::TargetArgs),
+    /// Run the failed record of a blocked key again
+    Retry(keys::KeyArgs),
+    Seek(seek::SeekArgs),
+    Skip(seek::SkipArgs),
+    Outbox(outbox::Args),
+}
+
+pub(crate) fn run(args: Args, out: Output) -> Result<(), CliError> {
+    let server = Server::new(args.server)?;
+    match &args.command {
+        Command::Status => status::run(&server, out),
+        Command::Explain(args) => keys::explain(&server, args, out),
+        Command::Pause(args) => keys::set_paused(&server, args, true, out),
+        Command::Resume(args) => keys::set_paused(&server, args, false, out),
+        Command::Retry(args) => keys::retry(&server, args, out),
+        Command::Seek(args) => seek::seek(&server, args, out),
+        Command::Skip(args) => seek::skip(&server, args, out),
+        Command::Outbox(args) => outbox::run(&server, args, out),
+    }
+}

@@ -1,0 +1,176 @@
+//! `procession admin status`: the state of all replicas.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::answer::{age, items, key_name, text, words};
+use super::keys::{remedies, state};
+use super::server::{Query, Server};
+use crate::error::CliError;
+use crate::output::phrases::count;
+use crate::output::table::Side::{Left, Right};
+use crate::output::table::Table;
+use crate::output::{Output, json};
+
+/// A turn that has run for less is not listed.
+const LONG_TURN_SECONDS: f64 = 2.0;
+const KEYS_MAX: usize = 10;
+
+/// Shows every consumer of the process, unless one is selected.
+pub(super) fn run(server: &Server, out: Output) -> Result<(), CliError> {
+    let first = server.get("subscription", Query::default())?;
+    let names: Vec<_> = items(&first["consumers"]).iter().filter_map(Value::as_str).collect();
+    if names.is_empty() {
+        let outbox = server.command("outbox");
+        return out.report(
+            &first,
+            &format!("the process has no consumer; for its outboxes, run: {outbox}\n"),
+        );
+    }
+    if names.len() == 1 || server.consumer().is_some() {
+        return out.report(&first, &describe(server, &first));
+    }
+    let mut texts = Vec::new();
+    for name in names {
+        let server = server.with_consumer(Some(name));
+        let view = match first["consumer"] == name {
+            true => first.clone(),
+            false => server.get("subscription", Query::default())?,
+        };
+        texts.push(if out.is_json() { json::line(&view) } else { describe(&server, &view) });
+    }
+    out.print(&texts.join(if out.is_json() { "" } else { "\n" }))
+}
+
+fn describe(server: &Server, view: &Value) -> String {
+    let sections =
+        [summary(view), members(view), partitions(view), tenants(view), keys(server, view)];
+    sections.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
+fn summary(view: &Value) -> String {
+    let health = match (view["complete"] == false, view["health"]["ready"] == true) {
+        (true, _) => "incomplete view",
+        (false, true) => "ready",
+        (false, false) => "not ready",
+    };
+    let partitions = items(&view["partitions"]);
+    let lag = partitions.iter().filter_map(|it| it["lag"].as_u64()).fold(0, u64::saturating_add);
+    let is_exact = view["complete"] != false && partitions.iter().all(|it| it["lag"].is_u64());
+    let groups = ["running", "waiting", "blocked", "parked"];
+    let groups = groups.map(|state| format!("{} {state}", text(&view["groups"][state])));
+    let mut lines = vec![format!(
+        "subscription \"{}\": {health}; lag {}{lag}; keys: {}",
+        text(&view["subscription"]),
+        if is_exact { "" } else { "at least " },
+        groups.join(", ")
+    )];
+    for (label, field) in [("warning", "warning"), ("circuit breaker", "circuit_error")] {
+        lines.extend(view[field].is_string().then(|| format!("{label}: {}", text(&view[field]))));
+    }
+    for (label, field) in [("paused keys", "paused_groups"), ("paused tenants", "paused_tenants")] {
+        let names: Vec<_> = items(&view[field]).iter().map(key_name).collect();
+        lines.extend((!names.is_empty()).then(|| format!("{label}: {}", names.join(", "))));
+    }
+    lines.join("\n") + "\n"
+}
+
+fn members(view: &Value) -> String {
+    let mut table =
+        Table::new([("MEMBER", Left), ("ADDRESS", Left), ("PARTITIONS", Right), ("STATE", Left)]);
+    for replica in items(&view["replicas"]) {
+        let problem = |it: &Value| match ["error", "remedy"].map(|field| &it[field]) {
+            [Value::Null, Value::Null] => words(&it["kind"]),
+            [Value::Null, detail] | [detail, _] => {
+                format!("{}: {}", words(&it["kind"]), text(detail))
+            }
+        };
+        let problems: Vec<_> = items(&replica["health"]["problems"]).iter().map(problem).collect();
+        let state = match (replica["state"] == "ok", replica["error"].is_null()) {
+            (true, _) if problems.is_empty() => "ready".to_owned(),
+            (true, _) => problems.join("; "),
+            (false, true) => words(&replica["state"]),
+            (false, false) => format!("{}: {}", words(&replica["state"]), text(&replica["error"])),
+        };
+        let member = &replica["member"];
+        let owned = items(&view["partitions"]).iter().filter(|it| it["owner"] == *member).count();
+        let owned = if member.is_null() { "-".to_owned() } else { owned.to_string() };
+        table.row([text(member), text(&replica["address"]), owned, state], Vec::new());
+    }
+    table.print(None)
+}
+
+fn partitions(view: &Value) -> String {
+    let [a, b, c, d] = ["PARTITION", "COMMITTED", "LAG", "OLDEST"].map(|head| (head, Right));
+    let mut table = Table::new([("LOG", Left), a, ("OWNER", Left), b, c, d, ("", Left)]);
+    for it in items(&view["partitions"]) {
+        let mut notes: Vec<_> = ["paused", "blocked", "draining"]
+            .into_iter()
+            .filter(|flag| it[*flag] == true)
+            .collect();
+        notes.extend((it["known"] == false).then_some("its owner did not answer"));
+        let [log, number, owner, committed, lag] =
+            ["log", "partition", "owner", "committed", "lag"].map(|field| text(&it[field]));
+        table.row(
+            [log, number, owner, committed, lag, age(&it["oldest_age"]), notes.join(", ")],
+            Vec::new(),
+        );
+    }
+    table.print(None)
+}
+
+fn tenants(view: &Value) -> String {
+    if items(&view["tenants"]).is_empty() {
+        return String::new();
+    }
+    let mut table =
+        Table::new([("TENANT", Left), ("KEYS", Right), ("RUNNING", Right), ("STATE", Left)]);
+    for it in items(&view["tenants"]) {
+        let error = it["circuit_error"]
+            .is_string()
+            .then(|| format!("last error: {}", text(&it["circuit_error"])));
+        let cells =
+            [key_name(&it["name"]), text(&it["groups"]), text(&it["running"]), words(&it["state"])];
+        table.row(cells, Vec::from_iter(error));
+    }
+    table.print(None)
+}
+
+/// The keys that run long or wait for more than a worker, oldest record first.
+fn keys(server: &Server, view: &Value) -> String {
+    let is_stuck = |it: &&Value| match it["state"].as_str().unwrap_or_default() {
+        "running" => {
+            it["state_age"].as_f64() >= Some(LONG_TURN_SECONDS) || it["attempts"].as_u64() > Some(1)
+        }
+        "idle" | "ready" | "waiting" | "not_fetched" | "tenant_limit" => false,
+        _ => true,
+    };
+    let lists = ["blocked", "slowest", "oldest", "at_barrier", "most_backlogged"];
+    let mut stuck: Vec<_> =
+        lists.iter().flat_map(|list| items(&view[*list])).filter(is_stuck).collect();
+    let mut seen = BTreeSet::new();
+    stuck.retain(|it| seen.insert(["log", "partition", "key"].map(|field| it[field].to_string())));
+    if stuck.is_empty() {
+        return "no stuck key was found\n".to_owned();
+    }
+    let head_age = |it: &Value| it["head"]["age"].as_f64().unwrap_or_default();
+    stuck.sort_by(|a, b| head_age(b).total_cmp(&head_age(a)));
+    let [a, b, c, d] = ["PARTITION", "OFFSET", "RECORDS", "ATTEMPTS"].map(|head| (head, Right));
+    let mut table = Table::new([("STUCK KEY", Left), ("OWNER", Left), a, b, c, d, ("STATE", Left)]);
+    for it in stuck.iter().take(KEYS_MAX) {
+        let [owner, partition, records, attempts] =
+            ["owner", "partition", "records", "attempts"].map(|field| text(&it[field]));
+        let error = it["last_error"]
+            .is_string()
+            .then(|| format!("last error: {}", text(&it["last_error"])));
+        let offset = text(&it["head"]["offset"]);
+        table.row(
+            [key_name(&it["key"]), owner, partition, offset, records, attempts, state(it)],
+            error.into_iter().chain(remedies(server, it)).collect(),
+        );
+    }
+    let more = stuck.len().saturating_sub(KEYS_MAX) as u64;
+    let more = (more > 0).then(|| format!("--json lists {}\n", count(more, "more key")));
+    table.print(None) + &more.unwrap_or_default()
+}

@@ -1,0 +1,30 @@
+//! Reads the token of the admin routes.
+
+use std::env::{self, VarError};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use crate::error::CliError;
+
+/// The token is not an argument, because other users can read command lines.
+pub(super) const TOKEN_VARIABLE: &str = "PROCESSION_ADMIN_TOKEN";
+const TOKEN_BYTES_MAX: u64 = 4096;
+
+/// From `file` if it is given, and otherwise from the environment.
+pub(super) fn read(file: Option<&Path>) -> Result<Option<String>, CliError> {
+    let Some(path) = file else {
+        return match env::var(TOKEN_VARIABLE) {
+            Ok(token) => Ok(Some(token)),
+            Err(VarError::NotPresent) => Ok(None),
+            Err(VarError::NotUnicode(_)) => Err(format!("{TOKEN_VARIABLE} is not ASCII").into()),
+        };
+    };
+    let read = File::open(path).and_then(|it| io::read_to_string(it.take(TOKEN_BYTES_MAX + 1)));
+    let cause = match read {
+        Ok(token) if token.len() as u64 <= TOKEN_BYTES_MAX => return Ok(Some(token)),
+        Ok(_) => format!("it is longer than {TOKEN_BYTES_MAX} bytes"),
+        Err(error) => error.to_string(),
+    };
+    Err(format!("cannot read the admin token from {}: {cause}", path.display()).into())
+}
