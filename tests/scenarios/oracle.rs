@@ -326,7 +326,7 @@ impl<'a> Model<'a> {
             Reply::Resized => self.resized = true,
             // Once a live command is committed, a successor in another partition may run before the reply.
             Reply::Skipped { id, was_finished: false } if is_live => {
-                self.record(*id).make_optional()
+                self.record(*id).make_optional();
             }
             Reply::Moved { to, .. } if is_live => {
                 let is_passed =

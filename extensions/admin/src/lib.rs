@@ -101,6 +101,7 @@ mod api;
 mod consumers;
 mod health;
 mod page;
+mod params;
 mod peers;
 mod prometheus;
 mod refusal;

@@ -51,7 +51,7 @@ fn each_member_moves_its_own_partitions_back_and_forward() {
         members.iter().for_each(|it| _ = it.handle.resume());
         let later = site.fill(40, 1);
         wait_for_turns(&site, 2 * records + later);
-        members.into_iter().for_each(|it| drop(it.leave()));
+        members.into_iter().for_each(|it| _ = it.leave());
         assert_eq!(
             (site.story.done().len(), site.story.repeats() as usize),
             (records + later, records)

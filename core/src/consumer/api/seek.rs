@@ -323,7 +323,7 @@ impl Request {
                     (report.skipped, report.skipped_turn_runs) = (Some(*record), is_running);
                 }
                 Reply::NotMoved(reason, detail) => {
-                    (row.not_moved, row.detail) = (Some(reason), detail)
+                    (row.not_moved, row.detail) = (Some(reason), detail);
                 }
             }
         }

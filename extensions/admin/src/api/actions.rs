@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::letters::{self, require_running};
-use super::params::{Params, optional_bytes, optional_key, required_key};
 use crate::consumers::Consumers;
+use crate::params::{Params, optional_bytes, optional_key, required_key};
 use crate::peers::{Forwarded, Kind, SharedPauses, Stamp, Target};
 use crate::refusal::Refusal;
 

@@ -3,6 +3,5 @@
 pub(crate) mod actions;
 mod letters;
 pub(crate) mod outbox;
-pub(crate) mod params;
 pub(crate) mod reads;
 pub(crate) mod seek;

@@ -12,9 +12,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::letters;
-use super::params::{Params, required_key};
 use crate::access::Grant;
 use crate::consumers::Consumers;
+use crate::params::{Params, required_key};
 use crate::peers::Forwarded;
 use crate::refusal::Refusal;
 

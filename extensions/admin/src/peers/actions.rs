@@ -13,8 +13,8 @@ use super::call::{Call, respond};
 use super::directory::{Forwarded, PROMPT};
 use super::pause_sync::SharedPauses;
 use super::replica::{Replica, State, add_missing, describe_silent, items};
-use crate::api::params::optional_key;
-use crate::api::seek;
+use super::seek;
+use crate::params::optional_key;
 use crate::refusal::Refusal;
 
 /// The action has taken effect by then, so a log that does not answer must not delay the reply for long.

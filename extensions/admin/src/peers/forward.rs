@@ -16,8 +16,8 @@ use super::directory::{Directory, FORWARDED_HEADER, Forwarded};
 use super::pause_sync::{PauseSync, SharedPauses};
 use super::{explain, view};
 use crate::access::Grant;
-use crate::api::params::Params;
 use crate::consumers::Consumers;
+use crate::params::Params;
 use crate::refusal::Refusal;
 
 /// The consumers of this process, and its peers.

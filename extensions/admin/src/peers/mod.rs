@@ -11,6 +11,7 @@ mod forward;
 mod pause_sync;
 mod pause_table;
 mod replica;
+mod seek;
 mod view;
 
 pub use client::call;

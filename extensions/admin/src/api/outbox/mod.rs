@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::params::{Params, optional_key};
+use crate::params::{Params, optional_key};
 use crate::refusal::Refusal;
 
 const DATABASE_WITHIN: Duration = Duration::from_secs(5);
