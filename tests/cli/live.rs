@@ -147,6 +147,8 @@ fn a_key_or_a_partition_is_paused_and_resumed() {
     for (verb, is_paused) in [("pause", true), ("resume", false)] {
         folder.ok(&replica.admin(&format!("{verb} --partition 0")));
         assert_eq!(block_on(replica.handle.status()).partitions[0].paused, is_paused);
+        folder.ok(&replica.admin(&format!("{verb} --all")));
+        assert_eq!(replica.handle.health().ready, !is_paused);
     }
     folder.refuses(&replica.admin("pause --tenant acme"), 1, "tenant");
     for target in ["pause", "pause a --partition 0", "pause a --log orders"] {

@@ -29,8 +29,6 @@ const SEEK_WITHIN: Duration = Duration::from_secs(27);
 pub(super) struct Selection {
     key: Option<String>,
     key_hex: Option<String>,
-    tenant: Option<String>,
-    tenant_hex: Option<String>,
     partition: Option<String>,
     log: Option<String>,
     execute: Option<String>,
@@ -41,8 +39,9 @@ impl Selection {
         optional_key(self.key.as_deref(), self.key_hex.as_deref()).ok().flatten()
     }
 
-    const fn has_tenant(&self) -> bool {
-        self.tenant.is_some() || self.tenant_hex.is_some()
+    /// Whether it is a tenant or the whole subscription.
+    const fn spans_members(&self) -> bool {
+        self.key.is_none() && self.key_hex.is_none() && self.partition.is_none()
     }
 }
 
@@ -209,7 +208,7 @@ async fn alone(call: &Call<'_>, selection: &Selection) -> Response {
             }
             _ => doubt = Some("the key's owner is not known".to_owned()),
         }
-    } else if selection.has_tenant() && items(&members(call.handle).await).len() > 1 {
+    } else if selection.spans_members() && items(&members(call.handle).await).len() > 1 {
         doubt = Some("the subscription has other members".to_owned());
     }
     body["complete"] = json!(doubt.is_none());

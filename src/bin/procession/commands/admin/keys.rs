@@ -28,8 +28,11 @@ pub(super) struct TargetArgs {
     /// All keys of this partition, as long as its owner keeps it
     #[arg(long, value_name = "N", group = "target")]
     partition: Option<u32>,
+    /// All keys, in the replicas that run now
+    #[arg(long, group = "target")]
+    all: bool,
     /// The log of the partition, if the subscription has several
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "tenant"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "tenant", "all"])]
     log: Option<String>,
 }
 
@@ -58,8 +61,8 @@ pub(super) fn set_paused(
             (query.key("tenant", name), format!("tenant \"{}\"", names::of_group(Some(name))))
         }
         (.., Some(number)) => (query.with("partition", number), format!("partition {number}")),
-        // Without a target, the request would apply to the whole consumer.
-        _ => return Err("name a key, a tenant or a partition".into()),
+        _ if args.all => (query, "the subscription".to_owned()),
+        _ => return Err("name a key, a tenant or a partition, or use --all".into()),
     };
     let answer = server.post(if is_paused { "pause" } else { "resume" }, query)?;
     let result = match (is_paused, answer["changed"] == true) {

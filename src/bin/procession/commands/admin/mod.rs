@@ -35,9 +35,9 @@ enum Command {
     Status,
     /// Say what a key is doing, and in which member
     Explain(keys::KeyArgs),
-    /// Start no more turns of a key, a tenant or a partition; a running turn continues
+    /// Start no more turns of a key, a tenant, a partition or all keys; a running turn continues
     Pause(keys::TargetArgs),
-    /// End the pause of a key, a tenant or a partition
+    /// End a pause
     Resume(keys::TargetArgs),
     /// Run the failed record of a blocked key again
     Retry(keys::KeyArgs),

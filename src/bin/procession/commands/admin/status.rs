@@ -44,8 +44,11 @@ pub(super) fn run(server: &Server, out: Output) -> Result<(), CliError> {
 }
 
 fn describe(server: &Server, view: &Value) -> String {
-    let sections =
-        [summary(view), members(view), partitions(view), tenants(view), keys(server, view)];
+    let keys = match [keys(server, view), parked(view)].concat() {
+        none if none.is_empty() => "no stuck key was found\n".to_owned(),
+        keys => keys,
+    };
+    let sections = [summary(view), members(view), partitions(view), tenants(view), keys];
     sections.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
@@ -137,6 +140,17 @@ fn tenants(view: &Value) -> String {
     table.print(None)
 }
 
+/// Parked keys are in the park log, so the view only counts them.
+fn parked(view: &Value) -> String {
+    match view["groups"]["parked"].as_u64().unwrap_or_default() {
+        0 => String::new(),
+        keys => format!(
+            "{}; see the admin page, or run: procession parked list --log PARK_LOG\n",
+            count(keys, "parked key")
+        ),
+    }
+}
+
 /// The keys that run long or wait for more than a worker, oldest record first.
 fn keys(server: &Server, view: &Value) -> String {
     let is_stuck = |it: &&Value| match it["state"].as_str().unwrap_or_default() {
@@ -152,7 +166,7 @@ fn keys(server: &Server, view: &Value) -> String {
     let mut seen = BTreeSet::new();
     stuck.retain(|it| seen.insert(["log", "partition", "key"].map(|field| it[field].to_string())));
     if stuck.is_empty() {
-        return "no stuck key was found\n".to_owned();
+        return String::new();
     }
     let head_age = |it: &Value| it["head"]["age"].as_f64().unwrap_or_default();
     stuck.sort_by(|a, b| head_age(b).total_cmp(&head_age(a)));
