@@ -18,6 +18,9 @@ use crate::types::{Offset, PartitionId};
 
 /// Changes within this time share one check.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// A check may recount every group, which takes about 1 µs each. So checks of many groups are further apart.
+const CHECK_GAP_PER_GROUP: Duration = Duration::from_micros(20);
+const CHECK_GAP_MAX: Duration = Duration::from_secs(2);
 
 /// The most that is kept of the error of a waiting group.
 const ERROR_BYTES_MAX: usize = 256;
@@ -144,8 +147,11 @@ impl Holds {
         if let Some(next) = self.next_check.filter(|next| now < *next) {
             return Check::At(next);
         }
-        (self.changed, self.next_check) = (false, Some(later(now, CHECK_EVERY)));
         self.waiting.retain(|_, groups| groups.is_active());
+        let groups: usize = self.waiting.values().map(WaitingGroups::len).sum();
+        let gap = CHECK_GAP_PER_GROUP * groups.try_into().unwrap_or(u32::MAX);
+        self.changed = false;
+        self.next_check = Some(later(now, gap.clamp(CHECK_EVERY, CHECK_GAP_MAX)));
         let mut partitions: Vec<_> = self.waiting.keys().copied().collect();
         partitions.sort_unstable();
         Check::Now(partitions)
@@ -291,5 +297,16 @@ mod tests {
         assert_eq!(holds.poll_check(now), Check::No);
         holds.note_change();
         assert_eq!(holds.poll_check(now), Check::At(now + CHECK_EVERY));
+    }
+
+    #[test]
+    fn checks_of_many_groups_are_further_apart() {
+        let (now, mut holds) = (Instant::now(), Holds::default());
+        for number in 0..10_000 {
+            holds.add_waiting(Scope::new(PARTITION, number.to_string()), Offset::new(number));
+        }
+        assert_eq!(holds.poll_check(now), Check::Now(vec![PARTITION]));
+        holds.note_change();
+        assert_eq!(holds.poll_check(now), Check::At(now + Duration::from_millis(200)));
     }
 }
