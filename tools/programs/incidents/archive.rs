@@ -33,6 +33,6 @@ pub(crate) async fn handle(
         _ => fastrand::u64(2..30),
     };
     tokio::time::sleep(Duration::from_millis(millis)).await;
-    check.observe(case, turn.headers());
+    check.observe(case, &turn);
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use procession::Headers;
+use procession::{Epoch, Headers, Turn};
 
 /// The header `RUN:NUMBER`: the start time of the sending process, and the record's number in its key.
 pub(crate) const SEQUENCE_HEADER: &str = "sequence";
@@ -14,7 +14,7 @@ pub(crate) struct OrderCheck(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    last: HashMap<String, (u64, u64)>,
+    last: HashMap<String, ((u64, u64), Epoch)>,
     totals: Totals,
 }
 
@@ -29,14 +29,15 @@ pub(crate) struct Totals {
 
 impl OrderCheck {
     /// Records from other producers have no sequence, and are only counted.
-    pub(crate) fn observe(&self, key: &str, headers: &Headers) {
+    pub(crate) fn observe(&self, key: &str, turn: &Turn) {
         let State { last, totals } = &mut *self.state();
         totals.handled += 1;
-        let Some(this) = sequence(headers) else { return };
-        match last.insert(key.to_owned(), this) {
-            Some(last) if this < last => totals.reordered += 1,
-            Some(last) if this == last => totals.duplicated += 1,
-            Some((run, number)) if run == this.0 => totals.skipped += this.1 - number - 1,
+        let Some(this) = sequence(turn.headers()) else { return };
+        match last.insert(key.to_owned(), (this, turn.epoch())) {
+            // After a seek, the partition has a new epoch, and its keys may start again at an earlier record.
+            Some((last, epoch)) if this < last && epoch == turn.epoch() => totals.reordered += 1,
+            Some((last, _)) if this <= last => totals.duplicated += 1,
+            Some(((run, number), _)) if run == this.0 => totals.skipped += this.1 - number - 1,
             _ => {}
         }
     }
