@@ -44,6 +44,27 @@ fn a_token_file_takes_precedence_over_the_variable() {
 }
 
 #[test]
+fn a_replica_of_a_shared_log_shows_and_seeks_the_partitions_of_its_peer() {
+    let dir = folder_with_log();
+    fs::write(dir.path().join("fixed"), "").unwrap();
+    let start =
+        |options: &str| Consumer::start(consume(dir.path(), options).env(VARIABLE, "secret"));
+    let owner = start("127.0.0.1:0 --member-name one");
+    let is_handled = || fs::remove_file(dir.path().join("handled")).is_ok();
+    wait_until(is_handled);
+    let other = start(&format!("127.0.0.1:0 --member-name two --admin-peer {}", owner.address));
+    let admin = |words: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_procession"));
+        command.args(["admin", "--url", &other.address]).args(words.split(' '));
+        String::from_utf8(command.env(VARIABLE, "secret").output().unwrap().stdout).unwrap()
+    };
+    wait_until(|| admin("status").starts_with("subscription \"s\": ready; lag 0"));
+    let moved = admin("seek --to -1h --execute");
+    assert!(moved.contains("moved 1 of 1 partitions"), "{moved}");
+    wait_until(is_handled);
+}
+
+#[test]
 fn bad_admin_options_fail_before_a_record_is_handled() {
     let dir = folder_with_log();
     fs::write(dir.path().join("fixed"), "").unwrap();
@@ -51,6 +72,7 @@ fn bad_admin_options_fail_before_a_record_is_handled() {
     for (options, error) in [
         ("0.0.0.0:0", "set PROCESSION_ADMIN_TOKEN or pass --admin-token-file"),
         ("9464", "use HOST:PORT"),
+        ("127.0.0.1:0 --admin-peer 9464", "use HOST:PORT or"),
         ("127.0.0.1:0 --admin-token-file fixed", "it is empty"),
         ("127.0.0.1:0 --admin-token-file missing", "cannot read the admin token from missing"),
         ("127.0.0.1:0 --admin-token-file long", "longer than 4096 bytes"),

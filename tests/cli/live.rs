@@ -116,6 +116,10 @@ fn a_hung_key_is_explained_and_its_record_skipped_with_the_printed_command() {
     assert!(folder.ok(&replica.admin("skip --partition 0 --offset 0")).contains("dry run"));
     let explained = folder.ok(&replica.admin("explain a"));
     assert!(explained.contains("running") && explained.contains("owner: web-1"), "{explained}");
+    paste(&folder, &explained, "to start no more turns: ");
+    let paused = folder.ok(&replica.admin("explain a"));
+    assert!(paused.contains("running") && paused.contains("its key is paused"), "{paused}");
+    paste(&folder, &paused, "to end the pause: ");
     assert!(paste(&folder, &explained, "to drop this record: ").ends_with("offset 0: skipped\n"));
     replica.wait_for(&[1]);
 }

@@ -238,11 +238,11 @@ async fn explain<'a>(
             State::CrashSuspect => "The record may be crashing the process. It runs alone after a restart, and goes to the failure policy when it runs out of attempts.",
             State::Isolated => "The key is slow or stuck, and delays no other key. The application's log or `Handle::explain` shows its current turn.",
             _ if found.records >= LONG_BACKLOG => "If the head record advances between two calls, the key is hot: slow down its producer or speed up its turns. Otherwise check that a member is running; its admin page or log shows retries and pauses.",
-            _ => "Check that a member is running. The application's log or `Handle::explain` shows retries and pauses.",
+            _ => "Check that a member is running. The application's log or `procession admin explain` shows retries and pauses.",
         }.to_owned());
         let (log, name) = (shell_word(&args.log.location.to_string()), shell_word(subscription));
         advice.push(format!(
-            "If the record can never succeed, stop the members and run: procession skip {log} --subscription={name} \
+            "If the record can never succeed, use `procession admin skip`, or stop the members and run: procession skip {log} --subscription={name} \
              --partition {partition} --offset {}",
             head.offset
         ));

@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
         (false, true) => format!("skipped; subscription {subscription:?} will not run it"),
         (false, false) => {
             format!(
-                "dry run; to skip it, stop the members of subscription {subscription:?} and add --execute"
+                "dry run; to skip it, stop the members of subscription {subscription:?} and add --execute, or use `procession admin skip`"
             )
         }
     };

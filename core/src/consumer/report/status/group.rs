@@ -44,6 +44,8 @@ pub struct GroupStatus {
     pub dead_letters: u64,
     /// Whether it is [isolated](crate::ConsumerBuilder::isolated_groups_max), and may have more records in the log.
     pub isolated: bool,
+    /// Whether its key is [paused](crate::Handle::pause_group). A turn that has started still runs.
+    pub key_paused: bool,
     /// The rate at which its records are read. Set only in [`Status::hottest`](crate::Status::hottest).
     pub records_per_second: Option<f64>,
     /// For a group that has not been read yet, the group that keeps its partition from being read further.
@@ -132,6 +134,7 @@ impl GroupStatus {
             records: 0,
             dead_letters: 0,
             isolated: false,
+            key_paused: false,
             records_per_second: None,
             waits_for: None,
             barrier: None,
@@ -229,6 +232,9 @@ impl fmt::Display for GroupStatus {
         if let Some(owner) = self.owner.as_ref().filter(|_| self.state == GroupCondition::NotOwned)
         {
             write!(f, ", owner: {owner}")?;
+        }
+        if self.key_paused && self.state != GroupCondition::Paused {
+            f.write_str(", its key is paused")?;
         }
         if self.isolated {
             f.write_str(", isolated")?;

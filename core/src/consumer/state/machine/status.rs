@@ -185,6 +185,7 @@ impl State {
             self.assignment.claim(scope.partition).map(|_| self.config.member().to_owned());
         let tenants = self.config.options.tenant.as_ref();
         status.tenant = tenants.and_then(|rule| rule.tenant_of(scope.key.as_ref()).ok());
+        status.key_paused = self.admission.is_group_paused(scope.key.as_ref());
         status.worker = self.leases.holder(scope).map(str::to_owned);
         if let Some(explain) = self.executor.explain(scope) {
             let explain = self.refine(scope, explain);

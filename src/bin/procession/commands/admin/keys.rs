@@ -121,6 +121,9 @@ pub(super) fn remedies(server: &Server, group: &Value) -> Vec<String> {
     };
     let lines = match group["state"].as_str().unwrap_or_default() {
         "blocked" => vec![keyed("after fixing the cause", "retry"), skip()],
+        "running" | "backing_off" | "postponed" | "paused" if group["key_paused"] == true => {
+            vec![keyed("to end the pause", "resume"), skip()]
+        }
         "running" | "backing_off" | "postponed" => {
             vec![keyed("to start no more turns", "pause"), skip()]
         }
@@ -129,7 +132,8 @@ pub(super) fn remedies(server: &Server, group: &Value) -> Vec<String> {
                 let words = format!("resume --tenant={}", shell_word(&key_name(&group["tenant"])));
                 format!("if its tenant is paused: {}", server.command(&words))
             });
-            vec![keyed("if the key is paused", "resume"), tenant, skip()]
+            let all = format!("if all keys are paused: {}", server.command("resume --all"));
+            vec![tenant, Some(all), skip()]
         }
         "parked" | "cascading" => {
             vec![Some("after fixing the cause, redrive it on the admin page or with `procession parked` or `dead`".to_owned())]

@@ -24,6 +24,11 @@ pub(super) struct AdminArgs {
     /// Accept this host name in requests, besides IP addresses and localhost; can be repeated
     #[arg(long, value_name = "NAME", requires = "admin")]
     admin_host: Vec<String>,
+    /// Show and operate the replica with this admin address too; can be repeated
+    ///
+    /// Give all replicas the same list and token. A name stands for all its addresses.
+    #[arg(long, value_name = "HOST:PORT", requires = "admin")]
+    admin_peer: Vec<String>,
 }
 
 impl AdminArgs {
@@ -38,7 +43,7 @@ impl AdminArgs {
     /// Serves until the result is dropped.
     pub(super) fn serve(&self, handle: Handle) -> Result<Option<AdminServer>, CliError> {
         let Some(address) = &self.admin else { return Ok(None) };
-        let admin = Admin::new(handle).on_action(|line| note(&line));
+        let admin = Admin::new(handle).peers(&self.admin_peer).on_action(|line| note(&line));
         let mut admin = self.admin_host.iter().fold(admin, Admin::allow_host);
         if let Some(token) = token::read(self.admin_token_file.as_deref())? {
             admin = admin.token(token);
