@@ -112,11 +112,13 @@ fn explain_skip_and_seek(
 
     // The advice can be pasted.
     let advice = folder.ok(&explain);
+    // The consumer may stop before the other key has started.
+    let committed = if done.contains(&1) { 2 } else { 1 };
     for stage in [
         "write:   the head record is at offset 2,",
         "route:   the log's router chooses partition 0\n",
         "execute: 2 records unfinished in the log\n",
-        "commit:  partition 0 is committed up to offset 2\n",
+        &format!("commit:  partition 0 is committed up to offset {committed}\n"),
     ] {
         assert!(advice.contains(stage), "{advice}");
     }
