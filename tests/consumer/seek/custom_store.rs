@@ -2,10 +2,16 @@
 
 use std::path::Path;
 
+use futures::StreamExt;
+use futures::channel::mpsc;
+use futures::future::join;
+use procession::offsets::NotMoved;
 use procession::{FileLog, SubscriptionOffsets};
 use procession_memory::MemoryStore;
 
+use super::live::outcomes;
 use super::*;
+use crate::support::hooked::Hooked;
 
 fn run(builder: ConsumerBuilder) -> Result<u64, Error> {
     let run = builder.until_end().run_local(async |_| Ok::<_, Failure>(()));
@@ -85,4 +91,46 @@ fn progress_that_is_ahead_of_a_restored_log_stops_the_consumer_until_a_seek() {
     let offsets = SubscriptionOffsets::new("s", restored.clone(), store.clone());
     block_on(offsets.seek(SeekTo::Offset(Offset::new(10))).execute()).unwrap();
     assert_eq!(consume(&restored).unwrap(), 8);
+}
+
+#[test]
+fn retention_keeps_the_records_of_a_live_seek_that_is_reported_as_moved() {
+    const RECORDS: u64 = 200;
+    let folder = tempfile::tempdir().unwrap();
+    let options = FileLog::open(folder.path()).partitions(1).record_bytes_max(1 << 10);
+    let log = options.segment_bytes(8 << 10).retain_bytes(0).open_blocking().unwrap();
+    let trimmed = log.clone();
+    // Retention runs after the seek has looked up the earliest offset.
+    let store = Hooked::new(MemoryStore::new()).on_commit(move |store, batch| {
+        Box::pin(async move {
+            let old = store.read(batch[0].key).await?;
+            if old.is_some_and(|old| batch[0].progress.next < old.next) {
+                trimmed.trim().await?;
+            }
+            store.commit(batch).await
+        })
+    });
+    let member = || log.subscribe("s").store(store.clone()).commit_every(ms(1_000_000));
+    assert_eq!(run(member()).unwrap(), 0);
+    block_on(fill(log.clone(), (0..RECORDS).map(|_| ("key".to_owned(), "x".repeat(200)))));
+
+    let (consumer, (done, mut offsets)) = (member().build().unwrap(), mpsc::unbounded());
+    let handle = consumer.handle();
+    let running = consumer.run_local(move |turn: Turn| {
+        done.unbounded_send(turn.offset().get()).unwrap();
+        std::future::ready(Ok::<_, Failure>(()))
+    });
+    let operator = async {
+        offsets.by_ref().take(RECORDS as usize).count().await;
+        match outcomes(&handle.seek(SeekTo::Earliest).execute().await.unwrap())[0] {
+            Ok((_, to)) => {
+                let replayed: Vec<_> = offsets.take((RECORDS - to) as usize).collect().await;
+                assert_eq!(replayed, Vec::from_iter(to..RECORDS));
+            }
+            // The log's own maintenance came first.
+            Err(reason) => assert_eq!(reason, NotMoved::Refused),
+        }
+        handle.request_shutdown();
+    };
+    block_on(join(running, operator)).0.unwrap();
 }

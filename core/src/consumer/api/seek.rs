@@ -109,6 +109,8 @@ impl LiveSeek {
     ///
     /// # Durability
     /// The position of a partition that is reported as moved is committed, and no turn from before it runs.
+    /// Retention that does not wait for the subscription, such as Kafka's, can still delete records before they are
+    /// replayed. [`out_of_range`](crate::ConsumerBuilder::out_of_range) then applies.
     ///
     /// # Cancel safety
     /// If the future is dropped, the seek has either not begun or continues. No partition stays paused.

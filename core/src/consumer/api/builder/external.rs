@@ -144,13 +144,18 @@ impl OffsetStore for ExternalStore {
             };
             lock(&self.places).insert(key.clone(), place);
             if let Some(pins) = pins {
-                pins.claimed(key, &progress).await?;
+                pins.claimed(key, epoch, &progress).await?;
             }
         }
         Ok(Some((epoch, progress)))
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        for Source { pins, .. } in self.sources.values() {
+            if let Some(pins) = pins {
+                pins.move_back(batch).await?;
+            }
+        }
         let marked = join_all(batch.iter().map(|commit| self.fingerprinted(*commit))).await;
         let marked: Vec<_> = (batch.iter().zip(&marked))
             .map(|(it, marked)| Commit { progress: marked.as_ref().unwrap_or(it.progress), ..*it })
