@@ -1,5 +1,6 @@
 //! Seeks and skips beside dead letters and parked groups.
 
+use std::future::pending;
 use std::pin::pin;
 
 use futures::executor::block_on;
@@ -132,6 +133,84 @@ fn dead_letters_come_back_when_a_seek_abandons_their_replay() {
             shop.run(policy(log)).unwrap();
             assert_eq!(shop.done_of("a").join(" "), left, "{replayed} replayed, then to {to}");
         }
+    }
+}
+
+/// Seeks past all records, and returns those that a redrive then runs.
+fn abandon_and_redrive(shop: &Shop, log: &MemoryLog) -> Vec<String> {
+    seek(shop, 9);
+    shop.run(Policy::park(log.clone())).unwrap();
+    block_on(Letters::new(log.clone()).redrive_all()).unwrap();
+    shop.run(Policy::park(log.clone())).unwrap();
+    assert_eq!(shop.letters(log), [""; 0]);
+    shop.done.lock().unwrap().clone()
+}
+
+/// Runs while the records at these offsets hang, and crashes after a commit.
+fn replay_without(shop: &mut Shop, policy: Policy, hanging: &'static [u64]) {
+    let own = shop.clone();
+    let run = shop.builder(policy).run(move |turn| {
+        let (own, hangs) = (own.clone(), hanging.contains(&turn.offset().get()));
+        async move { if hangs { pending().await } else { own.handle(turn).await } }
+    });
+    let crash = shop.world.sleep(ms(10_000));
+    shop.world.block_on(async { drop(select(pin!(run), pin!(crash)).await) });
+    shop.world = Virtual::new();
+}
+
+/// Parks the groups a and b, and finishes the replay of b only.
+fn replay_only_b() -> (Shop, MemoryLog) {
+    let (mut shop, log) = shop(&["a:0", "b:0"]);
+    shop.run(Policy::park(log.clone())).unwrap();
+    seek(&shop, 0);
+    replay_without(&mut shop, Policy::park(log.clone()), &[0]);
+    assert_eq!(shop.done_of("b"), ["0", "1", "2"]);
+    (shop, log)
+}
+
+#[test]
+fn a_letter_whose_record_succeeded_in_a_replay_does_not_come_back_after_a_second_one() {
+    let (mut shop, log) = replay_only_b();
+    seek(&shop, 0);
+    replay_without(&mut shop, Policy::park(log.clone()), &[0, 1]);
+    assert_eq!(abandon_and_redrive(&shop, &log), ["a:0", "a:1", "a:2"]);
+}
+
+#[test]
+fn a_letter_whose_record_succeeded_in_a_replay_does_not_come_back_after_a_skip() {
+    let (shop, log) = replay_only_b();
+    for offset in [0, 3] {
+        block_on(offsets(&shop).skip(Partition::new(0), Offset::new(offset)).execute()).unwrap();
+    }
+    assert_eq!(abandon_and_redrive(&shop, &log), ["a:2"]);
+}
+
+#[test]
+fn the_letters_of_a_finished_replay_do_not_come_back_with_older_ones() {
+    let (mut shop, log) = shop(&["a:0", "b:1"]);
+    shop.run(Policy::dead_letter(log.clone())).unwrap();
+    seek(&shop, 4);
+    shop.break_at(&["c:2"]);
+    shop.run(Policy::dead_letter(log.clone())).unwrap();
+    seek(&shop, 0);
+    replay_without(&mut shop, Policy::dead_letter(log.clone()), &[0, 1, 2]);
+    assert_eq!(abandon_and_redrive(&shop, &log), ["a:0", "c:2"]);
+}
+
+#[test]
+fn letters_from_several_replays_come_back_once_and_in_order() {
+    // The claim after the seek to 1 both restores a letter and retires one.
+    for to in [0, 1] {
+        let (mut shop, log) = shop(&["a:0", "b:1", "b:2"]);
+        let policy = || Policy::dead_letter(log.clone());
+        shop.run(policy()).unwrap();
+        seek(&shop, 0);
+        shop.break_at(&["b:0", "b:1"]);
+        replay_without(&mut shop, policy(), &[0, 7]);
+        seek(&shop, to);
+        replay_without(&mut shop, policy(), &[0, 1]);
+        assert_eq!(abandon_and_redrive(&shop, &log).len(), 4, "to {to}");
+        assert_eq!(shop.done_of("b"), ["0", "1", "2"], "to {to}");
     }
 }
 

@@ -49,8 +49,8 @@ fn seeds_that_found_rare_faults_pass() {
     for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {
         check(seed..seed + 1, |seed| Scenario::draw(seed, false));
     }
-    // Retention between the drain of a live seek and its commit.
-    for seed in [219, 244] {
+    // Retention between the drain of a live seek and its commit, and a replay that starts twice.
+    for seed in [219, 244, 96] {
         check(seed..seed + 1, |seed| {
             Scenario::draw(seed, false).with_options().with_live_commands()
         });

@@ -39,5 +39,5 @@ pub(crate) use load::{
     retry_if_trimmed,
 };
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
-pub(crate) use replay::{restore_skipped, retire};
+pub(crate) use replay::{Retired, restore_skipped, retire, unfinished_letters};
 pub(crate) use scan::{Spans, append_one, end_of, for_each, read_next};

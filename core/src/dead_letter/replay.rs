@@ -1,63 +1,132 @@
 //! Retires dead letters whose source records are delivered again, and restores those that a later seek skips.
+//!
+//! Each claim during a replay lists the retired letters whose records are still unfinished, and its checkpoints point
+//! to that list. Earlier lists are not read, so a letter whose record has finished once cannot come back.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::control::ControlRecord;
-use super::index::{OffsetSet, PartitionIndex, ranges_of};
+use super::index::{Group, OffsetSet, PartitionIndex, ranges_of};
 use super::letter::{Cause, Letter};
-use super::load::LoadRequest;
+use super::load::{LoadRequest, retry_if_trimmed};
 use super::reconcile::Uncovered;
 use super::scan::{end_of, for_each, read_next};
 use crate::Error;
 use crate::log::{Batch, Log, Outcome, Position};
-use crate::types::{Offset, Progress, Replay};
+use crate::types::{GroupKey, Offset, Progress, Replay, Stored};
 
-/// What the checkpoints must remember about these letters, and the records to write before they are finished.
-pub(crate) fn retire(letters: &[&Uncovered]) -> (Option<Replay>, Vec<ControlRecord>) {
-    let replays = letters.iter().map(|Uncovered { at, stored, .. }| Replay {
-        from: stored.offset,
-        to: stored.offset.after(),
-        letters_from: *at,
-    });
+/// A letter that is finished because its record is delivered again.
+pub(crate) struct Retired {
+    /// Its offset in the dead-letter log.
+    at: Offset,
+    pub(crate) source: Offset,
+    group: Group,
+}
+
+impl From<&Uncovered> for Retired {
+    fn from(Uncovered { at, stored, .. }: &Uncovered) -> Self {
+        Self { at: *at, source: stored.offset, group: stored.key().cloned() }
+    }
+}
+
+/// What the checkpoints of the claim at `claimed` must remember about these letters, and the records that list them.
+pub(crate) fn retire(letters: &[Retired], claimed: Offset) -> (Option<Replay>, Vec<ControlRecord>) {
+    let replays =
+        letters.iter().map(|it| Replay { from: it.source, to: it.source.after(), claimed });
     let ranges = ranges_of(&letters.iter().map(|letter| letter.at).collect::<Vec<_>>());
     let records = ranges.into_iter().map(|letters| ControlRecord::Retired { letters });
     (replays.reduce(Replay::and), records.collect())
 }
 
-/// Writes the retired letters of the `skipped` source records again, and returns their number. They count from the
-/// next claim on. Safe to repeat. `left` covers the records whose replay had finished.
+/// The newest retired letter of each record that the `replay` has not `finished`, by source offset.
+pub(crate) async fn unfinished_letters(
+    log: &dyn Log,
+    LoadRequest { key, partition, claimed, reconciler, .. }: &LoadRequest,
+    replay: Replay,
+    finished: &Progress,
+) -> Result<Vec<Retired>, Error> {
+    let earliest = end_of(log, *partition, Position::Earliest).await?;
+    // `later` is from claims that committed nothing, and so ran no turn. `finished` predates their retiring.
+    let (mut listed, mut later) = (OffsetSet::default(), OffsetSet::default());
+    let (mut committed_by, mut is_later) = (None, false);
+    let (mut first, mut end) = (*claimed, Offset::ZERO);
+    let read_list = |stored: Stored| match ControlRecord::read(&stored) {
+        Some((origin, _)) if origin != **key => {}
+        Some((_, ControlRecord::Claimed { epoch })) if stored.offset == replay.claimed => {
+            committed_by = Some(epoch);
+        }
+        Some((_, ControlRecord::Claimed { epoch })) => {
+            is_later |= committed_by.is_some_and(|committed| committed < epoch);
+        }
+        Some((_, ControlRecord::Retired { letters })) => {
+            let list = if is_later { &mut later } else { &mut listed };
+            for (from, to) in letters.iter() {
+                list.add(from, to);
+                (first, end) = (first.min(from), end.max(to));
+            }
+        }
+        _ => {}
+    };
+    let from = replay.claimed.max(earliest);
+    for_each(log, *partition, from, *claimed, read_list).await.map_err(retry_if_trimmed)?;
+
+    let (isolated, mut letters) = (finished.isolated_under(reconciler.tenants()), BTreeMap::new());
+    let is_finished = |record: &Stored| {
+        !(replay.from..replay.to).contains(&record.offset)
+            || finished.covers(record.offset)
+            || isolated.as_ref().is_some_and(|it| it.covers(record.offset, record.key()))
+    };
+    let read_letter = |stored: Stored| {
+        let (at, is_listed) = (stored.offset, listed.contains(stored.offset));
+        if (is_listed || later.contains(at))
+            && let Some(Letter { stored: record, .. }) = Letter::read(&stored)
+            && !(reconciler.is_skipped(record.offset) || is_listed && is_finished(&record))
+        {
+            let (source, group) = (record.offset, record.key().map(GroupKey::detached));
+            letters.insert(source, Retired { at, source, group });
+        }
+    };
+    let from = first.max(earliest);
+    for_each(log, *partition, from, end, read_letter).await.map_err(retry_if_trimmed)?;
+    Ok(letters.into_values().collect())
+}
+
+/// Writes the `skipped` letters again, which are sorted by source offset, and returns their number. They count from
+/// the next claim on. Safe to repeat.
 pub(crate) async fn restore_skipped(
     log: &dyn Log,
     request: &LoadRequest,
     index: &PartitionIndex,
-    skipped: Replay,
-    left: &Progress,
+    skipped: &[Retired],
 ) -> Result<u64, Error> {
-    let LoadRequest { key, epoch, partition, claimed, is_foreign, .. } = request;
-    let from = skipped.letters_from.max(end_of(log, *partition, Position::Earliest).await?);
-    let mut retired = OffsetSet::default();
-    for_each(log, *partition, from, *claimed, |stored| {
-        if let Some((origin, ControlRecord::Retired { letters })) = ControlRecord::read(&stored)
-            && origin == **key
-        {
-            letters.iter().for_each(|(from, to)| retired.add(from, to));
-        }
-    })
-    .await?;
-    let isolated = left.isolated_under(request.reconciler.tenants());
-    let is_missing = |letter: &Letter| {
-        let source = letter.stored.offset;
-        (skipped.from..skipped.to).contains(&source)
-            && !request.reconciler.is_skipped(source)
-            && !left.covers(source)
-            && !isolated.as_ref().is_some_and(|it| it.covers(source, letter.stored.key()))
-            && !index.has_letter(&letter.stored.key().cloned(), source)
-            && !is_foreign(letter)
-    };
-    let (mut spans, mut count) = ([(*partition, from..*claimed)].into(), 0);
+    // A record that failed during a replay has a newer letter than its successors, so those need a further pass.
+    let (mut passes, mut groups) = (BTreeMap::<usize, BTreeSet<_>>::new(), HashMap::new());
+    for letter in skipped.iter().filter(|it| !index.has_letter(&it.group, it.source)) {
+        let (pass, previous) = groups.entry(&letter.group).or_insert((0, letter.at));
+        *pass += usize::from(letter.at < *previous);
+        *previous = letter.at;
+        passes.entry(*pass).or_default().insert(letter.at);
+    }
+    let mut count = 0;
+    for letters in passes.values() {
+        count += write_again(log, request, letters).await?;
+    }
+    Ok(count)
+}
+
+/// Copies the letters at these offsets to the end of their log, and returns their number.
+async fn write_again(
+    log: &dyn Log,
+    LoadRequest { key, epoch, partition, is_foreign, .. }: &LoadRequest,
+    offsets: &BTreeSet<Offset>,
+) -> Result<u64, Error> {
+    let Some((first, last)) = offsets.first().zip(offsets.last()) else { return Ok(0) };
+    let (mut spans, mut count) = ([(*partition, *first..last.after())].into(), 0);
     while let Some(chunks) = read_next(log, &mut spans).await? {
         let stored = chunks.iter().flat_map(|chunk| &chunk.records);
-        let letters = stored.filter(|it| retired.contains(it.offset)).filter_map(Letter::read);
+        let letters = stored.filter(|it| offsets.contains(&it.offset)).filter_map(Letter::read);
         let (mut records, mut behind) = (Vec::new(), None::<Offset>);
-        for letter in letters.filter(is_missing) {
+        for letter in letters.filter(|letter| !is_foreign(letter)) {
             let Letter { kind, at, attempts, class, error, ordering_key, stored, .. } = letter;
             let cause =
                 class.map(|class| Cause { class, attempts, error: error.unwrap_or_default() });

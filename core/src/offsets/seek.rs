@@ -201,6 +201,10 @@ pub(crate) fn moved(progress: &Progress, to: Offset) -> Progress {
     // A claim skips the source records of dead letters from the checkpoint's epoch on, or of all dead letters if
     // the list is absent. After a seek it must skip none, whatever epochs a restored store has issued.
     let mut checkpoints = checkpoints.unwrap_or_default();
+    // A skip may have advanced the progress since the last commit of a member.
+    for checkpoint in checkpoints.iter_mut().filter(|it| it.epoch != Epoch::LAST) {
+        checkpoint.replay = checkpoint.replay.and_then(|replay| replay.after(progress.next));
+    }
     let is_replaying = checkpoints.iter().any(|checkpoint| checkpoint.replay.is_some());
     let has_finished_above = !progress.done.is_empty() || progress.isolated().is_some();
     let left = progress.left_by_seek().or_else(|| has_finished_above.then(|| progress.clone()));

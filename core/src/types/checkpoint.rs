@@ -3,7 +3,7 @@
 //! ```text
 //! checkpoint: log: u32, big endian | epoch | partition | oldest + 1 | oldest_held + 1
 //! newest:     log: u32, big endian | offset
-//! replay:     log: u32, big endian | epoch | from | to | letters_from
+//! replay:     log: u32, big endian | epoch | from | to | claimed
 //! ```
 //!
 //! All fields after the first are varints, and 0 stands for no oldest offset.
@@ -35,8 +35,8 @@ pub(crate) struct Replay {
     /// The source offsets that it has yet to pass.
     pub(crate) from: Offset,
     pub(crate) to: Offset,
-    /// The offset of the oldest of those dead letters.
-    pub(crate) letters_from: Offset,
+    /// The offset of the record that starts the claim. The `retired` records after it list those dead letters.
+    pub(crate) claimed: Offset,
 }
 
 impl Replay {
@@ -45,9 +45,9 @@ impl Replay {
         (next < self.to).then(|| Self { from: self.from.max(next), ..self })
     }
 
+    /// Joins two replays of one claim.
     pub(crate) fn and(self, other: Self) -> Self {
-        let letters_from = self.letters_from.min(other.letters_from);
-        Self { from: self.from.min(other.from), to: self.to.max(other.to), letters_from }
+        Self { from: self.from.min(other.from), to: self.to.max(other.to), ..self }
     }
 }
 
@@ -99,9 +99,9 @@ impl Checkpoint {
     }
 
     pub(super) fn write_replay(&self, out: &mut Vec<u8>) {
-        if let Some(Replay { from, to, letters_from }) = self.replay {
+        if let Some(Replay { from, to, claimed }) = self.replay {
             out.extend_from_slice(&self.log.0.to_be_bytes());
-            for number in [self.epoch.get(), from.get(), to.get(), letters_from.get()] {
+            for number in [self.epoch.get(), from.get(), to.get(), claimed.get()] {
                 put_varint(out, number);
             }
         }
@@ -112,7 +112,7 @@ impl Checkpoint {
             bytes = rest;
             let epoch = take_varint(&mut bytes)?;
             let mut offset = || take_varint(&mut bytes).map(Offset::new);
-            let replay = Replay { from: offset()?, to: offset()?, letters_from: offset()? };
+            let replay = Replay { from: offset()?, to: offset()?, claimed: offset()? };
             // An older version carries the mark into a later epoch without updating it.
             let is_of = |it: &&mut Self| (it.log.0.to_be_bytes(), it.epoch.get()) == (*log, epoch);
             if let Some(checkpoint) = all.iter_mut().find(is_of) {
@@ -186,9 +186,8 @@ mod tests {
         assert_eq!(bytes, [1, 2, 3, 4, 8]);
         assert_eq!((Checkpoint::read_newest(&bytes, &mut read), read), (Some(()), [with_newest]));
 
-        let [from, to, letters_from] = [3, 9, 1].map(Offset::new);
-        let replaying =
-            Checkpoint { replay: Some(Replay { from, to, letters_from }), ..checkpoint };
+        let [from, to, claimed] = [3, 9, 1].map(Offset::new);
+        let replaying = Checkpoint { replay: Some(Replay { from, to, claimed }), ..checkpoint };
         let later = Checkpoint { epoch: Epoch::LAST, ..checkpoint };
         let (mut bytes, mut read) = (Vec::new(), [later, checkpoint]);
         replaying.write_replay(&mut bytes);

@@ -134,7 +134,7 @@ mod tests {
             partition: Partition::new(u32::MAX),
             oldest: Oldest::default().with(far, true),
             newest: Some(far),
-            replay: Some(Replay { from: far, to: far, letters_from: far }),
+            replay: Some(Replay { from: far, to: far, claimed: far }),
         };
         let marks = |epoch, suspects| Marks {
             open: true,

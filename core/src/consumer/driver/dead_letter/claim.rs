@@ -12,12 +12,14 @@ use crate::consumer::engine::Engine;
 use crate::consumer::report::Warning;
 use crate::dead_letter::{
     ControlRecord, Group, Letter, LoadRequest, LoadedIndex, Loader, Reconciler, Resolution,
-    Uncovered, append_one, end_of, finished_records, read_next, resolve, restore_skipped, retire,
-    retry_if_trimmed,
+    Retired, Uncovered, append_one, end_of, finished_records, read_next, resolve, restore_skipped,
+    retire, retry_if_trimmed, unfinished_letters,
 };
 use crate::log::{Batch, CleanupPolicy, Position};
 use crate::store::Key;
-use crate::types::{Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Replay};
+use crate::types::{
+    Checkpoint, Claim, Epoch, LogName, Marks, Offset, PartitionId, Progress, Replay,
+};
 use crate::{Error, ErrorKind};
 
 /// What a claim found in the dead-letter logs.
@@ -119,7 +121,7 @@ async fn load_index(
         control_records: Vec::new(),
         is_foreign: Arc::new(move |letter| is_foreign(&config, letter)),
     };
-    let (skipped, mut replay) = split_replay(progress, info.uuid.into())?;
+    let (mut inherited, mut replay) = (replay_of(progress, info.uuid.into())?, None);
     loop {
         let mut loaded = retry(engine, wanted, refused, || loader.load(&request).boxed()).await?;
         if loaded.conflict.is_some() {
@@ -140,10 +142,12 @@ async fn load_index(
         }
         if retired.is_empty() && displaced.is_empty() {
             report_loss(engine, log, partition, loaded.loss)?;
-            if let Some(skipped) = skipped {
-                let left = progress.left_by_seek().unwrap_or_default();
-                let restore =
-                    || restore_skipped(log, &request, &loaded.index, skipped, &left).boxed();
+            if let Some((inherited, finished)) = inherited.take() {
+                let read = || unfinished_letters(log, &request, inherited, &finished).boxed();
+                let letters = retry(engine, wanted, refused, read).await?;
+                let (skipped, to_come) =
+                    letters.split_at(letters.partition_point(|it| it.source < progress.next));
+                let restore = || restore_skipped(log, &request, &loaded.index, skipped).boxed();
                 let count = retry(engine, wanted, refused, restore).await?;
                 if count > 0 {
                     tracing::warn!(
@@ -155,6 +159,11 @@ async fn load_index(
                     );
                     // A claim loads only the letters before it.
                     return Ok(LoadedIndex { conflict: Some(epoch), ..loaded });
+                }
+                let (continued, records) = retire(to_come, claimed);
+                replay = replay.into_iter().chain(continued).reduce(Replay::and);
+                for control in records {
+                    write(&control).await?;
                 }
             }
             loaded.index.replay = replay;
@@ -188,8 +197,8 @@ async fn load_index(
         let again: Vec<_> = retired.iter().filter(|letter| !letter.is_skipped).collect();
         let is_kept = |it: &&Uncovered| !loaded.index.is_dropped(it.at, &it.stored.key().cloned());
         // A discarded letter must not come back.
-        let (replayed, records) =
-            retire(&again.iter().copied().filter(is_kept).collect::<Vec<_>>());
+        let kept: Vec<_> = again.iter().copied().filter(is_kept).map(Retired::from).collect();
+        let (replayed, records) = retire(&kept, claimed);
         replay = replay.into_iter().chain(replayed).reduce(Replay::and);
         for control in records {
             write(&control).await?;
@@ -281,21 +290,15 @@ fn is_leaving(LoadedIndex { index, .. }: &LoadedIndex, letter: &Uncovered) -> bo
     index.is_redriving(&group) && index.is_dropped(letter.at, &group)
 }
 
-/// The part of an unfinished replay that a seek has skipped, and the part that is still to come.
-fn split_replay(
-    progress: &Progress,
-    log: LogName,
-) -> Result<(Option<Replay>, Option<Replay>), Error> {
+/// The replay that the previous claim has left unfinished, and the progress that it had made.
+fn replay_of(progress: &Progress, log: LogName) -> Result<Option<(Replay, Progress)>, Error> {
     let mut checkpoints = Marks::from_bytes(&progress.marks)?.checkpoints.into_iter().flatten();
-    let Some((epoch, replay)) =
-        checkpoints.find(|it| it.log == log).and_then(|it| Some((it.epoch, it.replay?)))
-    else {
-        return Ok((None, None));
-    };
-    // Only a seek sets that epoch.
-    let is_skipped = epoch == Epoch::LAST && replay.from < progress.next;
-    let skipped = Replay { to: replay.to.min(progress.next), ..replay };
-    Ok((is_skipped.then_some(skipped), replay.after(progress.next)))
+    Ok(checkpoints.find(|it| it.log == log).and_then(|Checkpoint { epoch, replay, .. }| {
+        // A seek sets that epoch. The records that it passes have not run.
+        let is_moved = epoch == Epoch::LAST;
+        let finished = if is_moved { progress.left_by_seek() } else { Some(progress.clone()) };
+        Some((replay?, finished.unwrap_or_default()))
+    }))
 }
 
 fn crash_loop(partition: PartitionId, offset: Offset, group: Group, crashes: u32) -> Warning {
