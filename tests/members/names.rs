@@ -1,7 +1,8 @@
 //! The names of members, and the owners that the status and explanations report.
 
 use futures::future::join_all;
-use procession::{Consumer, ErrorKind, GroupCondition, MemoryLog};
+use procession::{Consumer, ErrorKind, GroupCondition};
+use procession_memory::MemoryLog;
 
 use crate::site::{Site, ms};
 

@@ -94,8 +94,9 @@ impl Model {
     fn finish(&mut self, log: &FileLog, number: u8, partition: u32, next: u8, done: &[(u8, u8)]) {
         let end = self.records[partition as usize].len() as u64;
         let part = |of: u8| u64::from(of) * end / 255;
-        // What a consumer commits never shrinks.
-        let finished = self.subscriptions.entry((number, partition)).or_default();
+        // A consumer starts at the earliest record, and what it commits never shrinks.
+        let start = || (0..earliest(log, partition as usize)).collect();
+        let finished = self.subscriptions.entry((number, partition)).or_insert_with(start);
         finished.extend(0..part(next));
         for (from, to) in done {
             finished.extend(part(*from.min(to))..part(*from.max(to)));

@@ -395,7 +395,7 @@ async function load(target, route, params) {
   return true;
 }
 
-// The fragment makes a search a link: #key=case-7, #key_hex=ff00 or #consumer=billing&key=case-7.
+// The fragment makes a search a link: #key=case-7, #key_hex=ff00 or #consumer=NAME&key=case-7.
 function search(key) {
   explained = key === null ? null : { key };
   byId("key").value = key?.hex ?? key ?? "";

@@ -145,12 +145,12 @@ crate::on_each_database! {
 
             // The position must not move unless every mark is gone.
             let seek = seek.forget();
-            execute(&db.pool, "ALTER TABLE procession_inbox RENAME TO hidden").await;
+            execute(&db.pool, "ALTER TABLE procession_inbox RENAME COLUMN id TO hidden").await;
             let failed = in_time(seek.execute()).await.unwrap();
             assert_eq!(failed.partitions[0].not_moved, Some(procession_core::NotMoved::Failed));
             let progress = log.offsets("s").progress(failed.partitions[0].partition).await.unwrap();
             assert_eq!(progress.unwrap().next.get(), 3);
-            execute(&db.pool, "ALTER TABLE hidden RENAME TO procession_inbox").await;
+            execute(&db.pool, "ALTER TABLE procession_inbox RENAME COLUMN hidden TO id").await;
 
             let report = in_time(seek.execute()).await.unwrap();
             assert!(report.is_complete() && !report.inbox_drops_replay, "{report:?}");
