@@ -16,6 +16,8 @@ use super::{lock, spawn};
 const WORKERS: usize = 8;
 /// A job that takes this long no longer counts against [`WORKERS`], so that failing topics do not stall the others.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
+/// Until a job takes this long, there are at most twice [`WORKERS`], because more do not help a busy broker.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// How often the supervisor looks for slow jobs.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The supervisor ends this long after the last job.
@@ -138,10 +140,13 @@ impl Shared {
 }
 
 impl State {
-    /// One for each lane that has work, up to a limit that doubles while all jobs are slow.
+    /// One for each lane that has work, up to a limit that grows with the slow jobs.
     fn workers_wanted(&self, now: Instant) -> usize {
-        let slow = self.running.values().filter(|since| now >= **since + SLOW_AFTER).count();
-        let limit = slow + slow.max(WORKERS);
+        let older = |age| self.running.values().filter(|since| now >= **since + age).count();
+        let limit = match (older(SLOW_AFTER), older(STUCK_AFTER)) {
+            (slow, 0) => WORKERS + slow.min(WORKERS),
+            (slow, _) => slow + slow.max(WORKERS),
+        };
         if self.workers >= limit {
             return limit;
         }
@@ -181,6 +186,21 @@ mod tests {
         // `join_all` polls up to 30 futures in order.
         block_on(join_all((0..30).map(run)));
         assert!(order.try_iter().eq(0..30));
+    }
+
+    #[test]
+    fn slow_jobs_double_the_threads_once_and_stuck_ones_double_them_again() {
+        let (mut state, start) = (State::default(), Instant::now());
+        state.queue.extend((0..100).map(|_| (Lane::new(), Box::new(|| ()) as Job)));
+        let wanted = [0, 1, 2, 4, 5, 6].map(|second| {
+            let now = start + Duration::from_secs(second);
+            state.workers = state.workers_wanted(now);
+            while state.running.len() < state.workers {
+                drop(state.start_next(now).unwrap());
+            }
+            state.workers
+        });
+        assert_eq!(wanted, [8, 16, 16, 16, 32, 64]);
     }
 
     #[test]

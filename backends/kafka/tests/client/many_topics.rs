@@ -49,7 +49,7 @@ fn a_subscription_on_100_topics_uses_few_threads_and_connections() {
         child.spawn().unwrap()
     };
     let outputs =
-        ["names", "matching", "pattern"].map(start).map(|it| it.wait_with_output().unwrap());
+        ["names", "matching", "pattern"].map(|how| start(how).wait_with_output().unwrap());
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     block_on(admin.delete_topics(&names, &AdminOptions::new())).unwrap();
     for output in outputs {
