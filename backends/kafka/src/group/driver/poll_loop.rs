@@ -240,7 +240,7 @@ impl PollLoop {
         let handoff = self.handoff.as_ref().map(Handoff::deadline);
         let lookups = self.stalled_at().into_iter().chain(self.missing.request_at());
         let lookups = lookups.filter(|_| handoff.is_none());
-        let next = handoff.into_iter().chain(self.tracker.claims_at()).chain(lookups);
+        let next = handoff.into_iter().chain(self.claims_at()).chain(lookups);
         let next = next.chain(self.pattern.as_ref().and_then(Pattern::search_at));
         let next = next.chain(self.tracker.resend_at()).chain(self.coverage.check_at());
         let next = next.chain([self.starvation.sample_at()]).chain(self.buffers.resumes_at()).min();

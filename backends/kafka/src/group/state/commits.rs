@@ -134,6 +134,11 @@ impl CommitTracker {
         self.claims.iter().map(|(at, _)| *at).min()
     }
 
+    /// The number of OffsetFetch requests in flight.
+    pub(crate) fn fetches(&self) -> usize {
+        self.in_flight.values().filter(|it| matches!(it.kind, RequestKind::Fetch(_))).count()
+    }
+
     pub(crate) fn take_claims(&mut self, now: Instant) -> Vec<ClaimRequest> {
         let due = self.claims.extract_if(.., |(at, _)| *at <= now);
         due.map(|(_, request)| request).filter(|request| !request.reply.is_canceled()).collect()

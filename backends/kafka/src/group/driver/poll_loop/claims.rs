@@ -18,12 +18,22 @@ use crate::offsets::{DecodedCommit, Ignored, next_claim};
 use crate::support::errors::from_code;
 use crate::support::{clock, number};
 
+/// Each fetch of commits takes a thread. Further claims wait, and then share one fetch.
+const FETCHES_MAX: usize = 4;
+
 impl PollLoop {
+    /// When the next claims can start. A handoff must not wait for the fetches of other partitions.
+    pub(super) fn claims_at(&self) -> Option<Instant> {
+        let may_start =
+            || self.tracker.fetches() < FETCHES_MAX || self.assignment.handoff().is_some();
+        self.tracker.claims_at().filter(|_| may_start())
+    }
+
     /// Starts the claims that are due by fetching their commits. This uses a lookup thread, because
     /// the coordinator does not respond while a join is pending.
     pub(super) fn claim(&mut self) {
         let now = Instant::now();
-        if self.tracker.claims_at().is_none_or(|at| at > now) {
+        if self.claims_at().is_none_or(|at| at > now) {
             return;
         }
         let mut requests = self.tracker.take_claims(now);
