@@ -1,15 +1,16 @@
 //! `consume --admin`, run as the real binary.
 
+use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use futures::executor::block_on;
 use procession::{FileLog, Record};
 use tempfile::TempDir;
+
+use crate::support::wait_until;
 
 const VARIABLE: &str = "PROCESSION_ADMIN_TOKEN";
 /// Fails permanently until the file `fixed` exists, and then saves the payload and the variable.
@@ -134,14 +135,5 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
-    }
-}
-
-#[track_caller]
-fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        thread::sleep(Duration::from_millis(10));
     }
 }

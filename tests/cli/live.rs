@@ -5,14 +5,14 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::executor::block_on;
 use procession::admin::{Admin, AdminServer};
 use procession::{Failure, FileLog, Handle, Policy, Record, Turn};
 use serde_json::{Value, json};
 
-use crate::support::Folder;
+use crate::support::{Folder, wait_until};
 
 /// A member in which the payload `hang` never finishes, and `bad` fails until it is fixed.
 struct Replica {
@@ -60,15 +60,6 @@ impl Drop for Replica {
     fn drop(&mut self) {
         self.handle.request_shutdown();
         let _ = self.thread.take().map(JoinHandle::join);
-    }
-}
-
-#[track_caller]
-fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out");
-        thread::sleep(Duration::from_millis(10));
     }
 }
 
