@@ -220,6 +220,7 @@ pub mod backend {
         Position, Predecessor, Progress, Ranges, Resize, RoutingEpoch, Runtime, Seat, Stamp,
         Stored, Subscription, Timer, Version, Want,
     };
+    pub use procession_core::{Coordinator, LeaseMembership, Leaseholder, Renewal};
     pub use procession_core::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
     #[cfg(feature = "memory")]
     pub use procession_memory::{MemoryLog, MemoryLogBuilder, MemoryStore};

@@ -9,6 +9,7 @@
 //! | [`Log`] | Store records |
 //! | [`OffsetStore`] | Store progress and epochs |
 //! | [`Membership`] | Assign partitions to consumers and deliver their records |
+//! | [`Coordinator`] | Store leases, from which [`LeaseMembership`] builds a membership |
 //! | [`GroupExecutor`] | Decide which records may run |
 //! | [`Runtime`] | Supply a clock, timers and tasks |
 //! | [`Router`], [`Codec`], [`Fence`], [`Observer`] | Partition keys, encode payloads, fence a sink, record a history |
@@ -69,6 +70,7 @@ pub use log::{
     Receipt, Receipts, Stamp, Version, Want,
 };
 pub use membership::MemberStatus;
+pub use membership::{Coordinator, LeaseMembership, Leaseholder, Renewal};
 pub use membership::{
     Drain, Drained, Event, Inlet, LocalMembership, Membership, OutOfRange, Seat, Subscription,
 };

@@ -9,16 +9,21 @@ use async_trait::async_trait;
 
 use crate::log::{Chunk, Log};
 use crate::runtime::BoxFuture;
+use crate::store::OffsetStore;
 use crate::types::{Budget, Claim, LogId, Offset, PartitionId, Progress};
 use crate::{Error, ErrorKind};
 
+mod assignor;
 mod drain;
+mod fetch;
+mod lease;
 mod local;
 pub(crate) mod name;
 mod status;
 
 pub use drain::{Drain, Drained};
 pub(crate) use drain::{DrainSource, DrainState};
+pub use lease::{Coordinator, LeaseMembership, Leaseholder, Renewal};
 pub use local::LocalMembership;
 pub use status::MemberStatus;
 
@@ -49,6 +54,9 @@ pub enum OutOfRange {
 /// [`Event::Assigned`]. Only a forced handoff skips the drain.
 ///
 /// # For implementors
+/// If your storage has no group protocol of its own, implement the much smaller [`Coordinator`] and use
+/// [`LeaseMembership`]. Either way, run `membership_suite!` from `procession-conformance`.
+///
 /// - After [`Event::Assigned`], deliver records only once [`Seat::start`] is called, and only as
 ///   far as [`Seat::credit`] allows.
 /// - Deliver the records of a claim in ascending order.
@@ -99,6 +107,8 @@ pub struct Subscription {
     /// The [name](crate::ConsumerBuilder::member_name) of the member that joins, for [`Seat::members`]: 1 to 128
     /// bytes, without control characters. Two members may have the same name.
     pub member: Arc<str>,
+    /// The consumer's store, which shows how far the other members are.
+    pub(crate) store: Option<Arc<dyn OffsetStore>>,
 }
 
 impl Subscription {
@@ -110,6 +120,7 @@ impl Subscription {
             out_of_range: OutOfRange::default(),
             drain_within: None,
             member: name::process_name().into(),
+            store: None,
         }
     }
 }
@@ -143,6 +154,15 @@ pub trait Seat: Send + Sync {
     /// It is called under the consumer's lock, so do no more than read an atomic. The consumer does
     /// not poll it: send [`Event::Live`] when it becomes true again.
     fn live(&self) -> bool;
+
+    /// The store has refused a commit of `claim` for a newer epoch, and the consumer has released the partition.
+    ///
+    /// Return true if the membership will send [`Event::Lost`] for it and have it assigned again. By default the
+    /// consumer stops with a [`Fenced`](crate::ErrorKind::Fenced) error.
+    fn fenced(&self, claim: Claim) -> bool {
+        let _ = claim;
+        false
+    }
 
     /// Bytes of records that were read ahead and not yet given to the inlet; zero by default.
     /// [`Handle::load`](crate::Handle::load) includes them. Must not block.

@@ -1,14 +1,16 @@
-//! Conformance tests for procession logs, offset stores and executors.
+//! Conformance tests for procession logs, offset stores, memberships and executors.
 //!
 //! Each macro generates one `#[test]` per check. The trait pages of `procession-core` list the
 //! checks by name.
 //!
 //! - [`log_suite!`] for a [`Log`](procession_core::Log), from a [`LogFactory`]
 //! - [`store_suite!`] for an [`OffsetStore`](procession_core::OffsetStore), from a [`StoreFactory`]
+//! - [`membership_suite!`] for a [`Membership`](procession_core::Membership) or a
+//!   [`Coordinator`](procession_core::Coordinator), from a [`MembershipFactory`]
 //! - [`executor_suite!`] for a [`GroupExecutor`](procession_core::GroupExecutor), from a closure
 //!
-//! Each check is also a public function in [`log`], [`store`] or [`executor`]. On failure it panics
-//! with what it observed and the rule that was broken.
+//! Each check is also a public function in [`log`], [`store`], [`membership`] or [`executor`]. On failure it
+//! panics with what it observed and the rule that was broken.
 //!
 //! A backend declares the capabilities it lacks: in its `LogInfo`, by returning `None` from its
 //! factory, or on its [`Subject`]. A check that needs one prints a line with "declared: …".
@@ -22,10 +24,12 @@ mod suite;
 
 pub mod executor;
 pub mod log;
+pub mod membership;
 pub mod store;
 
 pub use executor::{ExecutorSetup, Knob, Subject};
 pub use log::{LogFactory, LogSetup};
+pub use membership::MembershipFactory;
 pub use patience::{patience, set_patience};
 pub use store::StoreFactory;
 

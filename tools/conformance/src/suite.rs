@@ -103,6 +103,34 @@ macro_rules! store_suite {
     };
 }
 
+/// Generates a `#[test]` for every check in [`membership`](crate::membership), in a module `membership_suite`.
+///
+/// Takes a [`MembershipFactory`](crate::MembershipFactory) expression, which is evaluated once per check:
+/// `procession_conformance::membership_suite!(MyMembers::default());`
+///
+/// Accepts `#[ignore = "reason"]` before the expression, like [`log_suite!`](crate::log_suite).
+#[macro_export]
+macro_rules! membership_suite {
+    (#[ignore = $reason:literal] $factory:expr $(,)?) => {
+        $crate::membership_suite!(@each ignore = $reason, $factory);
+    };
+    (@each $attribute:meta, $factory:expr) => {
+        $crate::__async_suite! { $attribute, membership_suite, membership, $factory;
+            every_subscription_gets_every_record_once_and_in_order
+            members_share_the_partitions_of_several_logs
+            members_list_each_other
+            a_handoff_waits_for_running_turns_and_repeats_nothing
+            the_partitions_of_a_dropped_member_move
+            added_partitions_are_assigned
+            members_under_until_end_leave_no_record_unfinished
+            deleted_records_stop_a_member_unless_it_skips_them
+        }
+    };
+    ($factory:expr $(,)?) => {
+        $crate::membership_suite!(@each cfg(test), $factory);
+    };
+}
+
 /// Generates a `#[test]` for every check in [`executor`](crate::executor), in `executor_suite`.
 ///
 /// Takes a closure from an [`ExecutorSetup`](crate::ExecutorSetup) to an executor, or to a

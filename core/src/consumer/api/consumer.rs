@@ -75,7 +75,8 @@ impl Consumer {
     }
 
     fn into_parts(self) -> (CloseOnDrop, Driver) {
-        let Self { guard, membership, subscription } = self;
+        let Self { guard, membership, mut subscription } = self;
+        subscription.store = Some(Arc::clone(&guard.0.store));
         let driver = Driver { engine: Arc::clone(&guard.0), membership, subscription };
         (guard, driver)
     }

@@ -147,12 +147,16 @@ async fn store(engine: &Engine, snapshots: &[Snapshot]) -> Result<(), Error> {
     failure.map_or(Ok(()), Err)
 }
 
-/// Releases a claim that the store refused. That is no error if the claim was lost or replaced meanwhile.
+/// Releases a claim that the store refused. That is no error if the claim was lost or replaced meanwhile, or if the
+/// membership assigns the partition again.
 fn fenced(engine: &Engine, claim: Claim, newer: Epoch) -> Option<Error> {
     if !engine.locked(|state| state.assignment().owns(claim)) {
         return None;
     }
     engine.release(&[claim.partition]);
+    if engine.locked(|state| state.load()).1.is_some_and(|seat| seat.fenced(claim)) {
+        return None;
+    }
     let hint = format!(
         "another member claimed the partition with epoch {newer}, and this member has epoch {}; consumers of \
          one subscription must share a membership",

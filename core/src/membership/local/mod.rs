@@ -2,15 +2,11 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `assignor` | Computes a sticky, balanced assignment; a pure function |
 //! | `table` | Tracks owners and handoffs of one subscription; a state machine |
 //! | `registry` | Shares the tables between members |
-//! | `member` | One member's callbacks and fetch positions |
-//! | `fetch` | The read loop |
+//! | `member` | One member's callbacks |
 //! | `seat` | Drives one member's rebalancing and reads |
 
-mod assignor;
-mod fetch;
 #[cfg(all(test, procession_shuttle))]
 mod interleavings;
 mod member;

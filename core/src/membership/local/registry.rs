@@ -5,7 +5,8 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use super::member::MemberHandle;
-use super::table::{AssignmentTable, LogPartition};
+use super::table::AssignmentTable;
+use crate::membership::assignor::LogPartition;
 use crate::signal::{Seen, Signal};
 use crate::sync::{Mutex, lock};
 

@@ -9,11 +9,12 @@ use futures::future::{Either, select, select_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
-use super::fetch::fetch;
 use super::member::MemberHandle;
 use super::registry::{Registry, Table};
-use super::table::{LogPartition, MemberId};
+use super::table::MemberId;
 use crate::Error;
+use crate::membership::assignor::LogPartition;
+use crate::membership::fetch::fetch;
 use crate::membership::{Inlet, MemberStatus, Seat, Subscription};
 use crate::runtime::BoxFuture;
 use crate::signal::Seen;
@@ -121,11 +122,11 @@ impl LocalSeat {
 #[async_trait]
 impl Seat for LocalSeat {
     fn start(&self, claim: Claim, from: Offset) {
-        self.member.start(claim, from);
+        self.member.fetcher.start(claim, from);
     }
 
     fn credit(&self, claim: Claim, window: Budget) {
-        self.member.credit(claim, window);
+        self.member.fetcher.credit(claim, window);
     }
 
     fn live(&self) -> bool {
@@ -135,7 +136,7 @@ impl Seat for LocalSeat {
     fn members(&self) -> BoxFuture<'static, Vec<MemberStatus>> {
         let describe = |(member, held): &(Arc<MemberHandle>, Vec<LogPartition>)| {
             let process = if member.is_remote { 0 } else { std::process::id() };
-            MemberStatus::new(process, self.member.partition_ids(held), Duration::ZERO)
+            MemberStatus::new(process, self.member.fetcher.partition_ids(held), Duration::ZERO)
                 .named(&member.name)
         };
         let holders = self.registry.holders(&self.subscription.name);
@@ -152,7 +153,13 @@ impl Seat for LocalSeat {
                     self.registry.notify();
                 }
             };
-            Box::pin(fetch(&self.member, LogId::new(id as u32), &**log, *out_of_range, grown))
+            Box::pin(fetch(
+                &self.member.fetcher,
+                LogId::new(id as u32),
+                &**log,
+                *out_of_range,
+                grown,
+            ))
         });
         match select(select_all(fetches), pin!(self.rebalance())).await {
             Either::Left(((error, ..), _)) => error,

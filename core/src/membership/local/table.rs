@@ -2,11 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::assignor::assign;
+use crate::membership::assignor::{LogPartition, assign};
 use crate::types::{LogUuid, Partition};
-
-/// A partition identified by its log's UUID, because members may number their logs differently.
-pub(super) type LogPartition = (LogUuid, Partition);
 
 /// Identifies a member. Never reused within a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

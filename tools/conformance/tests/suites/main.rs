@@ -4,3 +4,4 @@
 
 mod backends;
 mod executors;
+mod memberships;

@@ -2,6 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::types::{LogUuid, Partition};
+
+/// A partition identified by its log's UUID, because members may number their logs differently.
+pub(super) type LogPartition = (LogUuid, Partition);
+
 /// Assigns each partition to an eligible member. Current owners keep their partitions, unless one
 /// has at least two more than a member that could take one over.
 ///

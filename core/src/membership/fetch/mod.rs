@@ -1,11 +1,13 @@
 //! Reads the partitions that a member owns and delivers the records to its consumer.
 
+mod positions;
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 
 use futures::future::{Either, select};
 
-use super::member::MemberHandle;
+pub(super) use self::positions::Fetcher;
 use crate::log::{Log, Position, Version, Want};
 use crate::membership::OutOfRange;
 use crate::signal::Seen;
@@ -24,7 +26,7 @@ const FIRST_READ_MAX: Budget = Budget::new(64, 64 << 10);
 /// could serve one lagging partition indefinitely and starve the others. Newly claimed partitions
 /// go before all others, and interrupt a read that is in flight.
 pub(super) async fn fetch(
-    member: &MemberHandle,
+    fetcher: &Fetcher,
     id: LogId,
     log: &dyn Log,
     out_of_range: OutOfRange,
@@ -34,21 +36,21 @@ pub(super) async fn fetch(
     let mut unserved = BTreeMap::new();
     let mut partitions = 0;
     loop {
-        member.ready().await;
+        fetcher.ready().await;
         let readable = log.readable_partitions().get();
         if readable > partitions {
             partitions = readable;
             grown(partitions);
         }
-        let mut wants = member.wants(id);
+        let mut wants = fetcher.wants(id);
         if wants.is_empty() {
             let has_grown = pin!(grows_beyond(log, partitions, version));
-            select(pin!(member.positions_changed(&mut seen)), has_grown).await;
+            select(pin!(fetcher.positions_changed(&mut seen)), has_grown).await;
             continue;
         }
         let is_unserved =
             |(claim, want): &(Claim, Want)| unserved.get(&want.partition) == Some(claim);
-        let fresh = member.keep_fresh(&mut wants);
+        let fresh = fetcher.keep_fresh(&mut wants);
         let only_unserved = !fresh && wants.iter().any(is_unserved);
         if only_unserved {
             wants.retain(is_unserved);
@@ -60,7 +62,7 @@ pub(super) async fn fetch(
         let result = if fresh {
             read.await
         } else {
-            match select(read, pin!(member.fresh_claim(id))).await {
+            match select(read, pin!(fetcher.fresh_claim(id))).await {
                 Either::Left((result, _)) => result,
                 Either::Right(((), _)) => continue,
             }
@@ -68,7 +70,7 @@ pub(super) async fn fetch(
         let chunks = match result {
             Ok(chunks) => chunks,
             Err(error) if error.kind() == ErrorKind::Trimmed => {
-                match skip_trimmed(member, out_of_range, log, &wants, error).await {
+                match skip_trimmed(fetcher, out_of_range, log, &wants, error).await {
                     Ok(()) => continue,
                     Err(error) => return error,
                 }
@@ -79,7 +81,7 @@ pub(super) async fn fetch(
         unserved = wants.iter().map(|(claim, want)| (want.partition, *claim)).collect();
         for chunk in chunks {
             if let Some(claim) = unserved.remove(&chunk.partition) {
-                advanced |= member.deliver(claim, chunk);
+                advanced |= fetcher.deliver(claim, chunk);
             }
         }
         if !advanced {
@@ -90,7 +92,7 @@ pub(super) async fn fetch(
             continue;
         }
         let log_changed = log.changed(version);
-        let positions_changed = pin!(member.positions_changed(&mut seen));
+        let positions_changed = pin!(fetcher.positions_changed(&mut seen));
         match select(log_changed, positions_changed).await {
             Either::Left((Ok(newer), _)) => version = newer,
             Either::Left((Err(error), _)) => return error,
@@ -111,7 +113,7 @@ async fn grows_beyond(log: &dyn Log, partitions: u32, mut version: Version) {
 
 /// Applies `out_of_range` to the partitions whose position was deleted by retention.
 async fn skip_trimmed(
-    member: &MemberHandle,
+    fetcher: &Fetcher,
     out_of_range: OutOfRange,
     log: &dyn Log,
     wants: &[(Claim, Want)],
@@ -135,7 +137,7 @@ async fn skip_trimmed(
         let (Some(earliest), Some(to)) = (at(&earliest, want), at(&to, want)) else { continue };
         if want.from < earliest {
             skipped = true;
-            member.skip(*claim, want.from, to);
+            fetcher.skip(*claim, want.from, to);
         }
     }
     if skipped { Ok(()) } else { Err(error) }
