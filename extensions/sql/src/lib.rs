@@ -10,6 +10,9 @@
     )
 )]
 
+#[cfg(feature = "postgres")]
+#[doc(hidden)]
+pub mod backend;
 mod database;
 mod errors;
 mod inbox;

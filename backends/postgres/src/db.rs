@@ -1,0 +1,266 @@
+//! Runs statements on the pool's runtime, so that their futures work on any executor.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use futures::channel::{mpsc, oneshot};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt};
+use procession_core::{Error, ErrorKind};
+use procession_sql::backend::on_connection;
+use sqlx::__rt::{sleep, spawn};
+use sqlx::postgres::{PgArguments, PgRow};
+use sqlx::{Arguments, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type};
+
+/// Above the 10 s for which the functions wait for a lock, so that such a wait gets its own error.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long transient errors are retried.
+const RETRY_FOR: Duration = Duration::from_secs(30);
+/// The SQLSTATE with which a function asks for READ COMMITTED.
+const WRONG_ISOLATION: &str = "25000";
+
+/// A pool, and a way to reach its runtime. Clones share both.
+#[derive(Clone, Debug)]
+pub(crate) struct Db {
+    pool: PgPool,
+    tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
+    /// The default isolation level is above READ COMMITTED, so each statement needs an explicit transaction.
+    is_strict: Arc<AtomicBool>,
+}
+
+/// A statement with its parameters.
+#[derive(Clone)]
+pub(crate) struct Statement {
+    sql: &'static str,
+    arguments: Result<PgArguments, String>,
+    timeout: Duration,
+}
+
+/// The error of one attempt.
+pub(crate) struct Failed {
+    pub(crate) error: Error,
+    /// The statement may have been committed.
+    pub(crate) is_uncertain: bool,
+}
+
+impl Db {
+    /// Must be called on the pool's runtime.
+    pub(crate) async fn new(pool: &PgPool) -> Result<Self, Error> {
+        let db = Self { pool: pool.clone(), tasks: dispatcher(), is_strict: Arc::default() };
+        let level = "SELECT current_setting('transaction_isolation') <> 'read committed'";
+        let rows = db.run("connect to PostgreSQL".to_owned(), Statement::new(level)).await?;
+        db.is_strict.store(column(one(&rows)?, 0)?, Ordering::Relaxed);
+        Ok(db)
+    }
+
+    /// One connection outside the pool's limit, with the pool's options and hooks. It is opened on first use, and
+    /// belongs to the runtime on which this is called.
+    pub(crate) fn dedicated(&self) -> Self {
+        let options = self.pool.options().clone().min_connections(0).max_connections(1);
+        let pool = options.connect_lazy_with((*self.pool.connect_options()).clone());
+        Self { pool, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
+    }
+
+    /// Whether the application has closed the pool.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.pool.is_closed()
+    }
+
+    /// Runs a statement once, as its own transaction at READ COMMITTED. It starts at the call, and dropping the future
+    /// does not cancel it.
+    pub(crate) fn run(
+        &self,
+        operation: String,
+        statement: Statement,
+    ) -> BoxFuture<'static, Result<Vec<PgRow>, Error>> {
+        let db = self.clone();
+        self.on_runtime(
+            async move { db.attempt(&operation, statement).await.map_err(|it| it.error) },
+        )
+    }
+
+    /// Like [`run`](Self::run), but retries transient errors for 30 s. Dropping the future ends the retries.
+    pub(crate) async fn retry(
+        &self,
+        operation: String,
+        statement: Statement,
+    ) -> Result<Vec<PgRow>, Error> {
+        let mut backoff = Backoff::new();
+        loop {
+            match self.run(operation.clone(), statement.clone()).await {
+                Err(error) if error.is_retryable() && !backoff.is_exhausted() => {
+                    self.sleep(backoff.next_delay()).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Like [`run`](Self::run), for a task that is on the pool's runtime.
+    pub(crate) async fn attempt(
+        &self,
+        operation: &str,
+        statement: Statement,
+    ) -> Result<Vec<PgRow>, Failed> {
+        loop {
+            let (is_strict, statement) =
+                (self.is_strict.load(Ordering::Relaxed), statement.clone());
+            let result = on_connection(&self.pool, statement.timeout, move |connection| {
+                statement.fetch(connection, is_strict).boxed()
+            });
+            let (error, is_uncertain) = match result.await {
+                Ok(Ok(rows)) => return Ok(rows),
+                // The default has changed since the log was opened.
+                Ok(Err(error)) if !is_strict && has_code(&error, WRONG_ISOLATION) => {
+                    self.is_strict.store(true, Ordering::Relaxed);
+                    continue;
+                }
+                Ok(Err(error)) => (error, true),
+                Err(error) => (error, false),
+            };
+            let is_answer = error.as_database_error().is_some();
+            let error = failed(operation.to_owned(), error);
+            // A server that ends the session, or a proxy, may do so after the commit.
+            let is_rolled_back = is_answer && error.kind() != ErrorKind::Unavailable;
+            return Err(Failed { error, is_uncertain: is_uncertain && !is_rolled_back });
+        }
+    }
+
+    /// Starts a task. It is dropped if the runtime has shut down.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        _ = self.tasks.unbounded_send(task.boxed());
+    }
+
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        let slept = self.on_runtime(async move {
+            sleep(duration).await;
+            Ok(())
+        });
+        // Without a runtime, the next statement fails.
+        _ = slept.await;
+    }
+
+    fn on_runtime<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Error>> {
+        let (sender, receiver) = oneshot::channel();
+        self.spawn(async move { _ = sender.send(task.await) });
+        receiver.map(|result| result.unwrap_or_else(|_| Err(runtime_gone()))).boxed()
+    }
+}
+
+impl Statement {
+    pub(crate) fn new(sql: &'static str) -> Self {
+        Self { sql, arguments: Ok(PgArguments::default()), timeout: STATEMENT_TIMEOUT }
+    }
+
+    pub(crate) fn bind<'a>(mut self, value: impl Encode<'a, Postgres> + Type<Postgres>) -> Self {
+        if let Ok(arguments) = &mut self.arguments
+            && let Err(error) = arguments.add(value)
+        {
+            self.arguments = Err(error.to_string());
+        }
+        self
+    }
+
+    /// How long the server may take to answer; 15 s by default.
+    pub(crate) const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    async fn fetch(
+        self,
+        connection: &mut PgConnection,
+        is_strict: bool,
+    ) -> sqlx::Result<Vec<PgRow>> {
+        let arguments = self.arguments.map_err(|error| sqlx::Error::Encode(error.into()))?;
+        let query = sqlx::query_with(self.sql, arguments);
+        if !is_strict {
+            return query.fetch_all(connection).await;
+        }
+        // A frozen process must not keep its locks.
+        let begin = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL idle_in_transaction_session_timeout = '1s'";
+        let mut transaction = connection.begin_with(begin).await?;
+        let rows = query.fetch_all(&mut *transaction).await?;
+        transaction.commit().await?;
+        Ok(rows)
+    }
+}
+
+/// The delays between attempts: doubling from 20 ms to 1 s.
+pub(crate) struct Backoff {
+    started: Instant,
+    delay: Duration,
+}
+
+impl Backoff {
+    pub(crate) fn new() -> Self {
+        Self { started: Instant::now(), delay: Duration::from_millis(10) }
+    }
+
+    pub(crate) fn next_delay(&mut self) -> Duration {
+        self.delay = (self.delay * 2).min(Duration::from_secs(1));
+        self.delay
+    }
+
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.started.elapsed() >= RETRY_FOR
+    }
+}
+
+/// The row of a statement that always returns one.
+pub(crate) fn one(rows: &[PgRow]) -> Result<&PgRow, Error> {
+    rows.first().ok_or_else(|| unexpected(sqlx::Error::RowNotFound))
+}
+
+pub(crate) fn column<'a, T>(row: &'a PgRow, index: usize) -> Result<T, Error>
+where
+    T: Decode<'a, Postgres> + Type<Postgres>,
+{
+    row.try_get(index).map_err(unexpected)
+}
+
+/// Classifies an error. The hint is the message of one of this crate's functions, or says how to get the tables.
+pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
+    let database = error.as_database_error();
+    let kind = match database.and_then(|it| it.code()).as_deref() {
+        Some("42704") => Some(ErrorKind::NotFound),
+        Some("54000") => Some(ErrorKind::TooLarge),
+        Some("22004" | "22023") => Some(ErrorKind::Config),
+        Some("2200H") => Some(ErrorKind::Exhausted),
+        _ => None,
+    };
+    if let Some((kind, message)) = kind.zip(database.map(|it| it.message().to_owned())) {
+        return Error::new(kind, operation).with_hint(message).caused_by(error);
+    }
+    let error = procession_sql::backend::failed(operation, error);
+    match error.kind() {
+        ErrorKind::NotFound => error.with_hint(MIGRATE_HINT),
+        _ => error,
+    }
+}
+
+pub(crate) const MIGRATE_HINT: &str = "the log tables are missing or out of date; call `procession::postgres::migrate`, or apply its SQL files";
+
+pub(crate) fn runtime_gone() -> Error {
+    Error::new(ErrorKind::Closed, "use a PostgreSQL log")
+        .with_hint("the runtime on which it was opened has shut down")
+}
+
+/// Starts each task that it receives on the current runtime, until its senders are dropped.
+fn dispatcher() -> mpsc::UnboundedSender<BoxFuture<'static, ()>> {
+    let (tasks, queue) = mpsc::unbounded::<BoxFuture<'static, ()>>();
+    drop(spawn(queue.for_each(|task| async { drop(spawn(task)) })));
+    tasks
+}
+
+fn has_code(error: &sqlx::Error, code: &str) -> bool {
+    error.as_database_error().and_then(|it| it.code()).is_some_and(|it| it == code)
+}
+
+fn unexpected(error: sqlx::Error) -> Error {
+    Error::new(ErrorKind::Corrupt, "decode an answer of PostgreSQL").caused_by(error)
+}

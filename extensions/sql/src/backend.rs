@@ -1,0 +1,28 @@
+//! The error classification and connection handling that `procession-postgres` shares. Not a public API.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use procession_core::Error;
+use sqlx::{PgConnection, PgPool};
+
+use crate::session::Session;
+
+/// Wraps an error of one of procession's own statements.
+#[must_use]
+pub fn failed(operation: String, error: sqlx::Error) -> Error {
+    crate::errors::failed(operation, error)
+}
+
+/// Runs statements on a connection of the pool, which is closed if they show that it is broken.
+///
+/// # Errors
+/// The outer error means that nothing was sent. The inner one is that of the statements, or that they exceeded `limit`.
+pub async fn on_connection<T: 'static>(
+    pool: &PgPool,
+    limit: Duration,
+    statements: impl for<'a> FnOnce(&'a mut PgConnection) -> BoxFuture<'a, sqlx::Result<T>> + Send,
+) -> sqlx::Result<sqlx::Result<T>> {
+    let mut session = Session::acquire(pool).await?;
+    Ok(session.run_within(limit, statements).await)
+}
