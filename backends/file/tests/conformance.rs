@@ -150,6 +150,9 @@ fn reading_below_the_earliest_of_a_trimmed_log_is_trimmed() {
 /// The same suite through the socket of a log that stays open.
 #[cfg(unix)]
 mod client {
+    use procession_conformance::{MembershipFactory, membership_suite};
+    use procession_core::ConsumerBuilder;
+
     use super::*;
 
     struct Connected {
@@ -208,6 +211,33 @@ mod client {
     }
 
     store_suite!(Connected { folder: Folder::new(), primary: Mutex::default() });
+
+    /// Each member has a shared handle of its own.
+    #[derive(Default)]
+    struct Members(Mutex<Vec<Folder>>);
+
+    impl MembershipFactory for Members {
+        fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
+            Box::pin(async move {
+                let folder = Folder::new();
+                let primary = folder.open(setup).await?;
+                self.0.lock().expect("one thread").push(folder);
+                Ok(Arc::new(primary) as Arc<dyn Log>)
+            })
+        }
+
+        fn subscribe<'a>(
+            &'a self,
+            log: &'a Arc<dyn Log>,
+            subscription: &'a str,
+        ) -> BoxFuture<'a, Result<ConsumerBuilder, Error>> {
+            Box::pin(async move {
+                Ok(FileLog::open(&log.info().name).shared().await?.subscribe(subscription))
+            })
+        }
+    }
+
+    membership_suite!(Members::default());
 
     struct SmallConnected(Small);
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use procession_core::{Error, ErrorKind, Log, LogUuid, MemberStatus, Partition, spawn_blocking};
+use procession_core::{Error, ErrorKind, Leaseholder, Log, LogUuid, Partition, spawn_blocking};
 
 use super::file_reader::FileReader;
 use super::log::FileLog;
@@ -80,15 +80,15 @@ async fn list(folder: &Path, log: LogUuid, subscription: &str) -> Result<Vec<Mem
             Err(error) if error.kind() == ErrorKind::Unavailable => MemberList::default(),
             result => result?,
         };
-        let describe = |(member, lease): (MemberStatus, Duration)| Member {
+        let describe = |(member, lease): (Leaseholder, Duration)| Member {
             subscription: Arc::clone(&subscription),
-            name: member.name,
+            name: member.name.to_string(),
             process: member.process,
-            partitions: member.partitions.iter().map(|id| id.partition).collect(),
+            partitions: member.partitions.iter().filter(|it| it.0 == log).map(|it| it.1).collect(),
             lease,
-            lease_left: member.lease_left,
+            lease_left: member.lease,
         };
-        Ok(all.describe(&folder, &subscription, &[log]).into_iter().map(describe).collect())
+        Ok(all.describe(&folder, &subscription).into_iter().map(describe).collect())
     })
     .await
 }

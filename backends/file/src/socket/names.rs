@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use procession_core::{LogId, LogUuid, MemberStatus, Partition, PartitionId};
+use procession_core::{Leaseholder, MemberStatus, PartitionId};
 
 use super::protocol::{Holder, LocalMember, MemberId, Response};
 use crate::disk::owner;
@@ -61,30 +61,30 @@ impl MemberList {
         }
     }
 
-    /// The members of a subscription with the lengths of their leases, ordered by process. Their partitions are those
-    /// in `logs`, and are numbered by it. It reads files.
+    /// The members of a subscription with the lengths of their leases, ordered by process. It reads files.
     pub(crate) fn describe(
         self,
         folder: &Path,
         subscription: &str,
-        logs: &[LogUuid],
-    ) -> Vec<(MemberStatus, Duration)> {
-        let id = |(uuid, partition): (LogUuid, Partition)| {
-            let log = logs.iter().position(|log| *log == uuid)?;
-            Some(PartitionId::new(LogId::new(log as u32), partition))
+    ) -> Vec<(Leaseholder, Duration)> {
+        let member = |process, name: &str, partitions, left| {
+            let mut member = Leaseholder::default();
+            // Another process wrote the name, so it is escaped.
+            member.name = MemberStatus::new(process, Vec::new(), left).named(name).name.into();
+            (member.process, member.partitions, member.lease) = (process, partitions, left);
+            member
         };
         let mut members = Vec::new();
         for (holder, left) in self.leased.iter().filter(|it| it.0.subscription == subscription) {
-            let own =
-                |it: &PartitionId| id((holder.logs.get(it.log.get() as usize)?.0, it.partition));
-            let partitions = holder.partitions.iter().filter_map(own).collect();
-            let member = MemberStatus::new(holder.process, partitions, *left);
-            members.push((member.named(&name_of(folder, holder)), holder.lease));
+            let by_uuid =
+                |it: &PartitionId| Some((holder.logs.get(it.log.get() as usize)?.0, it.partition));
+            let (name, held) =
+                (name_of(folder, holder), holder.partitions.iter().filter_map(by_uuid));
+            members.push((member(holder.process, &name, held.collect(), *left), holder.lease));
         }
         for local in self.local.into_iter().filter(|it| it.subscription == subscription) {
-            let partitions = local.partitions.into_iter().filter_map(id).collect();
-            let member = MemberStatus::new(local.process, partitions, Duration::ZERO);
-            members.push((member.named(&local.name), Duration::ZERO));
+            let local = member(local.process, &local.name, local.partitions, Duration::ZERO);
+            members.push((local, Duration::ZERO));
         }
         members.sort_by_key(|(member, _)| member.process);
         members

@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 
-use procession_conformance::{LogFactory, LogSetup};
-use procession_core::{BoxFuture, Error, Log, Offset, Partition};
+use procession_conformance::{LogFactory, LogSetup, MembershipFactory};
+use procession_core::{BoxFuture, ConsumerBuilder, Error, Log, Offset, Partition};
 use procession_kafka::KafkaLog;
 
 use crate::support::Admin;
@@ -61,6 +61,38 @@ impl LogFactory for Topics {
 }
 
 procession_conformance::log_suite!(
+    #[ignore = "needs a Kafka broker; see scripts/kafka"]
+    Topics { brokers: crate::support::broker(), topic: Mutex::default() }
+);
+
+impl MembershipFactory for Topics {
+    fn create(&self, setup: LogSetup) -> BoxFuture<'_, Result<Arc<dyn Log>, Error>> {
+        LogFactory::create(self, setup)
+    }
+
+    fn subscribe<'a>(
+        &'a self,
+        log: &'a Arc<dyn Log>,
+        subscription: &'a str,
+    ) -> BoxFuture<'a, Result<ConsumerBuilder, Error>> {
+        // A member learns of a rebalance from its next heartbeat.
+        let options = KafkaLog::connect(&self.brokers, &log.info().name)
+            .set("session.timeout.ms", "6000")
+            .set("heartbeat.interval.ms", "200");
+        Box::pin(async move { Ok(options.await?.subscribe(subscription)) })
+    }
+
+    fn trim<'a>(
+        &'a self,
+        log: &'a Arc<dyn Log>,
+        partition: Partition,
+        offset: Offset,
+    ) -> Option<BoxFuture<'a, Result<(), Error>>> {
+        LogFactory::trim(self, log, partition, offset)
+    }
+}
+
+procession_conformance::membership_suite!(
     #[ignore = "needs a Kafka broker; see scripts/kafka"]
     Topics { brokers: crate::support::broker(), topic: Mutex::default() }
 );

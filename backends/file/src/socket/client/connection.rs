@@ -2,13 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Wake;
 
-use futures::channel::oneshot;
+use futures::channel::{mpsc, oneshot};
 use procession_core::{Appending, Batch, Error, ErrorKind};
 
-use super::lease::MemberLease;
 use super::primary::{OPERATION, Primary};
 use super::receipts::{Entry, split};
 use crate::segment::stream::SegmentStream;
@@ -36,8 +35,14 @@ struct Shared {
     queue: Mutex<Queue>,
     /// Changed under the lock of `queue`.
     is_closed: AtomicBool,
-    leases: Mutex<Vec<Weak<MemberLease>>>,
+    members: Mutex<Vec<Member>>,
     last_member: AtomicU64,
+}
+
+struct Member {
+    subscription: Arc<str>,
+    /// Asks for a renewal. It is closed once the member has left.
+    changes: mpsc::Sender<()>,
 }
 
 /// Bounded by the callers: a producer's permits are held until its appends are answered.
@@ -49,8 +54,8 @@ pub(super) struct Queue {
 
 impl Connection {
     pub(super) fn new(id: ClientId, folder: PathBuf, wakeup: Arc<Wakeup>) -> Self {
-        let (queue, is_closed, leases, last_member) = Default::default();
-        Self(Arc::new(Shared { id, folder, wakeup, queue, is_closed, leases, last_member }))
+        let (queue, is_closed, members, last_member) = Default::default();
+        Self(Arc::new(Shared { id, folder, wakeup, queue, is_closed, members, last_member }))
     }
 
     /// `stream` has the primary's limits.
@@ -132,30 +137,31 @@ impl Connection {
         self.is_closed() && queue.calls.is_empty() && queue.entries.is_empty()
     }
 
-    pub(super) fn add_member(&self, lease: &Arc<MemberLease>) -> MemberId {
-        let mut leases = self.0.leases.lock().ignore_poison();
-        leases.retain(|lease| lease.strong_count() > 0);
-        leases.push(Arc::downgrade(lease));
-        (self.0.id, self.0.last_member.fetch_add(1, Ordering::Relaxed))
+    /// The receiver gets a message when the member should renew at once. Closing it removes the member.
+    pub(super) fn add_member(&self, subscription: &Arc<str>) -> (MemberId, mpsc::Receiver<()>) {
+        let (changes, receiver) = mpsc::channel(0);
+        self.members().push(Member { subscription: Arc::clone(subscription), changes });
+        ((self.0.id, self.0.last_member.fetch_add(1, Ordering::Relaxed)), receiver)
     }
 
     pub(super) fn request_renewals(&self) {
-        self.leases().iter().for_each(|lease| lease.request_renewal());
+        // A full channel already has the request.
+        self.members().iter_mut().for_each(|member| _ = member.changes.try_send(()));
     }
 
     /// Who changes the progress of `subscription` through this handle.
     pub(super) fn author(&self, subscription: &str) -> Author {
-        let is_member =
-            |lease: &Arc<MemberLease>| *lease.subscription == *subscription && !lease.has_left();
-        if self.leases().iter().any(is_member) {
+        if self.members().iter().any(|member| *member.subscription == *subscription) {
             Author::Member { client: self.0.id }
         } else {
             Author::Other
         }
     }
 
-    fn leases(&self) -> Vec<Arc<MemberLease>> {
-        self.0.leases.lock().ignore_poison().iter().filter_map(Weak::upgrade).collect()
+    fn members(&self) -> MutexGuard<'_, Vec<Member>> {
+        let mut members = self.0.members.lock().ignore_poison();
+        members.retain(|member| !member.changes.is_closed());
+        members
     }
 
     fn open_queue(&self) -> Option<MutexGuard<'_, Queue>> {

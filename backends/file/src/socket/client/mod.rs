@@ -7,28 +7,24 @@
 //! | `link` | Finds the primary, or makes this process the primary |
 //! | `receipts` | The outcomes of one batch |
 //! | `appends` | Numbers records, and repeats them after a takeover; a state machine |
-//! | `lease` | What a seat shares with the thread of its member |
 //! | `connection` | The handle through which requests are queued |
 //! | `driver` | The thread that sends requests, matches their responses and reconnects |
 //! | `store` | Forwards requests to the primary's progress store |
-//! | `member` | The thread that renews a lease and hands partitions over |
-//! | `seat` | The membership of a shared handle |
+//! | `membership` | Renews the leases of a shared handle's members |
 
 mod appends;
 mod connection;
 mod driver;
 mod handshake;
-mod lease;
 mod link;
-mod member;
+mod membership;
 mod primary;
 mod receipts;
-mod seat;
 mod store;
 
 pub(crate) use self::connection::Connection;
 pub(crate) use self::driver::start;
 pub(crate) use self::handshake::ask;
 pub(crate) use self::link::{Hooks, Linker};
-pub(crate) use self::seat::SharedMembership;
+pub(crate) use self::membership::SharedMembership;
 pub(crate) use self::store::forward;
