@@ -259,7 +259,8 @@ pub trait Log: Send + Sync {
     ///   If retention has removed that record, or the log has forgotten the key, it adds
     ///   [`Barrier::after_removed`] for each other partition that the key may have had.
     /// - Any other log returns [`Barrier::after_all`], which applies to every ordering.
-    /// - Records must not wait for each other in a cycle. With `after_all`, partitions must not.
+    /// - Records must not wait for each other in a cycle. With `after_all`, partitions must not, unless each routing
+    ///   epoch waits for the ends of the resize that started it.
     ///
     /// # Cancel safety
     /// Cancel safe: it has no side effects.

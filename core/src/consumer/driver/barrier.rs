@@ -119,6 +119,8 @@ pub(super) async fn look_up(engine: &Engine, claim: Claim, chunk: &Chunk) -> Res
     let mut barriers = Vec::new();
     for barrier in reported {
         let applies = match barrier.until {
+            // After a resize partitions wait for each other, so their ranges must not be merged.
+            Predecessor::Below(_) if chunk.follows_resize() => Applies::Epoch,
             Predecessor::Below(_) => Applies::Reported,
             _ if !by_record_key => continue,
             Predecessor::Record(_) | Predecessor::Removed { .. } => {
