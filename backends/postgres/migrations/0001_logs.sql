@@ -8,6 +8,7 @@ SELECT set_config('procession.search_path', current_setting('search_path'), true
     set_config('search_path', format('%I, pg_temp', current_schema()), true);
 
 CREATE TABLE procession_log_migrations (version BIGINT PRIMARY KEY);
+GRANT SELECT ON procession_log_migrations TO PUBLIC;
 
 CREATE TABLE procession_logs (
     id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -42,8 +43,11 @@ CREATE TABLE procession_log_ticks (
     PRIMARY KEY (log, tick)
 );
 
--- Each segment is the table procession_log_LOG_SEGMENT. `starts` has its first offset in each partition.
-CREATE TABLE procession_log_segments (log INT, segment BIGINT, starts BIGINT[] NOT NULL, PRIMARY KEY (log, segment));
+-- Each segment is the table procession_log_LOG_SEGMENT. `starts` has its first offset in each partition. No record
+-- of an earlier segment is newer than `time_ms`, and none of this one is older.
+CREATE TABLE procession_log_segments (
+    log INT, segment BIGINT, starts BIGINT[] NOT NULL, time_ms BIGINT NOT NULL, PRIMARY KEY (log, segment)
+);
 
 -- `ends` has the end of each partition before the routing epoch began.
 CREATE TABLE procession_log_resizes (
@@ -82,6 +86,7 @@ CREATE TABLE procession_log_appends (
 -- `progress` is NULL once it is forgotten. `next` is its lowest unfinished offset, and `origin` that of the claim.
 CREATE TABLE procession_log_progress (
     log UUID, subscription BYTEA, partition INT, epoch BIGINT NOT NULL, origin TEXT NOT NULL, next BIGINT, progress BYTEA,
+    CONSTRAINT procession_log_last_epoch CHECK (epoch < 9007199254740992),
     PRIMARY KEY (log, subscription, partition)
 ) WITH (fillfactor = 50);
 
@@ -105,13 +110,13 @@ BEGIN
 END
 $$;
 
-CREATE FUNCTION procession_log_add_segment(p_log INT, p_segment BIGINT, p_starts BIGINT[]) RETURNS void
+CREATE FUNCTION procession_log_add_segment(p_log INT, p_segment BIGINT, p_starts BIGINT[], p_time_ms BIGINT) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     EXECUTE format('CREATE TABLE procession_log_%s_%s (
         "offset" BIGINT, time_ms BIGINT NOT NULL, timestamp_ms BIGINT NOT NULL, partition INT, routing INT NOT NULL,
         key BYTEA, headers BYTEA NOT NULL, payload BYTEA, PRIMARY KEY (partition, "offset"))', p_log, p_segment);
-    INSERT INTO procession_log_segments VALUES (p_log, p_segment, p_starts);
+    INSERT INTO procession_log_segments VALUES (p_log, p_segment, p_starts, p_time_ms);
 END
 $$;
 
@@ -125,15 +130,46 @@ BEGIN
     IF (p_partitions BETWEEN 1 AND 1024) IS NOT TRUE THEN
         RAISE 'use 1 to 1024 partitions' USING ERRCODE = '22023';
     END IF;
+    IF (octet_length(p_name) BETWEEN 1 AND 255) IS NOT TRUE THEN
+        RAISE 'use a name of 1 to 255 bytes' USING ERRCODE = '22023';
+    END IF;
     INSERT INTO procession_logs (name) VALUES (p_name) ON CONFLICT DO NOTHING RETURNING id INTO v_log;
     IF v_log IS NULL THEN
         RETURN (SELECT id FROM procession_logs WHERE name = p_name);
     END IF;
     v_ends := array_fill(0, ARRAY[p_partitions]);
-    PERFORM procession_log_add_segment(v_log, 1, v_ends);
+    PERFORM procession_log_add_segment(v_log, 1, v_ends, procession_log_now());
     INSERT INTO procession_log_ticks
     VALUES (v_log, 1, procession_log_now(), 1, 1, p_partitions, v_ends, procession_log_origin(), 0, '{}', NULL, NULL, NULL, 0);
     RETURN v_log;
+END
+$$;
+
+-- Finds a log, creates it if `p_partitions` is given, and changes the settings that are not NULL. A negative limit
+-- removes it.
+CREATE FUNCTION procession_log_open(
+    p_name TEXT, p_partitions INT, p_record_bytes_max INT, p_segment_bytes BIGINT, p_retain_ms BIGINT,
+    p_retain_bytes BIGINT, p_trim_unfinished BOOLEAN)
+RETURNS procession_logs LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    l procession_logs;
+BEGIN
+    IF p_partitions IS NOT NULL AND NOT EXISTS (SELECT FROM procession_logs WHERE name = p_name) THEN
+        PERFORM procession_log_create(p_name, p_partitions);
+    END IF;
+    IF num_nonnulls(p_record_bytes_max, p_segment_bytes, p_retain_ms, p_retain_bytes, p_trim_unfinished) > 0 THEN
+        UPDATE procession_logs SET record_bytes_max = coalesce(p_record_bytes_max, record_bytes_max),
+            segment_bytes = coalesce(p_segment_bytes, segment_bytes),
+            retain_ms = nullif(coalesce(p_retain_ms, retain_ms), -1),
+            retain_bytes = nullif(coalesce(p_retain_bytes, retain_bytes), -1),
+            trim_unfinished = coalesce(p_trim_unfinished, trim_unfinished)
+        WHERE name = p_name;
+    END IF;
+    SELECT * INTO l FROM procession_logs WHERE name = p_name;
+    IF NOT FOUND THEN
+        RAISE 'the log does not exist; create it first' USING ERRCODE = '42704';
+    END IF;
+    RETURN l;
 END
 $$;
 
@@ -158,6 +194,34 @@ BEGIN
     INSERT INTO procession_log_staged (xid, hash, timestamp_ms, log, key, headers, payload, slot)
     SELECT pg_current_xact_id()::TEXT::BIGINT, v_hash, procession_log_now(), v_log, p_key, '', p_payload, slot
     FROM procession_log_slot;
+END
+$$;
+
+-- The same for text, which is sent as UTF-8.
+CREATE FUNCTION procession_send(p_log TEXT, p_key TEXT, p_payload TEXT) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM procession_send(p_log, convert_to(p_key, 'UTF8'), convert_to(p_payload, 'UTF8'));
+END
+$$;
+
+-- Like `procession_send`, for several records with headers. The caller has checked their keys and sizes.
+CREATE FUNCTION procession_log_stage(
+    p_uuid UUID, p_timestamps BIGINT[], p_keys BYTEA[], p_headers BYTEA[], p_payloads BYTEA[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    v_log INT := (SELECT id FROM procession_logs WHERE uuid = p_uuid);
+BEGIN
+    IF v_log IS NULL THEN
+        RAISE 'the log is not in the database and schema of this transaction' USING ERRCODE = '42704';
+    END IF;
+    -- In one order, so that two calls cannot deadlock.
+    INSERT INTO procession_log_keys SELECT DISTINCT v_log, procession_log_hash(k) FROM unnest(p_keys) k ORDER BY 2
+    ON CONFLICT (log, hash) DO UPDATE SET log = v_log WHERE false;
+    INSERT INTO procession_log_staged (xid, hash, timestamp_ms, log, key, headers, payload, slot)
+    SELECT pg_current_xact_id()::TEXT::BIGINT, procession_log_hash(key), coalesce(at, procession_log_now()), v_log,
+        key, headers, payload, (SELECT slot FROM procession_log_slot)
+    FROM unnest(p_timestamps, p_keys, p_headers, p_payloads) WITH ORDINALITY r (at, key, headers, payload, n) ORDER BY n;
 END
 $$;
 
@@ -190,7 +254,7 @@ BEGIN
     t.ends := ARRAY(SELECT greatest(e, procession_log_now() * 1000) FROM unnest(t.ends) WITH ORDINALITY u (e, n) ORDER BY n);
     t.tick := greatest(t.tick + 1, procession_log_now() * 1000);
     t.origin := v_origin; t.segment := t.segment + 1;
-    PERFORM procession_log_add_segment(p_log, t.segment, t.ends);
+    PERFORM procession_log_add_segment(p_log, t.segment, t.ends, t.time_ms);
     INSERT INTO procession_log_ticks SELECT (t).*;
     RETURN t;
 END
@@ -203,11 +267,29 @@ BEGIN
     IF pg_table_size(format('procession_log_%s_%s', t.log, t.segment))
         >= (SELECT segment_bytes FROM procession_logs WHERE id = t.log) THEN
         t.segment := t.segment + 1;
-        PERFORM procession_log_add_segment(t.log, t.segment, t.ends);
+        PERFORM procession_log_add_segment(t.log, t.segment, t.ends, t.time_ms);
     END IF;
     t.tick := t.tick + 1;
     t.time_ms := greatest(t.time_ms, procession_log_now());
     RETURN t;
+END
+$$;
+
+-- Some ids of the staged rows whose transactions have ended between the snapshot of `t` and a later one.
+CREATE FUNCTION procession_log_ended(t procession_log_ticks, p_below BIGINT, p_running BIGINT[], p_limit INT)
+RETURNS BIGINT[] LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET enable_bitmapscan = off
+SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    -- The ranges leave out open transactions, so that their rows are not scanned by every tick.
+    RETURN ARRAY(
+        SELECT id FROM (
+            SELECT x, x FROM unnest(t.running) x WHERE x < least(t.below, p_below) AND x <> ALL (p_running)
+            UNION ALL
+            SELECT lag(x + 1, 1, t.below) OVER (ORDER BY x), x - 1
+            FROM unnest(p_running || p_below) x WHERE x BETWEEN t.below AND p_below
+        ) ended (low, high), LATERAL (
+            SELECT id FROM procession_log_staged WHERE log = t.log AND xid BETWEEN low AND high ORDER BY xid LIMIT p_limit
+        ) rows LIMIT p_limit);
 END
 $$;
 
@@ -224,16 +306,7 @@ BEGIN
         SELECT pg_snapshot_xmax(s)::TEXT::BIGINT, array_remove(
             ARRAY(SELECT pg_snapshot_xip(s)::TEXT::BIGINT) || pg_current_xact_id_if_assigned()::TEXT::BIGINT, NULL)
         INTO t.next_below, t.next_running FROM pg_current_snapshot() s;
-        -- The ranges leave out open transactions, so that their rows are not scanned by every tick.
-        v_ids := ARRAY(
-            SELECT id FROM (
-                SELECT x, x FROM unnest(t.running) x WHERE x < least(t.below, t.next_below) AND x <> ALL (t.next_running)
-                UNION ALL
-                SELECT lag(x + 1, 1, t.below) OVER (ORDER BY x), x - 1
-                FROM unnest(t.next_running || t.next_below) x WHERE x BETWEEN t.below AND t.next_below
-            ) ended (low, high), LATERAL (
-                SELECT id FROM procession_log_staged WHERE log = p_log AND xid BETWEEN low AND high ORDER BY xid LIMIT p_page + 1
-            ) rows LIMIT p_page + 1);
+        v_ids := procession_log_ended(t, t.next_below, t.next_running, p_page + 1);
         IF v_ids = '{}' THEN
             t.next_below := NULL; t.next_running := NULL;
             RETURN t;
@@ -265,6 +338,119 @@ BEGIN
     INSERT INTO procession_log_ticks SELECT (t).*;
     RETURN t;
 END
+$$;
+
+-- Waits up to `p_wait_ms` for a state after `p_seen` or for committed records, copies those, and returns the state.
+-- Unless it is complete, records that were committed before the call may be left.
+CREATE FUNCTION procession_log_poll(p_log INT, p_seen BIGINT, p_wait_ms INT)
+RETURNS TABLE (tick BIGINT, routing INT, partitions INT, ends BIGINT[], is_paging BOOLEAN, is_complete BOOLEAN)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    t procession_log_ticks;
+    v_origin TEXT := procession_log_origin();
+    v_until BIGINT := procession_log_now() + p_wait_ms;
+    v_has_work BOOLEAN;
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE 'this function needs READ COMMITTED' USING ERRCODE = '25000';
+    END IF;
+    LOOP
+        BEGIN
+            SELECT * INTO STRICT t FROM procession_log_ticks k WHERE log = p_log ORDER BY k.tick DESC LIMIT 1;
+            SELECT t.origin <> v_origin OR t.page_id IS NOT NULL OR '{}' <> procession_log_ended(
+                t, pg_snapshot_xmax(s)::TEXT::BIGINT, ARRAY(SELECT pg_snapshot_xip(s)::TEXT::BIGINT), 1)
+            INTO v_has_work FROM pg_current_snapshot() s;
+            -- Releases the table locks, which would keep the staging table from being emptied.
+            RAISE SQLSTATE 'P0100';
+        EXCEPTION WHEN SQLSTATE 'P0100' THEN
+            NULL;
+        END;
+        EXIT WHEN v_has_work OR t.tick <> p_seen OR procession_log_now() NOT BETWEEN v_until - p_wait_ms AND v_until - 1;
+        PERFORM pg_sleep(0.01);
+    END LOOP;
+    is_complete := true;
+    IF v_has_work THEN
+        is_complete := (procession_log_lock(p_log)).page_id IS NULL;
+        t := procession_log_tick(p_log);
+    END IF;
+    RETURN QUERY SELECT t.tick, t.routing, t.partitions, t.ends, t.page_id IS NOT NULL, is_complete AND t.page_id IS NULL;
+END
+$$;
+
+-- Returns the records of each request, and then a row without `routing`, whose offset is the next to read. In that
+-- row, the times are the partition's earliest offset and its end; the end is NULL if it does not exist.
+CREATE FUNCTION procession_log_read(
+    p_log INT, p_partitions INT[], p_froms BIGINT[], p_records BIGINT[], p_bytes BIGINT[],
+    p_records_left BIGINT, p_bytes_left BIGINT)
+RETURNS TABLE ("offset" BIGINT, routing INT, time_ms BIGINT, timestamp_ms BIGINT, key BYTEA, headers BYTEA, payload BYTEA)
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    v_ends BIGINT[] := (SELECT ends FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1);
+    v_starts BIGINT[] := (SELECT starts FROM procession_log_segments WHERE log = p_log ORDER BY segment LIMIT 1);
+    v_total BIGINT := 0;
+    v_count BIGINT; v_bytes BIGINT; v_size BIGINT; v_next BIGINT; v_segment BIGINT; v_limit BIGINT; v_found BIGINT;
+    p INT;
+BEGIN
+    FOR n IN 1 .. cardinality(p_partitions) LOOP
+        p := p_partitions[n] + 1; v_next := p_froms[n]; v_count := 0; v_bytes := 0;
+        <<segments>>
+        WHILE v_next BETWEEN coalesce(v_starts[p], 0) AND v_ends[p] - 1 LOOP
+            v_limit := least(greatest(p_records[n], 1) - v_count, greatest(p_records_left, 1) - v_total);
+            EXIT WHEN v_limit <= 0;
+            SELECT segment INTO v_segment FROM procession_log_segments
+            WHERE log = p_log AND coalesce(starts[p], 0) <= v_next ORDER BY segment DESC LIMIT 1;
+            v_found := 0;
+            FOR "offset", routing, time_ms, timestamp_ms, key, headers, payload IN EXECUTE format(
+                'SELECT "offset", routing, time_ms, timestamp_ms, key, headers, payload FROM procession_log_%s_%s
+                WHERE partition = $1 AND "offset" >= $2 ORDER BY "offset" LIMIT $3', p_log, v_segment)
+                USING p - 1, v_next, v_limit
+            LOOP
+                v_size := coalesce(length(key), 0) + length(headers) + coalesce(length(payload), 0);
+                EXIT segments WHEN v_count > 0 AND v_bytes + v_size > p_bytes[n] OR v_total > 0 AND v_size > p_bytes_left;
+                RETURN NEXT;
+                v_next := "offset" + 1; v_found := v_found + 1; v_count := v_count + 1; v_total := v_total + 1;
+                v_bytes := v_bytes + v_size; p_bytes_left := p_bytes_left - v_size;
+            END LOOP;
+            EXIT WHEN v_found = v_limit;
+            v_next := coalesce((SELECT starts[p] FROM procession_log_segments
+                WHERE log = p_log AND segment = v_segment + 1), v_ends[p]);
+        END LOOP;
+        RETURN QUERY SELECT v_next, NULL::INT, coalesce(v_starts[p], 0), v_ends[p], NULL::BYTEA, NULL::BYTEA, NULL::BYTEA;
+    END LOOP;
+EXCEPTION WHEN undefined_table THEN
+    RAISE 'retention has dropped a segment during the read' USING ERRCODE = '40001';
+END
+$$;
+
+-- The first offset at or after a time in each partition, or its end. Without a time, its earliest offset.
+CREATE FUNCTION procession_log_find(p_log INT, p_time_ms BIGINT) RETURNS BIGINT[]
+LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    v_ends BIGINT[] := (SELECT ends FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1);
+    v_segment BIGINT := (SELECT max(segment) FROM procession_log_segments WHERE log = p_log AND time_ms < p_time_ms);
+    v_offsets BIGINT[] := coalesce((SELECT starts FROM procession_log_segments
+        WHERE log = p_log AND segment > coalesce(v_segment, 0) ORDER BY segment LIMIT 1), v_ends);
+    p INT; v_first BIGINT;
+BEGIN
+    v_offsets := v_offsets || array_fill(0::BIGINT, ARRAY[cardinality(v_ends) - cardinality(v_offsets)]);
+    IF v_segment IS NOT NULL THEN
+        FOR p, v_first IN EXECUTE format(
+            'SELECT partition, min("offset") FROM procession_log_%s_%s WHERE time_ms >= $1 GROUP BY 1', p_log, v_segment)
+            USING p_time_ms
+        LOOP
+            v_offsets[p + 1] := v_first;
+        END LOOP;
+    END IF;
+    RETURN v_offsets;
+EXCEPTION WHEN undefined_table THEN
+    RAISE 'retention has dropped a segment during the read' USING ERRCODE = '40001';
+END
+$$;
+
+CREATE FUNCTION procession_log_history(p_log INT) RETURNS SETOF procession_log_resizes
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT AS $$
+    SELECT * FROM procession_log_resizes WHERE log = p_log ORDER BY routing
 $$;
 
 -- Staged records are routed when they are copied, so senders need not know of a resize.
@@ -316,7 +502,7 @@ BEGIN
     SELECT array_agg(e + coalesce(count, 0) ORDER BY n) INTO t.ends FROM unnest(t.ends) WITH ORDINALITY u (e, n)
     LEFT JOIN (SELECT p + 1 AS n, count(*) FROM unnest(p_partitions) p GROUP BY 1) c USING (n);
     INSERT INTO procession_log_ticks SELECT (t).*;
-    INSERT INTO procession_log_appends VALUES (p_writer, p_number, t.time_ms, t.ends);
+    INSERT INTO procession_log_appends VALUES (p_writer, p_number, procession_log_now(), t.ends);
     RETURN t.ends;
 END
 $$;
@@ -339,16 +525,45 @@ RETURNS TABLE (epoch BIGINT, progress BYTEA) LANGUAGE sql SECURITY DEFINER SET s
     RETURNING p.epoch, p.progress
 $$;
 
--- Returns whether the progress was stored. A claim from before a promotion or a restore is refused.
+-- Stores progress, and returns for each commit whether it did, and the epoch of the key if it has progress. A claim from
+-- before a promotion or a restore is refused, as if there were a newer one.
 CREATE FUNCTION procession_log_commit(
-    p_log UUID, p_subscription BYTEA, p_partition INT, p_epoch BIGINT, p_next BIGINT, p_progress BYTEA)
-RETURNS BOOLEAN LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+    p_logs UUID[], p_subscriptions BYTEA[], p_partitions INT[], p_epochs BIGINT[], p_nexts BIGINT[], p_progress BYTEA[])
+RETURNS TABLE (is_stored BOOLEAN, newest BIGINT) LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    v_origin TEXT := procession_log_origin();
 BEGIN
-    UPDATE procession_log_progress SET next = p_next, progress = p_progress
-    WHERE (log, subscription, partition) = (p_log, p_subscription, p_partition)
-        AND epoch = p_epoch AND origin = procession_log_origin() AND progress IS NOT NULL;
-    RETURN FOUND;
+    FOR n IN 1 .. cardinality(p_logs) LOOP
+        UPDATE procession_log_progress SET next = p_nexts[n], progress = p_progress[n]
+        WHERE log = p_logs[n] AND subscription = p_subscriptions[n] AND partition = p_partitions[n]
+            AND epoch = p_epochs[n] AND origin = v_origin AND progress IS NOT NULL;
+        is_stored := FOUND;
+        IF NOT is_stored THEN
+            SELECT CASE WHEN origin = v_origin THEN epoch ELSE greatest(epoch, p_epochs[n] + 1) END INTO newest
+            FROM procession_log_progress
+            WHERE log = p_logs[n] AND subscription = p_subscriptions[n] AND partition = p_partitions[n]
+                AND progress IS NOT NULL;
+        END IF;
+        RETURN NEXT;
+    END LOOP;
 END
+$$;
+
+CREATE FUNCTION procession_log_progress_of(p_log UUID, p_subscription BYTEA, p_partition INT) RETURNS BYTEA
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT AS $$
+    SELECT progress FROM procession_log_progress WHERE (log, subscription, partition) = (p_log, p_subscription, p_partition)
+$$;
+
+CREATE FUNCTION procession_log_list() RETURNS TABLE (log UUID, subscription BYTEA, "partition" INT)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path FROM CURRENT AS $$
+    SELECT log, subscription, partition FROM procession_log_progress WHERE progress IS NOT NULL
+$$;
+
+-- Keeps the epoch, so that it is never used again.
+CREATE FUNCTION procession_log_forget(p_log UUID, p_subscription BYTEA, p_partition INT) RETURNS void
+LANGUAGE sql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+    UPDATE procession_log_progress SET next = NULL, progress = NULL
+    WHERE (log, subscription, partition) = (p_log, p_subscription, p_partition)
 $$;
 
 -- Drops the oldest segment if retention allows it, and returns whether it did.
@@ -362,8 +577,8 @@ DECLARE
     v_time_ms BIGINT;
 BEGIN
     SELECT * INTO STRICT l FROM procession_logs WHERE id = p_log;
-    SELECT segment, starts, lead(starts) OVER (ORDER BY segment) INTO v_oldest, v_starts, v_ends
-    FROM procession_log_segments WHERE log = p_log ORDER BY segment LIMIT 1;
+    SELECT segment, starts, lead(starts) OVER w, lead(time_ms) OVER w INTO v_oldest, v_starts, v_ends, v_time_ms
+    FROM procession_log_segments WHERE log = p_log WINDOW w AS (ORDER BY segment) ORDER BY segment LIMIT 1;
     -- A subscription has finished nothing in a partition that it has not claimed yet.
     IF v_ends IS NULL OR NOT l.trim_unfinished AND EXISTS (
         SELECT FROM (SELECT DISTINCT subscription FROM procession_log_progress WHERE log = l.uuid AND progress IS NOT NULL) s
@@ -374,9 +589,7 @@ BEGIN
     THEN
         RETURN false;
     END IF;
-    EXECUTE format('SELECT max((SELECT time_ms FROM procession_log_%s_%s WHERE partition = p ORDER BY "offset" DESC LIMIT 1))
-        FROM generate_series(0, $1 - 1) p', p_log, v_oldest) INTO v_time_ms USING cardinality(v_ends);
-    IF (coalesce(v_time_ms, 0) <= procession_log_now() - l.retain_ms OR l.retain_bytes <= (
+    IF (v_time_ms <= procession_log_now() - l.retain_ms OR l.retain_bytes <= (
         SELECT sum(pg_total_relation_size(format('procession_log_%s_%s', p_log, segment)))
         FROM procession_log_segments WHERE log = p_log AND segment > v_oldest)) IS NOT TRUE
     THEN
@@ -389,6 +602,18 @@ EXCEPTION WHEN lock_not_available OR undefined_table THEN
     -- It is being read, or another process has dropped it.
     RETURN false;
 END
+$$;
+
+-- A log that has rows in this slot that are not copied.
+CREATE FUNCTION procession_log_uncopied(p_slot INT) RETURNS INT LANGUAGE sql SET search_path FROM CURRENT
+SET enable_seqscan = off SET jit = off AS $$
+    SELECT l.id FROM procession_logs l,
+        LATERAL (SELECT * FROM procession_log_ticks WHERE log = l.id ORDER BY tick DESC LIMIT 1) t
+    WHERE (SELECT max(id) FROM procession_log_staged WHERE slot = p_slot AND log = l.id) > t.id_max
+        OR (SELECT max(xid) FROM procession_log_staged WHERE slot = p_slot AND log = l.id) >= t.below
+        OR EXISTS (SELECT FROM unnest(t.running) x, LATERAL (
+            SELECT FROM procession_log_staged WHERE slot = p_slot AND log = l.id AND xid = x LIMIT 1) rows)
+    LIMIT 1
 $$;
 
 -- Empties the slot that senders have left, if all its rows are copied, and switches to it. Returns whether it did.
@@ -406,12 +631,7 @@ BEGIN
         RETURN false;
     END IF;
     EXECUTE format('LOCK TABLE procession_log_staged_%s', v_slot);
-    IF EXISTS (
-        SELECT FROM procession_logs l,
-            LATERAL (SELECT * FROM procession_log_ticks WHERE log = l.id ORDER BY tick DESC LIMIT 1) t
-        WHERE EXISTS (SELECT FROM procession_log_staged WHERE slot = v_slot AND log = l.id
-            AND (id > t.id_max OR xid >= t.below OR xid = ANY (t.running))))
-    THEN
+    IF procession_log_uncopied(v_slot) IS NOT NULL THEN
         RETURN false;
     END IF;
     EXECUTE format('TRUNCATE procession_log_staged_%s', v_slot);
@@ -422,8 +642,62 @@ EXCEPTION WHEN lock_not_available THEN
 END
 $$;
 
-REVOKE ALL ON FUNCTION procession_log_create, procession_send, procession_log_tick, procession_log_resize,
-    procession_log_append, procession_log_claim, procession_log_commit, procession_log_trim, procession_log_rotate
+-- Does one step of housekeeping, and returns whether more may be left. Each step is a short transaction.
+CREATE FUNCTION procession_log_maintain(p_log INT) RETURNS BOOLEAN
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off AS $$
+DECLARE
+    t procession_log_ticks;
+    v_now BIGINT := procession_log_now();
+    v_retain_ms BIGINT := (SELECT retain_ms FROM procession_logs WHERE id = p_log);
+    v_log INT;
+BEGIN
+    -- One process at a time.
+    IF NOT pg_try_advisory_xact_lock('procession_logs'::regclass::oid::INT, -p_log) THEN
+        RETURN false;
+    END IF;
+    IF procession_log_trim(p_log) THEN
+        RETURN true;
+    END IF;
+    -- A log that no process has open must not keep the staging table from being emptied.
+    SELECT procession_log_uncopied(1 - slot) INTO v_log FROM procession_log_slot WHERE since_ms < v_now - 60000;
+    IF v_log IS NOT NULL THEN
+        PERFORM procession_log_tick(v_log);
+        RETURN true;
+    END IF;
+    SELECT * INTO STRICT t FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1;
+    -- The newest segment is never dropped, so a quiet log needs a new one.
+    IF EXISTS (SELECT FROM procession_log_segments WHERE log = p_log AND segment = t.segment
+        AND time_ms < v_now - v_retain_ms / 4 AND (SELECT sum(e) FROM unnest(t.ends) e) > (SELECT sum(s) FROM unnest(starts) s))
+    THEN
+        t := procession_log_lock(p_log);
+        t.tick := t.tick + 1; t.segment := t.segment + 1;
+        PERFORM procession_log_add_segment(p_log, t.segment, t.ends, t.time_ms);
+        INSERT INTO procession_log_ticks SELECT (t).*;
+        RETURN false;
+    END IF;
+    DELETE FROM procession_log_ticks WHERE log = p_log AND tick < t.tick;
+    -- A writer repeats an append for 30 s.
+    DELETE FROM procession_log_appends WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM procession_log_appends WHERE time_ms < v_now - 600000 FOR UPDATE SKIP LOCKED));
+    -- A key's row is needed only while it is locked. Some are kept, so that a small set of keys causes no churn.
+    DELETE FROM procession_log_keys WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM procession_log_keys WHERE log = p_log
+            AND hash > (SELECT hash FROM procession_log_keys WHERE log = p_log ORDER BY hash OFFSET 20000 LIMIT 1)
+        LIMIT 5000 FOR UPDATE SKIP LOCKED));
+    IF FOUND THEN
+        RETURN true;
+    END IF;
+    -- Last, because it locks a staging table until the transaction ends.
+    PERFORM procession_log_rotate();
+    RETURN false;
+END
+$$;
+
+REVOKE ALL ON FUNCTION procession_log_create, procession_log_open, procession_send(TEXT, BYTEA, BYTEA),
+    procession_log_stage, procession_log_tick, procession_log_poll, procession_log_read, procession_log_find,
+    procession_log_history, procession_log_resize, procession_log_append, procession_log_claim, procession_log_commit,
+    procession_log_progress_of, procession_log_list, procession_log_forget, procession_log_trim, procession_log_rotate,
+    procession_log_maintain
 FROM PUBLIC;
 
 INSERT INTO procession_log_migrations VALUES (1);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::channel::{mpsc, oneshot};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use procession_core::{Error, ErrorKind};
+use procession_core::{Error, ErrorKind, LogUuid};
 use procession_sql::backend::on_connection;
 use sqlx::__rt::{sleep, spawn};
 use sqlx::postgres::{PgArguments, PgRow};
@@ -20,8 +20,11 @@ const RETRY_FOR: Duration = Duration::from_secs(30);
 /// The SQLSTATE with which a function asks for READ COMMITTED.
 const WRONG_ISOLATION: &str = "25000";
 
+/// The constraint that a claim above the last epoch violates.
+const LAST_EPOCH: &str = "procession_log_last_epoch";
+
 /// A pool, and a way to reach its runtime. Clones share both.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Db {
     pool: PgPool,
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
@@ -38,6 +41,7 @@ pub(crate) struct Statement {
 }
 
 /// The error of one attempt.
+#[derive(Clone)]
 pub(crate) struct Failed {
     pub(crate) error: Error,
     /// The statement may have been committed.
@@ -151,6 +155,13 @@ impl Db {
     }
 }
 
+/// Leaves out the pool, whose options have the password.
+impl std::fmt::Debug for Db {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Db").finish_non_exhaustive()
+    }
+}
+
 impl Statement {
     pub(crate) fn new(sql: &'static str) -> Self {
         Self { sql, arguments: Ok(PgArguments::default()), timeout: STATEMENT_TIMEOUT }
@@ -171,7 +182,8 @@ impl Statement {
         self
     }
 
-    async fn fetch(
+    /// Runs it on a connection; with `is_strict`, in a transaction of its own.
+    pub(crate) async fn fetch(
         self,
         connection: &mut PgConnection,
         is_strict: bool,
@@ -223,6 +235,17 @@ where
     row.try_get(index).map_err(unexpected)
 }
 
+/// A UUID that was selected as text.
+pub(crate) fn uuid_at(row: &PgRow, index: usize) -> Result<LogUuid, Error> {
+    let number = u128::from_str_radix(&column::<&str>(row, index)?.replace('-', ""), 16);
+    number.map(LogUuid::from_u128).map_err(|error| unexpected(sqlx::Error::Decode(error.into())))
+}
+
+/// A number as a BIGINT, or the highest one.
+pub(crate) fn signed(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
+}
+
 /// Classifies an error. The hint is the message of one of this crate's functions, or says how to get the tables.
 pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
     let database = error.as_database_error();
@@ -230,7 +253,9 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
         Some("42704") => Some(ErrorKind::NotFound),
         Some("54000") => Some(ErrorKind::TooLarge),
         Some("22004" | "22023") => Some(ErrorKind::Config),
-        Some("2200H") => Some(ErrorKind::Exhausted),
+        Some("23514") if database.and_then(|it| it.constraint()) == Some(LAST_EPOCH) => {
+            Some(ErrorKind::Exhausted)
+        }
         _ => None,
     };
     if let Some((kind, message)) = kind.zip(database.map(|it| it.message().to_owned())) {

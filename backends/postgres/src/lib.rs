@@ -1,6 +1,15 @@
 //! PostgreSQL as a backend of procession: a log, an offset store and a membership on your own sqlx pool.
 
+mod api;
 mod db;
+mod log;
+mod members;
+mod options;
 mod schema;
+mod store;
+mod url;
 
+pub use api::PostgresLog;
+pub use options::PostgresOptions;
 pub use schema::{Migration, migrate, migrations};
+pub use store::PostgresStore;

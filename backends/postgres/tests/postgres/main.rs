@@ -2,5 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+mod conformance;
+mod consuming;
+mod faults;
+mod retention;
 mod schema;
+mod sending;
 mod support;

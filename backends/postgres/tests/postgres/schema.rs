@@ -1,9 +1,10 @@
 //! Migrations, schemas and roles.
 
-use procession_core::ErrorKind;
-use procession_postgres::{migrate, migrations};
+use procession_core::{ErrorKind, Record};
+use procession_postgres::{PostgresLog, migrate, migrations};
+use sqlx::PgPool;
 
-use crate::support::{database, execute, number};
+use crate::support::{Seen, commit, database, execute, number, numbered, payloads};
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
@@ -14,4 +15,61 @@ async fn several_processes_migrate_at_once_and_a_newer_version_is_refused() {
     assert_eq!(applied, migrations().len() as i64);
     execute(&db.pool, "INSERT INTO procession_log_migrations VALUES (1000)").await;
     assert_eq!(migrate(&db.pool).await.unwrap_err().kind(), ErrorKind::Version);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn each_schema_has_its_own_logs() {
+    let db = database().await;
+    execute(&db.pool, "CREATE SCHEMA \"Tenant\"").await;
+    let url = format!("{}?options=-csearch_path%3D%22Tenant%22,public", db.url);
+    let pool = PgPool::connect(&url).await.unwrap();
+    let public = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    let missing = PostgresLog::open(&pool, "orders").must_exist().await.unwrap_err();
+    assert_eq!(missing.kind(), ErrorKind::NotFound);
+    let tenant = PostgresLog::open(&pool, "orders").await.unwrap();
+    commit(&pool, &tenant, vec![Record::new("a", "tenant")]).await;
+    commit(&db.pool, &public, vec![Record::new("a", "public")]).await;
+    let wrong = public.send_in(&mut pool.acquire().await.unwrap(), Record::new("a", "")).await;
+    assert_eq!(wrong.unwrap_err().kind(), ErrorKind::NotFound);
+    assert_eq!([payloads(&tenant).await, payloads(&public).await], [["tenant"], ["public"]]);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn the_owner_is_no_superuser_and_an_application_needs_only_execute() {
+    let db = database().await;
+    let name = db.url.rsplit_once('/').unwrap().1;
+    let roles = format!(
+        "CREATE ROLE {name}_owner LOGIN; CREATE ROLE {name}_app LOGIN; GRANT CREATE ON SCHEMA public TO {name}_owner"
+    );
+    execute(&db.pool, &roles).await;
+    let url = |role| db.url.replacen("postgres@", &format!("{name}_{role}@"), 1);
+    let owner = PgPool::connect(&url("owner")).await.unwrap();
+    migrate(&owner).await.unwrap();
+    let pool = PgPool::connect(&url("app")).await.unwrap();
+    assert_eq!(PostgresLog::open(&pool, "orders").await.unwrap_err().kind(), ErrorKind::Denied);
+    execute(&owner, &format!("GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO {name}_app"))
+        .await;
+    let (log, seen) = (PostgresLog::open(&pool, "orders").await.unwrap(), Seen::default());
+    commit(&pool, &log, numbered(0..10)).await;
+    seen.consume(&log);
+    seen.expect(0..10).await;
+}
+
+#[tokio::test]
+async fn a_malformed_url_is_refused_and_not_repeated() {
+    let rests = [
+        "secret@127.0.0.1/b",
+        "1/secret@127.0.0.1/b?log=a",
+        "secret@127.0.0.1/b?log=a&log=b",
+        "secret@127.0.0.1/b?log=",
+    ];
+    for rest in rests {
+        let options = PostgresLog::connect(&format!("postgres://me:{rest}"));
+        let shown = format!("{options:?}");
+        let error = options.await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Config, "{rest}");
+        assert!(!format!("{shown} {error:?}").contains("secret"), "{error:?}");
+    }
 }

@@ -1,10 +1,18 @@
 //! A new, empty database for each test.
 
+mod proxy;
+mod records;
+mod server;
+
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection, PgPool};
 use tokio::runtime::Runtime;
+
+pub(crate) use self::proxy::Proxy;
+pub(crate) use self::records::{Seen, commit, numbered, payloads, read_all};
+pub(crate) use self::server::Server;
 
 /// For tests that do not run on tokio, such as the conformance suites.
 pub(crate) static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {

@@ -1,0 +1,173 @@
+//! The handle of a log.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::try_join_all;
+use procession_core::{
+    ConsumerBuilder, Error, ErrorKind, Key, Log, OffsetStore, Partition, Position, Producer,
+    Record, SubscriptionOffsets,
+};
+use sqlx::PgConnection;
+
+use crate::log::{Shared, Writer, stage};
+use crate::members::Members;
+use crate::store::PostgresStore;
+
+/// A log in a PostgreSQL database. Any number of processes on any hosts can send to it and consume it. Clones share the
+/// log.
+///
+/// ```no_run
+/// use procession_core::{BoxError, Record};
+/// use procession_postgres::PostgresLog;
+///
+/// # async fn f(pool: sqlx::PgPool) -> Result<(), BoxError> {
+/// let log = PostgresLog::open(&pool, "orders").await?;
+/// let mut transaction = pool.begin().await?;
+/// log.send_in(&mut transaction, Record::new("order-17", "paid")).await?;
+/// transaction.commit().await?;
+/// log.subscribe("billing").run(|_turn| async { Ok::<_, BoxError>(()) }).await?;
+/// # Ok(()) }
+/// ```
+///
+/// # Durability
+/// [`Synced`](procession_core::Durability::Synced). A failover keeps acknowledged records only with synchronous
+/// replication.
+#[derive(Clone)]
+pub struct PostgresLog(pub(crate) Arc<Handle>);
+
+pub(crate) struct Handle {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) writer: Writer,
+    pub(crate) members: Members,
+    pub(crate) lease: Duration,
+    /// Dropping it ends the background tasks.
+    pub(crate) _stop: oneshot::Sender<()>,
+}
+
+impl PostgresLog {
+    /// Sends a record in the caller's transaction: it is in the log if and only if that commits.
+    ///
+    /// # Ordering
+    /// The records of a key are in commit order. For that, the call waits for open transactions that have sent the same
+    /// key. It never waits for other keys.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the record may be part of the transaction; roll it back.
+    ///
+    /// # Errors
+    /// [`Config`](ErrorKind::Config) for a record without a key and [`TooLarge`](ErrorKind::TooLarge), which leave the
+    /// transaction usable. Any error of the database aborts it. Transactions that send the same keys in different
+    /// orders can deadlock, which is a retryable error; [`send_all_in`](Self::send_all_in) avoids that.
+    pub async fn send_in(
+        &self,
+        transaction: &mut PgConnection,
+        record: Record,
+    ) -> Result<(), Error> {
+        stage(&self.0.shared, transaction, vec![record]).await
+    }
+
+    /// Like [`send_in`](Self::send_in), for several records in one statement.
+    ///
+    /// # Errors
+    /// Those of `send_in`. No record is sent then.
+    pub fn send_all_in<'a, I: IntoIterator<Item = Record>>(
+        &'a self,
+        transaction: &'a mut PgConnection,
+        records: I,
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<'a, I> {
+        stage(&self.0.shared, transaction, records.into_iter().collect())
+    }
+
+    /// Creates a producer with default settings, which sends outside any transaction of yours. Use
+    /// [`Producer::builder`] to change them.
+    #[must_use]
+    pub fn producer(&self) -> Producer {
+        Producer::new(self.clone())
+    }
+
+    /// Starts building a consumer for the subscription `name`. Consumers of one subscription share its partitions, on
+    /// whichever hosts they run.
+    pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store());
+        // Logs of one database share their store, so an added log needs no copy of the progress.
+        builder.membership(self.0.members.membership(self.0.lease)).own_stores(|_| None)
+    }
+
+    /// The store that has the progress of all subscriptions in this log's schema.
+    #[must_use]
+    pub fn store(&self) -> PostgresStore {
+        PostgresStore::new(self.0.shared.db.clone(), self.0.members.clone())
+    }
+
+    /// Reads and changes the progress of the subscription `name`: seek or skip. Changes are refused while it has
+    /// members.
+    #[must_use]
+    pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
+        SubscriptionOffsets::new(name, self.clone(), self.store().offline()).own_store()
+    }
+
+    /// The names of the subscriptions that have progress in this log, sorted.
+    ///
+    /// # Errors
+    /// If the database cannot be queried.
+    pub async fn subscriptions(&self) -> Result<Vec<Arc<str>>, Error> {
+        let (uuid, keys) = (self.info().uuid, self.store().list().await?);
+        let keys = keys.into_iter().filter(|key| key.log == uuid);
+        let mut names: Vec<_> = keys.map(|key| key.subscription).collect();
+        names.sort_unstable();
+        names.dedup();
+        Ok(names)
+    }
+
+    /// Deletes the progress of a subscription, so that it no longer holds back retention.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some partitions may have lost their progress. The call can be repeated.
+    ///
+    /// # Errors
+    /// [`Locked`](ErrorKind::Locked) while the subscription has members; [`NotFound`](ErrorKind::NotFound) if it has no
+    /// progress.
+    pub async fn remove_subscription(&self, name: &str) -> Result<(), Error> {
+        let (store, info) = (self.store().offline(), self.info());
+        let mut keys = store.list().await?;
+        keys.retain(|key| key.log == info.uuid && *key.subscription == *name);
+        if keys.is_empty() {
+            let operation = format!("remove subscription {name:?} of log {:?}", info.name);
+            return Err(Error::new(ErrorKind::NotFound, operation));
+        }
+        for key in &keys {
+            store.forget(key).await?;
+        }
+        Ok(())
+    }
+
+    /// The number of records that a subscription has not committed, by partition. For a subscription that has never
+    /// run, that is every record. While groups are isolated, it is an upper bound.
+    ///
+    /// # Errors
+    /// If the database cannot be queried.
+    pub async fn lag(&self, subscription: &str) -> Result<Vec<u64>, Error> {
+        let (store, log) = (&self.store(), self.info().uuid);
+        let read = |number| async move {
+            let partition = Partition::new(number);
+            store.read(&Key { subscription: subscription.into(), log, partition }).await
+        };
+        // Progress first: concurrent commits then overstate the lag, and never understate it.
+        self.0.shared.refresh().await?;
+        let mut committed = try_join_all((0..self.readable_partitions().get()).map(read)).await?;
+        let earliest = self.ends(Position::Earliest).await?;
+        let ends = self.ends(Position::End).await?;
+        committed.resize(ends.len(), None);
+        let partitions = committed.into_iter().zip(earliest).zip(ends);
+        Ok(partitions.map(|((it, first), end)| it.unwrap_or_default().lag(first, end)).collect())
+    }
+}
+
+impl fmt::Debug for PostgresLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PostgresLog").field("info", &self.info()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,159 @@
+//! What a handle knows of its log, and how it learns more.
+
+use std::num::NonZeroU32;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use procession_core::{CleanupPolicy, Error, LogInfo, Offset, Resize, RoutingEpoch, Version};
+use sqlx::postgres::PgRow;
+use tokio::sync::{Notify, watch};
+
+use crate::db::{Db, Statement, column, one, runtime_gone};
+
+pub(crate) struct Shared {
+    pub(crate) db: Db,
+    /// The log's number in the database.
+    pub(super) id: i32,
+    pub(super) cleanup: CleanupPolicy,
+    state: watch::Sender<State>,
+    /// Someone reads or waits, so committed records should be copied into the log.
+    interest: Notify,
+    resizes: Mutex<Arc<[Resize]>>,
+}
+
+struct State {
+    tick: i64,
+    info: Arc<LogInfo>,
+    readable: NonZeroU32,
+    version: Version,
+    /// Why no more changes are announced.
+    failure: Option<Error>,
+}
+
+/// An answer of `procession_log_poll`.
+pub(super) struct Polled {
+    ends: Vec<Offset>,
+    pub(super) is_paging: bool,
+    is_complete: bool,
+}
+
+impl Shared {
+    pub(crate) fn new(db: Db, id: i32, info: LogInfo, cleanup: CleanupPolicy) -> Self {
+        let (readable, info) = (info.partitions, Arc::new(info));
+        let state = State { tick: 0, info, readable, version: Version::NEVER, failure: None };
+        let (state, resizes) = (watch::Sender::new(state), Mutex::default());
+        Self { db, id, cleanup, state, interest: Notify::new(), resizes }
+    }
+
+    /// The properties and the number of readable partitions, as of one moment.
+    pub(super) fn layout(&self) -> (Arc<LogInfo>, NonZeroU32) {
+        let state = self.state.borrow();
+        (Arc::clone(&state.info), state.readable)
+    }
+
+    pub(super) fn operation(&self, action: &str) -> String {
+        format!("{action} log {:?}", self.state.borrow().info.name)
+    }
+
+    /// Copies every record that was committed before the call into the log, and returns its ends.
+    pub(crate) async fn refresh(&self) -> Result<Vec<Offset>, Error> {
+        let mut has_ended_one = false;
+        loop {
+            let statement = self.poll_statement(Duration::ZERO);
+            let polled = self.apply(&self.db.retry(self.operation("read"), statement).await?)?;
+            // The first difference that ends may have begun before the call; the second has not.
+            if polled.is_complete || !polled.is_paging && has_ended_one {
+                return Ok(polled.ends);
+            }
+            has_ended_one |= !polled.is_paging;
+        }
+    }
+
+    /// Waits on the server for a change, or until `wait` has passed.
+    pub(super) async fn poll(&self, db: &Db, wait: Duration) -> Result<Polled, Error> {
+        self.apply(&db.run(self.operation("read"), self.poll_statement(wait)).await?)
+    }
+
+    pub(super) async fn changed(&self, seen: Version) -> Result<Version, Error> {
+        let mut receiver = self.state.subscribe();
+        self.show_interest();
+        let state = receiver.wait_for(|it| it.version > seen || it.failure.is_some()).await;
+        let state = state.map_err(|_| runtime_gone())?;
+        state.failure.clone().filter(|_| state.version <= seen).map_or(Ok(state.version), Err)
+    }
+
+    /// Announces records that this handle has appended.
+    pub(super) fn announce(&self) {
+        self.state.send_modify(|state| state.version.0 += 1);
+    }
+
+    pub(super) fn fail(&self, error: Error) {
+        self.state.send_modify(|state| _ = state.failure.get_or_insert(error));
+    }
+
+    pub(super) fn show_interest(&self) {
+        self.interest.notify_one();
+    }
+
+    /// Resolves at once while someone waits for a change, and otherwise after the next read or wait.
+    pub(super) async fn until_interest(&self) {
+        if self.state.receiver_count() == 0 {
+            self.interest.notified().await;
+        }
+    }
+
+    /// Includes the resize that started the known routing epoch.
+    pub(super) async fn resizes(&self) -> Result<Arc<[Resize]>, Error> {
+        let cache = || self.resizes.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = Arc::clone(&cache());
+        if known.last().map_or(RoutingEpoch::FIRST, |it| it.routing) == self.layout().0.routing {
+            return Ok(known);
+        }
+        let sql = "SELECT routing, before, after, ends FROM procession_log_history($1)";
+        let rows = self.db.retry(self.operation("read"), Statement::new(sql).bind(self.id)).await?;
+        let resize = |row: &PgRow| {
+            let (from, to) = (count(column(row, 1)?), count(column(row, 2)?));
+            Ok(Resize::new(routing(column(row, 0)?), from, to, offsets(column(row, 3)?)))
+        };
+        let resizes: Arc<[Resize]> = rows.iter().map(resize).collect::<Result<_, Error>>()?;
+        *cache() = Arc::clone(&resizes);
+        Ok(resizes)
+    }
+
+    fn poll_statement(&self, wait: Duration) -> Statement {
+        let statement = Statement::new("SELECT * FROM procession_log_poll($1, $2, $3)");
+        statement.bind(self.id).bind(self.state.borrow().tick).bind(wait.as_millis() as i32)
+    }
+
+    fn apply(&self, rows: &[PgRow]) -> Result<Polled, Error> {
+        let row = one(rows)?;
+        let (tick, ends): (i64, _) = (column(row, 0)?, offsets(column(row, 3)?));
+        let (routing, partitions) = (routing(column(row, 1)?), count(column(row, 2)?));
+        self.state.send_if_modified(|state| {
+            // Answers on different connections overtake each other.
+            if tick <= state.tick {
+                return false;
+            }
+            if (routing, partitions) != (state.info.routing, state.info.partitions) {
+                state.info =
+                    Arc::new(LogInfo { partitions, routing, ..LogInfo::clone(&state.info) });
+            }
+            (state.tick, state.readable) = (tick, count(ends.len() as i32));
+            state.version.0 += 1;
+            true
+        });
+        Ok(Polled { ends, is_paging: column(row, 4)?, is_complete: column(row, 5)? })
+    }
+}
+
+pub(super) fn offsets(stored: Vec<i64>) -> Vec<Offset> {
+    stored.into_iter().map(|it| Offset::new(it as u64)).collect()
+}
+
+pub(super) const fn routing(stored: i32) -> RoutingEpoch {
+    RoutingEpoch::new(stored as u32)
+}
+
+fn count(stored: i32) -> NonZeroU32 {
+    NonZeroU32::new(stored as u32).unwrap_or(NonZeroU32::MIN)
+}

@@ -1,0 +1,239 @@
+//! Opens a log.
+
+use std::fmt;
+use std::future::IntoFuture;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use procession_core::{
+    BoxFuture, CleanupPolicy, Durability, Error, ErrorKind, LogInfo, RoutingEpoch,
+};
+use sqlx::PgPool;
+
+use crate::api::{Handle, PostgresLog};
+use crate::db::{Db, Statement, column, one, signed, uuid_at};
+use crate::log::{self, Sha256Router, Shared, Writer};
+use crate::members::Members;
+use crate::{schema, url};
+
+const RECORD_BYTES_MAX: usize = 64 << 20;
+const SEGMENT_BYTES_MIN: u64 = 64 << 10;
+/// The value with which `procession_log_open` removes a limit.
+const NO_LIMIT: i64 = -1;
+
+/// The options of [`PostgresLog::open`] and [`PostgresLog::connect`]. Await it to open the log.
+///
+/// The size and retention settings are stored in the database, and apply to every process. One that is not set keeps
+/// its stored value.
+#[must_use = "the log is not opened until this is awaited"]
+pub struct PostgresOptions {
+    target: Result<(Source, String), Error>,
+    partitions: u32,
+    must_exist: bool,
+    lease: Duration,
+    record_bytes_max: Option<usize>,
+    segment_bytes: Option<u64>,
+    retain_ms: Option<i64>,
+    retain_bytes: Option<i64>,
+    trim_unfinished: Option<bool>,
+}
+
+enum Source {
+    Pool(PgPool),
+    Url(Box<sqlx::postgres::PgConnectOptions>),
+}
+
+impl PostgresLog {
+    /// Opens the log `name`, of 1 to 255 bytes, and creates it and the tables if they are missing. Await the result on
+    /// the pool's runtime; afterwards the log works on any executor.
+    ///
+    /// Statements borrow a connection from the pool. Beyond the pool's limit, a handle that is read keeps one
+    /// connection to wait for records, and each consumer one for its heartbeats.
+    ///
+    /// # Errors
+    /// Awaiting fails with [`Config`](ErrorKind::Config) for an invalid setting, with
+    /// [`Version`](ErrorKind::Version) if a newer release has changed the tables, or with an error of the database.
+    pub fn open(pool: &PgPool, name: impl Into<String>) -> PostgresOptions {
+        PostgresOptions::new(Ok((Source::Pool(pool.clone()), name.into())))
+    }
+
+    /// Like [`open`](Self::open), for `postgres://USER:PASSWORD@HOST/DATABASE?log=NAME`. The other parameters are those
+    /// of sqlx. The log has its own pool on a background thread, so it needs no runtime.
+    ///
+    /// # Errors
+    /// Those of `open`, and [`Config`](ErrorKind::Config) for a malformed URL. No error repeats the URL.
+    pub fn connect(url: &str) -> PostgresOptions {
+        let target = url::parse(url).map(|(options, name)| (Source::Url(Box::new(options)), name));
+        PostgresOptions::new(target)
+    }
+}
+
+impl PostgresOptions {
+    const fn new(target: Result<(Source, String), Error>) -> Self {
+        Self {
+            target,
+            partitions: 8,
+            must_exist: false,
+            lease: Duration::from_secs(10),
+            record_bytes_max: None,
+            segment_bytes: None,
+            retain_ms: None,
+            retain_bytes: None,
+            trim_unfinished: None,
+        }
+    }
+
+    /// The number of partitions of a new log, from 1 to 1,024; 8 by default. An existing log keeps its count; see
+    /// [`Log::resize`](procession_core::Log::resize).
+    pub const fn partitions(mut self, partitions: u32) -> Self {
+        self.partitions = partitions;
+        self
+    }
+
+    /// Fails with [`NotFound`](ErrorKind::NotFound) instead of creating the log or the tables.
+    pub const fn must_exist(mut self) -> Self {
+        self.must_exist = true;
+        self
+    }
+
+    /// How long a silent consumer keeps its partitions, from 100 ms to 24 hours; 10 s by default.
+    pub const fn lease(mut self, lease: Duration) -> Self {
+        self.lease = lease;
+        self
+    }
+
+    /// The largest record, in bytes of key, payload and headers; 1 MiB by default, and at most 64 MiB. A dead letter
+    /// may be up to 16 KiB larger.
+    pub const fn record_bytes_max(mut self, bytes: usize) -> Self {
+        self.record_bytes_max = Some(bytes);
+        self
+    }
+
+    /// The size at which a segment's table is full; 64 MiB by default, and at least 64 KiB. Retention drops whole
+    /// segments.
+    pub const fn segment_bytes(mut self, bytes: u64) -> Self {
+        self.segment_bytes = Some(bytes);
+        self
+    }
+
+    /// Drops segments whose records are all older than this. By default, records are kept forever.
+    pub fn retain_for(mut self, age: Duration) -> Self {
+        self.retain_ms = Some(signed(age.as_millis()));
+        self
+    }
+
+    /// Drops the oldest segment while the others, with their indexes, have this many bytes.
+    pub fn retain_bytes(mut self, bytes: u64) -> Self {
+        self.retain_bytes = Some(signed(bytes));
+        self
+    }
+
+    /// Removes both stored retention limits.
+    pub const fn retain_forever(mut self) -> Self {
+        (self.retain_ms, self.retain_bytes) = (Some(NO_LIMIT), Some(NO_LIMIT));
+        self
+    }
+
+    /// Whether retention also drops records that a subscription has not finished; false by default.
+    pub const fn trim_unfinished(mut self, trims: bool) -> Self {
+        self.trim_unfinished = Some(trims);
+        self
+    }
+
+    fn problem(&self, name: &str) -> Option<&'static str> {
+        let leases = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
+        if name.is_empty() || name.len() > 255 || name.contains(char::is_control) {
+            Some("use a name of 1 to 255 bytes, without control characters")
+        } else if !(1..=1024).contains(&self.partitions) {
+            Some("use 1 to 1024 partitions")
+        } else if !leases.contains(&self.lease) {
+            Some("use a lease of 100 ms to 24 hours")
+        } else if self.record_bytes_max.is_some_and(|it| !(1..=RECORD_BYTES_MAX).contains(&it)) {
+            Some("use a `record_bytes_max` of 1 byte to 64 MiB")
+        } else if self.segment_bytes.is_some_and(|it| it < SEGMENT_BYTES_MIN) {
+            Some("use segments of at least 64 KiB")
+        } else {
+            None
+        }
+    }
+
+    async fn open(self) -> Result<PostgresLog, Error> {
+        let (source, name) = self.target.as_ref().map_err(Error::clone)?;
+        let operation = format!("open log {name:?}");
+        if let Some(hint) = self.problem(name) {
+            return Err(Error::new(ErrorKind::Config, operation).with_hint(hint));
+        }
+        let pool = match source {
+            Source::Pool(pool) => pool.clone(),
+            Source::Url(options) => url::pool(options).await?,
+        };
+        let db = Db::new(&pool).await?;
+        match self.must_exist {
+            true => schema::check(&pool).await?,
+            false => schema::migrate(&pool).await?,
+        }
+        let statement = Statement::new(
+            "SELECT id, uuid::TEXT, record_bytes_max, retain_ms, retain_bytes, trim_unfinished, gen_random_uuid()::TEXT
+            FROM procession_log_open($1, $2, $3, $4, $5, $6, $7)",
+        )
+        .bind(name.as_str())
+        .bind((!self.must_exist).then_some(self.partitions as i32))
+        .bind(self.record_bytes_max.map(|it| it as i32))
+        .bind(self.segment_bytes.map(signed))
+        .bind(self.retain_ms)
+        .bind(self.retain_bytes)
+        .bind(self.trim_unfinished);
+        let rows = db.retry(operation, statement).await?;
+        let row = one(&rows)?;
+        // The first refresh sets the partition count and the routing epoch.
+        let info = LogInfo {
+            uuid: uuid_at(row, 1)?,
+            name: name.clone(),
+            partitions: NonZeroU32::MIN,
+            routing: RoutingEpoch::FIRST,
+            router: Arc::new(Sha256Router),
+            delivers: Durability::Synced,
+            sequences: false,
+            rereadable: true,
+            absorbs: false,
+            record_bytes_max: column::<i32>(row, 2)? as usize,
+        };
+        let mut cleanup = CleanupPolicy::default();
+        cleanup.retain_for =
+            column::<Option<i64>>(row, 3)?.map(|it| Duration::from_millis(it as u64));
+        cleanup.retain_bytes = column::<Option<i64>>(row, 4)?.map(|it| it as u64);
+        cleanup.keeps_unfinished = !column::<bool>(row, 5)?;
+
+        let shared = Arc::new(Shared::new(db.clone(), column(row, 0)?, info, cleanup));
+        shared.refresh().await?;
+        let writer = Writer::start(Arc::clone(&shared), column(row, 6)?);
+        let (_stop, stopped) = oneshot::channel();
+        db.spawn(log::run_until(Arc::clone(&shared), stopped));
+        let (members, lease) = (Members::new(db), self.lease);
+        Ok(PostgresLog(Arc::new(Handle { shared, writer, members, lease, _stop })))
+    }
+}
+
+impl IntoFuture for PostgresOptions {
+    type Output = Result<PostgresLog, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        match self.target {
+            Ok((Source::Url(_), _)) => Box::pin(url::in_background(self.open())),
+            _ => Box::pin(self.open()),
+        }
+    }
+}
+
+/// Leaves out the connection, which has the password.
+impl fmt::Debug for PostgresOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PostgresOptions")
+            .field("name", &self.target.as_ref().map(|(_, name)| name))
+            .field("partitions", &self.partitions)
+            .finish_non_exhaustive()
+    }
+}

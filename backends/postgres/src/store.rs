@@ -1,0 +1,136 @@
+//! The offset store.
+
+use std::fmt;
+
+use async_trait::async_trait;
+use procession_core::{
+    Commit, Committed, Epoch, Error, ErrorKind, Key, Offset, OffsetStore, Partition, Progress,
+};
+use sqlx::postgres::PgRow;
+
+use crate::db::{Db, Statement, column, one, signed, uuid_at};
+use crate::members::Members;
+
+/// The progress of subscriptions, in the database of a [`PostgresLog`](crate::PostgresLog). Progress has no size limit.
+///
+/// After a promotion or a restore, it refuses the commits of all earlier claims.
+#[derive(Clone)]
+pub struct PostgresStore {
+    db: Db,
+    members: Members,
+    /// It serves an operator, who must not change the progress of a running subscription.
+    is_offline: bool,
+}
+
+impl PostgresStore {
+    pub(crate) const fn new(db: Db, members: Members) -> Self {
+        Self { db, members, is_offline: false }
+    }
+
+    pub(crate) fn offline(self) -> Self {
+        Self { is_offline: true, ..self }
+    }
+
+    async fn check_offline(&self, key: &Key) -> Result<(), Error> {
+        if !self.is_offline || self.members.list(key.log, &key.subscription).await?.is_empty() {
+            return Ok(());
+        }
+        let operation = format!("change the progress of subscription {:?}", key.subscription);
+        Err(Error::new(ErrorKind::Locked, operation).with_hint(
+            "the subscription has active members, which would overwrite the change; stop them first",
+        ))
+    }
+}
+
+#[async_trait]
+impl OffsetStore for PostgresStore {
+    async fn claim(
+        &self,
+        key: &Key,
+        floor: Epoch,
+        start: Option<Offset>,
+    ) -> Result<Option<(Epoch, Progress)>, Error> {
+        self.check_offline(key).await?;
+        let statement = keyed(CLAIM, key)
+            .bind(signed(floor.get()))
+            .bind(start.map(|it| signed(it.get())))
+            .bind(start.map(|it| Progress::at(it).to_bytes()))
+            .bind(self.members.author(&key.subscription).filter(|_| !self.is_offline));
+        let rows = self.db.run(format!("claim {key}"), statement).await?;
+        let Some(row) = rows.first() else { return Ok(None) };
+        Ok(Some((epoch(column(row, 0)?), Progress::from_bytes(column(row, 1)?)?)))
+    }
+
+    async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+        fn each<T>(batch: &[Commit<'_>], value: impl Fn(&Commit<'_>) -> T) -> Vec<T> {
+            batch.iter().map(value).collect()
+        }
+        let statement = Statement::new(
+            "SELECT * FROM procession_log_commit($1::TEXT[]::UUID[], $2, $3, $4, $5, $6)",
+        )
+        .bind(each(batch, |it| it.key.log.to_string()))
+        .bind(each(batch, |it| it.key.subscription.as_bytes().to_vec()))
+        .bind(each(batch, |it| it.key.partition.get() as i32))
+        .bind(each(batch, |it| signed(it.epoch.get())))
+        .bind(each(batch, |it| signed(it.progress.next.get())))
+        .bind(each(batch, |it| it.progress.to_bytes()));
+        Ok(match self.db.run("commit progress".to_owned(), statement).await {
+            Ok(rows) => {
+                let results = batch.iter().zip(&rows).map(|(commit, row)| committed(commit, row));
+                results.map(|it| it.unwrap_or_else(Committed::Unknown)).collect()
+            }
+            Err(error) => vec![Committed::Unknown(error); batch.len()],
+        })
+    }
+
+    async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
+        let statement = keyed("SELECT procession_log_progress_of($1::TEXT::UUID, $2, $3)", key);
+        let rows = self.db.retry(format!("read the progress of {key}"), statement).await?;
+        column::<Option<&[u8]>>(one(&rows)?, 0)?.map(Progress::from_bytes).transpose()
+    }
+
+    async fn list(&self) -> Result<Vec<Key>, Error> {
+        let sql = "SELECT log::TEXT, subscription, partition FROM procession_log_list()";
+        let rows = self.db.retry("list subscriptions".to_owned(), Statement::new(sql)).await?;
+        let key = |row: &PgRow| {
+            Ok(Key {
+                log: uuid_at(row, 0)?,
+                subscription: String::from_utf8_lossy(column(row, 1)?).into(),
+                partition: Partition::new(column::<i32>(row, 2)? as u32),
+            })
+        };
+        rows.iter().map(key).collect()
+    }
+
+    async fn forget(&self, key: &Key) -> Result<(), Error> {
+        self.check_offline(key).await?;
+        let statement = keyed("SELECT procession_log_forget($1::TEXT::UUID, $2, $3)", key);
+        self.db.retry(format!("forget the progress of {key}"), statement).await.map(drop)
+    }
+}
+
+impl fmt::Debug for PostgresStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PostgresStore").finish_non_exhaustive()
+    }
+}
+
+const CLAIM: &str = "SELECT epoch, progress, $7::BIGINT FROM procession_log_claim($1::TEXT::UUID, $2, $3, $4, $5, $6)";
+
+fn keyed(sql: &'static str, key: &Key) -> Statement {
+    let statement = Statement::new(sql).bind(key.log.to_string());
+    statement.bind(key.subscription.as_bytes()).bind(key.partition.get() as i32)
+}
+
+fn epoch(stored: i64) -> Epoch {
+    Epoch::new(stored as u64).unwrap_or(Epoch::LAST)
+}
+
+fn committed(commit: &Commit<'_>, row: &PgRow) -> Result<Committed, Error> {
+    match (column(row, 0)?, column::<Option<i64>>(row, 1)?.map(epoch)) {
+        (true, _) => Ok(Committed::Done),
+        (false, Some(newest)) if newest > commit.epoch => Ok(Committed::Fenced(newest)),
+        _ => Err(Error::new(ErrorKind::NotFound, format!("commit {}", commit.key))
+            .with_hint(format!("epoch {} was never claimed, or was forgotten", commit.epoch))),
+    }
+}

@@ -1,0 +1,62 @@
+//! Connects by URL, on a runtime of this crate's own.
+
+use std::sync::OnceLock;
+
+use procession_core::{Error, ErrorKind};
+use sqlx::postgres::PgConnectOptions;
+use sqlx::{Connection, PgConnection, PgPool};
+use tokio::runtime::{Builder, Handle};
+
+use crate::db::{failed, runtime_gone};
+
+const OPERATION: &str = "connect to PostgreSQL";
+
+/// Splits a URL into the connection and the log's name. No error repeats any of it, because it may have a password.
+pub(crate) fn parse(text: &str) -> Result<(PgConnectOptions, String), Error> {
+    let malformed = || {
+        Error::new(ErrorKind::Config, OPERATION).with_hint(
+            "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?log=NAME, with special characters percent-encoded",
+        )
+    };
+    let mut url = url::Url::parse(text).map_err(|_| malformed())?;
+    let (mut names, others): (Vec<_>, Vec<_>) =
+        url.query_pairs().into_owned().partition(|(name, _)| name == "log");
+    // An `@` in the path or a fragment is part of a password that was not encoded.
+    let is_plain = !url.path().contains('@') && url.fragment().is_none();
+    let is_valid =
+        is_plain && matches!(url.scheme(), "postgres" | "postgresql") && names.len() == 1;
+    let (_, name) = names.pop().filter(|_| is_valid).ok_or_else(malformed)?;
+    // sqlx logs the parameters that it does not know.
+    url.query_pairs_mut().clear().extend_pairs(others);
+    Ok((url.as_str().parse().map_err(|_| malformed())?, name))
+}
+
+pub(crate) async fn pool(options: &PgConnectOptions) -> Result<PgPool, Error> {
+    // A pool would retry a refused connection for 30 s, and then hide the cause.
+    let connect = async { PgConnection::connect_with(options).await?.close().await };
+    let result = tokio::time::timeout(std::time::Duration::from_secs(30), connect).await;
+    let result = result.map_err(|_| Error::new(ErrorKind::Timeout, OPERATION))?;
+    result.map_err(|error| {
+        let hint = error.to_string();
+        failed(OPERATION.to_owned(), error).with_hint(hint)
+    })?;
+    Ok(PgPool::connect_lazy_with(options.clone()))
+}
+
+/// Runs a task on one thread, which all logs that were opened by URL share until the process ends.
+pub(crate) async fn in_background<T: Send + 'static>(
+    task: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    static RUNTIME: OnceLock<Result<Handle, Error>> = OnceLock::new();
+    let start = || {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let thread = std::thread::Builder::new().name("procession-postgres".to_owned());
+        thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+        Ok(handle)
+    };
+    let failed =
+        |error: std::io::Error| Error::new(ErrorKind::Unavailable, OPERATION).caused_by(error);
+    let runtime = RUNTIME.get_or_init(|| start().map_err(failed)).clone()?;
+    runtime.spawn(task).await.map_err(|_| runtime_gone())?
+}

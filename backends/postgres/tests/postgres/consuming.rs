@@ -1,0 +1,93 @@
+//! Consumers, resizes, and the log as a park log and beside the inbox and outbox.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use procession_core::{ErrorKind, Failure, Letters, Log, Policy, SeekTo};
+use procession_postgres::PostgresLog;
+use procession_sql::{Inbox, Outbox};
+
+use crate::support::{Seen, commit, database, eventually, execute, number, numbered, read_all};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn resizes_by_another_process_keep_the_order_of_a_backlog_and_of_live_records() {
+    let db = database().await;
+    let open = async || PostgresLog::open(&db.pool, "orders").partitions(2).await.unwrap();
+    let (log, sender, operator) = (open().await, open().await, open().await);
+    let seen = Seen::default();
+    for (round, partitions) in (0..).zip([5, 3, 7, 1, 9]) {
+        commit(&db.pool, &sender, numbered(round * 200..round * 200 + 100)).await;
+        operator.resize(partitions).await.unwrap();
+        let sends = numbered(round * 200 + 100..round * 200 + 200).into_iter();
+        let producer = sender.producer();
+        futures::future::try_join_all(sends.map(|it| producer.send(it))).await.unwrap();
+        if round == 2 {
+            seen.consume(&log);
+        }
+    }
+    seen.expect(0..1000).await;
+    assert_eq!(operator.resize(1025).await.unwrap_err().kind(), ErrorKind::Config);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn the_inbox_applies_each_record_of_an_outbox_or_a_transaction_once() {
+    let db = database().await;
+    procession_sql::migrate(&db.pool).await.unwrap();
+    execute(&db.pool, "CREATE TABLE effects (payload BYTEA)").await;
+    let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    commit(&db.pool, &log, numbered(0..50)).await;
+    let mut transaction = db.pool.begin().await.unwrap();
+    for record in numbered(50..100) {
+        Outbox::new("orders").enqueue(&mut transaction, record).await.unwrap();
+    }
+    transaction.commit().await.unwrap();
+    tokio::spawn(Outbox::new("orders").relay(db.pool.clone(), log.clone()).run());
+    eventually("the relay has sent all", async || read_all(&log).await.len() == 100).await;
+    for _ in 0..2 {
+        let inbox = Inbox::new(db.pool.clone());
+        let run = inbox.run(log.subscribe("billing").until_end(), |tx, turn| {
+            Box::pin(async move {
+                sqlx::query("INSERT INTO effects VALUES ($1)")
+                    .bind(turn.payload())
+                    .execute(&mut **tx)
+                    .await?;
+                Ok(())
+            })
+        });
+        run.await.unwrap();
+        assert_eq!(number(&db.pool, "SELECT count(*) FROM effects").await, 100);
+        log.offsets("billing").seek(SeekTo::Earliest).execute().await.unwrap();
+        assert_eq!(log.lag("billing").await.unwrap().iter().sum::<u64>(), 100);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_key_is_parked_in_another_log_and_redriven_in_order() {
+    let db = database().await;
+    let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    let park = PostgresLog::open(&db.pool, "parked").partitions(1).await.unwrap();
+    commit(&db.pool, &log, numbered(0..100)).await;
+    let (seen, is_fixed) = (Seen::default(), Arc::new(AtomicBool::new(false)));
+    let builder = log.subscribe("billing").on_exhausted(Policy::park(park.clone()));
+    let (noted, fixed) = (seen.clone(), Arc::clone(&is_fixed));
+    tokio::spawn(builder.run(move |turn| {
+        let fails = turn.payload() == b"23" && !fixed.load(Ordering::SeqCst);
+        if !fails {
+            noted.note(&turn);
+        }
+        async move { if fails { Err(Failure::permanent("bad")) } else { Ok(()) } }
+    }));
+    eventually("the others finish", async || log.lag("billing").await.unwrap() == [0; 8]).await;
+    let refusal = log.offsets("billing").seek(SeekTo::Earliest).execute().await.unwrap_err();
+    assert_eq!(refusal.kind(), ErrorKind::Locked);
+    assert_eq!(log.remove_subscription("billing").await.unwrap_err().kind(), ErrorKind::Locked);
+    is_fixed.store(true, Ordering::SeqCst);
+    let letters = Letters::new(park);
+    let parked = letters.list().await.unwrap();
+    assert_eq!(parked.len(), 1);
+    letters.redrive(&parked[0]).await.unwrap();
+    seen.expect(0..100).await;
+}

@@ -1,0 +1,76 @@
+//! Retention and housekeeping.
+
+use std::time::Duration;
+
+use procession_core::{BoxError, Log, Position, SeekTo};
+use procession_postgres::PostgresLog;
+use sqlx::PgPool;
+
+use crate::support::{commit, database, execute, number, numbered, payloads, read_all};
+
+/// Does what the background task does every few seconds.
+async fn maintain(pool: &PgPool) {
+    for _ in 0..30 {
+        execute(pool, "SELECT procession_log_maintain(1)").await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn retention_by_age_waits_for_every_subscription() {
+    let db = database().await;
+    let log = PostgresLog::open(&db.pool, "orders").retain_for(Duration::ZERO).await.unwrap();
+    for name in ["billing", "retired"] {
+        log.offsets(name).seek(SeekTo::Earliest).execute().await.unwrap();
+    }
+    commit(&db.pool, &log, numbered(0..100)).await;
+    let run = log.subscribe("billing").until_end().run(|_| async { Ok::<_, BoxError>(()) });
+    assert_eq!(run.await.unwrap().records_done, 100);
+    maintain(&db.pool).await;
+    assert_eq!(read_all(&log).await.len(), 100);
+    log.remove_subscription("retired").await.unwrap();
+    assert_eq!(log.subscriptions().await.unwrap(), ["billing".into()]);
+    maintain(&db.pool).await;
+    assert_eq!(read_all(&log).await.len(), 0);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn retention_by_size_keeps_the_newest_segments_and_times_are_found_across_them() {
+    let db = database().await;
+    let options = PostgresLog::open(&db.pool, "orders").partitions(1).segment_bytes(64 << 10);
+    let log = options.retain_bytes(300_000).await.unwrap();
+    for round in 0..8 {
+        commit(&db.pool, &log, numbered(round * 1000..round * 1000 + 1000)).await;
+        log.ends(Position::End).await.unwrap();
+    }
+    maintain(&db.pool).await;
+    let left = read_all(&log).await;
+    assert!((2000..=4000).contains(&left.len()), "{} records are left", left.len());
+    assert!(left.iter().map(|(_, it)| it.offset.get()).eq(8000 - left.len() as u64..8000));
+    for (_, stored) in left.iter().step_by(500) {
+        let (_, first) = left.iter().find(|(_, it)| it.log_time >= stored.log_time).unwrap();
+        assert_eq!(log.ends(Position::Time(stored.log_time)).await.unwrap(), [first.offset]);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn housekeeping_empties_the_working_tables_and_loses_no_record_of_an_unused_log() {
+    let db = database().await;
+    let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    let sql = "SELECT procession_log_create('unused', 1), procession_send('unused', 'a', 'kept');
+        INSERT INTO procession_log_keys SELECT 1, generate_series(1, 30000)";
+    execute(&db.pool, sql).await;
+    commit(&db.pool, &log, numbered(0..100)).await;
+    for _ in 0..3 {
+        execute(&db.pool, "UPDATE procession_log_slot SET since_ms = 0").await;
+        maintain(&db.pool).await;
+    }
+    let count =
+        async |rows| number(&db.pool, &format!("SELECT count(*) FROM procession_log_{rows}")).await;
+    assert_eq!((count("staged").await, count("ticks WHERE log = 1").await), (0, 1));
+    assert_eq!(count("keys WHERE log = 1").await, 20_001);
+    assert_eq!(read_all(&log).await.len(), 100);
+    assert_eq!(payloads(&PostgresLog::open(&db.pool, "unused").await.unwrap()).await, ["kept"]);
+}
