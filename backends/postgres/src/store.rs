@@ -115,7 +115,8 @@ impl fmt::Debug for PostgresStore {
     }
 }
 
-const CLAIM: &str = "SELECT epoch, progress, $7::BIGINT FROM procession_log_claim($1::TEXT::UUID, $2, $3, $4, $5, $6)";
+const CLAIM: &str =
+    "SELECT epoch, progress FROM procession_log_claim_as($7, $1::TEXT::UUID, $2, $3, $4, $5, $6)";
 
 fn keyed(sql: &'static str, key: &Key) -> Statement {
     let statement = Statement::new(sql).bind(key.log.to_string());

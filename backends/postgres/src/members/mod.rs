@@ -1,29 +1,83 @@
-//! The members of subscriptions. Only those of this handle are known.
+//! Membership through leases in the database.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `coordinator` | The statements of one member |
+//! | `heartbeat` | The thread and the connection on which they run |
 
-use std::sync::Arc;
+mod coordinator;
+mod heartbeat;
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use procession_core::{Error, Leaseholder, LocalMembership, LogUuid, Membership};
+use async_trait::async_trait;
+use procession_core::{
+    Error, Inlet, LeaseMembership, Leaseholder, LogUuid, Membership, Seat, Subscription,
+};
 
+use self::coordinator::{DbCoordinator, leaseholders};
 use crate::db::Db;
 
-#[derive(Clone)]
-pub(crate) struct Members(LocalMembership);
+/// The members that have joined through one handle. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Members {
+    db: Db,
+    /// Random.
+    author: i64,
+    /// The subscription of each, which it drops when it leaves.
+    joined: Arc<Mutex<Vec<Weak<str>>>>,
+}
 
 impl Members {
-    pub(crate) fn new(_: Db) -> Self {
-        Self(LocalMembership::new())
+    pub(crate) fn new(db: Db) -> Self {
+        Self { db, author: RandomState::new().hash_one(()).cast_signed(), joined: Arc::default() }
     }
 
-    pub(crate) fn membership(&self, _: Duration) -> Arc<dyn Membership> {
-        Arc::new(self.0.clone())
+    pub(crate) fn membership(&self, lease: Duration) -> Arc<dyn Membership> {
+        Arc::new(PostgresMembership { members: self.clone(), lease })
     }
 
-    pub(crate) const fn author(&self, _: &str) -> Option<i64> {
-        None
+    /// The first argument of `procession_log_claim_as`: `Some` while this handle has a member of the subscription.
+    pub(crate) fn author(&self, subscription: &str) -> Option<i64> {
+        let is_member =
+            self.joined().iter().filter_map(Weak::upgrade).any(|it| *it == *subscription);
+        is_member.then_some(self.author)
     }
 
-    pub(crate) async fn list(&self, _: LogUuid, name: &str) -> Result<Vec<Leaseholder>, Error> {
-        Ok(vec![Leaseholder::default(); self.0.members(name)])
+    /// The members of all processes that read this log, and whose leases have not ended.
+    pub(crate) async fn list(
+        &self,
+        log: LogUuid,
+        subscription: &str,
+    ) -> Result<Vec<Leaseholder>, Error> {
+        leaseholders(&self.db, subscription, &[log]).await
+    }
+
+    fn joined(&self) -> MutexGuard<'_, Vec<Weak<str>>> {
+        let mut joined = self.joined.lock().unwrap_or_else(PoisonError::into_inner);
+        joined.retain(|it| it.strong_count() > 0);
+        joined
+    }
+}
+
+struct PostgresMembership {
+    members: Members,
+    lease: Duration,
+}
+
+#[async_trait]
+impl Membership for PostgresMembership {
+    async fn join(
+        &self,
+        subscription: &Subscription,
+        inlet: Arc<dyn Inlet>,
+    ) -> Result<Box<dyn Seat>, Error> {
+        let Members { db, author, .. } = &self.members;
+        let joined = Arc::<str>::from(&*subscription.name);
+        self.members.joined().push(Arc::downgrade(&joined));
+        let coordinator = DbCoordinator::start(db, *author, joined, subscription, self.lease)?;
+        LeaseMembership::new(coordinator).lease(self.lease).join(subscription, inlet).await
     }
 }

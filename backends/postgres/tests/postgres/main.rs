@@ -5,6 +5,7 @@
 mod conformance;
 mod consuming;
 mod faults;
+mod members;
 mod retention;
 mod schema;
 mod sending;

@@ -1,0 +1,88 @@
+//! A network between a member and the server, which counts statements and can hold all traffic back.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+pub(super) struct Link {
+    pub(super) url: String,
+    is_cut: watch::Sender<bool>,
+    statements: Arc<AtomicU32>,
+}
+
+impl Link {
+    pub(super) async fn to(url: &str) -> Self {
+        let server = url.split_once('@').unwrap().1.split_once('/').unwrap().0.to_owned();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = url.replace(&server, &listener.local_addr().unwrap().to_string());
+        let ((is_cut, cut), statements) = (watch::channel(false), Arc::<AtomicU32>::default());
+        let count = Arc::clone(&statements);
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let mut server = TcpStream::connect(&server).await.unwrap();
+                [&client, &server].into_iter().for_each(|it| it.set_nodelay(true).unwrap());
+                let (cut, count) = (cut.clone(), Arc::clone(&count));
+                tokio::spawn(async move {
+                    let (client, server) = (client.split(), server.split());
+                    let up = requests(client.0, server.1, cut.clone(), &count);
+                    tokio::try_join!(up, answers(server.0, client.1, cut))
+                });
+            }
+        });
+        Self { url: format!("{url}?sslmode=disable"), is_cut, statements }
+    }
+
+    /// What is sent while the link is cut arrives when it is restored.
+    pub(super) fn set_cut(&self, is_cut: bool) {
+        self.is_cut.send_replace(is_cut);
+    }
+
+    pub(super) fn statements(&self) -> u32 {
+        self.statements.load(Ordering::SeqCst)
+    }
+}
+
+async fn requests(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut cut: watch::Receiver<bool>,
+    statements: &AtomicU32,
+) -> io::Result<()> {
+    // The first message has no tag.
+    let mut message = Vec::new();
+    loop {
+        let length = from.read_u32().await?;
+        message.extend(length.to_be_bytes());
+        let body = message.len();
+        message.resize(body + length as usize - 4, 0);
+        from.read_exact(&mut message[body..]).await?;
+        _ = cut.wait_for(|is_cut| !is_cut).await;
+        to.write_all(&message).await?;
+        message = vec![from.read_u8().await?];
+        // Execute, or a simple query.
+        if matches!(message[0], b'E' | b'Q') {
+            statements.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+}
+
+async fn answers(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut cut: watch::Receiver<bool>,
+) -> io::Result<()> {
+    let mut buffer = vec![0; 8192];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        _ = cut.wait_for(|is_cut| !is_cut).await;
+        if length == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        to.write_all(&buffer[..length]).await?;
+    }
+}
