@@ -3,7 +3,7 @@
 //! The records that share a key form a *group*. A consumer handles each group in order, through
 //! retries, crashes and rebalances, and runs different groups concurrently. Concurrency is limited
 //! by the number of active keys, not by the number of partitions. Records come from an embedded file
-//! log or from a Kafka topic, on any async runtime.
+//! log, from PostgreSQL or from a Kafka topic, on any async runtime.
 //!
 //! ```no_run
 //! use procession::{FileLog, Record, Turn};
@@ -30,7 +30,7 @@
 //! # Where to start
 //! | Task | See |
 //! |---|---|
-//! | Open a log | `FileLog` or `KafkaLog`; `AnyLog` for either, by URL; `MemoryLog` in tests |
+//! | Open a log | `FileLog`, `PostgresLog` or `KafkaLog`; `AnyLog` for any of them, by URL; `MemoryLog` in tests |
 //! | Send records | [`Producer`], [`Record`] |
 //! | Handle records | [`ConsumerBuilder`] lists every setting and its default |
 //! | Consume as a `Stream` | [`Deliveries`] |
@@ -71,7 +71,7 @@
 //! | `metrics` | Producers, consumers and file logs report to the recorder of the `metrics` crate |
 //! | `opentelemetry` | W3C trace context travels in record headers, from a send to its turn |
 //! | `admin` | `admin::Admin`: health routes, `/metrics`, a JSON API and a web page. Uses axum and tokio |
-//! | `postgres`, `sqlite` | `sql`: an inbox, an outbox and version checks on a sqlx 0.9 pool. Needs Rust 1.94 |
+//! | `postgres`, `sqlite` | `sql`: an inbox, an outbox and version checks on a sqlx 0.9 pool. `postgres` also adds `PostgresLog`. Needs Rust 1.94 |
 //! | `spool` | `spool`: a durable local buffer in front of another log, and half messages |
 //! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |
 //! | `record` | `Recorder`: writes a history of a run for the `ordercheck` checker |
@@ -111,6 +111,8 @@ pub use procession_file::leases;
 pub use procession_kafka::KafkaLog;
 #[cfg(feature = "memory")]
 pub use procession_memory::MemoryLog;
+#[cfg(feature = "postgres")]
+pub use procession_postgres::PostgresLog;
 #[cfg(feature = "smol")]
 pub use procession_smol::Smol;
 #[cfg(feature = "spool")]
@@ -204,6 +206,16 @@ pub mod file {
 pub mod kafka {
     pub use procession_kafka::{
         ConsistentCrc32, Fnv1a, KafkaLog, KafkaOptions, KafkaStore, Murmur2, OAuthToken, Protocol,
+    };
+}
+
+/// Logs in PostgreSQL: options, the offset store and the migrations.
+///
+/// Start at [`PostgresLog`].
+#[cfg(feature = "postgres")]
+pub mod postgres {
+    pub use procession_postgres::{
+        Migration, PostgresLog, PostgresOptions, PostgresStore, migrate, migrations,
     };
 }
 

@@ -4,7 +4,11 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::path::PathBuf;
 
-const MALFORMED: &str = "expected the path of a folder, or kafka://HOST:PORT/TOPIC";
+const MALFORMED: &str = "expected the path of a folder, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME";
+const MALFORMED_POSTGRES: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?log=NAME, with special characters percent-encoded";
+/// The parameters of a PostgreSQL URL that hold no secret.
+const SHOWN: [&str; 8] =
+    ["log", "host", "port", "user", "dbname", "options", "sslmode", "sslrootcert"];
 
 /// Where a log is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +19,12 @@ pub(crate) enum Location {
         brokers: String,
         topic: String,
     },
+    Postgres(PostgresUrl),
 }
+
+/// It is displayed without its password.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct PostgresUrl(pub(crate) String);
 
 impl Location {
     /// Paths need not be UTF-8. No error repeats the text, which may contain a password.
@@ -39,6 +48,21 @@ impl Location {
                     Ok(Self::Kafka { brokers: brokers.to_owned(), topic: topic.to_owned() })
                 }
             },
+            ("postgres" | "postgresql", Some(address)) => {
+                // An `@` after the host is part of a password that was not encoded, and would be displayed.
+                let tail = address.find(['/', '?', '#']).map_or("", |at| &address[at..]);
+                let query = tail.split_once('?').map_or("", |(_, query)| query);
+                match !tail.contains(['@', '#'])
+                    && query.split('&').any(|it| it.starts_with("log="))
+                {
+                    true => Ok(Self::Postgres(PostgresUrl(format!("postgres://{address}")))),
+                    false => Err(MALFORMED_POSTGRES),
+                }
+            }
+            // Otherwise it would be a path, which errors repeat.
+            ("postgres" | "postgresql", None) if rest.contains(['@', '?']) => {
+                Err(MALFORMED_POSTGRES)
+            }
             (scheme, Some(_)) if !scheme.contains('/') => Err(MALFORMED),
             _ => file(text),
         }
@@ -50,7 +74,24 @@ impl fmt::Display for Location {
         match self {
             Self::File(path) => path.display().fmt(f),
             Self::Kafka { brokers, topic } => write!(f, "kafka://{brokers}/{topic}"),
+            Self::Postgres(url) => write!(f, "{url:?}"),
         }
+    }
+}
+
+impl fmt::Debug for PostgresUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (address, query) = self.0.split_once('?').unwrap_or((&self.0, ""));
+        match address.rsplit_once('@') {
+            Some((login, host)) => {
+                let user: Vec<_> = login.split(':').take(2).collect();
+                write!(f, "{}@{host}", user.join(":"))?;
+            }
+            None => f.write_str(address)?,
+        }
+        let is_shown =
+            |it: &&str| it.split_once('=').is_some_and(|(name, _)| SHOWN.contains(&name));
+        write!(f, "?{}", query.split('&').filter(is_shown).collect::<Vec<_>>().join("&"))
     }
 }
 
@@ -67,5 +108,18 @@ mod tests {
         assert_eq!(parse("./file:a"), Ok(Location::File("./file:a".into())));
         let kafka = Location::Kafka { brokers: "a:1,b:2".into(), topic: "orders".into() };
         assert_eq!(parse("kafka://a:1,b:2/orders"), Ok(kafka));
+    }
+
+    #[test]
+    fn a_postgres_url_is_shown_without_its_password() {
+        let shown = |text: &str| Location::parse(text.as_ref()).map(|it| it.to_string());
+        for url in
+            ["postgresql://me:a:se@cret@h:1/db?log=a", "postgres://me@h:1/db?password=secret&log=a"]
+        {
+            assert_eq!(shown(url).as_deref(), Ok("postgres://me@h:1/db?log=a"));
+        }
+        for url in ["postgres://me:se/cret@h/db?log=a", "postgres://h/db", "postgres:me:secret@h"] {
+            assert_eq!(shown(url), Err(MALFORMED_POSTGRES));
+        }
     }
 }

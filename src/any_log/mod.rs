@@ -1,4 +1,4 @@
-//! One handle for a file log or a Kafka topic.
+//! One handle for a log of any backend.
 
 mod location;
 mod open;
@@ -16,10 +16,12 @@ use procession_core::{
 use procession_file::FileLog;
 #[cfg(feature = "kafka")]
 use procession_kafka::KafkaLog;
+#[cfg(feature = "postgres")]
+use procession_postgres::PostgresLog;
 
 pub use self::open::AnyLogOptions;
 
-/// A file log or a Kafka topic, so that one program runs on both. Clones share the log.
+/// A file log, a PostgreSQL log or a Kafka topic, so that one program runs on each. Clones share the log.
 ///
 /// ```
 /// use procession::{AnyLog, BoxError, Record};
@@ -46,15 +48,20 @@ pub enum AnyLog {
     /// A Kafka topic.
     #[cfg(feature = "kafka")]
     Kafka(KafkaLog),
+    /// A log in PostgreSQL.
+    #[cfg(feature = "postgres")]
+    Postgres(PostgresLog),
 }
 
-/// Evaluates an expression with the log of either backend.
+/// Evaluates an expression with the log of any backend.
 macro_rules! either {
     ($any:expr, $log:ident => $expression:expr) => {
         match $any {
             AnyLog::File($log) => $expression,
             #[cfg(feature = "kafka")]
             AnyLog::Kafka($log) => $expression,
+            #[cfg(feature = "postgres")]
+            AnyLog::Postgres($log) => $expression,
         }
     };
 }
@@ -97,10 +104,13 @@ impl AnyLog {
             Self::File(log) => lag_of_file(log, subscription).await,
             #[cfg(feature = "kafka")]
             Self::Kafka(log) => log.lag(subscription).await,
+            #[cfg(feature = "postgres")]
+            Self::Postgres(log) => log.lag(subscription).await,
         }
     }
 
-    /// Syncs a file log and releases its lock, for all clones; see [`FileLog::close`]. It does nothing on Kafka.
+    /// Syncs a file log and releases its lock, for all clones; see [`FileLog::close`]. It does nothing on other
+    /// backends.
     ///
     /// # Errors
     /// Those of [`FileLog::close`].
@@ -109,6 +119,8 @@ impl AnyLog {
             Self::File(log) => log.close().await,
             #[cfg(feature = "kafka")]
             Self::Kafka(_) => Ok(()),
+            #[cfg(feature = "postgres")]
+            Self::Postgres(_) => Ok(()),
         }
     }
 }
@@ -136,6 +148,13 @@ impl From<FileLog> for AnyLog {
 impl From<KafkaLog> for AnyLog {
     fn from(log: KafkaLog) -> Self {
         Self::Kafka(log)
+    }
+}
+
+#[cfg(feature = "postgres")]
+impl From<PostgresLog> for AnyLog {
+    fn from(log: PostgresLog) -> Self {
+        Self::Postgres(log)
     }
 }
 

@@ -7,6 +7,8 @@ use procession_core::{BoxFuture, Error, ErrorKind};
 use procession_file::{FileLog, OpenOptions};
 #[cfg(feature = "kafka")]
 use procession_kafka::{KafkaLog, KafkaOptions};
+#[cfg(feature = "postgres")]
+use procession_postgres::{PostgresLog, PostgresOptions};
 
 use super::AnyLog;
 use super::location::Location;
@@ -25,6 +27,8 @@ enum Target {
     File(Box<OpenOptions>),
     #[cfg(feature = "kafka")]
     Kafka(Box<KafkaOptions>),
+    #[cfg(feature = "postgres")]
+    Postgres(Box<PostgresOptions>),
 }
 
 impl AnyLog {
@@ -34,8 +38,9 @@ impl AnyLog {
     /// |---|---|
     /// | `data/orders`, `file:data/orders`, `file:///var/lib/orders` | A file log, which is created if its parent folder exists. The path is not percent-decoded |
     /// | `kafka://host1:9092,host2:9092/orders` | An existing topic. Needs the feature `kafka` |
+    /// | `postgres://user:password@host/database?log=orders` | A log in PostgreSQL, which is created if it is missing. Needs the feature `postgres` |
     ///
-    /// Options for the other backend are ignored, so a program can set those of both:
+    /// Options for other backends are ignored, so a program can set those of all:
     ///
     /// ```no_run
     /// # async fn f(location: &str) -> Result<(), procession::Error> {
@@ -48,7 +53,7 @@ impl AnyLog {
     ///
     /// # Errors
     /// Awaiting fails with [`Config`](ErrorKind::Config) for a malformed location, with
-    /// [`Unsupported`](ErrorKind::Unsupported) for a Kafka URL in a build without that feature, or with the error of
+    /// [`Unsupported`](ErrorKind::Unsupported) for a URL in a build without its feature, or with the error of
     /// the backend.
     pub fn open(location: impl AsRef<OsStr>) -> AnyLogOptions {
         AnyLogOptions { target: parse(location.as_ref()), is_shared: false }
@@ -70,6 +75,16 @@ impl AnyLogOptions {
     pub fn kafka(mut self, change: impl FnOnce(KafkaOptions) -> KafkaOptions) -> Self {
         self.target = match self.target {
             Ok(Target::Kafka(options)) => Ok(Target::Kafka(Box::new(change(*options)))),
+            other => other,
+        };
+        self
+    }
+
+    /// Changes the options if the location is a log in PostgreSQL.
+    #[cfg(feature = "postgres")]
+    pub fn postgres(mut self, change: impl FnOnce(PostgresOptions) -> PostgresOptions) -> Self {
+        self.target = match self.target {
+            Ok(Target::Postgres(options)) => Ok(Target::Postgres(Box::new(change(*options)))),
             other => other,
         };
         self
@@ -97,6 +112,8 @@ impl IntoFuture for AnyLogOptions {
                 Target::File(_) => Err(error(ErrorKind::Unsupported, "`shared()` needs Unix")),
                 #[cfg(feature = "kafka")]
                 Target::Kafka(options) => (*options).await.map(AnyLog::Kafka),
+                #[cfg(feature = "postgres")]
+                Target::Postgres(options) => (*options).await.map(AnyLog::Postgres),
             }
         })
     }
@@ -113,6 +130,13 @@ fn parse(location: &OsStr) -> Result<Target, Error> {
         Location::Kafka { .. } => Err(error(
             ErrorKind::Unsupported,
             "this build has no Kafka support; build procession with `--features kafka`",
+        )),
+        #[cfg(feature = "postgres")]
+        Location::Postgres(url) => Ok(Target::Postgres(Box::new(PostgresLog::connect(&url.0)))),
+        #[cfg(not(feature = "postgres"))]
+        Location::Postgres(_) => Err(error(
+            ErrorKind::Unsupported,
+            "this build has no PostgreSQL support; build procession with `--features postgres`",
         )),
     }
 }

@@ -14,6 +14,8 @@ mod letters;
 mod live;
 mod operations;
 mod owners;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod resize;
 mod resized;
 mod send;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::try_join_all;
 use procession_core::{
-    ConsumerBuilder, Error, ErrorKind, Key, Log, OffsetStore, Partition, Position, Producer,
-    Record, SubscriptionOffsets,
+    ConsumerBuilder, Error, ErrorKind, Key, Leaseholder, Log, LogId, MemberStatus, OffsetStore,
+    Partition, PartitionId, Position, Producer, Record, SubscriptionOffsets,
 };
 use sqlx::PgConnection;
 
@@ -107,6 +107,23 @@ impl PostgresLog {
     #[must_use]
     pub fn offsets(&self, name: impl Into<Arc<str>>) -> SubscriptionOffsets {
         SubscriptionOffsets::new(name, self.clone(), self.store().offline()).own_store()
+    }
+
+    /// The running consumers of a subscription, with their partitions of this log.
+    ///
+    /// # Errors
+    /// If the database cannot be queried.
+    pub async fn members(&self, subscription: &str) -> Result<Vec<MemberStatus>, Error> {
+        let info = self.info();
+        let describe = |member: Leaseholder| {
+            let own = member.partitions.iter().filter(|(log, _)| *log == info.uuid);
+            let ids = own.clone().map(|(_, it)| PartitionId::new(LogId::new(0), *it)).collect();
+            let mut status =
+                MemberStatus::new(member.process, ids, member.lease).named(&*member.name);
+            status.owned = own.map(|(_, it)| (info.name.clone(), *it)).collect();
+            status
+        };
+        Ok(self.0.members.list(info.uuid, subscription).await?.into_iter().map(describe).collect())
     }
 
     /// The names of the subscriptions that have progress in this log, sorted.

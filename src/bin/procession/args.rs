@@ -9,7 +9,7 @@ use crate::output::Output;
 
 /// Send, read and consume records in order per key, and manage the ones that failed
 ///
-/// A LOG is the folder of a file log, or kafka://HOST:PORT/TOPIC.
+/// A LOG is the folder of a file log, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME.
 #[derive(Debug, Parser)]
 #[command(name = "procession", version)]
 #[command(after_help = "Examples:
@@ -75,7 +75,25 @@ impl Cli {
 
 /// Parses the command line. Exits with code 2 on bad usage.
 pub(crate) fn parse() -> Cli {
-    Cli::from_arg_matches(&definition().get_matches()).unwrap_or_else(|error| error.exit())
+    let matches = definition().try_get_matches();
+    matches
+        .and_then(|it| Cli::from_arg_matches(&it))
+        .unwrap_or_else(|error| hide_urls(error).exit())
+}
+
+/// clap repeats an argument that it refuses, and a URL may have a password.
+fn hide_urls(mut error: clap::Error) -> clap::Error {
+    use clap::error::{ContextKind as Kind, ContextValue as Value};
+    for kind in [Kind::InvalidValue, Kind::InvalidArg, Kind::InvalidSubcommand] {
+        if let Some(Value::String(text)) = error.get(kind)
+            && let Some((scheme, rest)) = text.split_once(':')
+            && rest.contains(['@', '?'])
+        {
+            error.insert(kind, Value::String(format!("{scheme}:…")));
+            error.remove(Kind::Suggested);
+        }
+    }
+    error
 }
 
 fn definition() -> clap::Command {

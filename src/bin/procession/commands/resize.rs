@@ -10,7 +10,7 @@ use crate::output::{Output, note, phrases};
 
 /// Change the number of partitions
 ///
-/// A file log grows or shrinks while it is in use, and keeps the order of every key.
+/// A file or PostgreSQL log grows or shrinks while it is in use, and keeps the order of every key.
 ///
 /// A Kafka topic can only grow, and that cannot be undone. Stop its producers first, and restart them afterwards.
 /// The command refuses unless the subscriptions have finished every record and have no parked keys, and no
@@ -42,7 +42,7 @@ struct Resized {
 pub(crate) async fn run(args: Args, out: Output) -> Result<(), CliError> {
     let is_topic = matches!(args.log.location, Location::Kafka { .. });
     if !is_topic && !args.subscription.is_empty() {
-        return Err("a file log keeps order without being drained; omit --subscription".into());
+        return Err("this log keeps order without being drained; omit --subscription".into());
     }
     let if_locked =
         "If that is a running application, stop it first, or call `Log::resize` inside it.";

@@ -63,6 +63,8 @@ impl Subscriptions {
             Readable::File(log) => Arc::new(log.store_snapshot().await?),
             #[cfg(feature = "kafka")]
             Readable::Kafka(log) => Arc::new(log.store()),
+            #[cfg(feature = "postgres")]
+            Readable::Postgres(log) => Arc::new(log.store()),
         };
         Ok(Self { readable, store })
     }
@@ -125,6 +127,17 @@ impl Subscriptions {
                 };
                 log.members(name).await.map(|all| all.into_iter().map(describe).collect())
             }
+            #[cfg(feature = "postgres")]
+            Readable::Postgres(log) => {
+                let describe = |it: procession::MemberStatus| Member {
+                    name: it.name,
+                    process: Some(it.process),
+                    partitions: it.owned.iter().map(|(_, partition)| partition.get()).collect(),
+                    lease_ms: None,
+                    lease_left_ms: None,
+                };
+                log.members(name).await.map(|all| all.into_iter().map(describe).collect())
+            }
         };
         members.inspect_err(|e| note(&format!("members are not shown: {e}"))).unwrap_or_default()
     }
@@ -136,6 +149,8 @@ impl Subscriptions {
             }
             #[cfg(feature = "kafka")]
             Readable::Kafka(log) => log.offsets(name),
+            #[cfg(feature = "postgres")]
+            Readable::Postgres(log) => log.offsets(name),
         }
     }
 }

@@ -52,7 +52,10 @@ struct Offsets {
 
 pub(crate) fn run(args: &Args, out: Output) -> Result<(), CliError> {
     let Location::File(path) = &args.location else {
-        return Err("only a file log can be verified; Kafka's brokers check their own files".into());
+        return Err(
+            "only a file log can be verified; Kafka's brokers and PostgreSQL check their own files"
+                .into(),
+        );
     };
     // Drawn on standard error, and only if that is a terminal.
     let bar = ProgressBar::no_length();

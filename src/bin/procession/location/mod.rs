@@ -25,7 +25,7 @@ impl Location {
 #[derive(Debug, Args)]
 #[command(about = None, long_about = None)]
 pub(crate) struct LogArgs {
-    /// The folder of a file log, or kafka://HOST:PORT/TOPIC
+    /// The folder of a file log, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME
     #[arg(value_name = "LOG", value_parser = Location::parser())]
     pub(crate) location: Location,
     #[command(flatten)]

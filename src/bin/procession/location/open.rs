@@ -1,4 +1,4 @@
-//! Opens a log on either backend.
+//! Opens a log on any backend.
 
 use std::num::NonZeroU32;
 use std::path::Path;
@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 #[cfg(feature = "kafka")]
 use procession::KafkaLog;
+#[cfg(feature = "postgres")]
+use procession::PostgresLog;
 use procession::{AnyLog, Error, ErrorKind, FileLog, FileReader, Log, OpenOptions};
 
 use super::address::Location;
@@ -18,13 +20,15 @@ pub(crate) enum Readable {
     File(FileReader),
     #[cfg(feature = "kafka")]
     Kafka(KafkaLog),
+    #[cfg(feature = "postgres")]
+    Postgres(PostgresLog),
 }
 
 /// What opening for writing does if the log does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IfMissing {
     Fail,
-    /// Creates a file log, with the default partition count unless one is given. A topic is never
+    /// Creates a file or PostgreSQL log, with the default partition count unless one is given. A topic is never
     /// created, because its replication and retention are the cluster operator's choice.
     Create(Option<NonZeroU32>),
 }
@@ -40,6 +44,12 @@ impl Readable {
             }
             #[cfg(not(feature = "kafka"))]
             Location::Kafka { .. } => Err(without_kafka(location, client)),
+            #[cfg(feature = "postgres")]
+            Location::Postgres(url) => {
+                Ok(Self::Postgres(PostgresLog::connect(&url.0).must_exist().await?))
+            }
+            #[cfg(not(feature = "postgres"))]
+            Location::Postgres(_) => Err(without_postgres(location)),
         }
     }
 
@@ -48,6 +58,8 @@ impl Readable {
             Self::File(log) => Arc::new(log.clone()),
             #[cfg(feature = "kafka")]
             Self::Kafka(log) => Arc::new(log.clone()),
+            #[cfg(feature = "postgres")]
+            Self::Postgres(log) => Arc::new(log.clone()),
         }
     }
 }
@@ -74,6 +86,18 @@ pub(crate) async fn open_for_writing(
         }
         #[cfg(not(feature = "kafka"))]
         Location::Kafka { .. } => Err(without_kafka(location, client)),
+        #[cfg(feature = "postgres")]
+        Location::Postgres(url) => {
+            let options = PostgresLog::connect(&url.0);
+            let options = match missing {
+                IfMissing::Fail => options.must_exist(),
+                IfMissing::Create(Some(count)) => options.partitions(count.get()),
+                IfMissing::Create(None) => options,
+            };
+            Ok(AnyLog::Postgres(options.await?))
+        }
+        #[cfg(not(feature = "postgres"))]
+        Location::Postgres(_) => Err(without_postgres(location)),
     }
 }
 
@@ -121,4 +145,11 @@ async fn connect(brokers: &str, topic: &str, client: &ClientArgs) -> Result<Kafk
 fn without_kafka(location: &Location, _: &ClientArgs) -> CliError {
     let advice = "install it with `--features cli,kafka`";
     format!("cannot open {location}: this build of the CLI has no Kafka support; {advice}").into()
+}
+
+#[cfg(not(feature = "postgres"))]
+fn without_postgres(location: &Location) -> CliError {
+    let advice = "install it with `--features cli,postgres`";
+    format!("cannot open {location}: this build of the CLI has no PostgreSQL support; {advice}")
+        .into()
 }

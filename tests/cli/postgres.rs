@@ -1,0 +1,48 @@
+//! The commands on logs in PostgreSQL.
+
+use serde_json::json;
+
+use crate::support::Folder;
+
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn every_command_takes_a_url_and_none_prints_its_password() {
+    let server = std::env::var("PROCESSION_POSTGRES").unwrap().replacen('@', ":secret@", 1);
+    let id = fastrand::u64(..);
+    let (log, park) = (format!("{server}?log=orders-{id}"), format!("{server}?log=parked-{id}"));
+    let folder = Folder::new();
+    let ok = |words: String| {
+        let ended = folder.run(&words);
+        assert!(!format!("{ended:?}").contains("secret"), "{ended:?}");
+        ended.ok()
+    };
+    folder.run(&format!("cat {log}")).fails(&[]);
+    folder.write("orders.csv", "order,step\na,bad\nb,paid\na,shipped\n");
+    ok(format!("send {log} --file orders.csv --key order --partitions 1"));
+    assert_eq!(ok(format!("cat {log} --json")).lines().count(), 3);
+    let consume = format!("consume {log} --subscription s --until-end --park {park}");
+    ok(format!("{consume} --exec if grep -q bad; then exit 65; fi"));
+    let status = format!("status {log} --subscription s");
+    assert_eq!(folder.fields(&status, "lag has_parked_groups"), json!([0, true]));
+    assert!(ok(format!("explain {log} a --subscription s --park {park}")).contains("redrive"));
+    ok(format!("parked redrive --log {park} a"));
+    assert_eq!(ok(format!("{consume} --json")).lines().count(), 2);
+    ok(format!("seek {log} --subscription s --to -1h --execute"));
+    ok(format!("skip {log} --subscription s --partition 0 --offset 1 --execute"));
+    assert_eq!(folder.fields(&status, "lag"), json!([2]));
+    assert_eq!(folder.fields(&format!("resize {log} --partitions 4"), "from to"), json!([1, 4]));
+}
+
+#[test]
+fn a_refused_url_is_not_repeated() {
+    let url = "postgres://me:secret@127.0.0.1/db";
+    for words in [
+        url.to_owned(),
+        format!("cat {url}"),
+        format!("cat a {url}"),
+        format!("verify {url}?log=a"),
+    ] {
+        let ended = Folder::new().run(&words);
+        assert!(ended.code != Some(0) && !ended.err.contains("secret"), "{ended:?}");
+    }
+}
