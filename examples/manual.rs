@@ -29,6 +29,9 @@ mod manual {
     #[doc = include_str!("../docs/kafka.md")]
     struct Kafka;
 
+    #[doc = include_str!("../docs/postgres.md")]
+    struct Postgres;
+
     #[doc = include_str!("../docs/resizing.md")]
     struct Resizing;
 
