@@ -41,6 +41,10 @@ impl Logs {
         if scenario.has(Feature::Kafka) {
             return Self::on_kafka(scenario).await;
         }
+        #[cfg(feature = "postgres")]
+        if scenario.has(Feature::Postgres) {
+            return Self::on_postgres(scenario).await;
+        }
         let [source, letters] = file_options(scenario, folder);
         Ok(if scenario.has(Feature::Sharing) {
             // No lease ends, however slow the machine is.
@@ -86,6 +90,23 @@ impl Logs {
             file: Some(source.clone()),
             subscribe: Arc::new(move || source.subscribe(SUBSCRIPTION)),
         }
+    }
+
+    #[cfg(feature = "postgres")]
+    async fn on_postgres(scenario: &Scenario) -> Result<Self, Error> {
+        let server = std::env::var("PROCESSION_POSTGRES").expect("run under scripts/postgres");
+        let url = format!("{server}?log=scenario-{}-{:x}", scenario.seed, fastrand::u64(..));
+        let connect = |url: &str| procession::PostgresLog::connect(url);
+        let source = connect(&url).partitions(scenario.partitions).await?;
+        Ok(Self {
+            source: Arc::new(source.clone()),
+            letters: Arc::new(connect(&format!("{url}-letters")).partitions(2).await?),
+            producer: source.producer(),
+            offsets: source.offsets(SUBSCRIPTION),
+            overflow: None,
+            file: None,
+            subscribe: Arc::new(move || source.subscribe(SUBSCRIPTION)),
+        })
     }
 
     #[cfg(feature = "kafka")]

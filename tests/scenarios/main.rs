@@ -64,6 +64,13 @@ fn every_receipt_and_command_is_honoured_on_kafka() {
     check(seeds(0..4), |seed| Scenario::draw(seed, true).with_options());
 }
 
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn every_receipt_and_command_is_honoured_on_postgres() {
+    check(seeds(0..4), |seed| Scenario::on_postgres(seed).with_options());
+}
+
 #[test]
 fn a_simulated_seed_replays_exactly() {
     let scenarios = (0..).map(|seed| Scenario::draw(seed, false).with_options());

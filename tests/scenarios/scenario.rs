@@ -68,6 +68,7 @@ pub(crate) enum Feature {
     Leases,
     Sharing,
     Kafka,
+    Postgres,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,12 +169,22 @@ impl Scenario {
         scenario
     }
 
+    /// Like a scenario on Kafka, but the log can also shrink.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn on_postgres(seed: u64) -> Self {
+        let has_files = |it: &Self| it.has(Feature::Retention) || it.has(Feature::Sharing);
+        let mut drawn = (0..).map(|n| Self::draw(seed + (n << 32), false));
+        let mut scenario = drawn.find(|it| !has_files(it)).expect("most seeds have neither");
+        scenario.features.insert(Feature::Postgres);
+        Self { seed, ..scenario }
+    }
+
     /// Adds the features that do not affect the steps.
     pub(crate) fn with_options(mut self) -> Self {
         use Feature::*;
         let mut random = Rng::with_seed(self.seed ^ (13 << 32));
         let options = [
-            (Overflow, 5, !self.has(Kafka) && !self.has(Sharing)),
+            (Overflow, 5, !self.has(Kafka) && !self.has(Postgres) && !self.has(Sharing)),
             (Tenants, 3, !self.has(Slots)),
             (Postpone, 4, true),
             (Filter, 5, true),
@@ -224,7 +235,9 @@ impl Scenario {
 
     /// Whether it runs on one thread in virtual time, and therefore replays exactly.
     pub(crate) fn is_simulated(&self) -> bool {
-        ![Feature::Leases, Feature::Sharing, Feature::Kafka].iter().any(|it| self.has(*it))
+        ![Feature::Leases, Feature::Sharing, Feature::Kafka, Feature::Postgres]
+            .iter()
+            .any(|it| self.has(*it))
     }
 }
 

@@ -1,9 +1,9 @@
 //! Consumers, resizes, and the log as a park log and beside the inbox and outbox.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use procession_core::{ErrorKind, Failure, Letters, Log, Policy, SeekTo};
+use procession_core::{ErrorKind, Failure, Letters, Log, Policy, Position, SeekTo};
 use procession_postgres::PostgresLog;
 use procession_sql::{Inbox, Outbox};
 
@@ -90,4 +90,49 @@ async fn a_key_is_parked_in_another_log_and_redriven_in_order() {
     assert_eq!(parked.len(), 1);
     letters.redrive(&parked[0]).await.unwrap();
     seen.expect(0..100).await;
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_subscription_over_two_logs_has_its_progress_in_both() {
+    let db = database().await;
+    let open = async |name| PostgresLog::open(&db.pool, name).partitions(2).await.unwrap();
+    let (orders, refunds) = (open("orders").await, open("refunds").await);
+    commit(&db.pool, &orders, numbered(0..30)).await;
+    commit(&db.pool, &refunds, numbered(0..20)).await;
+    for expected in [50, 20] {
+        let builder = orders.subscribe("billing").log(refunds.clone()).until_end();
+        let summary = builder.run(|_| async { Ok::<_, Failure>(()) }).await.unwrap();
+        assert_eq!(summary.records_done, expected);
+        assert_eq!(refunds.lag("billing").await.unwrap(), [0, 0]);
+        refunds.offsets("billing").seek(SeekTo::Earliest).execute().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn a_parked_key_delays_no_other_across_several_resizes() {
+    let db = database().await;
+    let log = PostgresLog::open(&db.pool, "orders").partitions(1).await.unwrap();
+    let park = PostgresLog::open(&db.pool, "parked").partitions(1).await.unwrap();
+    for (round, partitions) in (0..).zip([4, 1, 4, 1, 4]) {
+        commit(&db.pool, &log, numbered(round * 40..round * 40 + 40)).await;
+        log.ends(Position::End).await.unwrap();
+        log.resize(partitions).await.unwrap();
+    }
+    let (seen, others) = (Seen::default(), Arc::new(AtomicUsize::new(0)));
+    let (noted, counted) = (seen.clone(), Arc::clone(&others));
+    let builder = log.subscribe("billing").on_exhausted(Policy::park(park.clone()));
+    tokio::spawn(builder.run(move |turn| {
+        // Several keys, so that some move.
+        let fails = matches!(turn.payload(), [b'0'..=b'3']) && !turn.is_redriven();
+        if !fails {
+            noted.note(&turn);
+            counted.fetch_add(1, Ordering::SeqCst);
+        }
+        async move { if fails { Err(Failure::permanent("bad")) } else { Ok(()) } }
+    }));
+    eventually("the others finish", async || others.load(Ordering::SeqCst) == 160).await;
+    Letters::new(park).redrive_all().await.unwrap();
+    seen.expect(0..200).await;
 }
