@@ -13,6 +13,7 @@ mod codec;
 mod control;
 mod cost;
 mod crash_guard;
+mod delay;
 mod edges;
 mod endings;
 mod failures;

@@ -221,6 +221,24 @@ fn only_the_partition_of_a_hung_key_stalls() {
 }
 
 #[test]
+fn a_delay_is_no_stall_and_does_not_hide_one() {
+    let (world, recorder) = (Virtual::new(), recorder());
+    world.block(SECOND * 3_600);
+    let log = log_of(&world, 1, &["a", "hung"]);
+    let builder = subscribe(&world, &log, "delayed").delay_by(SECOND * 1_000);
+    let (age, stall) = ("procession_partition_oldest_age", "procession_partition_stall_time");
+    let _guard = set_default_local_recorder(&recorder);
+    run_during(&world, builder, async |_| {
+        world.sleep(SECOND * 999).await;
+        expect(&recorder, &[("procession_consumer_delay", 1_000.0), (age, 0.0), (stall, 0.0)]);
+        expect(&recorder, &[("procession_consumer_ready", 1.0), ("procession_partition_lag", 2.0)]);
+        world.sleep(SECOND * 72).await;
+        expect(&recorder, &[(age, 70.0), ("procession_queue_duration_bucket le=0.5", 2.0)]);
+        assert!(values(&recorder, stall)[0] > 60.0);
+    });
+}
+
+#[test]
 fn an_outage_shows_as_an_open_circuit() {
     let (world, recorder) = (Virtual::new(), recorder());
     let builder = subscribe(&world, &log_of(&world, 1, &["outage"]), "outage");

@@ -44,6 +44,14 @@ fn every_receipt_and_command_is_honoured_with_live_seeks() {
 }
 
 #[test]
+fn every_receipt_and_command_is_honoured_with_a_delay() {
+    check(seeds(0..30), |seed| {
+        let scenario = Scenario::draw(seed, false).with_options().with_delay();
+        if seed % 2 == 0 { scenario.with_live_commands() } else { scenario }
+    });
+}
+
+#[test]
 fn seeds_that_found_rare_faults_pass() {
     // Redrives after a resize, abandoned replays, and a claim that commits nothing.
     for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {
@@ -61,14 +69,19 @@ fn seeds_that_found_rare_faults_pass() {
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn every_receipt_and_command_is_honoured_on_kafka() {
-    check(seeds(0..4), |seed| Scenario::draw(seed, true).with_options());
+    check(seeds(0..4), |seed| sometimes_delayed(Scenario::draw(seed, true).with_options()));
 }
 
 #[cfg(feature = "postgres")]
 #[test]
 #[ignore = "needs scripts/postgres"]
 fn every_receipt_and_command_is_honoured_on_postgres() {
-    check(seeds(0..4), |seed| Scenario::on_postgres(seed).with_options());
+    check(seeds(0..4), |seed| sometimes_delayed(Scenario::on_postgres(seed).with_options()));
+}
+
+#[cfg(any(feature = "kafka", feature = "postgres"))]
+fn sometimes_delayed(scenario: Scenario) -> Scenario {
+    if scenario.seed % 4 == 3 { scenario.with_delay() } else { scenario }
 }
 
 #[test]

@@ -11,13 +11,13 @@ use futures::{FutureExt, TryStreamExt};
 use procession::leases::{LeaseServer, LeaseWorker};
 use procession::{
     Budget, CircuitBreaker, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Fence,
-    Handle, Policy, Retry, TenantLimits, Turn, Warning,
+    Handle, Policy, Retry, TenantLimits, Timestamp, Turn, Warning,
 };
 use procession_slots::{Slots, SlotsOptions};
 
 use crate::history::{Event, Member};
 use crate::logs::{Logs, PROGRESS_BYTES_MAX};
-use crate::scenario::{Feature, Handling, Id, Key, OnFailure, tenant_of};
+use crate::scenario::{DELAY, Feature, Handling, Id, Key, OnFailure, tenant_of};
 use crate::world::{KEY_HEADER, World, decode};
 
 /// Longer than any run, so that no turn is cancelled because the machine is slow.
@@ -104,6 +104,7 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
             }
             Feature::Live => builder.fence(ClaimGate(Arc::clone(world))),
             Feature::KeepNewest => builder.keep_newest(),
+            Feature::Delay => builder.delay_by(DELAY),
             Feature::Slots => {
                 let options = SlotsOptions::new().slots(3).budget(budget);
                 builder.executor(Slots::new(options.seed((scenario.seed, member as u64))))
@@ -180,6 +181,10 @@ fn handle(
     let records: Vec<_> = records.map(|(id, _, version)| (id, version)).collect();
     let began = Event::Began { member, records: records.clone(), redriven: turn.is_redriven() };
     world.record_of(member, began);
+    let due = || Timestamp::from(world.runtime.wall() - DELAY);
+    if world.scenario.has(Feature::Delay) && turn.records().iter().any(|it| it.log_time > due()) {
+        world.record(Event::Failed(format!("offset {} ran before it was due", turn.offset())));
+    }
     let key = decode(turn.payload()).1;
     let mut open = OpenTurn { world, member, key, done: Vec::new(), rejected: None, ended: false };
     async move {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use fastrand::Rng;
 
@@ -11,6 +12,7 @@ pub(crate) type Id = u16;
 pub(crate) type Key = u8;
 
 pub(crate) const KEYS_MAX: Key = 12;
+pub(crate) const DELAY: Duration = Duration::from_millis(40);
 
 pub(crate) const fn tenant_of(key: Key) -> &'static str {
     match key {
@@ -60,6 +62,8 @@ pub(crate) enum Feature {
     Postpone,
     Filter,
     KeepNewest,
+    /// Records are handled [`DELAY`] after their log time.
+    Delay,
     /// While members run, seeks and skips go through their handles.
     Live,
     Retention,
@@ -193,6 +197,11 @@ impl Scenario {
         let drawn = options.into_iter().filter(|(_, n, fits)| random.u8(..*n) == 0 && *fits);
         self.features.extend(drawn.map(|(feature, ..)| feature));
         self.features.extend((self.has(Tenants) && random.bool()).then_some(TenantPauses));
+        self
+    }
+
+    pub(crate) fn with_delay(mut self) -> Self {
+        self.features.insert(Feature::Delay);
         self
     }
 

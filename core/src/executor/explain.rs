@@ -64,6 +64,10 @@ impl fmt::Display for Explain {
                 let left = until.saturating_duration_since(now).as_millis();
                 write!(f, "postponed for another {left} ms")?;
             }
+            GroupState::Delayed { until } => {
+                let left = until.saturating_duration_since(now).as_millis();
+                write!(f, "delayed for another {left} ms")?;
+            }
             GroupState::TenantLimit => f.write_str("waiting for the limits of its tenant")?,
             GroupState::Lingering { until } => {
                 let left = until.saturating_duration_since(now).as_millis();
@@ -151,6 +155,11 @@ pub enum GroupState {
     },
     /// Waiting for the [limits](crate::TenantLimits) of its tenant.
     TenantLimit,
+    /// It is not due yet; see [`delay_by`](crate::ConsumerBuilder::delay_by).
+    Delayed {
+        /// When it is due.
+        until: Instant,
+    },
 }
 
 /// What a group waits for in another partition, after a [resize](crate::Log::resize).

@@ -48,6 +48,7 @@ metrics! {
     PAUSED: Gauge, Count, "procession.consumer.paused", "1 while the consumer is paused.";
     CIRCUIT_OPEN: Gauge, Count, "procession.consumer.circuit_open", "1 while the circuit breaker is open.";
     COMMITS_FAILING: Gauge, Count, "procession.consumer.commits_failing", "1 if commits have been failing or pending for ten seconds.";
+    DELAY: Gauge, Seconds, "procession.consumer.delay", "The delay of every record. Ages and latencies leave it out.";
     LAST_UPDATE: Gauge, Seconds, "procession.consumer.last_update", "Unix time at which the consumer last published its metrics.";
 
     GROUPS: Gauge, Count, "procession.groups", "Groups by state.";

@@ -565,6 +565,23 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Handles each record no earlier than `delay` after its [log time](crate::Stored::log_time), by this member's
+    /// wall clock. There is no delay by default.
+    ///
+    /// Records wait in the log, so memory stays within the [`budget`](Self::budget) for any delay. Retention must keep
+    /// them for longer than the delay. [`until_end`](Self::until_end) waits until the last record is due.
+    ///
+    /// The wait is no fault: a waiting group is [`Delayed`](crate::GroupCondition::Delayed), and a partition's
+    /// [`oldest_age`](crate::PartitionStatus::oldest_age) counts from the time at which a record is due.
+    ///
+    /// # Ordering
+    /// The order does not change. If a log time is more than ten seconds in the future, as a Kafka producer can set
+    /// it, only the record's group waits for it, and the partition is reported as stalled.
+    pub const fn delay_by(mut self, delay: Duration) -> Self {
+        self.options.delay = if delay.is_zero() { None } else { Some(delay) };
+        self
+    }
+
     /// Limits the turns that this member starts per second, across all groups. Starts are spread
     /// evenly, and unused capacity expires after 100 ms. There is no limit by default;
     /// [`build`](Self::build) rejects 0.

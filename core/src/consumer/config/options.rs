@@ -99,6 +99,8 @@ pub(crate) struct Options {
     pub(crate) global_order: bool,
     pub(crate) batch: (u32, Duration),
     pub(crate) group_interval: Duration,
+    /// Never zero.
+    pub(crate) delay: Option<Duration>,
     pub(crate) turns_per_second: Option<u32>,
     pub(crate) turn_timeout: Option<Duration>,
     pub(crate) until_end: bool,
@@ -151,6 +153,7 @@ impl Default for Options {
             global_order: false,
             batch: (1, Duration::ZERO),
             group_interval: Duration::ZERO,
+            delay: None,
             turns_per_second: None,
             turn_timeout: None,
             until_end: false,

@@ -58,8 +58,10 @@ impl Config {
             false => SourceLogs::Fixed(identities),
         };
         let dead_letter_logs = options.policies.logs();
-        let checks_turns =
-            options.checks_keys() || options.filter.is_some() || options.keeps_newest;
+        let checks_turns = options.checks_keys()
+            || options.filter.is_some()
+            || options.keeps_newest
+            || options.delay.is_some();
         Self { subscription, options, dead_letter_logs, checks_turns, logs }
     }
 

@@ -18,7 +18,7 @@ use crate::inspect::Unfinished;
 use crate::log::{Chunk, Log, Position, Want};
 use crate::membership::MemberStatus;
 use crate::store::Key;
-use crate::types::{Budget, GroupKey, LogId, Offset, PartitionId, Progress};
+use crate::types::{Budget, GroupKey, LogId, Offset, PartitionId, Progress, Stored};
 
 /// A status does not wait longer for the ends of a log, or for the members.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
@@ -200,8 +200,12 @@ async fn search(
         // Its record was read during the search.
         return Ok(status);
     }
+    let due_in = |head: &Stored| engine.locked(|state| state.due_in(head.log_time, now.0));
+    status.due_in = found.head.as_ref().and_then(due_in);
+    let cause = cause.filter(|_| status.due_in.is_none());
     status.state = match &found.head {
         _ if !is_owned => GroupCondition::NotOwned,
+        Some(_) if status.due_in.is_some() => GroupCondition::Delayed,
         Some(head) if found.open_transaction.is_some_and(|start| start <= head.offset) => {
             GroupCondition::BehindTransaction
         }

@@ -7,6 +7,7 @@ mod catch_up;
 mod claim;
 mod commit;
 mod dead_letter;
+mod delay;
 mod each_log;
 mod growth;
 mod inlet;
@@ -73,6 +74,7 @@ impl Driver {
                     seek::seek_loop(engine, &known),
                     reload::reload_loop(engine),
                     catch_up::run(engine),
+                    delay::run(engine),
                     barrier::run(engine),
                     overflow::rewrite_loop(engine),
                     wake_up_loop(engine),

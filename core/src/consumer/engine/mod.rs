@@ -26,7 +26,7 @@ use self::log_limiter::LogLimiter;
 use self::sources::Sources;
 use self::watchdog::Watchdog;
 use super::config::{Config, Options};
-use super::state::{Effects, Executor, KeySampler, Rates, State};
+use super::state::{Delay, Effects, Executor, KeySampler, Rates, State};
 use crate::dead_letter::Loader;
 use crate::executor::Load;
 use crate::log::Log;
@@ -100,8 +100,11 @@ impl Engine {
         let config = Arc::new(Config::new(subscription, identities, options));
         let lease_released = Arc::<Signal>::default();
         let signal = Arc::clone(&lease_released);
+        let delay = config.options.delay;
+        let delay = delay.map(|by| Delay::new(by, (runtime.now(), runtime.wall().into())));
+        let state = State::new(Arc::clone(&config), executor, runtime.process(), signal);
         Self {
-            state: Mutex::new(State::new(Arc::clone(&config), executor, runtime.process(), signal)),
+            state: Mutex::new(state.with_delay(delay)),
             loaders: config.dead_letter_logs.iter().cloned().map(Loader::new).collect(),
             config,
             runtime,

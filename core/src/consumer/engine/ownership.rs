@@ -29,6 +29,15 @@ impl Engine {
     }
 
     pub(crate) fn admit(&self, claim: Claim, chunk: Chunk) {
+        if self.options().delay.is_none() {
+            return self.admit_due(claim, chunk);
+        }
+        let now = self.now();
+        self.update(|state, effects| state.hold_until_due(claim, chunk, now, effects));
+    }
+
+    /// Admits records that `delay_by` does not hold back.
+    pub(crate) fn admit_due(&self, claim: Claim, chunk: Chunk) {
         let (log, options) = (&*self.log(claim.partition), self.options());
         let has_barriers = log.has_barriers(&chunk)
             || (options.global_order || options.checks_splits()) && has_grown(log, options);

@@ -10,6 +10,7 @@ mod claimed;
 mod commit;
 mod crash_guard;
 mod dead_letter;
+mod delay;
 mod effects;
 mod executor;
 #[cfg(test)]
@@ -37,6 +38,7 @@ pub(crate) use commit::CommitDue;
 pub(crate) use dead_letter::{
     ControlWrite, DivertWrite, RedriveJob, ScanStep, Unread, WriteResult,
 };
+pub(crate) use delay::Delay;
 pub(crate) use effects::{Effects, HookCall};
 pub(crate) use executor::Executor;
 pub(crate) use key_history::KeyHistory;

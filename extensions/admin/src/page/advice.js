@@ -15,6 +15,7 @@ const STATES = {
   backing_off: ["Retrying", "warn", "Its first record failed and will be retried. Fix the cause; it then continues by itself."],
   waiting: ["Waiting", "", "It waits for a batch to fill, group_interval, a commit, or a turn of an earlier owner."],
   postponed: ["Postponed", "", "Its handler asked to run its first record later. That spends no attempt, and it continues by itself."],
+  delayed: ["Delayed", "", "Its first record is not due yet, because the consumer has delay_by set. It continues by itself."],
   tenant_limit: ["Tenant limit", "warn", "It waits for the concurrency or rate limit of its tenant. If that lasts, raise the limit or slow its producer."],
   suspect: ["Crash suspect", "warn", "Its first record was running when a process crashed. It waits to run alone, and then continues by itself."],
   progress_full: ["Progress full", "warn", "The progress of its partition is at the size limit. Fix the oldest keys of that partition."],
@@ -62,7 +63,7 @@ const PROBLEMS = {
 
 const isHanging = (group) => group.state === "running" && group.state_age >= SLOW_SECONDS;
 const isBehind = (group) =>
-  ["running", "ready", "not_fetched"].includes(group.state) && (group.isolated || group.head?.age >= SLOW_SECONDS);
+  ["running", "ready", "not_fetched"].includes(group.state) && (group.isolated || group.head?.age - (status?.delay ?? 0) >= SLOW_SECONDS);
 
 // Returns [label, tone, advice].
 function describeGroup(group) {

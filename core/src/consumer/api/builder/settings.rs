@@ -25,7 +25,7 @@ use crate::membership::OutOfRange;
 /// | Key | Sets |
 /// |---|---|
 /// | `concurrency`, `workers`, `turns_per_second`, `isolated_groups_max` | The number of that name |
-/// | `turn_timeout`, `group_interval`, `commit_every`, `drain_within` | The duration of that name |
+/// | `turn_timeout`, `group_interval`, `delay_by`, `commit_every`, `drain_within` | The duration of that name |
 /// | `budget_records`, `budget_bytes` | [`budget`](ConsumerBuilder::budget) |
 /// | `retry_attempts`, `retry_for` | The limits of [`Retry`](crate::Retry). Giving either replaces both; `retry_for` may be `"unlimited"` |
 /// | `retry_initial`, `retry_max` | The first and the longest backoff |
@@ -47,6 +47,8 @@ pub struct ConsumerSettings {
     turn_timeout: Option<Duration>,
     #[serde(deserialize_with = "duration")]
     group_interval: Option<Duration>,
+    #[serde(deserialize_with = "duration")]
+    delay_by: Option<Duration>,
     #[serde(deserialize_with = "duration")]
     commit_every: Option<Duration>,
     #[serde(deserialize_with = "duration")]
@@ -87,6 +89,7 @@ impl ConsumerBuilder {
             isolated_groups_max,
             turn_timeout,
             group_interval,
+            delay_by,
             commit_every,
             drain_within,
             budget_records,
@@ -102,6 +105,9 @@ impl ConsumerBuilder {
         } = *settings;
         if let Some(name) = member_name {
             self = self.member_name(name);
+        }
+        if let Some(delay) = delay_by {
+            self = self.delay_by(delay);
         }
         let options = &mut self.options;
         options.concurrency = concurrency.unwrap_or(options.concurrency);

@@ -6,7 +6,7 @@ mod updates;
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::{Either, join_all, select};
 
@@ -49,7 +49,7 @@ impl Publisher<'_> {
         let engine = self.engine;
         // Without a recorder there is no timer and no request to a log.
         until(engine, || has_recorder().then_some(())).await;
-        let timings = Timings::new(engine.runtime.now(), engine.runtime.wall());
+        let timings = Timings::new(engine.runtime.now(), due_before(engine, engine.runtime.wall()));
         engine.locked(|state| state.start_timings(timings));
         let (mut ends, mut request_at) = (Ends::new(), engine.runtime.now());
         loop {
@@ -101,10 +101,16 @@ impl Publisher<'_> {
         });
         names::ALL.iter().for_each(|metric| metric.describe());
         let (now, wall) = (engine.runtime.now(), engine.runtime.wall());
-        let measured = engine.locked(|state| Some(state.timings()?.take(now, wall)));
+        let due = due_before(engine, wall);
+        let measured = engine.locked(|state| Some(state.timings()?.take(now, due)));
         series.add_status(status, (now, wall.into()), &mut self.updates);
         series.add_measured(&measured.unwrap_or_default(), &mut self.updates);
     }
+}
+
+/// The log time of a record that is due at `wall`. Latencies are measured against it, so they leave out a delay.
+fn due_before(engine: &Engine, wall: SystemTime) -> SystemTime {
+    engine.options().delay.and_then(|delay| wall.checked_sub(delay)).unwrap_or(wall)
 }
 
 impl Drop for Publisher<'_> {

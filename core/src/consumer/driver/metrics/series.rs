@@ -137,6 +137,7 @@ impl Series {
         ] {
             updates.set(metric, &self.member, value as f64);
         }
+        updates.set(names::DELAY, &self.member, status.delay.unwrap_or_default().as_secs_f64());
         for (state, count) in [
             ("running", groups.running),
             ("ready", groups.ready),

@@ -52,6 +52,9 @@ pub struct GroupStatus {
     pub waits_for: Option<Box<Self>>,
     /// For a group [at a barrier](GroupCondition::AtBarrier), what it waits for.
     pub barrier: Option<BarrierWait>,
+    /// For a [delayed](GroupCondition::Delayed) group, the time until its head is due.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
+    pub due_in: Option<Duration>,
 }
 
 /// The first unfinished record of a group.
@@ -115,6 +118,8 @@ pub enum GroupCondition {
     Postponed,
     /// It waits for the [limits](crate::TenantLimits) of its tenant.
     TenantLimit,
+    /// Its first unfinished record is not due yet; see [`delay_by`](crate::ConsumerBuilder::delay_by).
+    Delayed,
 }
 
 impl GroupStatus {
@@ -138,6 +143,7 @@ impl GroupStatus {
             records_per_second: None,
             waits_for: None,
             barrier: None,
+            due_in: None,
         }
     }
 }
@@ -167,6 +173,7 @@ impl From<GroupState> for GroupCondition {
             GroupState::Redriving => Self::Redriving,
             GroupState::Suspect => Self::Suspect,
             GroupState::Postponed { .. } => Self::Postponed,
+            GroupState::Delayed { .. } => Self::Delayed,
             GroupState::TenantLimit => Self::TenantLimit,
             GroupState::Paused => Self::Paused,
             GroupState::CircuitOpen => Self::CircuitOpen,
@@ -188,6 +195,7 @@ impl fmt::Display for GroupCondition {
             Self::Waiting => "waiting",
             Self::ProgressFull => "waiting for room in the progress",
             Self::Postponed => "postponed",
+            Self::Delayed => "delayed",
             Self::TenantLimit => "waiting for the limits of its tenant",
             Self::Paused => "paused",
             Self::CircuitOpen => "waiting for the circuit breaker",
@@ -228,6 +236,9 @@ impl fmt::Display for GroupStatus {
             if count > 0 {
                 write!(f, ", {count} {what}")?;
             }
+        }
+        if let Some(left) = self.due_in {
+            write!(f, ", due in {left:.0?}")?;
         }
         if let Some(owner) = self.owner.as_ref().filter(|_| self.state == GroupCondition::NotOwned)
         {

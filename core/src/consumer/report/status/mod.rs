@@ -31,6 +31,9 @@ pub struct Status {
     pub member: String,
     /// Liveness and readiness.
     pub health: Health,
+    /// The [delay](crate::ConsumerBuilder::delay_by) of every record, if there is one.
+    #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
+    pub delay: Option<Duration>,
     /// The latest failure while the [circuit breaker](crate::CircuitBreaker) is open. It may be truncated.
     pub circuit_error: Option<String>,
     /// The counters since the start.
@@ -141,7 +144,8 @@ pub struct PartitionStatus {
     /// The oldest unfinished record that has been read. With a custom executor it is the committed offset.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub(crate) oldest_offset: Option<Offset>,
-    /// The age of the oldest unfinished record that has been read, by its log time.
+    /// The age of the oldest unfinished record that has been read, by its log time. Under
+    /// [`delay_by`](crate::ConsumerBuilder::delay_by), it is the time since that record was due.
     #[cfg_attr(feature = "serde", serde(serialize_with = "serialize::seconds"))]
     pub oldest_age: Option<Duration>,
     /// The time since the last commit, or since the claim. Nothing is committed while nothing finishes.

@@ -5,6 +5,7 @@ mod barriers;
 mod commits;
 mod control;
 mod crashes;
+mod delays;
 mod failures;
 mod lagging;
 mod ordering_keys;
@@ -38,6 +39,7 @@ use super::claimed::ClaimedProgress;
 use super::commit::CommitSchedule;
 use super::crash_guard::CrashGuard;
 use super::dead_letter::DeadLetterState;
+use super::delay::Delay;
 use super::effects::Effects;
 use super::executor::Executor;
 use super::hidden::Hidden;
@@ -72,6 +74,7 @@ pub(crate) struct State {
     waits: Waits,
     holds: Holds,
     hidden: Hidden,
+    delay: Option<Delay>,
     barriers: Barriers,
     retries: Retries,
     running: RunningTurns,
@@ -119,6 +122,7 @@ impl State {
             waits: Waits::default(),
             holds: Holds::default(),
             hidden: Hidden::default(),
+            delay: None,
             barriers: Barriers::default(),
             retries: Retries::default(),
             running: RunningTurns::default(),
@@ -146,7 +150,7 @@ impl State {
         while let Some((claim, window)) = self.executor.credit() {
             effects.credits.push((claim, self.assignment.original_window(claim, window)));
         }
-        if self.reader_waits && !self.executor.is_over_budget() {
+        if self.reader_waits && !self.is_over_budget() {
             (self.reader_waits, effects.wake_reader) = (false, true);
         }
         self.report_lag(effects);
@@ -227,6 +231,7 @@ impl State {
     pub(crate) fn load(&self) -> (Load, Option<Arc<dyn Seat>>) {
         let mut load = self.executor.load();
         load.open = load.open.saturating_sub(self.waits.kept_live());
+        load.held.bytes += self.delay.as_ref().map_or(0, Delay::bytes);
         (load, self.seat.clone())
     }
 

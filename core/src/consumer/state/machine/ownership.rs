@@ -143,7 +143,7 @@ impl State {
 
     /// Whether the membership may push more records. If not, it is woken when that changes.
     pub(crate) fn poll_room(&mut self) -> bool {
-        let is_full = self.executor.is_over_budget();
+        let is_full = self.is_over_budget();
         self.reader_waits |= is_full;
         !is_full
     }
@@ -244,6 +244,7 @@ impl State {
         self.waits.release(&mut *self.executor, partition, held);
         self.holds.release(partition);
         self.barriers.release(partition);
+        self.delay.iter_mut().for_each(|delay| delay.release(partition));
         self.claimed.release(partition);
         self.retries.release(claim);
         self.admission.release(claim);

@@ -32,6 +32,7 @@ impl State {
         }
         let not_started =
             self.commits.not_started_for(now).saturating_sub(self.config.options.commit_every);
+        let not_started = not_started.max(self.delay_unchecked_for(now));
         let wake_up_missed = self.admission.wake_at().map(|at| now.saturating_duration_since(at));
         let owned = self.assignment.partitions().into_iter();
         let blocked = owned.filter(|partition| self.is_blocked(*partition, now)).count();
@@ -113,6 +114,7 @@ impl State {
             subscription: self.config.subscription.to_string(),
             member: self.config.member().to_owned(),
             health,
+            delay: self.config.options.delay,
             circuit_error: self.admission.circuit_error().map(str::to_owned),
             counters: self.summary(),
             usage,
@@ -155,6 +157,7 @@ impl State {
             oldest_offset: (unfinished > 0).then_some(committed),
             ..ClaimOverview::default()
         });
+        let (oldest_offset, oldest_age) = self.oldest(partition, &overview, wall);
         Some(PartitionStatus {
             log: self.config.name_of(partition),
             partition,
@@ -164,8 +167,8 @@ impl State {
             end: None,
             lag: None,
             unfinished,
-            oldest_offset: overview.oldest_offset,
-            oldest_age: overview.oldest.map(|time| wall.since(time)),
+            oldest_offset,
+            oldest_age,
             commit_age: now.saturating_duration_since(committed_at),
             isolated: overview.isolated,
             at_barrier: self.barriers.count_in(partition),
@@ -194,6 +197,7 @@ impl State {
             }
             let time = self.executor.chains().and_then(|chains| chains.head_time(scope));
             status.state = explain.state.into();
+            status.due_in = time.and_then(|time| self.due_in(time, now));
             status.state_age = Some(now.saturating_duration_since(explain.since));
             status.head = Some(HeadRecord {
                 offset: explain.head,
@@ -249,6 +253,10 @@ impl State {
             .iter()
             .find_map(in_memory)
             .or_else(|| scopes.iter().find_map(|scope| self.explain_held(scope, now)))
+            .or_else(|| {
+                let scope = |partition: &PartitionId| Scope::new(*partition, key.clone());
+                routed.iter().find_map(|it| self.explain_delayed(&scope(it), now))
+            })
     }
 
     fn explain_held(&self, scope: &Scope, now: Instant) -> Option<Explain> {

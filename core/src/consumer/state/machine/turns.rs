@@ -94,6 +94,7 @@ impl State {
                     if !(turn.is_redriven() && self.waits_for_group(&turn, now, effects))
                         && let Some(turn) = self.pass_barriers(turn, false, now, effects)
                         && let Some(turn) = self.finish_filtered(turn, now, effects)
+                        && let Some(turn) = self.pass_delay(turn, now, effects)
                         && let Some(turn) = self.screen(turn)
                         && !self.waits_for_tenant(&turn, now)
                         && let turn = self.hide_records(turn)

@@ -54,6 +54,11 @@ impl State {
         {
             explain.state = GroupState::Postponed { until };
         }
+        if matches!(explain.state, GroupState::BackingOff { .. })
+            && let Some(until) = self.delayed_until(scope, &explain)
+        {
+            explain.state = GroupState::Delayed { until };
+        }
         let (gate, head) = (self.admission.waits_of(scope).next(), explain.head);
         self.waits.explain((scope, self.ordering()), explain, gate, || self.barrier_of(scope, head))
     }

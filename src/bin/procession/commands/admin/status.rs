@@ -158,6 +158,8 @@ fn keys(server: &Server, view: &Value) -> String {
             it["state_age"].as_f64() >= Some(LONG_TURN_SECONDS) || it["attempts"].as_u64() > Some(1)
         }
         "idle" | "ready" | "waiting" | "not_fetched" | "tenant_limit" => false,
+        // Only a record from the future is this young in memory.
+        "delayed" => it["head"]["age"].as_f64() == Some(0.0),
         _ => true,
     };
     let lists = ["blocked", "slowest", "oldest", "at_barrier", "most_backlogged"];
