@@ -30,6 +30,7 @@ groups:
             isolated, whatever the budget. Otherwise raise `budget`, set `tenant` if the keys belong to a few
             customers, or set `park_when_full` if they are failing. See "Hot and stuck keys" in docs/limits.md.
 
+      # Under `delay_by`, this age and the stall time count from the time at which a record is due.
       - alert: ProcessionPartitionBehind
         expr: procession_partition_oldest_age > 900
         for: 5m

@@ -253,7 +253,7 @@ fn a_record_from_the_future_holds_only_its_key_shows_as_a_stall_and_can_be_skipp
         site.assert_on_time(1);
         assert_eq!(handle.explain_group("a").await.unwrap()[0].state, GroupCondition::Delayed);
         assert!(handle.status().await.partitions[0].oldest_age.is_some());
-        handle.skip(Partition::new(0), Offset::ZERO).execute().await.unwrap();
+        let _report = handle.skip(Partition::new(0), Offset::ZERO).execute().await.unwrap();
         site.world.sleep(ms(1_000)).await;
     });
     assert_eq!(site.effects.all(), [("b".to_owned(), 0), ("a".to_owned(), 1)]);
