@@ -1,4 +1,4 @@
-//! A transactional inbox and outbox for procession, on your own sqlx pool.
+//! A transactional inbox, an outbox and timers for procession, on your own sqlx pool.
 
 #![cfg_attr(
     not(any(feature = "postgres", feature = "sqlite")),
@@ -25,9 +25,12 @@ mod versions;
 pub use database::Database;
 pub use errors::classify;
 pub use inbox::{Inbox, InboxConsumer, InboxDelivery, InboxHandler, typed};
+pub use outbox::{
+    Due, HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary,
+    TIMER_HEADER, Timer, Timers,
+};
 #[doc(hidden)]
-pub use outbox::Overview;
-pub use outbox::{HeldRecord, OUTBOX_SEQUENCE_HEADER, Outbox, OutboxStatus, Relay, RelaySummary};
+pub use outbox::{Overview, TimerOverview};
 pub use reconcile::{Difference, DifferenceKind, Reconcile, ReconcileSummary};
 pub use schema::{Migration, migrate, migrations};
 pub use versions::{GapBuffer, VersionCheck, VersionGap, VersionHandler, Versions};

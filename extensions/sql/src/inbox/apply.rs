@@ -19,9 +19,11 @@ use super::mark::{MARK, mark, outage};
 use super::notices::Notices;
 use super::shared::Shared;
 use super::shares::Share;
+use super::timer::Checked;
 use super::transaction::TurnTransaction;
 use crate::database::{Database, Dialect, by_dialect};
 use crate::errors::{Damage, among_sources, classify, damage, failed, is_outage, is_timeout};
+use crate::outbox::timers::{is_timer, without_token};
 use crate::session::{STATEMENT_TIMEOUT, timed_out, within};
 
 /// How often a transaction is repeated at once after a deadlock or a serialization failure, before that counts
@@ -87,6 +89,8 @@ impl<DB: Database> Applier<DB> {
             metrics::Unit::Count,
             "Records that the inbox skipped because their event was already applied."
         );
+        #[cfg(feature = "metrics")]
+        super::timer::describe_metrics();
         let (subscription, idle_factor) = (subscription.into(), AtomicU32::new(1));
         let applier = Self {
             share: None,
@@ -129,7 +133,24 @@ impl<DB: Database> Applier<DB> {
         let start = OptionFuture::from(self.share.as_ref().map(Share::start));
         let _running = clock.excluding(start).await;
         lease::raise(&self.shared, &self.subscription, turn).await?;
-        let records = turn.records();
+        let mut done = 0;
+        // The records before a timer may cancel it, so it is checked once they are committed.
+        for batch in turn.records().chunk_by(|_, next| !is_timer(next)) {
+            self.apply_batch(turn, clock, batch, done, handler).await?;
+            done += batch.len() as u32;
+        }
+        Ok(())
+    }
+
+    /// Applies the records that follow the first `before` of the turn.
+    async fn apply_batch(
+        &self,
+        turn: &Turn,
+        clock: &TurnClock<'_>,
+        records: &[Stored],
+        before: u32,
+        handler: &dyn InboxHandler<DB>,
+    ) -> Result<(), Failure> {
         if records.len() > 1 {
             match AssertUnwindSafe(self.transact(turn, clock, records, handler))
                 .catch_unwind()
@@ -137,13 +158,13 @@ impl<DB: Database> Applier<DB> {
             {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(failure)) if failure.is_unavailable() || failure.is_postponed() => {
-                    return Err(failure.after_first(0));
+                    return Err(failure.after_first(before));
                 }
                 // The batch was rolled back. One transaction per record finds the one that fails.
                 _ => {}
             }
         }
-        for (done, stored) in (0..).zip(records) {
+        for (done, stored) in (before..).zip(records) {
             let one = self.transact(turn, clock, slice::from_ref(stored), handler);
             let result = match AssertUnwindSafe(one).catch_unwind().await {
                 Ok(result) => result,
@@ -211,10 +232,14 @@ impl<DB: Database> Applier<DB> {
         let work = async {
             let hold_and_mark = async {
                 lease::hold::<DB>(tx, &self.subscription, turn).await?;
-                mark::<DB>(tx, turn, key, backend.tag, marks, &self.notices).await
+                let mut new = mark::<DB>(tx, turn, key, backend.tag, marks, &self.notices).await?;
+                let duplicates = (marks.len() - new.len()) as u64;
+                let timer =
+                    Checked::check::<DB>(tx, &self.subscription, &marks[0], &mut new).await?;
+                Ok::<_, Failure>((new, duplicates, timer))
             };
             let new = within::<DB, _>(STATEMENT_TIMEOUT, hold_and_mark.map(Ok)).await;
-            let new = new.map_err(|error| outage(MARK, error))??;
+            let (new, duplicates, timer) = new.map_err(|error| outage(MARK, error))??;
             if !new.is_empty() {
                 let handled = backend.unless_idle(idle_timeout, handler(tx, with_only(turn, &new)));
                 handled.await.ok_or(Stop::Idle)?.map_err(classify)?;
@@ -222,7 +247,8 @@ impl<DB: Database> Applier<DB> {
             // Deferred triggers and a synchronous standby can take any time.
             let committed = backend.unless_idle(STATEMENT_TIMEOUT, commit(tx)).await;
             committed.ok_or_else(|| outage(COMMIT, timed_out(STATEMENT_TIMEOUT)))??;
-            Ok::<_, Stop>((marks.len() - new.len()) as u64)
+            timer.report(&self.subscription);
+            Ok::<_, Stop>(duplicates)
         };
         let duplicates = match work.await {
             Ok(duplicates) => duplicates,
@@ -252,7 +278,8 @@ pub(super) fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
     // Only the first record of a turn can have had earlier attempts.
     let attempt = NonZeroU32::new(turn.attempt()).filter(|_| offsets[0] == turn.offset());
     let attempt = attempt.unwrap_or(NonZeroU32::MIN);
-    let mut part = Turn::new(turn.id(), turn.claim(), attempt, records.cloned().collect());
+    let mut part =
+        Turn::new(turn.id(), turn.claim(), attempt, records.map(without_token).collect());
     part.set_log(turn.record_id().log);
     part.set_lease(turn.fencing_token().map(|token| token.serial));
     part

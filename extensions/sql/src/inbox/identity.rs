@@ -5,6 +5,8 @@ use std::sync::Arc;
 use procession_core::{EVENT_ID_HEADER, Key, Offset, Record, Stored};
 use sha2::{Digest, Sha256};
 
+use crate::outbox::timers::{EVENT_ID_PREFIX, Token, is_timer};
+
 /// Longer event ids are stored as a hash, because PostgreSQL limits the size of an index entry.
 const PLAIN_BYTES_MAX: usize = 64;
 
@@ -16,6 +18,7 @@ pub(crate) struct Entry {
     pub(super) offset: Offset,
     /// Equal for every delivery of a record and every repeat of an event, so it tells apart two that share an id.
     pub(crate) digest: i64,
+    pub(super) timer: Option<Token>,
 }
 
 #[derive(Clone, Default)]
@@ -35,12 +38,14 @@ impl Identity {
         let (hash, record) = (Sha256::new().chain_update(time_ms.to_be_bytes()), stored.original());
         let hash = hash.chain_update(record.key().map_or(&[][..], AsRef::as_ref)).finalize();
         let digest = i64::from_be_bytes(std::array::from_fn(|index| hash[index]));
-        Entry { id, offset: stored.offset, digest }
+        Entry { id, offset: stored.offset, digest, timer: Token::of(stored.headers()) }
     }
 
     /// The id of a record in the partition `key`.
     fn of(&self, key: &Key, stored: &Stored) -> Vec<u8> {
-        let own = self.0.as_ref().and_then(|extract| extract(&stored.original()));
+        // Two settings of a timer may have the same contents.
+        let extract = self.0.as_ref().filter(|_| !is_timer(stored));
+        let own = extract.and_then(|extract| extract(&stored.original()));
         own.or_else(|| of_event(stored.headers().get(EVENT_ID_HEADER)?)).unwrap_or_else(|| {
             let (log, partition) = (key.log.as_u128(), key.partition.get());
             let offset = stored.offset.get();
@@ -59,6 +64,10 @@ fn of_event(id: &[u8]) -> Option<Vec<u8>> {
     match id.len() {
         // Otherwise a producer that leaves the id empty would lose every record but its first.
         0 => None,
+        // The database refuses the next form for a timer, to stop the inboxes that cannot check one.
+        1..=PLAIN_BYTES_MAX if id.starts_with(EVENT_ID_PREFIX.as_bytes()) => {
+            Some([b"t", id].concat())
+        }
         1..=PLAIN_BYTES_MAX => Some([b"e", id].concat()),
         _ => Some([&b"h"[..], &Sha256::digest(id)].concat()),
     }
@@ -86,6 +95,7 @@ mod tests {
         };
         assert_eq!(with("own", "header"), b"eown");
         assert_eq!(with("", "header"), b"eheader");
+        assert_eq!(with("", "procession-timer-1"), b"tprocession-timer-1");
         assert_eq!(with("", ""), [&b"r"[..], &[0; 15], &[1, 0, 0, 0, 2], &[0; 7], &[3]].concat());
         assert_eq!(with(&"a".repeat(64), "").len(), 65);
         assert_eq!(with(&"a".repeat(65), "")[..4], [b'h', 0x63, 0x53, 0x61]);

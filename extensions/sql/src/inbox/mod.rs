@@ -15,6 +15,7 @@ mod prune;
 mod shared;
 mod shares;
 mod tables;
+mod timer;
 mod transaction;
 mod typed;
 

@@ -77,7 +77,7 @@ pub(super) async fn mark<DB: Database>(
     records: &[Entry],
 ) -> sqlx::Result<Vec<Offset>> {
     let tag = Param::Int(Some(tag));
-    if let (Dialect::Postgres, [Entry { id, offset, digest }]) = (DB::DIALECT, records) {
+    if let (Dialect::Postgres, [Entry { id, offset, digest, .. }]) = (DB::DIALECT, records) {
         let sql = "SELECT procession_inbox_mark_one($1, $2, $3, $4, $5, $6, $7, $8) FROM pg_advisory_xact_lock($9)";
         let params = [
             int(epoch.get()),

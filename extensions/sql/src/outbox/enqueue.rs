@@ -43,24 +43,19 @@ pub(super) async fn all<DB: Database>(
     Ok(())
 }
 
-struct NewRow {
+pub(super) struct NewRow {
     key_hash: [u8; 32],
     record: Record,
 }
 
 impl NewRow {
-    fn new(outbox: &str, mut record: Record) -> Result<Self, Error> {
+    pub(super) fn new(outbox: &str, record: Record) -> Result<Self, Error> {
         let Some(key_hash) = record.key().map(|key| key_hash(key.as_ref())) else {
             return Err(Error::new(ErrorKind::Unsupported, operation(outbox))
                 .with_hint("the record has no key; add one"));
         };
         // A copy of a consumed record is not the first of its key in this outbox.
-        if record.headers().get(FIRST_HEADER).is_some() {
-            let others = record.headers().iter().filter(|(name, _)| *name != FIRST_HEADER);
-            let headers = others.fold(Headers::EMPTY, |all, (name, value)| all.with(name, value));
-            let (key, payload) = (record.key().cloned(), record.payload().cloned());
-            record = Record::from_parts(key, payload, headers, record.timestamp());
-        }
+        let mut record = without_headers(record, &[FIRST_HEADER]);
         if record.headers().get(EVENT_ID_HEADER).is_none() {
             record = record.with_header(EVENT_ID_HEADER, new_event_id());
         }
@@ -74,7 +69,7 @@ impl NewRow {
     }
 
     /// `key_hash`, `key`, `headers` and `payload`.
-    fn byte_columns(&self) -> [Option<&[u8]>; 4] {
+    pub(super) fn byte_columns(&self) -> [Option<&[u8]>; 4] {
         [
             Some(&self.key_hash),
             self.record.key().map(AsRef::as_ref),
@@ -82,6 +77,16 @@ impl NewRow {
             self.record.payload().map(AsRef::as_ref),
         ]
     }
+}
+
+pub(super) fn without_headers(record: Record, names: &[&str]) -> Record {
+    if names.iter().all(|name| record.headers().get(name).is_none()) {
+        return record;
+    }
+    let others = record.headers().iter().filter(|(name, _)| !names.contains(name));
+    let headers = others.fold(Headers::EMPTY, |all, (name, value)| all.with(name, value));
+    let (key, payload) = (record.key().cloned(), record.payload().cloned());
+    Record::from_parts(key, payload, headers, record.timestamp())
 }
 
 async fn insert<DB: Database>(
@@ -187,7 +192,7 @@ async fn warn_if_slow<T>(outbox: &str, insert: impl Future<Output = T> + Send) -
 }
 
 /// 128 random bits in hexadecimal. They do not depend on the database, which may be restored or recreated.
-fn new_event_id() -> String {
+pub(super) fn new_event_id() -> String {
     // `RandomState` has a 128-bit key from the operating system, which changes with each call. The time separates
     // processes that were forked or restored from one snapshot.
     let (state, now) = (RandomState::new(), SystemTime::now());

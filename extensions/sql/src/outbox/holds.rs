@@ -22,7 +22,7 @@ pub struct HeldRecord {
     pub id: i64,
     /// The key that it holds.
     pub key: GroupKey,
-    /// Its [sequence number](crate::OUTBOX_SEQUENCE_HEADER).
+    /// Its [sequence number](crate::OUTBOX_SEQUENCE_HEADER); 0 if it has none.
     pub sequence: u64,
     /// Why the log refused it.
     pub error: String,

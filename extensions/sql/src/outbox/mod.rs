@@ -1,6 +1,7 @@
 //! The transactional outbox, and the relay that publishes it.
 
 mod dead_rows;
+mod due;
 mod enqueue;
 mod holds;
 mod lease;
@@ -15,10 +16,13 @@ mod quota;
 mod relay;
 mod round;
 mod schedule;
+mod scheduled;
 mod statement;
 mod status;
 mod task;
+pub(crate) mod timers;
 
+pub use due::Due;
 pub use holds::HeldRecord;
 pub use numbers::OUTBOX_SEQUENCE_HEADER;
 pub(crate) use numbers::{is_first, number};
@@ -26,10 +30,11 @@ pub use operator::Overview;
 pub use relay::Relay;
 pub use status::OutboxStatus;
 pub use task::RelaySummary;
+pub use timers::{TIMER_HEADER, Timer, TimerOverview, Timers};
 
 use std::sync::Arc;
 
-use procession_core::{Error, Log, Record};
+use procession_core::{Error, Log, Record, Timestamp};
 use sqlx::{Pool, Transaction};
 
 use crate::database::Database;
@@ -166,6 +171,35 @@ impl Outbox {
         records: I,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<'a, 'c, DB, I> {
         enqueue::all::<DB>(&self.name, transaction, records.into_iter().collect())
+    }
+
+    /// Adds a record that is published when it is `due`, and returns that time. Until then it does not delay its key.
+    ///
+    /// It is never early by the database's clock, and follows the records of its key that were committed before it was
+    /// due. Its timestamp is the due time, and it has no [sequence number](OUTBOX_SEQUENCE_HEADER). It gets an event id as
+    /// in [`enqueue`](Self::enqueue), and every subscription receives it. To replace or cancel it, use a
+    /// [timer](Self::timers) instead.
+    ///
+    /// # Cancel safety
+    /// As for [`enqueue`](Self::enqueue).
+    ///
+    /// # Errors
+    /// [`Config`](procession_core::ErrorKind::Config) if the due time is after the year 9999. Otherwise as for
+    /// [`enqueue`](Self::enqueue).
+    pub async fn enqueue_at<DB: Database>(
+        &self,
+        transaction: &mut Transaction<'_, DB>,
+        due: impl Into<Due> + Send,
+        record: Record,
+    ) -> Result<Timestamp, Error> {
+        scheduled::insert::<DB>(&self.name, transaction, due.into(), record).await
+    }
+
+    /// Returns the timers that this outbox publishes, and that the [`Inbox`](crate::Inbox) of `subscription` delivers.
+    /// That inbox must use the same database, and read the log of this outbox's relay. Performs no I/O.
+    #[must_use]
+    pub fn timers(&self, subscription: impl Into<Arc<str>>) -> Timers {
+        Timers::new(Arc::clone(&self.name), subscription.into())
     }
 
     /// Creates a relay that publishes this outbox to `log`. [`Relay::outbox`] adds more outboxes to it.

@@ -8,7 +8,8 @@ use procession_core::{Headers, Record};
 ///
 /// The numbers start at 1 and follow commit order. They have no gaps, except where an operator has discarded a record.
 /// After [`prune`](crate::Outbox::prune), a key without a counter starts at a higher number, and that record also has the
-/// empty header `procession-outbox-first`.
+/// empty header `procession-outbox-first`. [Timers](crate::Timers) and [scheduled records](crate::Outbox::enqueue_at) have
+/// no number.
 pub const OUTBOX_SEQUENCE_HEADER: &str = "procession-outbox-sequence";
 
 /// Marks the record that started a counter above 1.

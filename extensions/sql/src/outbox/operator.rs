@@ -16,7 +16,7 @@ use crate::schema;
 use crate::session::Session;
 
 /// Counting stops here, so that a long backlog costs no more than this many rows.
-const COUNTED_MAX: i64 = 100_000;
+pub(super) const COUNTED_MAX: i64 = 100_000;
 
 /// The statistics of a queue are rarely current, so the plan is fixed. The timeout ends a statement whose caller has
 /// given up.
@@ -53,7 +53,8 @@ impl Outbox {
                 SELECT key_hash FROM procession_outbox_holds WHERE outbox = $1 ORDER BY id LIMIT 1000
             ) oldest) queues),
             (SELECT count(*) FROM procession_outbox_holds WHERE outbox = $1 AND action IS NULL),
-            (SELECT count(*) FROM procession_outbox_leases WHERE outbox = $1 AND expires_at_ms > " now ")");
+            (SELECT count(*) FROM procession_outbox_leases WHERE outbox = $1 AND expires_at_ms > " now "),
+            " now " - (SELECT due_at_ms FROM procession_timers WHERE outbox = $1 ORDER BY due_at_ms LIMIT 1)");
         let list = sql!("SELECT id, key, sequence, error, " now " - held_at_ms FROM procession_outbox_holds
             WHERE outbox = $1 AND action IS NULL AND key_hash = coalesce($3, key_hash) ORDER BY id LIMIT $2");
         let (name, hash) = (Param::Text(Some(self.name())), key.map(|it| key_hash(it.as_ref())));
@@ -69,6 +70,7 @@ impl Outbox {
                     backlog: counted.min(counted_max),
                     oldest_age: Duration::from_millis(number(1)?),
                     held_keys: number(2)?,
+                    timers_overdue_by: Duration::from_millis(number(4)?),
                 },
                 is_backlog_capped: counted > counted_max,
                 has_relay: number(3)? > 0,
@@ -105,7 +107,7 @@ impl Outbox {
 }
 
 /// Returns the rows of each statement.
-async fn transact<DB: Database>(
+pub(super) async fn transact<DB: Database>(
     pool: &Pool<DB>,
     statements: &[(&'static str, &[Param<'_>])],
 ) -> sqlx::Result<Vec<Vec<DB::Row>>> {

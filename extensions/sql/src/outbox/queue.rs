@@ -103,8 +103,12 @@ fn decode<DB: Database>(row: &DB::Row) -> sqlx::Result<Entry> {
     let timestamp = Some(Timestamp::from_millis(int_at::<DB>(row, 3)?));
     let (key, payload) = (GroupKey::from(copy(4)?.unwrap_or_default()), copy(6)?);
     let record = Headers::decode(copy(5)?.unwrap_or_default()).map(|headers| {
-        Record::from_parts(Some(key.clone()), payload, headers, timestamp)
-            .with_header(OUTBOX_SEQUENCE_HEADER, sequence.to_string())
+        let record = Record::from_parts(Some(key.clone()), payload, headers, timestamp);
+        match sequence {
+            // It was scheduled.
+            ..0 => record,
+            _ => record.with_header(OUTBOX_SEQUENCE_HEADER, sequence.to_string()),
+        }
     });
     Ok(Entry {
         id: int_at::<DB>(row, 0)?,

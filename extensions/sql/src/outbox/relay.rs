@@ -31,6 +31,12 @@ use crate::database::Database;
 /// to one record per acknowledgement; lower `linger.ms` (5 ms by default) to raise its rate. A key
 /// that has 1/32 of a full page is moved to a queue of its own, so that its backlog does not delay the other keys.
 ///
+/// # Timers
+/// Before each page, the relay moves the [timers](crate::Timers) and [scheduled records](crate::Outbox::enqueue_at) that
+/// are due into the outbox. They fill three quarters of a page, or an eighth while the outbox has a backlog, so neither
+/// kind of record keeps the other from flowing. A relay without the lease moves those that are a second late, because a
+/// relay of an earlier release moves none.
+///
 /// # Durability
 /// A row is deleted once its record has reached the level at which the log delivers: synced for a file log, and
 /// replicated for Kafka.
@@ -53,7 +59,8 @@ use crate::database::Database;
 ///
 /// # Metrics
 /// With the `metrics` feature, every relay reports the gauges `procession.outbox.backlog`, `.oldest_age` (seconds),
-/// `.held_keys` and `.relay_up`, and the counter `procession.outbox.published`. Their labels are `procession.outbox.name` and
+/// `.held_keys`, `.relay_up` and `procession.timers.overdue_by`, the counter `procession.outbox.published`, and the
+/// histogram `procession.timers.fire_lateness`. Their labels are `procession.outbox.name` and
 /// `messaging.destination.name`. The gauges are read every 2 s, or less often if that takes over 100 ms.
 #[must_use = "a relay does nothing until it is run"]
 pub struct Relay<DB: Database> {
@@ -93,8 +100,8 @@ impl<DB: Database> Relay<DB> {
         self
     }
 
-    /// Sets the pause after the outbox was found empty, which bounds the delay of a new record. The default is 50 ms,
-    /// and the range is 1 ms to a day.
+    /// Sets the pause after the outbox was found empty, which bounds the delay of a new record or a due timer. The
+    /// default is 50 ms, and the range is 1 ms to a day.
     pub fn poll_interval(mut self, interval: Duration) -> Self {
         self.settings.poll_interval = interval.clamp(Duration::from_millis(1), DAY);
         self
@@ -151,8 +158,8 @@ impl<DB: Database> Relay<DB> {
         Ok(total)
     }
 
-    /// Publishes until only the records of [held keys](crate::Outbox#refused-records) are left. If another relay has
-    /// the lease, it waits until that one has published them, or takes over.
+    /// Publishes until only the records of [held keys](crate::Outbox#refused-records) are left, and timers that are not
+    /// due. If another relay has the lease, it waits until that one has published them, or takes over.
     ///
     /// # Cancel safety
     /// As for [`run`](Self::run).

@@ -21,14 +21,18 @@ use crate::session::Session;
 /// Bounds the wait on a connection whose server has disappeared without closing it.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Joins the parts of a statement for `DB`. `now` is the database's time in milliseconds. `is_leader` is true while the
-/// lease has the epoch `$2`, and delays a takeover until the statement ends.
+/// Joins the parts of a statement for `DB`. `now` is the database's time in milliseconds, and `clock` is the same
+/// rounded down exactly. `is_leader` is true while the lease has the epoch `$2`, and delays a takeover until the
+/// statement ends.
 macro_rules! sql {
     (@postgres now) => { "(date_part('epoch', clock_timestamp()) * 1000)::BIGINT" };
     (@sqlite now) => { "CAST((julianday() - 2440587.5) * 86400000 AS INTEGER)" };
+    (@postgres clock) => { "floor(date_part('epoch', clock_timestamp()) * 1000)::BIGINT" };
+    (@sqlite clock) => { "CAST(round((julianday() - 2440587.5) * 86400000) AS INTEGER)" };
     (@postgres is_leader) => { "EXISTS (SELECT FROM procession_outbox_leases WHERE outbox = $1 AND epoch = $2 FOR SHARE)" };
     (@sqlite is_leader) => { "EXISTS (SELECT 1 FROM procession_outbox_leases WHERE outbox = $1 AND epoch = $2)" };
     (@$dialect:ident $text:literal) => { $text };
+    (@$dialect:ident ($text:expr)) => { $text };
     ($($part:tt)*) => {
         $crate::database::by_dialect::<DB>(concat!($(sql!(@postgres $part)),*), concat!($(sql!(@sqlite $part)),*))
     };

@@ -16,8 +16,9 @@ use super::metered::RelayMetrics;
 use super::publisher::{Context, Publisher};
 use super::queue::{self, Entry, MAIN};
 use super::round::{Receipts, Round};
+use super::scheduled::{self, Mover, Role};
 use super::statement::{Table, sleep, timeout};
-use super::status;
+use super::{status, timers};
 use crate::database::Database;
 
 const STANDBY_INTERVAL: Duration = Duration::from_millis(250);
@@ -101,6 +102,7 @@ struct Task<'a, DB: Database> {
 struct Term {
     epoch: i64,
     publisher: Publisher,
+    mover: Mover,
     /// Published rows that are not deleted yet.
     receipts: Vec<Receipts>,
     round_started: Instant,
@@ -115,8 +117,9 @@ struct Term {
 impl<DB: Database> Task<'_, DB> {
     async fn run(&self) -> Result<(), Error> {
         let mut result = self.retry(Error::is_retryable, || self.table.check_schema()).await;
+        let mut mover = Mover::new(STANDBY_INTERVAL);
         while result.is_ok() && !self.is_stopping() {
-            match self.lead_or_wait().await {
+            match self.lead_or_wait(&mut mover).await {
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(error) if is_survivable(&error) => self.back_off(&error).await,
@@ -133,16 +136,19 @@ impl<DB: Database> Task<'_, DB> {
     }
 
     /// Returns whether a drain is complete.
-    async fn lead_or_wait(&self) -> Result<bool, Error> {
+    async fn lead_or_wait(&self, mover: &mut Mover) -> Result<bool, Error> {
         let Some(epoch) = self.lease.acquire(&self.table).await? else {
             self.failures.store(0, Relaxed);
-            // In this order, because a released key's records may move from the main queue to its own.
+            // In this order, because records move from the scheduled ones to the main queue, and a released key's from
+            // there to its own.
             if self.settings.until_empty
+                && !scheduled::is_any_due(&self.table, Duration::ZERO).await?
                 && queue::is_empty(&self.table, MAIN).await?
                 && holds::released(&self.table, i64::MIN, 1).await?.is_empty()
             {
                 return Ok(true);
             }
+            self.move_due(mover, Role::Standby).await?;
             self.pause(STANDBY_INTERVAL).await;
             return Ok(false);
         };
@@ -161,6 +167,7 @@ impl<DB: Database> Task<'_, DB> {
         let mut term = Term {
             epoch,
             publisher,
+            mover: Mover::new(self.settings.poll_interval),
             receipts: Vec::new(),
             round_started: Instant::now(),
             idle_rounds: 0,
@@ -180,6 +187,7 @@ impl<DB: Database> Task<'_, DB> {
     async fn publish_rounds(&self, term: &mut Term) -> Result<bool, Error> {
         let mut ahead = None;
         while self.may_send() {
+            let has_moved = self.move_due(&mut term.mover, Role::Leader).await?;
             let page = match ahead {
                 Some(page) => page,
                 None => queue::page(&self.table, MAIN, 1, &[]).await?,
@@ -189,6 +197,10 @@ impl<DB: Database> Task<'_, DB> {
                 Round::plan(&self.table, at, page, is_paced, term.publisher.suspects()).await?;
             term.released_upto = round.released_upto;
             ahead = self.publish(term, &round).await?;
+            // The page was read ahead, before the move.
+            if round.is_idle && has_moved {
+                continue;
+            }
             if round.is_idle && self.settings.until_empty {
                 return Ok(true);
             }
@@ -209,12 +221,28 @@ impl<DB: Database> Task<'_, DB> {
         while round.is_idle && self.may_send() {
             self.pause(self.settings.poll_interval).await;
             if term.round_started.elapsed() >= self.dead_rows.page_interval(term.idle_rounds)
+                || self.move_due(&mut term.mover, Role::Leader).await?
                 || dead_rows::has_work(&self.table, &mut term.last_id).await?
             {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Returns whether records were due. A failure does not keep the other records from being published, except in a
+    /// drain, which must not end without them.
+    async fn move_due(&self, mover: &mut Mover, role: Role) -> Result<bool, Error> {
+        let lateness = match self.settings.until_empty {
+            true => scheduled::move_due(&self.table, role).await?,
+            false => mover.poll(&self.table, role).await.unwrap_or_else(|error| {
+                self.warn(&error);
+                Vec::new()
+            }),
+        };
+        #[cfg(feature = "metrics")]
+        self.metrics.record_lateness(&lateness);
+        Ok(!lateness.is_empty())
     }
 
     /// While the log stores a round, deletes the rows of the previous one and reads the next page. Returns that page
@@ -297,7 +325,7 @@ impl<DB: Database> Task<'_, DB> {
 
     /// Never returns. The publishing loop reports a database that fails.
     async fn report_status(&self) {
-        let mut reminded = None::<Instant>;
+        let (mut reminded, mut checked) = (None::<Instant>, None::<Instant>);
         loop {
             let started = Instant::now();
             let Ok(status) = status::read(&self.table).await else {
@@ -314,6 +342,17 @@ impl<DB: Database> Task<'_, DB> {
                     "keys held by a refused record: {}; see `Outbox::held` or the table procession_outbox_holds",
                     status.held_keys
                 )));
+            }
+            if status.timers_overdue_by >= REMIND_EVERY
+                && checked.is_none_or(|at| at.elapsed() >= REMIND_EVERY)
+            {
+                checked = Some(started);
+                if let Ok(Some(name)) = timers::without_inbox(&self.table).await {
+                    self.warn(&self.error(ErrorKind::NotFound).with_hint(format!(
+                        "timers are overdue, and no inbox has run their subscription {name:?} on this database; \
+                         start one, or correct the name in `Outbox::timers`"
+                    )));
+                }
             }
             // Counting a long backlog must not take much of the database's time.
             let interval = (started.elapsed() * 20).max(self.dead_rows.status_interval());

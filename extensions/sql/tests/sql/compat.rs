@@ -1,6 +1,7 @@
 //! Opens the tables that `tests/compat/generate/sql_fixture.rs`, in the repository root, filled with release 6162ec9.
 
 use std::sync::mpsc;
+use std::time::UNIX_EPOCH;
 
 use procession_core::{BoxError, EVENT_ID_HEADER, Record, Turn};
 use procession_memory::MemoryLog;
@@ -42,6 +43,18 @@ async fn check_contents<DB: Database>(pool: &Pool<DB>) {
     check_inbox(pool).await;
     check_outbox(pool).await;
     check_versions(pool).await;
+    check_timers(pool).await;
+}
+
+/// The key `a` has a counter from the release.
+async fn check_timers<DB: Database>(pool: &Pool<DB>) {
+    let (outbox, log) = (Outbox::new("orders"), MemoryLog::new(1));
+    let (timers, mut transaction) = (outbox.timers("billing"), pool.begin().await.unwrap());
+    timers.set(&mut transaction, "t", UNIX_EPOCH, Record::new("a", "")).await.unwrap();
+    transaction.commit().await.unwrap();
+    assert_eq!(outbox.relay(pool.clone(), log).drain().await.unwrap().published, 1);
+    let mut transaction = pool.begin().await.unwrap();
+    assert_eq!(outbox.enqueue(&mut transaction, Record::new("a", "a4")).await.unwrap(), 4);
 }
 
 async fn check_inbox<DB: Database>(pool: &Pool<DB>) {

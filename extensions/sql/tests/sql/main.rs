@@ -8,4 +8,5 @@ mod outbox;
 mod proxy;
 mod schema;
 mod support;
+mod timers;
 mod versions;

@@ -30,7 +30,9 @@ crate::on_each_database! {
         async fn an_addition_can_be_applied_again() {
             let db = test_db().await;
             migrate(&db.pool).await.unwrap();
-            sqlx::raw_sql(migrations::<Db>()[6].sql).execute(&db.pool).await.unwrap();
+            for migration in &migrations::<Db>()[6..] {
+                sqlx::raw_sql(migration.sql).execute(&db.pool).await.unwrap();
+            }
             let applied = sqlx::query(APPLIED).fetch_all(&db.pool).await.unwrap();
             assert_eq!(applied.len(), migrations::<Db>().len());
         }

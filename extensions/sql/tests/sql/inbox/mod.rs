@@ -5,7 +5,7 @@ mod classes;
 mod connections;
 mod faults;
 mod fencing;
-mod fixtures;
+pub(crate) mod fixtures;
 mod leases;
 mod maintenance;
 mod replays;

@@ -6,7 +6,7 @@ mod event_table;
 mod failures;
 mod holds;
 mod hot_keys;
-mod logs;
+pub(crate) mod logs;
 mod numbers;
 mod relays;
 mod schemas;

@@ -1,0 +1,6 @@
+//! Timers and scheduled records, on both databases.
+
+mod delivery;
+mod faults;
+mod firing;
+mod shop;
