@@ -33,6 +33,7 @@
 //! | Open a log | `FileLog`, `PostgresLog` or `KafkaLog`; `AnyLog` for any of them, by URL; `MemoryLog` in tests |
 //! | Send records | [`Producer`], [`Record`] |
 //! | Handle records | [`ConsumerBuilder`] lists every setting and its default |
+//! | Write to another log from a handler, exactly once | [`Turn::emit`], [`ConsumerBuilder::exactly_once`] |
 //! | Consume as a `Stream` | [`Deliveries`] |
 //! | Use typed payloads | [`Codec`], [`typed`], `Json` |
 //! | Retry, dead-letter, park or redrive | [`Failure`], [`Retry`], [`Policy`], [`Letters`] |
@@ -95,8 +96,8 @@ pub use any_log::{AnyLog, AnyLogOptions};
 pub use consumer::Json;
 #[doc(inline)]
 pub use consumer::{
-    Codec, Consumer, ConsumerBuilder, Deliveries, Delivery, Failure, Handle, Retry, Summary, Turn,
-    Warning,
+    Codec, Consumer, ConsumerBuilder, Deliveries, Delivery, Failure, Handle, Output, Retry,
+    Summary, Turn, Warning,
 };
 #[doc(inline)]
 pub use dead_letter::{Letters, Policy};
@@ -145,7 +146,7 @@ pub mod consumer {
         AbsentKey, BarrierWait, BoxError, Budget, CircuitBreaker, Class, Codec, Consumer,
         ConsumerBuilder, Deliveries, Delivery, Drain, Failure, GroupCondition, GroupCounts,
         GroupStatus, Handle, HeadRecord, Health, HealthProblem, MemberStatus, Order, OutOfRange,
-        PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status, Summary,
+        Output, PartitionStatus, RecordId, Retry, SCHEMA_HEADER, Stall, Start, Status, Summary,
         TenantCounts, TenantLimits, TenantState, TenantStatus, Turn, Typed, TypedBatch,
         UNKEYED_GROUP, Unfinished, Usage, Warning, typed, typed_batch, typed_blocking,
     };
@@ -233,6 +234,7 @@ pub mod backend {
         Stored, Subscription, Timer, Version, Want,
     };
     pub use procession_core::{Coordinator, LeaseMembership, Leaseholder, Renewal};
+    pub use procession_core::{Emitted, TransactionalStore};
     pub use procession_core::{Lease, LeaseEnd, RegisteredWorker, WorkerRegistry};
     #[cfg(feature = "memory")]
     pub use procession_memory::{MemoryLog, MemoryLogBuilder, MemoryStore};

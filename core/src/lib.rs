@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`Log`] | Store records |
 //! | [`OffsetStore`] | Store progress and epochs |
+//! | [`TransactionalStore`] | Commit progress and outputs together |
 //! | [`Membership`] | Assign partitions to consumers and deliver their records |
 //! | [`Coordinator`] | Store leases, from which [`LeaseMembership`] builds a membership |
 //! | [`GroupExecutor`] | Decide which records may run |
@@ -31,6 +32,7 @@ mod membership;
 mod metrics;
 mod observe;
 mod offsets;
+mod output;
 mod overflow;
 mod producer;
 mod resize;
@@ -80,6 +82,7 @@ pub use observe::{
 pub use offsets::{
     PartitionSeek, SeekRequest, SeekTo, SkipRequest, SkippedRecord, SubscriptionOffsets,
 };
+pub use output::{Emitted, Output, TransactionalStore};
 pub use producer::{IdentityBuilder, Producer, ProducerBuilder, SendError, Sending, SendingMany};
 pub use resize::{Barrier, Growth, Predecessor, Resize};
 pub use router::{Router, RouterId, SipRouter, router};

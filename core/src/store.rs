@@ -51,6 +51,24 @@ pub enum Committed {
     Fenced(Epoch),
     /// The progress may have been stored.
     Unknown(Error),
+    /// Neither the progress nor its outputs were stored. For a [`TransactionalStore`](crate::TransactionalStore).
+    Aborted(Error),
+    /// The same, because the outputs at these indexes, at least one, cannot be stored as they are.
+    Refused(Vec<(usize, Error)>),
+}
+
+impl Committed {
+    /// Why the commit has failed, unless it was fenced.
+    pub(crate) fn into_error(self) -> Option<Error> {
+        match self {
+            Self::Done | Self::Fenced(_) => None,
+            Self::Unknown(error) | Self::Aborted(error) => Some(error),
+            Self::Refused(refused) => Some(refused.into_iter().next().map_or_else(
+                || Error::new(ErrorKind::Unsupported, "commit progress and outputs"),
+                |(_, error)| error,
+            )),
+        }
+    }
 }
 
 /// Stores the epoch and progress of each subscription and partition.

@@ -69,6 +69,7 @@ impl fmt::Display for Explain {
                 write!(f, "delayed for another {left} ms")?;
             }
             GroupState::TenantLimit => f.write_str("waiting for the limits of its tenant")?,
+            GroupState::OutputsFull => f.write_str("waiting until outputs are sent")?,
             GroupState::Lingering { until } => {
                 let left = until.saturating_duration_since(now).as_millis();
                 write!(f, "waiting up to {left} ms to fill a batch")?;
@@ -160,6 +161,8 @@ pub enum GroupState {
         /// When it is due.
         until: Instant,
     },
+    /// Waiting because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget.
+    OutputsFull,
 }
 
 /// What a group waits for in another partition, after a [resize](crate::Log::resize).

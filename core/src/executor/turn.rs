@@ -4,11 +4,14 @@ use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
+use crate::failure::Failure;
 use crate::ids::FencingToken;
+use crate::output::{Emitter, Output, not_declared};
 use crate::types::{
     Claim, Epoch, GroupKey, Headers, KnownName, LogUuid, Offset, OneOrMany, OneOrManyIntoIter,
-    PartitionId, RecordId, Sequence, Stored,
+    PartitionId, Record, RecordId, Sequence, Stored,
 };
+use crate::{Error, ErrorKind};
 
 /// The unit of ordering: a group within a partition of a log. Keys are compared by their bytes,
 /// never by a hash. [`Order`](crate::Order) describes what a scope refers to in the other ordering
@@ -63,6 +66,8 @@ pub struct Turn {
     attempt: NonZeroU32,
     log: LogUuid,
     lease: Option<NonZeroU64>,
+    /// Set if the consumer has outputs.
+    emitter: Option<Arc<Emitter>>,
     records: OneOrMany<Stored>,
 }
 
@@ -82,7 +87,7 @@ impl Turn {
         attempt: NonZeroU32,
         records: OneOrMany<Stored>,
     ) -> Self {
-        Self { id, claim, attempt, log: LogUuid::from_u128(0), lease: None, records }
+        Self { id, claim, attempt, log: LogUuid::from_u128(0), lease: None, emitter: None, records }
     }
 
     /// Sets the log that [`record_id`](Self::record_id) names, which is zero in a new turn. The consumer
@@ -95,6 +100,10 @@ impl Turn {
     #[cfg_attr(not(procession_api), doc(hidden))]
     pub const fn set_lease(&mut self, serial: Option<NonZeroU64>) {
         self.lease = serial;
+    }
+
+    pub(crate) fn set_emitter(&mut self, emitter: Arc<Emitter>) {
+        self.emitter = Some(emitter);
     }
 
     /// Keeps only the head record. The others run again after the turn ends.
@@ -122,7 +131,7 @@ impl Turn {
             [one] => OneOrMany::One(record(one)),
             _ => OneOrMany::Many(positions.iter().map(record).collect()),
         };
-        Self { records, ..*self }
+        Self { records, emitter: self.emitter.clone(), ..*self }
     }
 
     /// The partition and group of the turn.
@@ -255,10 +264,62 @@ impl Turn {
         self.records.as_slice()
     }
 
+    /// Adds a record to those that are sent to `output` if this turn succeeds. It does not wait: the consumer sends the
+    /// record with its next commit, and progress does not pass this turn before the record is stored.
+    ///
+    /// The record gets the current time, the trace context and an [event id](crate::EVENT_ID_HEADER), unless it has its
+    /// own. The id depends on the subscription, the turn's record and the number of its earlier outputs, so it is the
+    /// same when the turn is repeated. A record without a key goes to the partition of the turn's key.
+    ///
+    /// In a batch, the output belongs to all records, and a repeat has the same id only if the batch is the same. If
+    /// only [part of the batch](Failure::after_first) succeeds, its records run again, one per turn. Prefer
+    /// [`emit_for`](Self::emit_for) there.
+    ///
+    /// # Ordering
+    /// The outputs of one source key are sent in the order of the calls.
+    ///
+    /// # Errors
+    /// A permanent failure, whose source is an [`Error`]. Nothing is added.
+    /// - [`TooLarge`](ErrorKind::TooLarge) if the record exceeds the log's limit, or the turn's outputs the
+    ///   [budget](crate::ConsumerBuilder::budget).
+    /// - [`Config`](ErrorKind::Config) if the consumer has not [declared](crate::ConsumerBuilder::output) the output,
+    ///   and in a worker process.
+    /// - [`Closed`](ErrorKind::Closed) if the turn has ended.
+    /// - The log's error, if it refused this output when the record last ran.
+    pub fn emit(&self, output: &Output, record: Record) -> Result<(), Failure> {
+        self.emit_of(self.records(), output, record)
+    }
+
+    /// Like [`emit`](Self::emit), for an output of `source`, which is one of the turn's [`records`](Self::records). It is
+    /// sent if that record succeeds, and has the same event id however the batches are cut.
+    ///
+    /// # Errors
+    /// Those of `emit`, and [`Config`](ErrorKind::Config) if `source` is not in this turn.
+    pub fn emit_for(
+        &self,
+        source: &Stored,
+        output: &Output,
+        record: Record,
+    ) -> Result<(), Failure> {
+        let Ok(at) = self.records().binary_search_by_key(&source.offset, |it| it.offset) else {
+            let error = Error::new(ErrorKind::Config, "emit an output").at_offset(source.offset);
+            return Err(Failure::permanent(
+                error.with_hint("the source record is not in this turn"),
+            ));
+        };
+        self.emit_of(&self.records()[at..=at], output, record)
+    }
+
+    fn emit_of(&self, sources: &[Stored], output: &Output, record: Record) -> Result<(), Failure> {
+        let origin = (self.log, self.partition().partition);
+        let emitter = self.emitter.as_ref().ok_or_else(|| not_declared(output));
+        emitter.and_then(|it| it.emit(origin, sources, output, record)).map_err(Failure::permanent)
+    }
+
     /// Splits the turn into one turn per record.
     pub(crate) fn singly(self) -> Singly {
-        let Self { id, claim, attempt, log, lease, records } = self;
-        Singly { id, claim, attempt, log, lease, records: records.into_iter() }
+        let Self { id, claim, attempt, log, lease, emitter, records } = self;
+        Singly { id, claim, attempt, log, lease, emitter, records: records.into_iter() }
     }
 }
 
@@ -270,6 +331,7 @@ pub(crate) struct Singly {
     attempt: NonZeroU32,
     log: LogUuid,
     lease: Option<NonZeroU64>,
+    emitter: Option<Arc<Emitter>>,
     records: OneOrManyIntoIter<Stored>,
 }
 
@@ -281,6 +343,7 @@ impl Iterator for Singly {
         // Only the head can have earlier attempts.
         let attempt = std::mem::replace(&mut self.attempt, NonZeroU32::MIN);
         let Self { id, claim, log, lease, .. } = *self;
-        Some(Turn { id, claim, attempt, log, lease, records: OneOrMany::One(record) })
+        let emitter = self.emitter.clone();
+        Some(Turn { id, claim, attempt, log, lease, emitter, records: OneOrMany::One(record) })
     }
 }

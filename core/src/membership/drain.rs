@@ -38,8 +38,8 @@ pub struct Drained {
     /// The claim that ends; `None` if there was none.
     pub claim: Option<Claim>,
     /// The progress, if part of it is uncommitted. Progress that needs the
-    /// [overflow log](crate::ConsumerBuilder::progress_overflow) is left out; only [`settle`](crate::Inlet::settle)
-    /// commits it.
+    /// [overflow log](crate::ConsumerBuilder::progress_overflow) or has [outputs](crate::ConsumerBuilder::output) is
+    /// left out; only [`settle`](crate::Inlet::settle) commits it.
     pub progress: Option<Progress>,
     /// The number of turns that could not be cancelled: handlers blocked inside a poll, and
     /// deliveries that the application holds. They become zombies when another member claims the

@@ -259,7 +259,8 @@ pub trait Inlet: Send + Sync {
 
     /// The progress of an owned partition, if part of it is uncommitted. The result stays valid
     /// after the partition is [lost](Event::Lost), until another member claims it. Progress that needs the
-    /// [overflow log](crate::ConsumerBuilder::progress_overflow) is left out.
+    /// [overflow log](crate::ConsumerBuilder::progress_overflow) is left out, and so is
+    /// progress that must be committed with [outputs](crate::ConsumerBuilder::output).
     fn finished(&self, partition: PartitionId) -> Option<(Claim, Progress)> {
         let _ = partition;
         None
@@ -267,7 +268,7 @@ pub trait Inlet: Send + Sync {
 
     /// Adds a source log to a consumer that was built with
     /// [`ConsumerBuilder::following`](crate::ConsumerBuilder::following). Returns the id under which to assign its
-    /// partitions, or `None` for a dead-letter, park or overflow log of the consumer, which must not be assigned.
+    /// partitions, or `None` for an output, dead-letter, park or overflow log of the consumer, which must not be assigned.
     ///
     /// Partitions without progress start at their first record. A log that was removed recently gets its old id.
     ///

@@ -72,7 +72,7 @@ impl Access {
                         "a member claimed the partition during the change; stop all members and repeat it",
                     ));
                 }
-                Committed::Unknown(error) => return Err(error),
+                failed => failed.into_error().map_or(Ok(()), Err)?,
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ mod copies;
 mod external;
 mod finish;
 mod following;
+mod outputs;
 mod overflow;
 mod pins;
 mod selection;
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::following::Following;
+use self::outputs::OpenTransactions;
 use crate::AbsentKey;
 use crate::consumer::config::{Announce, CircuitBreaker, Options, Policy, Retry, Start};
 use crate::consumer::report::Warning;
@@ -57,6 +59,7 @@ type OwnStore = (Arc<dyn OffsetStore>, Option<Announce>);
 /// | [`batch`](Self::batch) | One record per turn, no linger | |
 /// | [`group_interval`](Self::group_interval), [`turns_per_second`](Self::turns_per_second) | No limit | Turns wait |
 /// | [`out_of_range`](Self::out_of_range) | [`OutOfRange::Fail`] | The consumer stops with an error |
+/// | [`output`](Self::output) | None | Unsent outputs may use a quarter of the budget; turns then wait |
 /// | [`runtime`](Self::runtime) | None: runs inside the caller's future | |
 /// | [`workers`](Self::workers) | One per core, with a runtime | |
 #[must_use = "a consumer does nothing until it is run"]
@@ -74,6 +77,7 @@ pub struct ConsumerBuilder {
     executor: Option<Box<dyn GroupExecutor>>,
     progress_overflow: Option<Arc<dyn Log>>,
     following: Option<Following>,
+    transactions: Option<OpenTransactions>,
     pub(super) options: Options,
 }
 
@@ -98,6 +102,7 @@ impl ConsumerBuilder {
         Self {
             subscription,
             following: None,
+            transactions: None,
             holds_retention: store.is_durable(),
             store: Arc::new(store),
             has_own_store: false,
@@ -145,6 +150,7 @@ impl ConsumerBuilder {
     pub fn store(mut self, store: impl OffsetStore + 'static) -> Self {
         let replaced = std::mem::replace(&mut self.store, Arc::new(store));
         self.holds_retention = true;
+        self.transactions = None;
         if std::mem::take(&mut self.has_own_store) {
             self.own_stores.push((self.subscription.logs[0].info().uuid, (replaced, None)));
         }

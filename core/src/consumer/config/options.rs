@@ -15,6 +15,7 @@ use crate::log::Log;
 use crate::membership::name::NAME_BYTES_MAX;
 use crate::membership::{OutOfRange, Subscription};
 use crate::observe::Observing;
+use crate::output::TransactionalStore;
 use crate::overflow::Overflow;
 use crate::runtime::{BoxFuture, Runtime};
 use crate::store::Fence;
@@ -87,6 +88,12 @@ pub(crate) struct Options {
     pub(crate) tenant_overrides: HashMap<GroupKey, TenantLimits>,
     pub(crate) filter: Option<Filter>,
     pub(crate) keeps_newest: bool,
+    pub(crate) outputs: Vec<Arc<dyn Log>>,
+    /// The part of the budget that the build has moved from records to outputs.
+    pub(crate) outputs_budget: Budget,
+    pub(crate) exactly_once: bool,
+    /// Set at the build, under `exactly_once`.
+    pub(crate) transactions: Option<Arc<dyn TransactionalStore>>,
     pub(crate) has_inbox: bool,
     pub(crate) forget: Option<Forget>,
     /// One for each further log whose store has a copy of the progress.
@@ -142,6 +149,10 @@ impl Default for Options {
             tenant_overrides: HashMap::new(),
             filter: None,
             keeps_newest: false,
+            outputs: Vec::new(),
+            outputs_budget: Budget::default(),
+            exactly_once: false,
+            transactions: None,
             has_inbox: false,
             forget: None,
             guest_of: Vec::new(),
@@ -216,11 +227,21 @@ impl Options {
         self.progress_overflow.as_ref().is_some_and(|overflow| !overflow.fits(progress))
     }
 
-    /// Whether `log` is a dead-letter, park or overflow log of this consumer, or has replaced one under its name.
+    /// Whether `log` is an output, dead-letter, park or overflow log of this consumer, or has replaced one under its name.
     pub(crate) fn writes_to(&self, log: &dyn Log) -> bool {
         // The identity without a topic id is the same for all topics of one name.
         let name = |log: &dyn Log| log.former_uuid().unwrap_or_else(|| log.info().uuid);
-        self.policies.logs().iter().chain(&self.overflow_log).any(|own| name(&**own) == name(log))
+        let own = self.policies.logs();
+        own.iter()
+            .chain(&self.overflow_log)
+            .chain(&self.outputs)
+            .any(|own| name(&**own) == name(log))
+    }
+
+    /// The logs that commits may write: the outputs, then the dead-letter logs. None without outputs.
+    pub(crate) fn output_logs(&self) -> Vec<Arc<dyn Log>> {
+        let letters = self.policies.logs().into_iter().filter(|_| !self.outputs.is_empty());
+        self.outputs.iter().cloned().chain(letters).collect()
     }
 
     /// Whether any option is set that only the default executor supports.

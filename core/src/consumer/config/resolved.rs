@@ -20,6 +20,9 @@ pub(crate) struct Config {
     pub(crate) options: Options,
     /// The logs of all policies. [`Action::Divert`] holds an index into this list.
     pub(crate) dead_letter_logs: Vec<Arc<dyn Log>>,
+    /// [`Emitted::log`](crate::Emitted::log) is an index into this list.
+    pub(crate) output_logs: Vec<Arc<dyn Log>>,
+    pub(crate) output_names: Vec<String>,
     /// Whether a setting needs a look at each turn before it starts.
     pub(crate) checks_turns: bool,
     logs: SourceLogs,
@@ -62,7 +65,17 @@ impl Config {
             || options.filter.is_some()
             || options.keeps_newest
             || options.delay.is_some();
-        Self { subscription, options, dead_letter_logs, checks_turns, logs }
+        let output_logs = options.output_logs();
+        let output_names = options.outputs.iter().map(|log| log.info().name.clone()).collect();
+        Self {
+            subscription,
+            options,
+            dead_letter_logs,
+            output_logs,
+            output_names,
+            checks_turns,
+            logs,
+        }
     }
 
     /// The name of this member.

@@ -113,7 +113,7 @@ pub(super) async fn claim(
         if let Some(plain) = progress.with_real_epochs() {
             may_be_outdated |= !is_outdated && plain.isolated().is_some();
             progress = match is_outdated {
-                true => cursors::discard(&engine, partition, &plain, overflowed::OUTDATED),
+                true => cursors::discard(&engine, partition, &plain, overflowed::OUTDATED)?,
                 false => plain,
             };
         }
@@ -138,7 +138,7 @@ pub(super) async fn claim(
                     // Such a letter does not imply that the earlier records of a present group are finished.
                     if diverted.clone().any(|it| it.is_foreign) && progress.isolated().is_some() {
                         let why = "a consumer with another `ordering_key` has run since";
-                        progress = cursors::discard(&engine, partition, &progress, why);
+                        progress = cursors::discard(&engine, partition, &progress, why)?;
                     }
                     let records = diverted.map(|it| (it.stored.offset, it.stored.key()));
                     progress = progress.and_records(records, config.options.tenant.as_ref());

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 
-use super::overflow;
 use super::wait::{changed_before, report_if_slow};
+use super::{outputs, overflow};
 use crate::consumer::attempt::error_chain;
 use crate::consumer::engine::Engine;
 use crate::consumer::observe::{asking, observe};
 use crate::consumer::report::Warning;
-use crate::consumer::state::{CommitDue, Snapshot};
+use crate::consumer::state::{CommitDue, Snapshot, Unsent};
 use crate::observe::CommitEnd;
 use crate::runtime::later;
 use crate::signal::Seen;
@@ -54,7 +54,9 @@ pub(super) async fn commit_loop(engine: &Arc<Engine>) -> Infallible {
 
 /// Commits everything that is finished now, after the commit in flight.
 pub(crate) async fn commit(engine: &Arc<Engine>) -> Result<(), Error> {
-    let start = |snapshots, urgent| run(Arc::clone(engine), snapshots, urgent).boxed().shared();
+    let start = |snapshots, unsent, urgent| {
+        run(Arc::clone(engine), snapshots, unsent, urgent).boxed().shared()
+    };
     let mut has_waited = false;
     while let Some((commit, is_new)) =
         engine.update(|state, effects| state.begin_commit(start, effects))
@@ -68,7 +70,12 @@ pub(crate) async fn commit(engine: &Arc<Engine>) -> Result<(), Error> {
     Ok(())
 }
 
-async fn run(engine: Arc<Engine>, snapshots: Vec<Snapshot>, urgent: bool) -> Result<(), Error> {
+async fn run(
+    engine: Arc<Engine>,
+    snapshots: Vec<Snapshot>,
+    unsent: Vec<Unsent>,
+    urgent: bool,
+) -> Result<(), Error> {
     let now = engine.runtime.now();
     engine.locked(|state| state.commits().note_request(now));
     let report_slow = |error| {
@@ -76,7 +83,8 @@ async fn run(engine: Arc<Engine>, snapshots: Vec<Snapshot>, urgent: bool) -> Res
             engine.warn(&Warning::CommitFailed { error });
         }
     };
-    let result = report_if_slow(&engine, pin!(store(&engine, &snapshots)), report_slow).await;
+    let result =
+        report_if_slow(&engine, pin!(store_all(&engine, snapshots, &unsent)), report_slow).await;
     #[cfg(feature = "metrics")]
     {
         let (took, error) = (
@@ -103,19 +111,41 @@ async fn run(engine: Arc<Engine>, snapshots: Vec<Snapshot>, urgent: bool) -> Res
     result
 }
 
+/// Progress is stored with its outputs, or after them.
+async fn store_all(
+    engine: &Engine,
+    mut snapshots: Vec<Snapshot>,
+    unsent: &[Unsent],
+) -> Result<(), Error> {
+    if unsent.is_empty() || engine.options().exactly_once {
+        return store(engine, &snapshots, unsent).await;
+    }
+    let sent = outputs::send(engine, unsent, &mut snapshots).await;
+    if !snapshots.is_empty() {
+        store(engine, &snapshots, &[]).await?;
+    }
+    sent
+}
+
 /// Only the snapshots that the store acknowledges count as committed.
-async fn store(engine: &Engine, snapshots: &[Snapshot]) -> Result<(), Error> {
+async fn store(engine: &Engine, snapshots: &[Snapshot], unsent: &[Unsent]) -> Result<(), Error> {
     let config = &engine.config;
     let batch: Vec<_> = snapshots
         .iter()
-        .map(|Snapshot { claim, key, progress }| Commit { key, epoch: claim.epoch, progress })
+        .map(|Snapshot { claim, key, progress, .. }| Commit { key, epoch: claim.epoch, progress })
         .collect();
     let asked = asking(config);
-    let results = overflow::commit(engine, &batch).await;
+    let outputs_of =
+        |claim| unsent.iter().find(|it| it.claim == claim).map_or(&[][..], |it| &it.records);
+    let outputs: Vec<_> = snapshots.iter().map(|snapshot| outputs_of(snapshot.claim)).collect();
+    let transaction = config.options.transactions.as_deref().map(|store| (store, &outputs[..]));
+    let results = overflow::commit_in(engine, &batch, transaction).await;
     for (index, snapshot) in snapshots.iter().enumerate() {
         let end = match results.as_ref().ok().and_then(|results| results.get(index)) {
             Some(Committed::Done) => CommitEnd::Done,
-            Some(Committed::Fenced(_)) => CommitEnd::Refused,
+            Some(Committed::Fenced(_) | Committed::Aborted(_) | Committed::Refused(_)) => {
+                CommitEnd::Refused
+            }
             Some(Committed::Unknown(_)) | None => CommitEnd::Unknown,
         };
         observe(config, snapshot.claim, |events| events.committed(&snapshot.progress, end, asked));
@@ -130,16 +160,31 @@ async fn store(engine: &Engine, snapshots: &[Snapshot]) -> Result<(), Error> {
         return Err(config.error(ErrorKind::Unsupported).with_hint(hint));
     }
     let mut failure = None;
-    for (snapshot, result) in snapshots.iter().zip(results) {
+    for ((snapshot, result), emitted) in snapshots.iter().zip(results).zip(&outputs) {
         match result {
             Committed::Done => {
                 let limit = config.options.progress_bytes_max;
                 let bytes = limit.map_or(0, |_| snapshot.progress.to_bytes().len());
                 let now = engine.runtime.now();
-                engine.update(|state, effects| state.committed(snapshot, bytes, now, effects));
+                engine.update(|state, effects| {
+                    state.outputs_stored(snapshot.claim, |at| at < emitted.len(), effects);
+                    state.committed(snapshot, bytes, now, effects);
+                });
             }
             Committed::Unknown(error) => {
+                // Only a new claim tells whether the outputs were stored, and keeps them from being stored later.
+                if config.options.exactly_once {
+                    outputs::reclaim(engine, snapshot.claim, &error, Vec::new());
+                }
                 failure = Some(config.in_partition(error, snapshot.claim.partition));
+            }
+            Committed::Refused(refused) if !refused.is_empty() => {
+                let cause = refused[0].1.clone();
+                outputs::reclaim(engine, snapshot.claim, &cause, refused);
+            }
+            Committed::Aborted(_) | Committed::Refused(_) => {
+                failure =
+                    result.into_error().map(|it| config.in_partition(it, snapshot.claim.partition));
             }
             Committed::Fenced(epoch) => failure = fenced(engine, snapshot.claim, epoch).or(failure),
         }

@@ -14,6 +14,7 @@ mod inlet;
 mod inspect;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod outputs;
 mod overflow;
 mod reload;
 mod seek;

@@ -8,6 +8,7 @@ use futures::future::{Either, join_all, select};
 
 use super::wait::sleep;
 use crate::consumer::engine::Engine;
+use crate::output::{Emitted, TransactionalStore};
 use crate::overflow::Overflow;
 use crate::runtime::BoxFuture;
 use crate::store::{Commit, Committed, Key};
@@ -19,8 +20,20 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
 /// Like `OffsetStore::commit`. A partition whose overflow cannot be written does not hold back the others.
 pub(super) async fn commit(engine: &Engine, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
+    commit_in(engine, batch, None).await
+}
+
+/// A store that takes outputs, with those of each commit.
+type Transaction<'a> = (&'a dyn TransactionalStore, &'a [&'a [Emitted]]);
+
+/// Like [`commit`], in a transaction if there is one.
+pub(super) async fn commit_in(
+    engine: &Engine,
+    batch: &[Commit<'_>],
+    transaction: Option<Transaction<'_>>,
+) -> Result<Vec<Committed>, Error> {
     let Some(overflow) = &engine.options().progress_overflow else {
-        return engine.store.commit(batch).await;
+        return store(engine, batch, transaction).await;
     };
     let now = engine.runtime.now();
     let writes = batch.iter().map(|it| overflow.write(it.key, it.progress, now).boxed());
@@ -30,14 +43,29 @@ pub(super) async fn commit(engine: &Engine, batch: &[Commit<'_>]) -> Result<Vec<
         Some(Commit { progress, ..*commit })
     });
     let durable: Vec<_> = durable.collect();
+    let outputs = transaction.map_or(&[][..], |(_, outputs)| outputs).iter().zip(&written);
+    let outputs: Vec<_> = outputs.filter(|(_, it)| it.is_ok()).map(|(it, _)| *it).collect();
+    let transaction = transaction.map(|(store, _)| (store, &outputs[..]));
     let results =
-        if durable.is_empty() { Vec::new() } else { engine.store.commit(&durable).await? };
+        if durable.is_empty() { Vec::new() } else { store(engine, &durable, transaction).await? };
     let mut results = results.into_iter();
     let all = written.into_iter().filter_map(|written| match written {
         Ok(_) => results.next(),
+        Err(error) if transaction.is_some() => Some(Committed::Aborted(error)),
         Err(error) => Some(Committed::Unknown(error)),
     });
     Ok(all.collect())
+}
+
+async fn store(
+    engine: &Engine,
+    batch: &[Commit<'_>],
+    transaction: Option<Transaction<'_>>,
+) -> Result<Vec<Committed>, Error> {
+    match transaction {
+        Some((store, outputs)) => Ok(store.commit_with(batch, outputs).await),
+        None => engine.store.commit(batch).await,
+    }
 }
 
 /// Like `OffsetStore::read`. If the overflow is lost, the result covers fewer records.

@@ -73,6 +73,7 @@ impl<'a> WarningFields<'a> {
             Warning::PartitionsUnread { .. } => plain("partitions_unread"),
             Warning::NothingAssigned => plain("nothing_assigned"),
             Warning::CommitFailed { .. } => plain("commit_failed"),
+            Warning::OutputsDiscarded { .. } => plain("outputs_discarded"),
             Warning::ProgressFull { .. } => plain("progress_full"),
             Warning::HeldBack { .. } => plain("held_back"),
             Warning::LettersRefused { .. } => plain("letters_refused"),

@@ -39,6 +39,8 @@ pub struct Summary {
     pub records_parked: u64,
     /// Records that were redriven successfully from a dead-letter or park log.
     pub records_redriven: u64,
+    /// [Outputs](crate::Turn::emit) that were stored.
+    pub outputs_sent: u64,
     /// Groups that a failed record has [blocked](crate::Policy::Block). It includes those that
     /// [`until_end`](crate::ConsumerBuilder::until_end) left waiting at a barrier, once for each partition in which
     /// they wait.

@@ -106,6 +106,15 @@ pub enum Warning {
         /// The reason.
         why: &'static str,
     },
+    /// A log has refused an [output](crate::Turn::emit), or the outcome of a transaction is unknown. The consumer has
+    /// dropped the partition's unsent outputs, and its uncommitted records run again.
+    #[non_exhaustive]
+    OutputsDiscarded {
+        /// The source partition.
+        partition: PartitionId,
+        /// The error, with its sources.
+        error: String,
+    },
     /// The backlog of isolated groups cannot be read. The read is retried. Reported again only after a read has
     /// succeeded.
     #[non_exhaustive]
@@ -457,6 +466,7 @@ impl Warning {
             | Self::TenantRejoined { partition, .. }
             | Self::IsolationFull { partition, .. }
             | Self::IsolationDiscarded { partition, .. }
+            | Self::OutputsDiscarded { partition, .. }
             | Self::RetentionNear { partition, .. }
             | Self::ProgressFull { partition, .. }
             | Self::DeadLettersLost { partition, .. }
@@ -614,6 +624,10 @@ impl fmt::Display for Warning {
                 f,
                 "partition {partition}: delivering every record from offset {next} again: the cursors of \
                  isolated keys cannot be used, because {why}"
+            ),
+            Self::OutputsDiscarded { partition, error } => write!(
+                f,
+                "partition {partition}: dropping its unsent outputs, and running its uncommitted records again: {error}"
             ),
             Self::CatchUpWaits { log, error } => write!(
                 f,

@@ -23,6 +23,7 @@ const STATES = {
   circuit_open: ["Circuit open", "warn", "It waits for the circuit breaker of the consumer or of its tenant. Fix the dependency; it then continues by itself."],
   at_barrier: ["At a barrier", "warn", "Its key moved to this partition in a resize, and its earlier records in another partition are unfinished or parked. It continues by itself when they are done."],
   blocked: ["Blocked", "bad", "Its first record failed, and its newer records wait. Fix the cause, then release it to retry that record."],
+  outputs_full: ["Outputs full", "warn", "Unsent outputs fill their part of the budget, so no turn starts. If this lasts, check the output logs."],
   parked: ["Parked", "bad", "A record failed, and the newer records of this key are parked behind it. Fix the cause, then redrive to run them in order."],
   cascading: ["Cascading", "bad", "A record failed, and the newer records of this key follow it to the dead-letter log. Fix the cause, then redrive to run them in order."],
   dead: ["Dead letters", "warn", "Its failed records are in the dead-letter log, and its newer records run. Fix the cause, then redrive."],

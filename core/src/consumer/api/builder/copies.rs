@@ -167,8 +167,7 @@ async fn put(
 ) -> Result<(), Error> {
     match store.commit(&[Commit { key, epoch, progress }]).await?.pop() {
         Some(Committed::Done) => Ok(()),
-        Some(Committed::Unknown(error)) => Err(error),
-        Some(Committed::Fenced(_)) | None => Err(interrupted(key)),
+        failed => Err(failed.and_then(Committed::into_error).unwrap_or_else(|| interrupted(key))),
     }
 }
 

@@ -50,10 +50,12 @@ impl ConsumerBuilder {
         }
         let bytes_max = self.options.progress_bytes_max;
         self.options.progress_bytes_max = bytes_max.filter(|max| *max < usize::MAX);
+        self.check_outputs()?;
         self.resolve_overflow()?;
         if self.executor.is_none() {
             self.options.budget = limit_records(self.options.budget);
         }
+        self.divide_budget();
         if self.executor.is_some() || self.options.order != Order::PerGroup {
             self.options.isolated_groups_max = 0;
         }
@@ -67,6 +69,7 @@ impl ConsumerBuilder {
                  executor; use `Order::PerGroup` or `Policy::DeadLetter`",
             ));
         }
+        let given = Arc::clone(&self.store);
         if self.has_own_store && !self.own_stores.is_empty() {
             let own = std::mem::take(&mut self.own_stores);
             self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
@@ -81,6 +84,7 @@ impl ConsumerBuilder {
                 bytes_max,
             );
         }
+        self.open_transactions(&given)?;
         let Self { mut subscription, store, membership, mut options, .. } = self;
         let member = options.member_name.get_or_insert_with(|| default_name(&subscription.name));
         subscription.member = Arc::clone(member);

@@ -32,14 +32,14 @@ pub(super) async fn check(
     wanted: impl Fn() -> bool + Sync,
 ) -> Result<(Progress, Option<KeyHistory>), Error> {
     let (options, digest) = (engine.options(), progress.key_digest());
-    let mut progress = check_settings(engine, partition, &progress.with_key_digest(None));
+    let mut progress = check_settings(engine, partition, &progress.with_key_digest(None))?;
     if let Some(isolated) = progress.isolated().filter(|_| options.checks_keys()) {
         let digest = digest.filter(|digest| reaches_end(digest, &progress, &isolated));
         let waits = |error| Warning::ClaimWaits { partition, error };
         let verify = || verify(engine, partition, (&progress, &isolated), digest, &wanted).boxed();
         match retry(engine, &wanted, waits, verify).await? {
             Ok(keys) => return Ok((progress, Some(keys))),
-            Err(why) => progress = discard(engine, partition, &progress, why),
+            Err(why) => progress = discard(engine, partition, &progress, why)?,
         }
     }
     Ok((progress, None))
@@ -64,19 +64,31 @@ pub(super) async fn extend(
     retry(engine, &wanted, waits, || read().boxed()).await
 }
 
+/// Returns the progress from which the records repeat. Fails if that would commit their outputs again.
 pub(super) fn discard(
     engine: &Engine,
     partition: PartitionId,
     progress: &Progress,
     why: &'static str,
-) -> Progress {
+) -> Result<Progress, Error> {
+    if engine.options().exactly_once {
+        let error = engine.config.error(ErrorKind::Mismatch).in_partition(partition);
+        return Err(error.at_offset(progress.next).with_hint(format!(
+            "the cursors of isolated keys cannot be used, because {why}; continuing would repeat outputs; restore \
+             the previous settings, or accept the repeats with a seek to this offset"
+        )));
+    }
     engine.warn(&Warning::IsolationDiscarded { partition, next: progress.next, why });
-    progress.for_repeat()
+    Ok(progress.for_repeat())
 }
 
-fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) -> Progress {
+fn check_settings(
+    engine: &Engine,
+    partition: PartitionId,
+    progress: &Progress,
+) -> Result<Progress, Error> {
     // A writer that does not know the cursors has made them void, and has repeated the records.
-    let Some(isolated) = progress.isolated() else { return progress.without_cursors() };
+    let Some(isolated) = progress.isolated() else { return Ok(progress.without_cursors()) };
     let options = engine.options();
     let why = if options.isolated_groups_max == 0 {
         "this consumer's order, executor or `isolated_groups_max` does not allow isolation"
@@ -88,7 +100,7 @@ fn check_settings(engine: &Engine, partition: PartitionId, progress: &Progress) 
     }) {
         "they were written under a higher size limit of the progress"
     } else {
-        return progress.clone();
+        return Ok(progress.clone());
     };
     discard(engine, partition, progress, why)
 }

@@ -38,5 +38,5 @@ pub(super) async fn restore(
             None => "the overflow log no longer has them; check its retention",
         }
     };
-    Ok(discard(engine, partition, &stored, why))
+    discard(engine, partition, &stored, why)
 }

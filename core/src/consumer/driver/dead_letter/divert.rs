@@ -24,6 +24,7 @@ pub(super) async fn divert_loop(engine: &Engine) {
 
 async fn write_batch(engine: &Engine, writes: Vec<DivertWrite>) {
     let log = &*engine.config.dead_letter_logs[writes[0].target.log];
+    let writes = after_outputs(engine, writes).await;
     let writes = resolve_in_doubt(engine, log, writes).await;
     let Some(first) = writes.first() else { return };
     let time = Timestamp::from(engine.runtime.wall());
@@ -58,6 +59,24 @@ async fn write_batch(engine: &Engine, writes: Vec<DivertWrite>) {
         }
         finish(engine, write, result).await;
     }
+}
+
+/// Waits until the outputs of earlier records are stored, because the next owner takes a dead letter as proof that its
+/// predecessors are finished. Returns the writes whose claim has outlasted that.
+async fn after_outputs(engine: &Engine, mut writes: Vec<DivertWrite>) -> Vec<DivertWrite> {
+    if engine.options().outputs.is_empty() {
+        return writes;
+    }
+    let marks: Vec<_> = engine.update(|state, effects| {
+        let partitions = writes.iter().map(|write| write.turn.partition());
+        partitions.filter_map(|it| Some((it, state.flush_outputs(it, effects)?))).collect()
+    });
+    for (partition, mark) in marks {
+        let has_flushed = || engine.locked(|state| state.has_flushed(partition, mark));
+        until(engine, || has_flushed().then_some(())).await;
+    }
+    engine.locked(|state| writes.retain(|write| state.assignment().owns(write.turn.claim())));
+    writes
 }
 
 /// Finishes the writes that an earlier attempt has stored, and returns the others.

@@ -169,7 +169,7 @@ async fn skip_trimmed(engine: &Engine, job: &RedriveJob) -> Result<Offset, Error
 /// Stores the results of redrives, with one write at a time per index.
 pub(super) async fn control_record_loop(engine: &Engine) {
     run_jobs(engine, |jobs, _| {
-        for write in engine.locked(|state| state.dead_letters().take_control_writes(false)) {
+        for write in engine.update(|state, effects| state.take_control_writes(false, effects)) {
             jobs.push(async move {
                 let (log, claim) = (write.log, write.claim);
                 if !store(engine, write).await {
@@ -185,9 +185,9 @@ pub(super) async fn control_record_loop(engine: &Engine) {
     .await;
 }
 
-/// Stores all remaining results. An owner does this last, before it releases partitions.
+/// Stores all remaining results. An owner does this last, before it commits and releases partitions.
 pub(crate) async fn flush_control_records(engine: &Engine) {
-    let writes = engine.locked(|state| state.dead_letters().take_control_writes(true));
+    let writes = engine.update(|state, effects| state.take_control_writes(true, effects));
     join_all(writes.into_iter().map(|write| store(engine, write))).await;
 }
 

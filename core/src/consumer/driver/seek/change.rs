@@ -197,7 +197,8 @@ async fn store(engine: &Engine, claims: Vec<Claimed>, is_first: bool) -> Vec<Cla
             Committed::Fenced(_) if is_first => claimed.target.refuse(NotMoved::Rebalancing, None),
             // The new owner may have got the result of an earlier attempt.
             Committed::Fenced(_) => {}
-            Committed::Unknown(error) => {
+            failed => {
+                let Some(error) = failed.into_error() else { continue };
                 claimed.target.refuse(NotMoved::Unknown, Some(&error));
                 again.extend(error.is_transient().then_some(claimed));
             }

@@ -42,6 +42,8 @@ pub struct GroupStatus {
     pub records: u64,
     /// Its records in dead-letter and park logs that have not been redriven or discarded.
     pub dead_letters: u64,
+    /// The [outputs](crate::Turn::emit) of its finished records that are not stored yet.
+    pub outputs_unsent: u64,
     /// Whether it is [isolated](crate::ConsumerBuilder::isolated_groups_max), and may have more records in the log.
     pub isolated: bool,
     /// Whether its key is [paused](crate::Handle::pause_group). A turn that has started still runs.
@@ -120,6 +122,8 @@ pub enum GroupCondition {
     TenantLimit,
     /// Its first unfinished record is not due yet; see [`delay_by`](crate::ConsumerBuilder::delay_by).
     Delayed,
+    /// It waits because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget.
+    OutputsFull,
 }
 
 impl GroupStatus {
@@ -138,6 +142,7 @@ impl GroupStatus {
             last_error: None,
             records: 0,
             dead_letters: 0,
+            outputs_unsent: 0,
             isolated: false,
             key_paused: false,
             records_per_second: None,
@@ -175,6 +180,7 @@ impl From<GroupState> for GroupCondition {
             GroupState::Postponed { .. } => Self::Postponed,
             GroupState::Delayed { .. } => Self::Delayed,
             GroupState::TenantLimit => Self::TenantLimit,
+            GroupState::OutputsFull => Self::OutputsFull,
             GroupState::Paused => Self::Paused,
             GroupState::CircuitOpen => Self::CircuitOpen,
         }
@@ -197,6 +203,7 @@ impl fmt::Display for GroupCondition {
             Self::Postponed => "postponed",
             Self::Delayed => "delayed",
             Self::TenantLimit => "waiting for the limits of its tenant",
+            Self::OutputsFull => "waiting until outputs are sent",
             Self::Paused => "paused",
             Self::CircuitOpen => "waiting for the circuit breaker",
             Self::Blocked => "blocked",
@@ -232,7 +239,11 @@ impl fmt::Display for GroupStatus {
         if let Some(head) = &self.head {
             write!(f, " at offset {}", head.offset)?;
         }
-        for (count, what) in [(self.records, "unfinished"), (self.dead_letters, "to redrive")] {
+        for (count, what) in [
+            (self.records, "unfinished"),
+            (self.dead_letters, "to redrive"),
+            (self.outputs_unsent, "to send"),
+        ] {
             if count > 0 {
                 write!(f, ", {count} {what}")?;
             }

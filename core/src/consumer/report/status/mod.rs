@@ -29,6 +29,10 @@ pub struct Status {
     pub subscription: String,
     /// The [name](crate::ConsumerBuilder::member_name) of this member.
     pub member: String,
+    /// The names of its [outputs](crate::ConsumerBuilder::output).
+    pub outputs: Vec<String>,
+    /// Whether it commits outputs [exactly once](crate::ConsumerBuilder::exactly_once).
+    pub exactly_once: bool,
     /// Liveness and readiness.
     pub health: Health,
     /// The [delay](crate::ConsumerBuilder::delay_by) of every record, if there is one.
@@ -81,7 +85,7 @@ pub struct Usage {
     pub turns: usize,
     /// The current [`concurrency`](crate::ConsumerBuilder::concurrency).
     pub turns_max: usize,
-    /// Unfinished records in memory.
+    /// Unfinished records and unsent outputs in memory.
     pub records: u64,
     /// The records of the [`budget`](crate::ConsumerBuilder::budget).
     pub records_max: u64,
@@ -157,6 +161,8 @@ pub struct PartitionStatus {
     pub at_barrier: usize,
     /// Its dead letters and parked records that have not been redriven or discarded.
     pub dead_letters: u64,
+    /// The [outputs](crate::Turn::emit) of its finished records that are not stored yet.
+    pub outputs_unsent: u64,
     /// Why it is not read further. A partition whose groups all run is often at its budget, which is normal.
     pub stall: Option<Stall>,
     /// Whether it is [blocked](HealthProblem::PartitionsBlocked) by groups that cannot be isolated.

@@ -357,6 +357,13 @@ impl<T> CrashGuard<T> {
         }
     }
 
+    /// Makes the next snapshot return progress even if nothing has changed.
+    pub(super) fn require_snapshot(&mut self, claim: Claim) {
+        if let Some(guarded) = find(&mut self.claims, claim) {
+            guarded.awaited = guarded.made + 1;
+        }
+    }
+
     /// The progress to commit: `new` or the durable one, with the marks that turns wait for. `drained`: the
     /// claim has no open turns and starts no more.
     pub(super) fn snapshot(

@@ -9,6 +9,7 @@ use super::State;
 use crate::Error;
 use crate::consumer::state::commit::CommitDue;
 use crate::consumer::state::effects::Effects;
+use crate::consumer::state::outputs::Unsent;
 use crate::executor::Revoke;
 use crate::runtime::BoxFuture;
 use crate::store::Key;
@@ -22,6 +23,8 @@ pub(crate) struct Snapshot {
     pub(crate) claim: Claim,
     pub(crate) key: Arc<Key>,
     pub(crate) progress: Progress,
+    /// Under `exactly_once`, whether it covers every finished record.
+    pub(super) is_current: bool,
 }
 
 impl State {
@@ -31,10 +34,11 @@ impl State {
     }
 
     /// Returns the commit in flight and `false`, or else a new one and `true`. Commits never overlap, so an
-    /// older snapshot cannot overwrite a newer one. `start` gets the snapshots and whether turns wait for them.
+    /// older snapshot cannot overwrite a newer one. `start` gets the snapshots, their outputs, and whether turns wait
+    /// for them.
     pub(crate) fn begin_commit(
         &mut self,
-        start: impl FnOnce(Vec<Snapshot>, bool) -> CommitFuture,
+        start: impl FnOnce(Vec<Snapshot>, Vec<Unsent>, bool) -> CommitFuture,
         effects: &mut Effects,
     ) -> Option<(CommitFuture, bool)> {
         // A commit refers to the engine, so one stored after the close would leak it.
@@ -44,18 +48,24 @@ impl State {
         if let Some(commit) = self.commit_in_flight.as_ref().filter(|it| it.peek().is_none()) {
             return Some((commit.clone(), false));
         }
+        if self.outputs.is_some() {
+            // The outputs of a redrive and the record that finishes it belong to one commit.
+            self.take_control_writes(false, effects);
+        }
         let urgent = self.commits.begin();
         let partitions = self.assignment.partitions().into_iter();
-        let snapshots: Vec<_> = partitions.filter_map(|it| self.snapshot(it)).collect();
+        let mut snapshots: Vec<_> = partitions.filter_map(|it| self.snapshot(it)).collect();
+        let unsent = self.unsent(&mut snapshots, effects);
         effects.wake_workers |= self.crash_guard.as_mut().is_some_and(|it| it.take_disabled());
-        if snapshots.is_empty() {
+        if snapshots.is_empty() && unsent.is_empty() {
             self.commits.cancel_pending();
             return None;
         }
-        Some((self.commit_in_flight.insert(start(snapshots, urgent)).clone(), true))
+        Some((self.commit_in_flight.insert(start(snapshots, unsent, urgent)).clone(), true))
     }
 
-    /// The progress of a partition for a membership that commits it itself, unless it needs the overflow log.
+    /// The progress of a partition for a membership that commits it itself, unless it needs the overflow log or
+    /// has outputs.
     pub(crate) fn final_snapshot(
         &mut self,
         partition: PartitionId,
@@ -63,6 +73,7 @@ impl State {
     ) -> Option<Snapshot> {
         // These turns have not run, so the next owner must not suspect them.
         self.cancel_guarded_turns(partition, now);
+        self.is_progress_separable(partition).then_some(())?;
         self.snapshot(partition).filter(|it| !self.config.options.overflows(&it.progress))
     }
 
@@ -80,19 +91,28 @@ impl State {
         let bytes_max = self.config.options.progress_bytes_max;
         let fits = |it: &Progress| bytes_max.is_none_or(|max| it.to_bytes().len() <= max);
         let new = self.executor.progress(claim).or_else(|| self.claimed.expired(partition));
+        let current = new.as_ref().filter(|_| self.config.options.exactly_once).cloned();
+        // A transaction is fenced by its progress, so a redrive's outputs need one although it has not changed.
+        let is_needed = self.config.options.exactly_once && self.unsent_in(partition) > 0;
         let progress = match &mut self.crash_guard {
             None => new.filter(fits)?,
             Some(guard) => {
                 guard.set_checkpoints(claim, self.dead_letters.checkpoints(partition));
                 let drained = self.assignment.is_draining(partition)
                     && self.executor.revoke(claim, Revoke::Drain) == 0;
+                if is_needed {
+                    guard.require_snapshot(claim);
+                }
                 guard.snapshot(claim, new, drained, fits)?
             }
         };
+        let is_current =
+            current.is_some_and(|it| it.with_other_marks(&progress.other_marks()) == progress);
         let progress = self.claimed.with_digest(partition, progress, fits);
         let has_overflow = self.config.options.progress_overflow.is_some();
         let progress = progress.with_raised_epochs(has_overflow).filter(fits).unwrap_or(progress);
-        Some(Snapshot { claim, key: Arc::clone(self.assignment.key(partition)?), progress })
+        let key = Arc::clone(self.assignment.key(partition)?);
+        Some(Snapshot { claim, key, progress, is_current })
     }
 
     /// The store has acknowledged a snapshot of this many `bytes`.
@@ -111,6 +131,9 @@ impl State {
         let progress = plain.as_ref().unwrap_or(progress);
         if self.assignment.owns(*claim) {
             self.claimed.set_overflowed(claim.partition, overflows.then_some(progress));
+            if let Some(outputs) = &mut self.outputs {
+                outputs.committed(claim.partition);
+            }
         }
         let bare = self.crash_guard.as_mut().and_then(|guard| guard.committed(*claim, progress));
         self.executor.committed(*claim, bare.as_ref().unwrap_or(progress));

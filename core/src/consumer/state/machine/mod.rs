@@ -9,6 +9,7 @@ mod delays;
 mod failures;
 mod lagging;
 mod ordering_keys;
+mod outputs;
 mod ownership;
 mod parking;
 mod redrives;
@@ -46,6 +47,7 @@ use super::hidden::Hidden;
 use super::holds::Holds;
 use super::leases::Leases;
 use super::lifecycle::Lifecycle;
+use super::outputs::Outputs;
 use super::reloads::Reloads;
 use super::retries::Retries;
 use super::running::RunningTurns;
@@ -58,6 +60,7 @@ use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
 use crate::executor::{Load, Turn};
 use crate::membership::{DrainState, Seat};
+use crate::output::Targets;
 use crate::signal::Signal;
 
 /// Everything behind the engine lock.
@@ -83,6 +86,8 @@ pub(crate) struct State {
     dead_letters: DeadLetterState,
     /// `None` if every policy stops the consumer, as a crash does anyway.
     crash_guard: Option<CrashGuard<Turn>>,
+    /// `None` if the consumer has declared none.
+    outputs: Option<Box<Outputs>>,
     suspect_lease: SuspectLease,
     leases: Leases,
     lifecycle: Lifecycle,
@@ -113,6 +118,14 @@ impl State {
                 .for_newest(options.keeps_newest)
         };
         let log_names = logs.iter().map(|log| log.info().uuid.into()).collect();
+        let outputs = || {
+            let targets = Targets {
+                subscription: Arc::clone(&config.subscription),
+                logs: options.outputs.iter().map(|log| log.info().uuid).collect(),
+                bytes_max: options.budget.plus(options.outputs_budget).bytes,
+            };
+            Box::new(Outputs::new(targets, options.outputs_budget))
+        };
         Self {
             executor,
             assignment: Assignment::new(),
@@ -130,6 +143,7 @@ impl State {
             seeks: Seeks::default(),
             dead_letters: DeadLetterState::new(log_names, options.seed),
             crash_guard: options.guards().then(guard),
+            outputs: (!options.outputs.is_empty()).then(outputs),
             suspect_lease: SuspectLease::new(process, lease_released),
             leases: Leases::default(),
             lifecycle: Lifecycle::default(),

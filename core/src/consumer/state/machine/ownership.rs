@@ -249,6 +249,11 @@ impl State {
         self.retries.release(claim);
         self.admission.release(claim);
         self.commits.release(claim);
+        if let Some(outputs) = &mut self.outputs {
+            outputs.release(partition);
+            // A dead letter may have waited for them.
+            effects.wake_driver = true;
+        }
         if let Some(guard) = &mut self.crash_guard {
             guard.release(partition);
         }
@@ -275,6 +280,7 @@ impl State {
         let claim = self.assignment.claim(partition);
         let progress = claim.and_then(|claim| self.executor.progress(claim));
         let progress = progress.filter(|it| !self.config.options.overflows(it));
+        let progress = progress.filter(|_| self.is_progress_separable(partition));
         Drained { partition, claim, progress, open }
     }
 

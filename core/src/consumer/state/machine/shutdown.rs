@@ -46,6 +46,7 @@ impl State {
             && (self.lifecycle.is_at_end() || self.dead_letters.writes() == 0)
             && !self.dead_letters.has_redrives()
             && (self.barriers.is_empty() || !self.awaits_barriers(is_idle));
+        let at_end = self.may_end(at_end, effects);
         effects.wake_driver |= self.lifecycle.set_at_end(at_end);
     }
 

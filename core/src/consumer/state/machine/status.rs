@@ -74,7 +74,10 @@ impl State {
         let owned = self.assignment.partitions();
         let partitions: Vec<_> =
             owned.iter().filter_map(|it| self.partition_status(*it, now)).collect();
-        let (load, budget) = (self.executor.load(), self.config.options.budget);
+        let (mut load, options) = (self.executor.load(), &self.config.options);
+        let (budget, exactly_once) =
+            (options.budget.plus(options.outputs_budget), options.exactly_once);
+        load.held = self.outputs.as_ref().map_or(load.held, |it| it.held().plus(load.held));
         let groups = GroupCounts {
             active: load.groups,
             running: self.open_turns(),
@@ -113,6 +116,8 @@ impl State {
         Status {
             subscription: self.config.subscription.to_string(),
             member: self.config.member().to_owned(),
+            outputs: self.config.output_names.clone(),
+            exactly_once,
             health,
             delay: self.config.options.delay,
             circuit_error: self.admission.circuit_error().map(str::to_owned),
@@ -173,6 +178,7 @@ impl State {
             isolated: overview.isolated,
             at_barrier: self.barriers.count_in(partition),
             dead_letters: self.dead_letters.counts(partition).0,
+            outputs_unsent: self.unsent_in(partition),
             stall: overview.stall,
             blocked: self.is_blocked(partition, now),
             paused: self.admission.is_partition_paused(partition),
@@ -189,6 +195,7 @@ impl State {
         let tenants = self.config.options.tenant.as_ref();
         status.tenant = tenants.and_then(|rule| rule.tenant_of(scope.key.as_ref()).ok());
         status.key_paused = self.admission.is_group_paused(scope.key.as_ref());
+        status.outputs_unsent = self.outputs.as_ref().map_or(0, |it| it.count_of(scope));
         status.worker = self.leases.holder(scope).map(str::to_owned);
         if let Some(explain) = self.executor.explain(scope) {
             let explain = self.refine(scope, explain);

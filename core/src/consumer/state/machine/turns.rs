@@ -35,9 +35,13 @@ impl State {
         let mut idle = room > 0;
         if self.lifecycle.is_running()
             && !self.admission.is_paused()
+            && !self.are_outputs_full()
             && self.seat.as_ref().is_some_and(|seat| seat.live())
         {
             idle = self.fill(room, now, started, effects);
+            if let Some(outputs) = &mut self.outputs {
+                started.iter_mut().for_each(|turn| outputs.open(turn));
+            }
             for turn in started {
                 turn.set_log(self.config.log_uuid(turn.partition()));
                 effects.wake_driver |= self.running.started(turn, now);
@@ -188,6 +192,9 @@ impl State {
 
     #[inline]
     pub(crate) fn end_turn(&mut self, mut ended: Ended, now: Instant, effects: &mut Effects) {
+        if self.outputs.is_some() {
+            self.close_outputs(&mut ended, now, effects);
+        }
         let progressed = ended.verdict.terminal > 0;
         self.running.ended(ended.id);
         if !self.seeks.ignores_turns() {

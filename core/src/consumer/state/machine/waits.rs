@@ -59,6 +59,9 @@ impl State {
         {
             explain.state = GroupState::Delayed { until };
         }
+        if explain.state == GroupState::Ready && self.are_outputs_full() {
+            explain.state = GroupState::OutputsFull;
+        }
         let (gate, head) = (self.admission.waits_of(scope).next(), explain.head);
         self.waits.explain((scope, self.ordering()), explain, gate, || self.barrier_of(scope, head))
     }

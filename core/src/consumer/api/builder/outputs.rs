@@ -1,0 +1,123 @@
+//! Outputs, and committing them exactly once.
+
+use std::sync::Arc;
+
+use super::ConsumerBuilder;
+use crate::Error;
+use crate::log::Log;
+use crate::output::{Output, TransactionalStore};
+use crate::store::OffsetStore;
+use crate::types::Budget;
+
+/// One transaction holds all unsent outputs, and must end within the timeout of its store.
+const OUTPUTS_MAX: Budget = Budget::new(100_000, 64 << 20);
+
+pub(super) type OpenTransactions =
+    Box<dyn FnOnce(&[Arc<dyn Log>]) -> Result<Arc<dyn TransactionalStore>, Error> + Send + Sync>;
+
+impl ConsumerBuilder {
+    /// Lets turns [`emit`](crate::Turn::emit) to `output`, which may be on any backend. May be called repeatedly.
+    ///
+    /// Each commit appends the outputs of the finished records, and then stores the progress. Outputs therefore appear
+    /// within [`commit_every`](Self::commit_every). After a crash they may be sent again, with the same event ids,
+    /// unless the consumer is [`exactly_once`](Self::exactly_once).
+    ///
+    /// Unsent outputs get a quarter of the [`budget`](Self::budget), up to 100,000 records and 64 MiB. When half of that
+    /// is used, the consumer commits early. When all is used, as in an outage of the log, no turn starts.
+    ///
+    /// If the log refuses an output for a reason that lies in the record, the partition's uncommitted records run
+    /// again, and that `emit` fails. A transient error is retried as a failed commit, and any other stops the consumer.
+    ///
+    /// [`build`](Self::build) refuses an output that is also a dead-letter, park or overflow log of this consumer, and
+    /// a consumer with an inbox. A subscription by pattern does not read its own outputs.
+    pub fn output(mut self, output: &Output) -> Self {
+        let uuid = output.log.info().uuid;
+        if self.options.outputs.iter().all(|log| log.info().uuid != uuid) {
+            self.options.outputs.push(Arc::clone(&output.log));
+        }
+        self
+    }
+
+    /// Commits the [outputs](Self::output) and the progress in one transaction, so that each output is stored once,
+    /// whatever crashes. Handlers can still run more than once, so their other effects must be idempotent. No
+    /// transaction is open while a handler runs.
+    ///
+    /// The source, output, dead-letter and park logs must be in one Kafka cluster, or in one schema of a PostgreSQL
+    /// database. Every member of the subscription needs this setting.
+    ///
+    /// [`build`](Self::build) refuses other logs, a custom [`store`](Self::store) or [`executor`](Self::executor), and a
+    /// consumer without outputs. Where another consumer would report
+    /// [`IsolationDiscarded`](crate::Warning::IsolationDiscarded) and repeat records, this one stops with
+    /// [`Mismatch`](crate::ErrorKind::Mismatch).
+    pub const fn exactly_once(mut self) -> Self {
+        self.options.exactly_once = true;
+        self
+    }
+
+    /// Declares that the builder's store supports [`exactly_once`](Self::exactly_once). For backends; a later call of
+    /// [`store`](Self::store) undoes it.
+    ///
+    /// With that setting, [`build`](Self::build) calls `open` with the logs that transactions write: the outputs, then
+    /// the dead-letter and park logs. It must return a [`Config`](crate::ErrorKind::Config) error unless it can write
+    /// all of them atomically with the progress.
+    pub fn transactions(
+        mut self,
+        open: impl FnOnce(&[Arc<dyn Log>]) -> Result<Arc<dyn TransactionalStore>, Error>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self {
+        self.transactions = Some(Box::new(open));
+        self
+    }
+
+    pub(super) fn check_outputs(&self) -> Result<(), Error> {
+        let (options, letters) = (&self.options, self.options.policies.logs());
+        let is_output = |log: &Arc<dyn Log>| {
+            options.outputs.iter().any(|output| output.info().uuid == log.info().uuid)
+        };
+        let hint = if letters.iter().chain(&self.progress_overflow).any(is_output) {
+            "an output is also a dead-letter, park or overflow log of this subscription; give it a separate log"
+        } else if options.has_inbox && !options.outputs.is_empty() {
+            "`output` cannot be used with an inbox, which skips a repeated record and would lose its outputs; send \
+             them in the inbox's transaction, with an outbox or `send_in`"
+        } else if options.exactly_once && options.outputs.is_empty() {
+            "`exactly_once` applies only to outputs; declare one with `output`, or use an inbox to change a database \
+             once per record"
+        } else if options.exactly_once && self.executor.is_some() {
+            "`exactly_once` requires the default executor, whose progress covers exactly the finished records; \
+             remove `executor`"
+        } else {
+            return Ok(());
+        };
+        Err(options.refusal(&self.subscription.name, hint))
+    }
+
+    /// Moves a quarter of the budget to the outputs, if there are any.
+    pub(super) fn divide_budget(&mut self) {
+        let options = &mut self.options;
+        if !options.outputs.is_empty() {
+            options.outputs_budget =
+                options.budget.each(OUTPUTS_MAX, |all, max| (all / 4).clamp(1, max));
+            options.budget =
+                options.budget.each(options.outputs_budget, |all, part| (all - part).max(1));
+        }
+    }
+
+    /// `given` is the store before the build. A transaction would bypass what has been wrapped around it since.
+    pub(super) fn open_transactions(&mut self, given: &Arc<dyn OffsetStore>) -> Result<(), Error> {
+        if !self.options.exactly_once {
+            return Ok(());
+        }
+        let Some(open) = self.transactions.take().filter(|_| Arc::ptr_eq(given, &self.store))
+        else {
+            return Err(self.options.refusal(
+                &self.subscription.name,
+                "`exactly_once` requires a consumer from `subscribe` of a Kafka or PostgreSQL log, with that log's \
+                 own store; elsewhere, omit it and drop repeated outputs with an inbox",
+            ));
+        };
+        self.options.transactions = Some(open(&self.options.output_logs())?);
+        Ok(())
+    }
+}

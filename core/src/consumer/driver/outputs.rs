@@ -1,0 +1,122 @@
+//! Appends outputs before the progress that covers them, when the store cannot commit both together.
+
+use std::collections::HashSet;
+
+use crate::consumer::engine::Engine;
+use crate::consumer::state::{Snapshot, Unsent};
+use crate::log::{Batch, Outcome};
+use crate::types::{Claim, Partition};
+use crate::{Error, ErrorKind};
+
+/// The size of one append. A larger one could fill the log's queue, which would refuse records from its middle.
+const RECORDS_MAX: usize = 4096;
+const BYTES_MAX: usize = 4 << 20;
+
+/// What has become of one claim's records.
+#[derive(Default)]
+struct Sent {
+    stored: Vec<bool>,
+    refused: Option<(usize, Error)>,
+    failure: Option<Error>,
+}
+
+/// Removes the snapshots of claims that have records left, which the next commit sends again.
+pub(super) async fn send(
+    engine: &Engine,
+    unsent: &[Unsent],
+    snapshots: &mut Vec<Snapshot>,
+) -> Result<(), Error> {
+    let new = |it: &Unsent| Sent { stored: vec![false; it.records.len()], ..Sent::default() };
+    let mut sent: Vec<_> = unsent.iter().map(new).collect();
+    // Dead-letter logs come last, so that a redrive is recorded as finished only after its outputs.
+    for log in 0..engine.config.output_logs.len() {
+        append(engine, log, RECORDS_MAX, unsent, &mut sent).await;
+        // A log may refuse a whole batch for one record, so only the refusal of a single record counts.
+        append(engine, log, 1, unsent, &mut sent).await;
+    }
+    let mut result = Ok(());
+    for (&Unsent { claim, .. }, sent) in unsent.iter().zip(sent) {
+        let Sent { stored, refused, failure } = sent;
+        if stored.contains(&false) {
+            snapshots.retain(|snapshot| snapshot.claim != claim);
+        }
+        if let Some((position, cause)) = refused {
+            reclaim(engine, claim, &cause, vec![(position, cause.clone())]);
+        } else {
+            let is_stored = |position| stored.get(position) == Some(&true);
+            engine.update(|state, effects| state.outputs_stored(claim, is_stored, effects));
+        }
+        if let Some(error) = failure {
+            result = Err(engine.config.in_partition(error, claim.partition));
+        }
+    }
+    result
+}
+
+/// See `State::reclaim`.
+pub(super) fn reclaim(engine: &Engine, claim: Claim, cause: &Error, refused: Vec<(usize, Error)>) {
+    let now = engine.runtime.now();
+    engine.update(|state, effects| state.reclaim(claim, cause, refused, now, effects));
+    engine.notify_cancelled();
+}
+
+/// Appends the records for one log that are not stored yet, in their order. A claim that has failed sends no more.
+async fn append(
+    engine: &Engine,
+    log: usize,
+    records_max: usize,
+    unsent: &[Unsent],
+    sent: &mut [Sent],
+) {
+    let all = unsent.iter().enumerate().flat_map(|(claim, unsent)| {
+        unsent.records.iter().enumerate().map(move |(position, it)| (claim, position, it))
+    });
+    let mut rest: Vec<_> = all
+        .filter(|(claim, position, it)| it.log == log && !sent[*claim].stored[*position])
+        .collect();
+    // What follows a record that was not stored must be sent again behind it.
+    let mut broken: HashSet<(usize, Partition)> = HashSet::new();
+    let target = &engine.config.output_logs[log];
+    while !rest.is_empty() {
+        let continues = |(unsent, sent): (&Unsent, &Sent)| {
+            sent.refused.is_none()
+                && sent.failure.is_none()
+                && engine.locked(|state| state.assignment().owns(unsent.claim))
+        };
+        let continues: Vec<_> = unsent.iter().zip(&*sent).map(continues).collect();
+        rest.retain(|&(claim, _, it)| continues[claim] && !broken.contains(&(claim, it.partition)));
+        let mut bytes = 0;
+        let fitting = rest.iter().take(records_max).take_while(|(.., emitted)| {
+            let before = bytes;
+            bytes += emitted.record.size_bytes();
+            before < BYTES_MAX
+        });
+        let records: Vec<_> = fitting.map(|(.., it)| (it.partition, it.record.clone())).collect();
+        let count = records.len();
+        if count == 0 {
+            return;
+        }
+        // The log's default for receipts may be lower, and progress passes the records on these receipts.
+        let batch = Batch { durability: Some(target.info().delivers), ..Batch::many(records) };
+        let outcomes = target.append(batch).await;
+        for ((claim, position, emitted), outcome) in rest.drain(..count).zip(outcomes) {
+            let (sent, lane) = (&mut sent[claim], (claim, emitted.partition));
+            match outcome {
+                Outcome::Stored(_) => sent.stored[position] = !broken.contains(&lane),
+                Outcome::Refused(_, error) if is_about_the_record(&error) => {
+                    broken.insert(lane);
+                    sent.refused = (count == 1).then_some((position, error));
+                }
+                Outcome::Refused(_, error) | Outcome::Unknown(error) => {
+                    broken.insert(lane);
+                    sent.failure.get_or_insert(error);
+                }
+            }
+        }
+    }
+}
+
+fn is_about_the_record(error: &Error) -> bool {
+    use ErrorKind::{Config, Corrupt, TooLarge, Unsupported};
+    matches!(error.kind(), TooLarge | Corrupt | Config | Unsupported)
+}
