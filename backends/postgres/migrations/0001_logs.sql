@@ -90,6 +90,9 @@ CREATE TABLE procession_log_progress (
     PRIMARY KEY (log, subscription, partition)
 ) WITH (fillfactor = 50);
 
+-- A row for each restored copy of the data directory, which the server itself cannot tell from a restart.
+CREATE TABLE procession_log_restores (time TIMESTAMPTZ NOT NULL DEFAULT now());
+
 CREATE FUNCTION procession_log_now() RETURNS BIGINT LANGUAGE sql AS $$
     SELECT (date_part('epoch', clock_timestamp()) * 1000)::BIGINT
 $$;
@@ -99,14 +102,14 @@ CREATE FUNCTION procession_log_hash(key BYTEA) RETURNS BIGINT LANGUAGE sql IMMUT
     SELECT ('x' || encode(substr(sha256(key), 1, 8), 'hex'))::BIT(64)::BIGINT & 9223372036854775807
 $$;
 
--- Changes when a standby is promoted or a dump is restored.
+-- Changes when a standby is promoted, or a dump or a copy is restored.
 CREATE FUNCTION procession_log_origin() RETURNS TEXT LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     IF pg_is_in_recovery() THEN
         RAISE 'the server is a standby; connect to the primary' USING ERRCODE = '25006';
     END IF;
     RETURN concat_ws('/', (pg_control_system()).system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8),
-        'procession_logs'::regclass::oid);
+        'procession_logs'::regclass::oid, (SELECT count(*) FROM procession_log_restores));
 END
 $$;
 
@@ -368,6 +371,11 @@ BEGIN
         EXIT WHEN v_has_work OR t.tick <> p_seen OR procession_log_now() NOT BETWEEN v_until - p_wait_ms AND v_until - 1;
         PERFORM pg_sleep(0.01);
     END LOOP;
+    -- The caller has seen a later state, so the database is a restored copy.
+    IF t.tick < p_seen THEN
+        INSERT INTO procession_log_restores SELECT WHERE (procession_log_lock(p_log)).tick < p_seen;
+        v_has_work := true;
+    END IF;
     is_complete := true;
     IF v_has_work THEN
         is_complete := (procession_log_lock(p_log)).page_id IS NULL;

@@ -37,7 +37,6 @@ pub(crate) struct Db {
 pub(crate) struct Statement {
     sql: &'static str,
     arguments: Result<PgArguments, String>,
-    timeout: Duration,
 }
 
 /// The error of one attempt.
@@ -110,7 +109,7 @@ impl Db {
         loop {
             let (is_strict, statement) =
                 (self.is_strict.load(Ordering::Relaxed), statement.clone());
-            let result = on_connection(&self.pool, statement.timeout, move |connection| {
+            let result = on_connection(&self.pool, STATEMENT_TIMEOUT, move |connection| {
                 statement.fetch(connection, is_strict).boxed()
             });
             let (error, is_uncertain) = match result.await {
@@ -164,7 +163,7 @@ impl std::fmt::Debug for Db {
 
 impl Statement {
     pub(crate) fn new(sql: &'static str) -> Self {
-        Self { sql, arguments: Ok(PgArguments::default()), timeout: STATEMENT_TIMEOUT }
+        Self { sql, arguments: Ok(PgArguments::default()) }
     }
 
     pub(crate) fn bind<'a>(mut self, value: impl Encode<'a, Postgres> + Type<Postgres>) -> Self {
@@ -173,12 +172,6 @@ impl Statement {
         {
             self.arguments = Err(error.to_string());
         }
-        self
-    }
-
-    /// How long the server may take to answer; 15 s by default.
-    pub(crate) const fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
         self
     }
 

@@ -1,9 +1,11 @@
 //! Consumers, resizes, and the log as a park log and beside the inbox and outbox.
 
-use std::sync::Arc;
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use procession_core::{ErrorKind, Failure, Letters, Log, Policy, Position, SeekTo};
+use procession_core::{BoxError, ErrorKind, Failure, Letters, Log, Policy, Position, SeekTo};
 use procession_postgres::PostgresLog;
 use procession_sql::{Inbox, Outbox};
 
@@ -135,4 +137,40 @@ async fn a_parked_key_delays_no_other_across_several_resizes() {
     eventually("the others finish", async || others.load(Ordering::SeqCst) == 160).await;
     Letters::new(park).redrive_all().await.unwrap();
     seen.expect(0..200).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn a_hung_key_delays_no_other_across_a_resize_and_a_jump_of_the_offsets() {
+    let db = database().await;
+    let options = PostgresLog::open(&db.pool, "orders").partitions(2);
+    let log = options.lease(Duration::from_secs(1)).await.unwrap();
+    let (seen, others) = (Seen::default(), Arc::new(Mutex::new(HashSet::new())));
+    let (release, released) = tokio::sync::watch::channel(false);
+    let (noted, counted) = (seen.clone(), Arc::clone(&others));
+    tokio::spawn(log.subscribe("billing").run(move |turn| {
+        let (noted, counted, mut released) = (noted.clone(), counted.clone(), released.clone());
+        async move {
+            if turn.payload() == b"3" {
+                released.wait_for(|it| *it).await?;
+            }
+            noted.note(&turn);
+            counted.lock().unwrap().insert(turn.payload().to_vec());
+            Ok::<_, BoxError>(())
+        }
+    }));
+    let finish = async |count| {
+        eventually("the others finish", async || others.lock().unwrap().len() == count).await;
+    };
+    commit(&db.pool, &log, numbered(0..100)).await;
+    finish(95).await;
+    log.resize(5).await.unwrap();
+    commit(&db.pool, &log, numbered(100..200)).await;
+    finish(190).await;
+    execute(&db.pool, "INSERT INTO procession_log_restores DEFAULT VALUES").await;
+    commit(&db.pool, &log, numbered(200..300)).await;
+    finish(285).await;
+    release.send_replace(true);
+    seen.expect(0..300).await;
+    eventually("all is committed", async || log.lag("billing").await.unwrap() == [0; 5]).await;
 }

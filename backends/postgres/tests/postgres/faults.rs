@@ -161,6 +161,34 @@ async fn a_consumer_that_is_ahead_of_a_promoted_replica_misses_no_new_record() {
     assert!(!consumer.is_finished(), "{:?}", consumer.await);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn a_consumer_that_is_ahead_of_a_restored_copy_misses_no_new_record() {
+    let server = Server::start();
+    let proxy = Proxy::start(&server.url).await;
+    let pool = PgPool::connect(&proxy.url).await.unwrap();
+    let options = PostgresLog::open(&pool, "orders").lease(Duration::from_secs(2));
+    let (log, seen) = (options.await.unwrap(), Seen::default());
+    let consumer = seen.consume(&log);
+    send(&log, 0..100).await;
+    seen.expect(0..100).await;
+    let url = server.copy();
+    for round in 5..10 {
+        send(&log, round * 20..round * 20 + 20).await;
+    }
+    seen.expect(0..200).await;
+
+    proxy.point_at(&url);
+    server.crash();
+    let copy = PgPool::connect(&url).await.unwrap();
+    let restores = "SELECT count(*) FROM procession_log_restores";
+    eventually("the restore is noticed", async || number(&copy, restores).await == 1).await;
+    commit(&copy, &log, numbered(200..300)).await;
+    seen.expect(0..300).await;
+    assert_eq!(payloads(&log).await.len(), 200);
+    assert!(!consumer.is_finished(), "{:?}", consumer.await);
+}
+
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
 async fn a_dump_restored_into_a_new_cluster_has_each_record_once_and_fences_old_claims() {

@@ -33,11 +33,20 @@ impl Server {
 
     /// Starts a streaming replica, and returns its URL.
     pub(crate) fn replicate(&self) -> String {
+        self.start_backup("-R")
+    }
+
+    /// Starts a copy of the data directory as a second primary, and returns its URL.
+    pub(crate) fn copy(&self) -> String {
+        self.start_backup("")
+    }
+
+    fn start_backup(&self, flags: &str) -> String {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let options =
             format!("-p {port} -c listen_addresses=127.0.0.1 -c unix_socket_directories=''");
         self.shell(&format!(
-            "as_server pg_basebackup -d {} -D replica -R --no-sync -c fast
+            "as_server pg_basebackup -d {} -D replica {flags} --no-sync -c fast
             as_server pg_ctl -D replica -l replica.log -w start -o \"{options}\"",
             self.url
         ));
