@@ -119,7 +119,7 @@ impl PostgresLog {
             let own = member.partitions.iter().filter(|(log, _)| *log == info.uuid);
             let ids = own.clone().map(|(_, it)| PartitionId::new(LogId::new(0), *it)).collect();
             let mut status =
-                MemberStatus::new(member.process, ids, member.lease).named(&*member.name);
+                MemberStatus::new(member.process, ids, member.lease).named(&member.name);
             status.owned = own.map(|(_, it)| (info.name.clone(), *it)).collect();
             status
         };

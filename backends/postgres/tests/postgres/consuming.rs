@@ -149,7 +149,8 @@ async fn a_hung_key_delays_no_other_across_a_resize_and_a_jump_of_the_offsets() 
     let (release, released) = tokio::sync::watch::channel(false);
     let (noted, counted) = (seen.clone(), Arc::clone(&others));
     tokio::spawn(log.subscribe("billing").run(move |turn| {
-        let (noted, counted, mut released) = (noted.clone(), counted.clone(), released.clone());
+        let (noted, counted, mut released) =
+            (noted.clone(), Arc::clone(&counted), released.clone());
         async move {
             if turn.payload() == b"3" {
                 released.wait_for(|it| *it).await?;
