@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
+mod chaos;
 mod conformance;
 mod consuming;
 mod faults;

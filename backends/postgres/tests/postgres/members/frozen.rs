@@ -2,9 +2,10 @@
 #![cfg(unix)]
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use super::*;
+use crate::support::Process;
 
 const URL: &str = "PROCESSION_TEST_MEMBER";
 
@@ -33,16 +34,16 @@ async fn a_frozen_member_loses_its_partitions_and_repeats_nothing_when_it_contin
     let log = open(&db.pool, SHORT_LEASE).await;
     let heir = Member::start(&log);
     heir.owns(PARTITIONS).await;
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", "members::frozen::child_consumes", "--nocapture"]).env(URL, &db.url);
+    let mut child = Process::command("members::frozen::child_consumes");
+    child.env(URL, &db.url);
     let mut child = Process(child.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
     let reclaimed = "SELECT count(*) FROM procession_log_progress WHERE epoch > 1";
     eventually("the child claims", async || number(&db.pool, reclaimed).await == 2).await;
 
-    child.signal("STOP");
+    signal(&child, "STOP");
     send(&log, 0..40).await;
     committed(&log).await;
-    child.signal("CONT");
+    signal(&child, "CONT");
     heir.owns(2).await;
     assert_once(std::slice::from_ref(&heir), 40);
     heir.stop().await;
@@ -58,18 +59,7 @@ async fn a_frozen_member_loses_its_partitions_and_repeats_nothing_when_it_contin
     assert!(child.0.wait().unwrap().success());
 }
 
-/// Killed when it is dropped.
-struct Process(Child);
-
-impl Process {
-    fn signal(&self, name: &str) {
-        let kill = format!("kill -{name} {}", self.0.id());
-        assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+fn signal(process: &Process, name: &str) {
+    let kill = format!("kill -{name} {}", process.0.id());
+    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
 }

@@ -1,5 +1,6 @@
 //! A new, empty database for each test.
 
+mod process;
 mod proxy;
 mod records;
 mod server;
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use sqlx::{AssertSqlSafe, Connection, PgConnection, PgPool};
 use tokio::runtime::Runtime;
 
+pub(crate) use self::process::Process;
 pub(crate) use self::proxy::Proxy;
 pub(crate) use self::records::{Seen, commit, numbered, payloads, read_all};
 pub(crate) use self::server::Server;
