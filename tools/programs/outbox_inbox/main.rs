@@ -4,9 +4,12 @@
 //! cargo run --release --features sqlite --example outbox_inbox -- --dir target/permits
 //! cargo run --release --features sqlite,postgres,kafka --example outbox_inbox -- --dir target/permits \
 //!     --database postgres://localhost/permits --log kafka://localhost:9092/permits
+//! cargo run --release --features sqlite,postgres --example outbox_inbox -- --dir target/permits \
+//!     --database postgres://localhost/permits --direct
 //! ```
 //!
-//! Kill it at any point and run it again: it resumes. `pipeline.rs` is the part to copy.
+//! Kill it at any point and run it again: it resumes. `pipeline.rs` is the part to copy, or `direct.rs` for
+//! PostgreSQL alone.
 
 #![allow(clippy::duplicate_mod, reason = "`pipeline.rs` is compiled once for each database")]
 
@@ -35,9 +38,13 @@ struct Args {
     /// `sqlite:PATH` or `postgres://USER@HOST:PORT/DATABASE` (default: DIR/app.db)
     #[arg(long, value_name = "URL")]
     database: Option<String>,
-    /// A folder, `file:PATH` or `kafka://HOST:PORT/TOPIC`; created if it does not exist (default: DIR/log)
+    /// A folder, `file:PATH`, `kafka://HOST:PORT/TOPIC` or `postgres://…?log=NAME`; created if it does not exist
+    /// (default: DIR/log)
     #[arg(long, value_name = "LOG")]
     log: Option<String>,
+    /// Send to a log in the PostgreSQL database itself, without an outbox and a relay
+    #[arg(long, conflicts_with = "log")]
+    direct: bool,
 }
 
 #[tokio::main]
@@ -64,7 +71,7 @@ async fn main() -> ExitCode {
 }
 
 /// Returns whether `effects` matches the file.
-async fn run(Args { dir, data, database, log }: Args) -> Result<bool, BoxError> {
+async fn run(Args { dir, data, database, log, direct }: Args) -> Result<bool, BoxError> {
     let shipped = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/data/permits.csv");
     let data = data.unwrap_or_else(|| shipped.into());
     let events =
@@ -75,6 +82,9 @@ async fn run(Args { dir, data, database, log }: Args) -> Result<bool, BoxError> 
 
     let url = database.as_deref();
     let effects = match url.map(|url| url.split_once(':').unwrap_or_default().0) {
+        None | Some("sqlite") if direct => {
+            return Err("--direct needs --database postgres://…".into());
+        }
         None | Some("sqlite") => {
             let pool = sqlite::connect(url, &dir).await?;
             Box::pin(sqlite::pipeline::run(&pool, log.await?, &events)).await?
@@ -82,7 +92,11 @@ async fn run(Args { dir, data, database, log }: Args) -> Result<bool, BoxError> 
         #[cfg(feature = "postgres")]
         Some("postgres" | "postgresql") => {
             let pool = postgres::connect(url.unwrap_or_default()).await?;
-            Box::pin(postgres::pipeline::run(&pool, log.await?, &events)).await?
+            if direct {
+                Box::pin(postgres::direct::run(&pool, &events)).await?
+            } else {
+                Box::pin(postgres::pipeline::run(&pool, log.await?, &events)).await?
+            }
         }
         #[cfg(not(feature = "postgres"))]
         Some("postgres" | "postgresql") => {

@@ -11,30 +11,39 @@ use sqlx::{Pool, Transaction};
 
 use super::{Db, TABLES};
 use crate::events::Event;
-use crate::logs::OpenLog;
+use crate::logs::{LEASE, OpenLog};
 
 /// The most events in one transaction, at each end.
-const BATCH: u32 = 10;
+pub(super) const BATCH: u32 = 10;
 
 /// Changes the source table and enqueues the changes, in one transaction.
 async fn store(pool: &Pool<Db>, outbox: &Outbox, rows: &[(i64, &Event)]) -> Result<(), BoxError> {
     let mut tx = pool.begin().await?;
+    let records = insert(&mut tx, rows).await?;
+    outbox.enqueue_all(&mut tx, records).await?;
+    Ok(tx.commit().await?)
+}
+
+/// Returns a record for each new row.
+pub(super) async fn insert(
+    tx: &mut Transaction<'_, Db>,
+    rows: &[(i64, &Event)],
+) -> Result<Vec<Record>, BoxError> {
     let mut records = Vec::new();
     for (id, event) in rows {
         let insert = "INSERT INTO permit_events VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
         let insert = sqlx::query(insert).bind(id).bind(&event.case_id);
-        let stored = insert.bind(&event.activity).bind(&event.timestamp).execute(&mut *tx).await?;
+        let stored = insert.bind(&event.activity).bind(&event.timestamp).execute(&mut **tx).await?;
         // The row exists if this is a retry after a `COMMIT` whose reply was lost.
         if stored.rows_affected() == 1 {
             records.push(Record::new(&event.case_id, serde_json::to_vec(event)?));
         }
     }
-    outbox.enqueue_all(&mut tx, records).await?;
-    Ok(tx.commit().await?)
+    Ok(records)
 }
 
 /// Applies the next events of a case. The inbox removes duplicates first, and commits afterwards.
-fn apply<'t>(
+pub(super) fn apply<'t>(
     tx: &'t mut Transaction<'static, Db>,
     turn: Turn,
 ) -> BoxFuture<'t, Result<(), BoxError>> {
@@ -61,20 +70,9 @@ pub(crate) async fn run(
 }
 
 async fn resume(pool: &Pool<Db>, log: &OpenLog, events: &[Event]) -> Result<Vec<Event>, BoxError> {
-    sql::migrate(pool).await?;
-    sqlx::raw_sql(TABLES).execute(pool).await?;
-    let stored =
-        select(pool, "SELECT case_id, activity, timestamp FROM permit_events ORDER BY id").await?;
-    if let Some(row) = (0..stored.len()).find(|row| events.get(*row) != stored.get(*row)) {
-        let problem =
-            format!("the database was started with other data (event {} differs)", row + 1);
-        return Err(format!("{problem}; use the same --data, or a new database and log").into());
-    }
-    let rows: Vec<_> = (1..).zip(events).skip(stored.len()).collect();
-
+    let rows = prepare(pool, events).await?;
     let (outbox, inbox) = (Outbox::new("permits"), Inbox::new(pool.clone()));
-    // After a kill, the next relay waits for the lease to expire. The default is 10 s.
-    let relay = || outbox.relay(pool.clone(), Arc::clone(&log.log)).lease(Duration::from_secs(2));
+    let relay = || outbox.relay(pool.clone(), Arc::clone(&log.log)).lease(LEASE);
     let subscribe = || log.subscribe("effects").batch(BATCH, Duration::ZERO);
     let consumer = inbox.build(subscribe()).await?;
     let handle = consumer.handle();
@@ -98,12 +96,33 @@ async fn resume(pool: &Pool<Db>, log: &OpenLog, events: &[Event]) -> Result<Vec<
     inbox.run(subscribe().until_end(), apply).await?;
 
     match outbox.status(pool).await?.held_keys {
-        0 => select(pool, "SELECT case_id, activity, timestamp FROM effects ORDER BY id").await,
+        0 => effects(pool).await,
         held => Err(format!(
             "the log refused records of {held} cases; see the table procession_outbox_holds"
         )
         .into()),
     }
+}
+
+/// Creates the tables, and returns the events that the source table lacks, with their ids.
+pub(super) async fn prepare<'a>(
+    pool: &Pool<Db>,
+    events: &'a [Event],
+) -> Result<Vec<(i64, &'a Event)>, BoxError> {
+    sql::migrate(pool).await?;
+    sqlx::raw_sql(TABLES).execute(pool).await?;
+    let stored =
+        select(pool, "SELECT case_id, activity, timestamp FROM permit_events ORDER BY id").await?;
+    if let Some(row) = (0..stored.len()).find(|row| events.get(*row) != stored.get(*row)) {
+        let problem =
+            format!("the database was started with other data (event {} differs)", row + 1);
+        return Err(format!("{problem}; use the same --data, or a new database and log").into());
+    }
+    Ok((1..).zip(events).skip(stored.len()).collect())
+}
+
+pub(super) async fn effects(pool: &Pool<Db>) -> Result<Vec<Event>, BoxError> {
+    select(pool, "SELECT case_id, activity, timestamp FROM effects ORDER BY id").await
 }
 
 async fn select(pool: &Pool<Db>, sql: &'static str) -> Result<Vec<Event>, BoxError> {
@@ -112,7 +131,7 @@ async fn select(pool: &Pool<Db>, sql: &'static str) -> Result<Vec<Event>, BoxErr
 }
 
 /// Repeats an idempotent step while the database is unavailable.
-async fn retry<T, F: Future<Output = Result<T, BoxError>> + Send>(
+pub(super) async fn retry<T, F: Future<Output = Result<T, BoxError>> + Send>(
     step: impl Fn() -> F + Send,
 ) -> Result<T, BoxError> {
     loop {

@@ -1,5 +1,7 @@
 //! The pool and the tables on PostgreSQL.
 
+#[path = "direct.rs"]
+pub(crate) mod direct;
 #[path = "pipeline.rs"]
 pub(crate) mod pipeline;
 
