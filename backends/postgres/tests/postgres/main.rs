@@ -3,9 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 
 mod chaos;
+mod compat;
 mod conformance;
 mod consuming;
 mod faults;
+mod features;
+mod interruptions;
 mod members;
 mod retention;
 mod schema;

@@ -7,6 +7,7 @@ mod guards;
 mod mounted;
 mod outbox;
 mod peers;
+mod postgres;
 mod reads;
 mod seek;
 mod server;

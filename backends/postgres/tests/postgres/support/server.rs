@@ -19,6 +19,10 @@ impl Server {
         server
     }
 
+    pub(crate) fn restart(&self) {
+        self.shell(r#"$script restart --state "$state""#);
+    }
+
     pub(crate) fn crash(&self) {
         self.shell(r#"$script restart --crash --state "$state""#);
     }
