@@ -10,6 +10,10 @@ use tokio::sync::{Notify, watch};
 
 use crate::db::{Db, Statement, column, one, runtime_gone};
 
+/// A failover can lose a resize, and another can then get its routing epoch. A failover raises the tick by at least
+/// this much, so known resizes are read again after that many.
+const RESIZES_VALID_TICKS: i64 = 1_000_000;
+
 pub(crate) struct Shared {
     pub(crate) db: Db,
     /// The log's number in the database.
@@ -18,7 +22,8 @@ pub(crate) struct Shared {
     state: watch::Sender<State>,
     /// Someone reads or waits, so committed records should be copied into the log.
     interest: Notify,
-    resizes: Mutex<Arc<[Resize]>>,
+    /// With the tick at which they were read.
+    resizes: Mutex<(i64, Arc<[Resize]>)>,
 }
 
 struct State {
@@ -105,8 +110,9 @@ impl Shared {
     /// Includes the resize that started the known routing epoch.
     pub(super) async fn resizes(&self) -> Result<Arc<[Resize]>, Error> {
         let cache = || self.resizes.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = Arc::clone(&cache());
-        if known.last().map_or(RoutingEpoch::FIRST, |it| it.routing) == self.layout().0.routing {
+        let ((read_at, known), tick) = (cache().clone(), self.state.borrow().tick);
+        let newest = known.last().map_or(RoutingEpoch::FIRST, |it| it.routing);
+        if newest == self.layout().0.routing && tick - read_at < RESIZES_VALID_TICKS {
             return Ok(known);
         }
         let sql = "SELECT routing, before, after, ends FROM procession_log_history($1)";
@@ -116,7 +122,7 @@ impl Shared {
             Ok(Resize::new(routing(column(row, 0)?), from, to, offsets(column(row, 3)?)))
         };
         let resizes: Arc<[Resize]> = rows.iter().map(resize).collect::<Result<_, Error>>()?;
-        *cache() = Arc::clone(&resizes);
+        *cache() = (tick, Arc::clone(&resizes));
         Ok(resizes)
     }
 
