@@ -127,7 +127,7 @@ impl<'a> Model<'a> {
             *head = letter.id.min(*head);
         }
         // After a resize, successors wait in the source log. Isolation cannot always pass them.
-        let limits = [Feature::Slots, Feature::SmallBudget, Feature::Kafka, Feature::Postgres];
+        let limits = [Feature::Slots, Feature::SmallBudget, Feature::Kafka];
         let all_wait =
             self.scenario.has_extractor() || limits.iter().any(|it| self.scenario.has(*it));
         if self.resized && all_wait && !letters.is_empty() {
