@@ -18,7 +18,9 @@ fn every_command_takes_a_url_and_none_prints_its_password() {
     };
     folder.run(&format!("cat {log}")).fails(&[]);
     folder.write("orders.csv", "order,step\na,bad\nb,paid\na,shipped\n");
-    ok(format!("send {log} --file orders.csv --key order --partitions 1"));
+    let sent = folder.run(&format!("send {log} --file orders.csv --key order --partitions 1"));
+    assert!(sent.err.contains("created the log") && !sent.err.contains("secret"), "{sent:?}");
+    sent.ok();
     assert_eq!(ok(format!("cat {log} --json")).lines().count(), 3);
     let consume = format!("consume {log} --subscription s --until-end --park {park}");
     ok(format!("{consume} --exec if grep -q bad; then exit 65; fi"));

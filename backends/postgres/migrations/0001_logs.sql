@@ -7,11 +7,13 @@
 SELECT set_config('procession.search_path', current_setting('search_path'), true),
     set_config('search_path', format('%I, pg_temp', current_schema()), true);
 
-CREATE TABLE procession_log_migrations (version BIGINT PRIMARY KEY);
+-- A release ignores the migrations that it does not know, unless one is breaking.
+CREATE TABLE procession_log_migrations (version BIGINT PRIMARY KEY, is_breaking BOOLEAN NOT NULL DEFAULT false);
 GRANT SELECT ON procession_log_migrations TO PUBLIC;
 
 CREATE TABLE procession_logs (
-    id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    -- Random, so that a process cannot reach another log after the database was recreated.
+    id INT PRIMARY KEY DEFAULT ('x' || left(gen_random_uuid()::TEXT, 8))::BIT(30)::INT + 1,
     name TEXT NOT NULL UNIQUE CHECK (octet_length(name) BETWEEN 1 AND 255),
     uuid UUID NOT NULL UNIQUE DEFAULT gen_random_uuid(),
     record_bytes_max INT NOT NULL DEFAULT 1048576,
@@ -75,7 +77,7 @@ CREATE TABLE procession_log_staged_1 PARTITION OF procession_log_staged FOR VALU
 CREATE INDEX ON procession_log_staged (log, xid);
 
 -- The slot that senders fill. Ticks read both, so a sender with an old snapshot may use the other.
-CREATE TABLE procession_log_slot (slot INT NOT NULL, since_ms BIGINT NOT NULL);
+CREATE TABLE procession_log_slot (slot INT PRIMARY KEY, since_ms BIGINT NOT NULL);
 INSERT INTO procession_log_slot VALUES (0, 0);
 
 -- The recent appends of each writer, so that one can be repeated after a lost reply. Rows are never updated.
@@ -91,7 +93,7 @@ CREATE TABLE procession_log_progress (
 ) WITH (fillfactor = 50);
 
 -- A row for each restored copy of the data directory, which the server itself cannot tell from a restart.
-CREATE TABLE procession_log_restores (time TIMESTAMPTZ NOT NULL DEFAULT now());
+CREATE TABLE procession_log_restores (time TIMESTAMPTZ PRIMARY KEY DEFAULT clock_timestamp());
 
 CREATE FUNCTION procession_log_now() RETURNS BIGINT LANGUAGE sql AS $$
     SELECT (date_part('epoch', clock_timestamp()) * 1000)::BIGINT
@@ -104,12 +106,19 @@ $$;
 
 -- Changes when a standby is promoted, or a dump or a copy is restored.
 CREATE FUNCTION procession_log_origin() RETURNS TEXT LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    v_history TEXT;
 BEGIN
     IF pg_is_in_recovery() THEN
         RAISE 'the server is a standby; connect to the primary' USING ERRCODE = '25006';
     END IF;
-    RETURN concat_ws('/', (pg_control_system()).system_identifier, left(pg_walfile_name(pg_current_wal_lsn()), 8),
-        'procession_logs'::regclass::oid, (SELECT count(*) FROM procession_log_restores));
+    BEGIN
+        v_history := (pg_control_system()).system_identifier || '/' || left(pg_walfile_name(pg_current_wal_lsn()), 8);
+    EXCEPTION WHEN object_not_in_prerequisite_state OR feature_not_supported OR insufficient_privilege THEN
+        -- Some managed servers refuse these functions. A promotion is then noticed like a restored copy.
+        NULL;
+    END;
+    RETURN concat_ws('/', v_history, 'procession_logs'::regclass::oid, (SELECT count(*) FROM procession_log_restores));
 END
 $$;
 
@@ -136,7 +145,7 @@ BEGIN
     IF (octet_length(p_name) BETWEEN 1 AND 255) IS NOT TRUE THEN
         RAISE 'use a name of 1 to 255 bytes' USING ERRCODE = '22023';
     END IF;
-    INSERT INTO procession_logs (name) VALUES (p_name) ON CONFLICT DO NOTHING RETURNING id INTO v_log;
+    INSERT INTO procession_logs (name) VALUES (p_name) ON CONFLICT (name) DO NOTHING RETURNING id INTO v_log;
     IF v_log IS NULL THEN
         RETURN (SELECT id FROM procession_logs WHERE name = p_name);
     END IF;
@@ -228,6 +237,18 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION procession_log_state(p_log INT) RETURNS procession_log_ticks LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    t procession_log_ticks;
+BEGIN
+    SELECT * INTO t FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1;
+    IF NOT FOUND THEN
+        RAISE 'the log was dropped, or this is another database' USING ERRCODE = '42704';
+    END IF;
+    RETURN t;
+END
+$$;
+
 -- Takes the log's lock until the transaction ends, and returns its state.
 CREATE FUNCTION procession_log_lock(p_log INT) RETURNS procession_log_ticks
 LANGUAGE plpgsql SET search_path FROM CURRENT SET lock_timeout = '10s' AS $$
@@ -244,7 +265,7 @@ BEGIN
         PERFORM set_config('synchronous_commit', 'on', true);
     END IF;
     PERFORM pg_advisory_xact_lock('procession_logs'::regclass::oid::INT, p_log);
-    SELECT * INTO STRICT t FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1;
+    t := procession_log_state(p_log);
     IF t.origin = v_origin THEN
         RETURN t;
     END IF;
@@ -278,21 +299,22 @@ BEGIN
 END
 $$;
 
--- Some ids of the staged rows whose transactions have ended between the snapshot of `t` and a later one.
+-- Some of the staged rows whose transactions have ended between the snapshot of `t` and a later one.
 CREATE FUNCTION procession_log_ended(t procession_log_ticks, p_below BIGINT, p_running BIGINT[], p_limit INT)
-RETURNS BIGINT[] LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET enable_bitmapscan = off
+RETURNS TABLE (id BIGINT, bytes INT) LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET enable_bitmapscan = off
 SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
     -- The ranges leave out open transactions, so that their rows are not scanned by every tick.
-    RETURN ARRAY(
-        SELECT id FROM (
+    RETURN QUERY
+        SELECT rows.* FROM (
             SELECT x, x FROM unnest(t.running) x WHERE x < least(t.below, p_below) AND x <> ALL (p_running)
             UNION ALL
             SELECT lag(x + 1, 1, t.below) OVER (ORDER BY x), x - 1
             FROM unnest(p_running || p_below) x WHERE x BETWEEN t.below AND p_below
         ) ended (low, high), LATERAL (
-            SELECT id FROM procession_log_staged WHERE log = t.log AND xid BETWEEN low AND high ORDER BY xid LIMIT p_limit
-        ) rows LIMIT p_limit);
+            SELECT s.id, length(key) + length(headers) + coalesce(length(payload), 0)
+            FROM procession_log_staged s WHERE log = t.log AND xid BETWEEN low AND high ORDER BY xid LIMIT p_limit
+        ) rows LIMIT p_limit;
 END
 $$;
 
@@ -302,27 +324,34 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     t procession_log_ticks := procession_log_lock(p_log);
+    v_bytes_max CONSTANT BIGINT := 8388608;
     v_ids BIGINT[];
+    v_bytes BIGINT;
 BEGIN
     IF t.page_id IS NULL THEN
         -- A snapshot does not list its own transaction.
         SELECT pg_snapshot_xmax(s)::TEXT::BIGINT, array_remove(
             ARRAY(SELECT pg_snapshot_xip(s)::TEXT::BIGINT) || pg_current_xact_id_if_assigned()::TEXT::BIGINT, NULL)
         INTO t.next_below, t.next_running FROM pg_current_snapshot() s;
-        v_ids := procession_log_ended(t, t.next_below, t.next_running, p_page + 1);
-        IF v_ids = '{}' THEN
+        SELECT array_agg(id), sum(bytes) INTO v_ids, v_bytes FROM procession_log_ended(t, t.next_below, t.next_running, p_page + 1);
+        IF v_ids IS NULL THEN
             t.next_below := NULL; t.next_running := NULL;
             RETURN t;
-        ELSIF cardinality(v_ids) > p_page THEN
+        ELSIF cardinality(v_ids) > p_page OR v_bytes > v_bytes_max THEN
             t.page_id := 0;
         END IF;
     END IF;
     IF t.page_id IS NOT NULL THEN
-        v_ids := ARRAY(
-            SELECT id FROM procession_log_staged WHERE log = p_log AND id > t.page_id
-                AND (xid < t.next_below AND xid <> ALL (t.next_running) AND (xid >= t.below OR xid = ANY (t.running))) IS TRUE
-            ORDER BY id LIMIT p_page);
-        t.page_id := v_ids[p_page];
+        SELECT coalesce(array_agg(id), '{}'), max(total), max(id) INTO v_ids, v_bytes, t.page_id FROM (
+            SELECT id, bytes, sum(bytes) OVER (ORDER BY id) AS total FROM (
+                SELECT id, length(key) + length(headers) + coalesce(length(payload), 0) AS bytes
+                FROM procession_log_staged WHERE log = p_log AND id > t.page_id
+                    AND (xid < t.next_below AND xid <> ALL (t.next_running) AND (xid >= t.below OR xid = ANY (t.running))) IS TRUE
+                ORDER BY id LIMIT p_page) rows
+        ) page WHERE total - bytes < v_bytes_max;
+        IF cardinality(v_ids) < p_page AND v_bytes < v_bytes_max THEN
+            t.page_id := NULL;
+        END IF;
     END IF;
     IF t.page_id IS NULL THEN
         t.below := t.next_below; t.running := t.next_running; t.next_below := NULL; t.next_running := NULL;
@@ -343,34 +372,71 @@ BEGIN
 END
 $$;
 
--- Waits up to `p_wait_ms` for a state after `p_seen` or for committed records, copies those, and returns the state.
--- Unless it is complete, records that were committed before the call may be left.
-CREATE FUNCTION procession_log_poll(p_log INT, p_seen BIGINT, p_wait_ms INT)
-RETURNS TABLE (tick BIGINT, routing INT, partitions INT, ends BIGINT[], is_paging BOOLEAN, is_complete BOOLEAN)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+-- Whether a tick after the state `t` has something to do.
+CREATE FUNCTION procession_log_has_work(t procession_log_ticks, p_origin TEXT) RETURNS BOOLEAN LANGUAGE plpgsql AS $$
+BEGIN
+    -- Each condition is cheaper than the next.
+    RETURN t.origin <> p_origin OR t.page_id IS NOT NULL OR (
+        EXISTS (SELECT FROM procession_log_staged WHERE log = t.log AND xid >= t.below)
+        OR EXISTS (SELECT FROM unnest(t.running) x, LATERAL (
+            SELECT FROM procession_log_staged WHERE log = t.log AND xid = x LIMIT 1) rows)
+    ) AND EXISTS (SELECT FROM pg_current_snapshot() s,
+        procession_log_ended(t, pg_snapshot_xmax(s)::TEXT::BIGINT, ARRAY(SELECT pg_snapshot_xip(s)::TEXT::BIGINT), 1));
+END
+$$;
+
+-- Waits up to `p_wait_ms` until some of the logs have committed records, or another state than `p_seen`. Returns their
+-- positions in `p_logs`.
+CREATE FUNCTION procession_log_wait(p_logs INT[], p_seen BIGINT[], p_wait_ms INT) RETURNS SETOF INT
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     t procession_log_ticks;
     v_origin TEXT := procession_log_origin();
     v_until BIGINT := procession_log_now() + p_wait_ms;
-    v_has_work BOOLEAN;
+    v_checked TEXT;
+    v_changed INT[];
 BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE 'this function needs READ COMMITTED' USING ERRCODE = '25000';
     END IF;
     LOOP
-        BEGIN
-            SELECT * INTO STRICT t FROM procession_log_ticks k WHERE log = p_log ORDER BY k.tick DESC LIMIT 1;
-            SELECT t.origin <> v_origin OR t.page_id IS NOT NULL OR '{}' <> procession_log_ended(
-                t, pg_snapshot_xmax(s)::TEXT::BIGINT, ARRAY(SELECT pg_snapshot_xip(s)::TEXT::BIGINT), 1)
-            INTO v_has_work FROM pg_current_snapshot() s;
-            -- Releases the table locks, which would keep the staging table from being emptied.
-            RAISE SQLSTATE 'P0100';
-        EXCEPTION WHEN SQLSTATE 'P0100' THEN
-            NULL;
-        END;
-        EXIT WHEN v_has_work OR t.tick <> p_seen OR procession_log_now() NOT BETWEEN v_until - p_wait_ms AND v_until - 1;
+        -- Nothing changes until a transaction ends.
+        IF v_checked IS DISTINCT FROM pg_current_snapshot()::TEXT THEN
+            v_checked := pg_current_snapshot()::TEXT;
+            BEGIN
+                FOR n IN 1 .. cardinality(p_logs) LOOP
+                    SELECT * INTO t FROM procession_log_ticks WHERE log = p_logs[n] ORDER BY tick DESC LIMIT 1;
+                    IF t.tick IS DISTINCT FROM p_seen[n] OR procession_log_has_work(t, v_origin) THEN
+                        v_changed := v_changed || n;
+                    END IF;
+                END LOOP;
+                -- Releases the table locks, which would keep the staging table from being emptied.
+                RAISE SQLSTATE 'P0100';
+            EXCEPTION WHEN SQLSTATE 'P0100' THEN
+                NULL;
+            END;
+        END IF;
+        EXIT WHEN v_changed IS NOT NULL OR procession_log_now() NOT BETWEEN v_until - p_wait_ms AND v_until - 1;
         PERFORM pg_sleep(0.01);
     END LOOP;
+    RETURN QUERY SELECT unnest(v_changed);
+END
+$$;
+
+-- Copies committed records, and returns the state. Unless it is complete, records that were committed before the call
+-- may be left.
+CREATE FUNCTION procession_log_poll(p_log INT, p_seen BIGINT)
+RETURNS TABLE (tick BIGINT, routing INT, partitions INT, ends BIGINT[], is_paging BOOLEAN, is_complete BOOLEAN)
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    t procession_log_ticks := procession_log_state(p_log);
+    v_has_work BOOLEAN := procession_log_has_work(t, procession_log_origin());
+BEGIN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE 'this function needs READ COMMITTED' USING ERRCODE = '25000';
+    END IF;
     -- The caller has seen a later state, so the database is a restored copy.
     IF t.tick < p_seen THEN
         INSERT INTO procession_log_restores SELECT WHERE (procession_log_lock(p_log)).tick < p_seen;
@@ -394,7 +460,7 @@ RETURNS TABLE ("offset" BIGINT, routing INT, time_ms BIGINT, timestamp_ms BIGINT
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    v_ends BIGINT[] := (SELECT ends FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1);
+    v_ends BIGINT[] := (procession_log_state(p_log)).ends;
     v_starts BIGINT[] := (SELECT starts FROM procession_log_segments WHERE log = p_log ORDER BY segment LIMIT 1);
     v_total BIGINT := 0;
     v_count BIGINT; v_bytes BIGINT; v_size BIGINT; v_next BIGINT; v_segment BIGINT; v_limit BIGINT; v_found BIGINT;
@@ -435,7 +501,7 @@ $$;
 CREATE FUNCTION procession_log_find(p_log INT, p_time_ms BIGINT) RETURNS BIGINT[]
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path FROM CURRENT AS $$
 DECLARE
-    v_ends BIGINT[] := (SELECT ends FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1);
+    v_ends BIGINT[] := (procession_log_state(p_log)).ends;
     v_segment BIGINT := (SELECT max(segment) FROM procession_log_segments WHERE log = p_log AND time_ms < p_time_ms);
     v_offsets BIGINT[] := coalesce((SELECT starts FROM procession_log_segments
         WHERE log = p_log AND segment > coalesce(v_segment, 0) ORDER BY segment LIMIT 1), v_ends);
@@ -654,8 +720,9 @@ $$;
 CREATE FUNCTION procession_log_maintain(p_log INT) RETURNS BOOLEAN
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET jit = off AS $$
 DECLARE
-    t procession_log_ticks;
+    t procession_log_ticks := procession_log_state(p_log);
     v_now BIGINT := procession_log_now();
+    v_deleted BIGINT;
     v_retain_ms BIGINT := (SELECT retain_ms FROM procession_logs WHERE id = p_log);
     v_log INT;
 BEGIN
@@ -672,7 +739,6 @@ BEGIN
         PERFORM procession_log_tick(v_log);
         RETURN true;
     END IF;
-    SELECT * INTO STRICT t FROM procession_log_ticks WHERE log = p_log ORDER BY tick DESC LIMIT 1;
     -- The newest segment is never dropped, so a quiet log needs a new one.
     IF EXISTS (SELECT FROM procession_log_segments WHERE log = p_log AND segment = t.segment
         AND time_ms < v_now - v_retain_ms / 4 AND (SELECT sum(e) FROM unnest(t.ends) e) > (SELECT sum(s) FROM unnest(starts) s))
@@ -681,7 +747,6 @@ BEGIN
         t.tick := t.tick + 1; t.segment := t.segment + 1;
         PERFORM procession_log_add_segment(p_log, t.segment, t.ends, t.time_ms);
         INSERT INTO procession_log_ticks SELECT (t).*;
-        RETURN false;
     END IF;
     DELETE FROM procession_log_ticks WHERE log = p_log AND tick < t.tick;
     -- A writer repeats an append for 30 s.
@@ -692,20 +757,38 @@ BEGIN
         SELECT ctid FROM procession_log_keys WHERE log = p_log
             AND hash > (SELECT hash FROM procession_log_keys WHERE log = p_log ORDER BY hash OFFSET 20000 LIMIT 1)
         LIMIT 5000 FOR UPDATE SKIP LOCKED));
-    IF FOUND THEN
-        RETURN true;
-    END IF;
+    GET DIAGNOSTICS v_deleted = ROW_COUNT;
     -- Last, because it locks a staging table until the transaction ends.
     PERFORM procession_log_rotate();
-    RETURN false;
+    RETURN v_deleted = 5000;
+END
+$$;
+
+-- Deletes a log with its records and the progress of its subscriptions. Only the owner of the tables may call it.
+CREATE FUNCTION procession_log_drop(p_name TEXT) RETURNS void LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    l procession_logs := procession_log_open(p_name, NULL, NULL, NULL, NULL, NULL, NULL);
+    v_segment BIGINT;
+BEGIN
+    -- Waits for housekeeping. The next rotation removes the staged rows.
+    PERFORM pg_advisory_xact_lock('procession_logs'::regclass::oid::INT, -l.id);
+    PERFORM procession_log_lock(l.id);
+    FOR v_segment IN DELETE FROM procession_log_segments WHERE log = l.id RETURNING segment LOOP
+        EXECUTE format('DROP TABLE procession_log_%s_%s', l.id, v_segment);
+    END LOOP;
+    DELETE FROM procession_logs WHERE id = l.id;
+    DELETE FROM procession_log_ticks WHERE log = l.id;
+    DELETE FROM procession_log_resizes WHERE log = l.id;
+    DELETE FROM procession_log_keys WHERE log = l.id;
+    DELETE FROM procession_log_progress WHERE log = l.uuid;
 END
 $$;
 
 REVOKE ALL ON FUNCTION procession_log_create, procession_log_open, procession_send(TEXT, BYTEA, BYTEA),
-    procession_log_stage, procession_log_tick, procession_log_poll, procession_log_read, procession_log_find,
+    procession_log_stage, procession_log_tick, procession_log_wait, procession_log_poll, procession_log_read, procession_log_find,
     procession_log_history, procession_log_resize, procession_log_append, procession_log_claim, procession_log_commit,
     procession_log_progress_of, procession_log_list, procession_log_forget, procession_log_trim, procession_log_rotate,
-    procession_log_maintain
+    procession_log_maintain, procession_log_drop
 FROM PUBLIC;
 
 INSERT INTO procession_log_migrations VALUES (1);

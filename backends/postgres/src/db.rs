@@ -10,7 +10,7 @@ use futures::{FutureExt, StreamExt};
 use procession_core::{Error, ErrorKind, LogUuid};
 use procession_sql::backend::on_connection;
 use sqlx::__rt::{sleep, spawn};
-use sqlx::postgres::{PgArguments, PgRow};
+use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::{Arguments, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type};
 
 /// Above the 10 s for which the functions wait for a lock, so that such a wait gets its own error.
@@ -51,8 +51,15 @@ impl Db {
     /// Must be called on the pool's runtime.
     pub(crate) async fn new(pool: &PgPool) -> Result<Self, Error> {
         let db = Self { pool: pool.clone(), tasks: dispatcher(), is_strict: Arc::default() };
-        let level = "SELECT current_setting('transaction_isolation') <> 'read committed'";
-        let rows = db.run("connect to PostgreSQL".to_owned(), Statement::new(level)).await?;
+        let settings = "SELECT current_setting('transaction_isolation') <> 'read committed',
+            current_setting('transaction_read_only') = 'on'";
+        let operation = "connect to PostgreSQL";
+        let rows = db.run(operation.to_owned(), Statement::new(settings)).await?;
+        if column(one(&rows)?, 1)? {
+            return Err(Error::new(ErrorKind::Unavailable, operation).with_hint(
+                "the session is read-only; even reading a log needs a session on the primary that may write",
+            ));
+        }
         db.is_strict.store(column(one(&rows)?, 0)?, Ordering::Relaxed);
         Ok(db)
     }
@@ -61,8 +68,12 @@ impl Db {
     /// belongs to the runtime on which this is called.
     pub(crate) fn dedicated(&self) -> Self {
         let options = self.pool.options().clone().min_connections(0).max_connections(1);
-        let pool = options.connect_lazy_with((*self.pool.connect_options()).clone());
+        let pool = options.connect_lazy_with((*self.connect_options()).clone());
         Self { pool, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
+    }
+
+    pub(crate) fn connect_options(&self) -> Arc<PgConnectOptions> {
+        self.pool.connect_options()
     }
 
     /// Whether the application has closed the pool.
@@ -239,7 +250,7 @@ pub(crate) fn signed(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
-/// Classifies an error. The hint is the message of one of this crate's functions, or says how to get the tables.
+/// Classifies an error. The hint has the server's message, or says how to get the tables.
 pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
     let database = error.as_database_error();
     let kind = match database.and_then(|it| it.code()).as_deref() {
@@ -251,13 +262,15 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
         }
         _ => None,
     };
-    if let Some((kind, message)) = kind.zip(database.map(|it| it.message().to_owned())) {
+    let message = database.map(|it| it.message().to_owned());
+    if let Some((kind, message)) = kind.zip(message.clone()) {
         return Error::new(kind, operation).with_hint(message).caused_by(error);
     }
     let error = procession_sql::backend::failed(operation, error);
-    match error.kind() {
-        ErrorKind::NotFound => error.with_hint(MIGRATE_HINT),
-        _ => error,
+    match (error.kind(), message) {
+        (ErrorKind::NotFound, _) => error.with_hint(MIGRATE_HINT),
+        (_, Some(message)) => error.with_hint(message),
+        (_, None) => error,
     }
 }
 

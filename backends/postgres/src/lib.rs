@@ -3,8 +3,10 @@
 mod api;
 mod db;
 mod log;
+mod log_impl;
 mod members;
 mod options;
+mod per_pool;
 mod schema;
 mod store;
 mod url;

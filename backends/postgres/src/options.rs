@@ -6,7 +6,6 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::oneshot;
 use procession_core::{
     BoxFuture, CleanupPolicy, Durability, Error, ErrorKind, LogInfo, RoutingEpoch,
 };
@@ -14,7 +13,7 @@ use sqlx::PgPool;
 
 use crate::api::{Handle, PostgresLog};
 use crate::db::{Db, Statement, column, one, signed, uuid_at};
-use crate::log::{self, Sha256Router, Shared, Writer};
+use crate::log::{Sha256Router, Shared, Writer, background};
 use crate::members::Members;
 use crate::{schema, url};
 
@@ -49,8 +48,8 @@ impl PostgresLog {
     /// Opens the log `name`, of 1 to 255 bytes, and creates it and the tables if they are missing. Await the result on
     /// the pool's runtime; afterwards the log works on any executor.
     ///
-    /// Statements borrow a connection from the pool. Beyond the pool's limit, a handle that is read keeps one
-    /// connection to wait for records, and each consumer one for its heartbeats.
+    /// Statements borrow a connection from the pool. Beyond the pool's limit, all its logs share one connection to
+    /// wait for records, and all their consumers one for heartbeats.
     ///
     /// # Errors
     /// Awaiting fails with [`Config`](ErrorKind::Config) for an invalid setting, with
@@ -209,8 +208,7 @@ impl PostgresOptions {
         let shared = Arc::new(Shared::new(db.clone(), column(row, 0)?, info, cleanup));
         shared.refresh().await?;
         let writer = Writer::start(Arc::clone(&shared), column(row, 6)?);
-        let (_stop, stopped) = oneshot::channel();
-        db.spawn(log::run_until(Arc::clone(&shared), stopped));
+        let _stop = background::start(Arc::clone(&shared)).await;
         let (members, lease) = (Members::new(db), self.lease);
         Ok(PostgresLog(Arc::new(Handle { shared, writer, members, lease, _stop })))
     }

@@ -44,13 +44,14 @@ pub fn migrations() -> Vec<Migration> {
 /// Cancel safe: either every step is applied or none.
 ///
 /// # Errors
-/// [`Version`](ErrorKind::Version) if a newer release has changed the tables; any error of the database.
+/// [`Version`](ErrorKind::Version) if a newer release has changed the tables in a way that this one cannot use; any
+/// error of the database.
 pub async fn migrate(pool: &PgPool) -> Result<(), Error> {
     let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| upgrade(connection).boxed());
     accept("migrate the log tables", version.await.flatten())
 }
 
-/// Fails with `NotFound` if the tables are missing or older than this release, and with `Version` if they are newer.
+/// Fails with `NotFound` if the tables are missing or older than this release, and with `Version` if they need a newer one.
 pub(crate) async fn check(pool: &PgPool) -> Result<(), Error> {
     let version = on_connection(pool, MIGRATE_TIMEOUT, |connection| version(connection).boxed());
     accept("check the log tables", version.await.flatten())
@@ -88,8 +89,8 @@ async fn upgrade(connection: &mut PgConnection) -> sqlx::Result<i64> {
     Ok(applied.max(known()))
 }
 
-/// The version in the first schema, or 0. No statement may fail for a missing table, because that would abort the
-/// transaction.
+/// The version in the first schema, or 0. Later migrations that only add do not count. No statement may fail for a
+/// missing table, because that would abort the transaction.
 async fn version(connection: &mut PgConnection) -> sqlx::Result<i64> {
     // Unlike `to_regclass`, this sees a table that was created while the transaction waited for the lock. Creating a
     // role's own schema must not hide the tables that it has used so far.
@@ -100,6 +101,6 @@ async fn version(connection: &mut PgConnection) -> sqlx::Result<i64> {
     if !sqlx::query_scalar::<_, bool>(exists).fetch_one(&mut *connection).await? {
         return Ok(0);
     }
-    let newest = "SELECT coalesce(max(version), 0) FROM procession_log_migrations";
-    sqlx::query_scalar(newest).fetch_one(connection).await
+    let newest = "SELECT coalesce(max(version), 0) FROM procession_log_migrations WHERE version <= $1 OR is_breaking";
+    sqlx::query_scalar(newest).bind(known()).fetch_one(connection).await
 }

@@ -1,93 +1,15 @@
-//! The [`Log`] implementation.
+//! Reads and writes one log.
 
-mod background;
+pub(crate) mod background;
 mod columns;
-mod read;
+pub(crate) mod read;
 mod router;
 mod shared;
 mod stage;
+mod watcher;
 mod writer;
 
-use std::any::Any;
-use std::num::NonZeroU32;
-use std::sync::Arc;
-
-use async_trait::async_trait;
-use procession_core::{
-    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Error, Log, LogInfo, Offset,
-    OffsetStore, Partition, Position, Resize, Version, Want,
-};
-
-pub(crate) use self::background::run_until;
 pub(crate) use self::router::Sha256Router;
 pub(crate) use self::shared::Shared;
 pub(crate) use self::stage::stage;
 pub(crate) use self::writer::Writer;
-use crate::api::PostgresLog;
-use crate::db::Statement;
-
-#[async_trait]
-impl Log for PostgresLog {
-    fn info(&self) -> Arc<LogInfo> {
-        self.0.shared.layout().0
-    }
-
-    fn cleanup_policy(&self) -> CleanupPolicy {
-        self.0.shared.cleanup
-    }
-
-    fn as_any(&self) -> Option<&dyn Any> {
-        Some(self)
-    }
-
-    fn own_store(&self) -> Option<Arc<dyn OffsetStore>> {
-        Some(Arc::new(self.store()))
-    }
-
-    fn append(&self, batch: Batch) -> Appending {
-        self.0.writer.append(batch)
-    }
-
-    async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {
-        read::records(&self.0.shared, wants, max).await
-    }
-
-    async fn ends(&self, at: Position) -> Result<Vec<Offset>, Error> {
-        read::ends(&self.0.shared, at).await
-    }
-
-    async fn resize(&self, partitions: u32) -> Result<(), Error> {
-        let shared = &self.0.shared;
-        let statement = Statement::new("SELECT FROM procession_log_resize($1, $2)")
-            .bind(shared.id)
-            .bind(i32::try_from(partitions).unwrap_or(i32::MAX));
-        shared.db.retry(shared.operation("resize"), statement).await?;
-        shared.refresh().await.map(drop)
-    }
-
-    fn readable_partitions(&self) -> NonZeroU32 {
-        self.0.shared.layout().1
-    }
-
-    async fn resizes(&self) -> Result<Vec<Resize>, Error> {
-        Ok(self.0.shared.resizes().await?.to_vec())
-    }
-
-    /// The log has no index by key, so the records of each routing epoch wait for all earlier ones. The consumer lets
-    /// other groups pass one that is isolated or parked.
-    async fn barriers(&self, chunk: &Chunk) -> Result<Vec<Barrier>, Error> {
-        let (resizes, mut barriers) = (self.0.shared.resizes().await?, Vec::new());
-        for run in chunk.records.chunk_by(|a, b| a.routing == b.routing) {
-            let records = run[0].offset..run[run.len() - 1].offset.after();
-            let resize = resizes.iter().find(|resize| resize.routing == run[0].routing);
-            let ends = (0..).map(Partition::new).zip(resize.into_iter().flat_map(|it| &it.ends));
-            let others = ends.filter(|(partition, _)| *partition != chunk.partition);
-            barriers.extend(others.map(|(of, end)| Barrier::after_all(records.clone(), of, *end)));
-        }
-        Ok(barriers)
-    }
-
-    async fn changed(&self, seen: Version) -> Result<Version, Error> {
-        self.0.shared.changed(seen).await
-    }
-}

@@ -13,7 +13,7 @@ use crate::db::{Statement, column, one, signed};
 /// The server collects an answer before it sends it.
 const READ_MAX: Budget = Budget::new(16_384, 4 << 20);
 
-pub(super) async fn records(
+pub(crate) async fn records(
     shared: &Shared,
     wants: &[Want],
     max: Budget,
@@ -34,7 +34,7 @@ pub(super) async fn records(
     Ok(chunks)
 }
 
-pub(super) async fn ends(shared: &Shared, at: Position) -> Result<Vec<Offset>, Error> {
+pub(crate) async fn ends(shared: &Shared, at: Position) -> Result<Vec<Offset>, Error> {
     let ends = shared.refresh().await?;
     let time = match at {
         Position::End => return Ok(ends),

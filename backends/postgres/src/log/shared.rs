@@ -2,7 +2,6 @@
 
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use procession_core::{CleanupPolicy, Error, LogInfo, Offset, Resize, RoutingEpoch, Version};
 use sqlx::postgres::PgRow;
@@ -17,8 +16,8 @@ const RESIZES_VALID_TICKS: i64 = 1_000_000;
 pub(crate) struct Shared {
     pub(crate) db: Db,
     /// The log's number in the database.
-    pub(super) id: i32,
-    pub(super) cleanup: CleanupPolicy,
+    pub(crate) id: i32,
+    pub(crate) cleanup: CleanupPolicy,
     state: watch::Sender<State>,
     /// Someone reads or waits, so committed records should be copied into the log.
     interest: Notify,
@@ -36,9 +35,9 @@ struct State {
 }
 
 /// An answer of `procession_log_poll`.
-pub(super) struct Polled {
+struct Polled {
     ends: Vec<Offset>,
-    pub(super) is_paging: bool,
+    is_paging: bool,
     is_complete: bool,
 }
 
@@ -51,12 +50,12 @@ impl Shared {
     }
 
     /// The properties and the number of readable partitions, as of one moment.
-    pub(super) fn layout(&self) -> (Arc<LogInfo>, NonZeroU32) {
+    pub(crate) fn layout(&self) -> (Arc<LogInfo>, NonZeroU32) {
         let state = self.state.borrow();
         (Arc::clone(&state.info), state.readable)
     }
 
-    pub(super) fn operation(&self, action: &str) -> String {
+    pub(crate) fn operation(&self, action: &str) -> String {
         format!("{action} log {:?}", self.state.borrow().info.name)
     }
 
@@ -64,7 +63,7 @@ impl Shared {
     pub(crate) async fn refresh(&self) -> Result<Vec<Offset>, Error> {
         let mut has_ended_one = false;
         loop {
-            let statement = self.poll_statement(Duration::ZERO);
+            let statement = self.poll_statement();
             let polled = self.apply(&self.db.retry(self.operation("read"), statement).await?)?;
             // The first difference that ends may have begun before the call; the second has not.
             if polled.is_complete || !polled.is_paging && has_ended_one {
@@ -74,12 +73,17 @@ impl Shared {
         }
     }
 
-    /// Waits on the server for a change, or until `wait` has passed.
-    pub(super) async fn poll(&self, db: &Db, wait: Duration) -> Result<Polled, Error> {
-        self.apply(&db.run(self.operation("read"), self.poll_statement(wait)).await?)
+    /// Copies some committed records into the log, and announces its state.
+    pub(super) async fn poll(&self, db: &Db) -> Result<(), Error> {
+        self.apply(&db.run(self.operation("read"), self.poll_statement()).await?).map(drop)
     }
 
-    pub(super) async fn changed(&self, seen: Version) -> Result<Version, Error> {
+    /// The number of the newest state that this handle has seen.
+    pub(super) fn tick(&self) -> i64 {
+        self.state.borrow().tick
+    }
+
+    pub(crate) async fn changed(&self, seen: Version) -> Result<Version, Error> {
         let mut receiver = self.state.subscribe();
         self.show_interest();
         let state = receiver.wait_for(|it| it.version > seen || it.failure.is_some()).await;
@@ -100,17 +104,15 @@ impl Shared {
         self.interest.notify_one();
     }
 
-    /// Resolves at once while someone waits for a change, and otherwise after the next read or wait.
+    /// Resolves after the first read or wait.
     pub(super) async fn until_interest(&self) {
-        if self.state.receiver_count() == 0 {
-            self.interest.notified().await;
-        }
+        self.interest.notified().await;
     }
 
     /// Includes the resize that started the known routing epoch.
-    pub(super) async fn resizes(&self) -> Result<Arc<[Resize]>, Error> {
+    pub(crate) async fn resizes(&self) -> Result<Arc<[Resize]>, Error> {
         let cache = || self.resizes.lock().unwrap_or_else(PoisonError::into_inner);
-        let ((read_at, known), tick) = (cache().clone(), self.state.borrow().tick);
+        let ((read_at, known), tick) = (cache().clone(), self.tick());
         let newest = known.last().map_or(RoutingEpoch::FIRST, |it| it.routing);
         if newest == self.layout().0.routing && tick - read_at < RESIZES_VALID_TICKS {
             return Ok(known);
@@ -126,9 +128,8 @@ impl Shared {
         Ok(resizes)
     }
 
-    fn poll_statement(&self, wait: Duration) -> Statement {
-        let statement = Statement::new("SELECT * FROM procession_log_poll($1, $2, $3)");
-        statement.bind(self.id).bind(self.state.borrow().tick).bind(wait.as_millis() as i32)
+    fn poll_statement(&self) -> Statement {
+        Statement::new("SELECT * FROM procession_log_poll($1, $2)").bind(self.id).bind(self.tick())
     }
 
     fn apply(&self, rows: &[PgRow]) -> Result<Polled, Error> {

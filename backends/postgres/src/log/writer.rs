@@ -46,7 +46,7 @@ impl Writer {
         Self(jobs)
     }
 
-    pub(super) fn append(&self, batch: Batch) -> Appending {
+    pub(crate) fn append(&self, batch: Batch) -> Appending {
         let (count, (reply, receiver)) = (batch.records.len() as u32, oneshot::channel());
         match self.0.send(Job { batch, reply }) {
             Ok(()) => Appending::waiting(Arc::new(Reply(Mutex::new(receiver))), 0, count),

@@ -22,7 +22,8 @@ const LIST: &str = "SELECT id, name, process, is_leaving, left_ms, logs::TEXT[],
 pub(super) struct DbCoordinator {
     /// The application's pool.
     db: Db,
-    heartbeat: Heartbeat,
+    heartbeat: Arc<Heartbeat>,
+    lease: Duration,
     author: i64,
     logs: Vec<LogUuid>,
     sequence: AtomicI64,
@@ -38,14 +39,14 @@ impl DbCoordinator {
         subscription: &Subscription,
         lease: Duration,
     ) -> Result<Self, Error> {
-        let heartbeat = Heartbeat::start(db.clone(), lease).map_err(|cause| {
+        let heartbeat = Heartbeat::of(db).map_err(|cause| {
             let error =
                 Error::new(ErrorKind::Unavailable, format!("join subscription \"{joined}\""));
             error.with_hint("cannot start a thread").caused_by(cause)
         })?;
         let logs = subscription.logs.iter().map(|log| log.info().uuid).collect();
         let (sequence, joined) = (AtomicI64::new(1), Mutex::new(Some(joined)));
-        Ok(Self { db: db.clone(), heartbeat, author, logs, sequence, joined })
+        Ok(Self { db: db.clone(), heartbeat, lease, author, logs, sequence, joined })
     }
 }
 
@@ -76,7 +77,7 @@ impl Coordinator for DbCoordinator {
             .bind(each(&listed, |(log, _)| text(*log)))
             .bind(each(&listed, |(_, partition)| partition.get().cast_signed()))
             .bind((0..listed.len()).map(|at| at >= member.partitions.len()).collect::<Vec<_>>());
-        let rows = self.heartbeat.run(operation, statement).await?;
+        let rows = self.heartbeat.run(operation, statement, self.lease).await?;
         rows.iter().map(leaseholder).collect::<Result<_, _>>().map(Renewal::Members)
     }
 
@@ -86,7 +87,7 @@ impl Coordinator for DbCoordinator {
             .bind(subscription.as_bytes())
             .bind(member.cast_signed());
         self.heartbeat
-            .run(format!("leave subscription \"{subscription}\""), statement)
+            .run(format!("leave subscription \"{subscription}\""), statement, self.lease)
             .await
             .map(drop)
     }

@@ -1,5 +1,6 @@
-//! Runs the statements of one member in order, on a thread and a connection of their own.
+//! Runs the statements of a pool's members in order, on a thread and a connection of their own.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -9,19 +10,24 @@ use procession_core::{Error, ErrorKind};
 use sqlx::postgres::PgRow;
 
 use crate::db::{Db, Statement, runtime_gone};
+use crate::per_pool::PerPool;
 
 /// The limits of the time for one statement, including the time to connect.
 const TIMEOUT: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(15)];
 
-type Request = (String, Statement, oneshot::Sender<Result<Vec<PgRow>, Error>>);
+static HEARTBEATS: PerPool<Heartbeat> = PerPool::new();
+
+type Request = (String, Statement, Duration, oneshot::Sender<Result<Vec<PgRow>, Error>>);
 
 /// The thread ends when this is dropped and the last statement has run.
 pub(super) struct Heartbeat(mpsc::UnboundedSender<Request>);
 
 impl Heartbeat {
-    pub(super) fn start(db: Db, lease: Duration) -> std::io::Result<Self> {
-        // There is time for another connection before the member stops its turns.
-        let timeout = (lease / 3).clamp(TIMEOUT[0], TIMEOUT[1]);
+    pub(super) fn of(db: &Db) -> std::io::Result<Arc<Self>> {
+        HEARTBEATS.get(db, || Self::start(db.clone()))
+    }
+
+    fn start(db: Db) -> std::io::Result<Self> {
         let (sender, requests) = mpsc::unbounded();
         let (ready, is_ready) = std::sync::mpsc::channel();
         // The runtime is built on the thread, because dropping one in a task panics.
@@ -29,7 +35,7 @@ impl Heartbeat {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
                     drop(ready);
-                    runtime.block_on(serve(&db, requests, timeout));
+                    runtime.block_on(serve(&db, requests));
                 }
                 Err(error) => _ = ready.send(error),
             }
@@ -42,16 +48,19 @@ impl Heartbeat {
         &self,
         operation: String,
         statement: Statement,
+        lease: Duration,
     ) -> Result<Vec<PgRow>, Error> {
+        // There is time for another connection before the member stops its turns.
+        let timeout = (lease / 3).clamp(TIMEOUT[0], TIMEOUT[1]);
         let (reply, result) = oneshot::channel();
-        _ = self.0.unbounded_send((operation, statement, reply));
+        _ = self.0.unbounded_send((operation, statement, timeout, reply));
         result.await.unwrap_or_else(|_| Err(runtime_gone()))
     }
 }
 
-async fn serve(shared: &Db, mut requests: mpsc::UnboundedReceiver<Request>, timeout: Duration) {
+async fn serve(shared: &Db, mut requests: mpsc::UnboundedReceiver<Request>) {
     let mut db = shared.dedicated();
-    while let Some((operation, statement, reply)) = requests.next().await {
+    while let Some((operation, statement, timeout, reply)) = requests.next().await {
         let result = tokio::time::timeout(timeout, db.attempt(&operation, statement)).await;
         let result = if let Ok(result) = result {
             result.map_err(|failed| failed.error)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use procession_core::{BoxError, ErrorKind, Failure, Letters, Log, Policy, Position, SeekTo};
 use procession_postgres::PostgresLog;
 use procession_sql::{Inbox, Outbox};
+use sqlx::postgres::PgPoolOptions;
 
 use crate::support::{Seen, commit, database, eventually, execute, number, numbered, read_all};
 
@@ -174,4 +175,27 @@ async fn a_hung_key_delays_no_other_across_a_resize_and_a_jump_of_the_offsets() 
     release.send_replace(true);
     seen.expect(0..300).await;
     eventually("all is committed", async || log.lag("billing").await.unwrap() == [0; 5]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs scripts/postgres"]
+async fn the_logs_of_a_pool_share_two_connections_beyond_its_limit() {
+    let db = database().await;
+    let pool = PgPoolOptions::new().max_connections(2);
+    let pool = pool.connect(&format!("{}?application_name=many", db.url)).await.unwrap();
+    let mut logs = Vec::new();
+    for name in 0..8 {
+        let log = PostgresLog::open(&pool, name.to_string()).partitions(1).await.unwrap();
+        let seen = Seen::default();
+        seen.consume(&log);
+        logs.push((log, seen));
+    }
+    for round in 0..2 {
+        for (log, seen) in &logs {
+            commit(&pool, log, numbered(round * 10..round * 10 + 10)).await;
+            seen.expect(0..round * 10 + 10).await;
+        }
+    }
+    let count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'many'";
+    eventually("four connections are open", async || number(&db.pool, count).await <= 4).await;
 }

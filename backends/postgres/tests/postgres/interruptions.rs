@@ -23,7 +23,11 @@ async fn a_long_transaction_delays_no_other_key_and_outlasts_housekeeping_and_a_
         commit(&db.pool, &log, numbered(round * 100..round * 100 + 100)).await;
         seen.expect(0..round * 100 + 100).await;
         execute(&db.pool, "UPDATE procession_log_slot SET since_ms = 0").await;
-        execute(&db.pool, "SELECT procession_log_maintain(1)").await;
+        execute(
+            &db.pool,
+            "SELECT procession_log_maintain(id) FROM procession_logs WHERE name = 'orders'",
+        )
+        .await;
         log.resize(round + 1).await.unwrap();
     }
     long.commit().await.unwrap();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use procession_core::{BoxError, Log, Position, SeekTo};
-use procession_postgres::PostgresLog;
+use procession_postgres::{PostgresLog, migrate};
 use sqlx::PgPool;
 
 use crate::support::{commit, database, execute, number, numbered, payloads, read_all};
@@ -11,7 +11,11 @@ use crate::support::{commit, database, execute, number, numbered, payloads, read
 /// Does what the background task does every few seconds.
 async fn maintain(pool: &PgPool) {
     for _ in 0..30 {
-        execute(pool, "SELECT procession_log_maintain(1)").await;
+        execute(
+            pool,
+            "SELECT procession_log_maintain(id) FROM procession_logs WHERE name = 'orders'",
+        )
+        .await;
     }
 }
 
@@ -59,8 +63,10 @@ async fn retention_by_size_keeps_the_newest_segments_and_times_are_found_across_
 async fn housekeeping_empties_the_working_tables_and_loses_no_record_of_an_unused_log() {
     let db = database().await;
     let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    // Change data capture refuses updates of a table without a key.
+    execute(&db.pool, "CREATE PUBLICATION capture FOR ALL TABLES").await;
     let sql = "SELECT procession_log_create('unused', 1), procession_send('unused', 'a', 'kept');
-        INSERT INTO procession_log_keys SELECT 1, generate_series(1, 30000)";
+        INSERT INTO procession_log_keys SELECT id, generate_series(1, 30000) FROM procession_logs WHERE name = 'orders'";
     execute(&db.pool, sql).await;
     commit(&db.pool, &log, numbered(0..100)).await;
     for _ in 0..3 {
@@ -69,8 +75,43 @@ async fn housekeeping_empties_the_working_tables_and_loses_no_record_of_an_unuse
     }
     let count =
         async |rows| number(&db.pool, &format!("SELECT count(*) FROM procession_log_{rows}")).await;
-    assert_eq!((count("staged").await, count("ticks WHERE log = 1").await), (0, 1));
-    assert_eq!(count("keys WHERE log = 1").await, 20_001);
+    let own = |table| format!("{table} JOIN procession_logs ON id = log WHERE name = 'orders'");
+    assert_eq!((count("staged".to_owned()).await, count(own("ticks")).await), (0, 1));
+    assert_eq!(count(own("keys")).await, 20_001);
     assert_eq!(read_all(&log).await.len(), 100);
     assert_eq!(payloads(&PostgresLog::open(&db.pool, "unused").await.unwrap()).await, ["kept"]);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn the_staging_table_is_emptied_while_new_keys_keep_arriving() {
+    let db = database().await;
+    migrate(&db.pool).await.unwrap();
+    execute(&db.pool, "SELECT procession_log_create('orders', 1)").await;
+    let sql =
+        "INSERT INTO procession_log_keys SELECT id, generate_series(1, 20010) FROM procession_logs";
+    execute(&db.pool, sql).await;
+    let is_busy = "SELECT procession_log_maintain(id)::INT::BIGINT FROM procession_logs";
+    assert_eq!(number(&db.pool, is_busy).await, 0);
+    assert_eq!(number(&db.pool, "SELECT slot::BIGINT FROM procession_log_slot").await, 1);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_program_that_only_opens_the_log_applies_retention() {
+    let db = database().await;
+    let open =
+        async || PostgresLog::open(&db.pool, "orders").segment_bytes(64 << 10).await.unwrap();
+    let log = open().await;
+    for round in 0..3 {
+        commit(&db.pool, &log, numbered(round * 1000..round * 1000 + 1000)).await;
+        log.ends(Position::End).await.unwrap();
+    }
+    drop(log);
+    execute(&db.pool, "UPDATE procession_logs SET retain_bytes = 0").await;
+    // Opening gives up after a second, which a slow machine may need for one segment.
+    for _ in 0..2 {
+        open().await;
+    }
+    assert_eq!(read_all(&open().await).await.len(), 1000);
 }

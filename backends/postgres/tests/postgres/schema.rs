@@ -4,16 +4,18 @@ use procession_core::{ErrorKind, Record};
 use procession_postgres::{PostgresLog, migrate, migrations};
 use sqlx::PgPool;
 
-use crate::support::{Seen, commit, database, execute, number, numbered, payloads};
+use crate::support::{Seen, commit, database, eventually, execute, number, numbered, payloads};
 
 #[tokio::test]
 #[ignore = "needs scripts/postgres"]
-async fn several_processes_migrate_at_once_and_a_newer_version_is_refused() {
+async fn several_processes_migrate_at_once_and_only_a_breaking_later_migration_is_refused() {
     let db = database().await;
     futures::future::try_join_all((0..4).map(|_| migrate(&db.pool))).await.unwrap();
     let applied = number(&db.pool, "SELECT count(*) FROM procession_log_migrations").await;
     assert_eq!(applied, migrations().len() as i64);
     execute(&db.pool, "INSERT INTO procession_log_migrations VALUES (1000)").await;
+    PostgresLog::open(&db.pool, "orders").await.unwrap();
+    execute(&db.pool, "INSERT INTO procession_log_migrations VALUES (1001, true)").await;
     assert_eq!(migrate(&db.pool).await.unwrap_err().kind(), ErrorKind::Version);
 }
 
@@ -72,4 +74,54 @@ async fn a_malformed_url_is_refused_and_not_repeated() {
         assert_eq!(error.kind(), ErrorKind::Config, "{rest}");
         assert!(!format!("{shown} {error:?}").contains("secret"), "{error:?}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_handle_never_reaches_another_log_after_its_own_is_gone() {
+    let recreate = "DROP SCHEMA public CASCADE; CREATE SCHEMA public";
+    for remove in ["SELECT procession_log_drop('orders')", recreate] {
+        let db = database().await;
+        let (log, seen) = (PostgresLog::open(&db.pool, "orders").await.unwrap(), Seen::default());
+        let consumer = seen.consume(&log);
+        commit(&db.pool, &log, numbered(0..10)).await;
+        seen.expect(0..10).await;
+        eventually("it is committed", async || log.lag("billing").await.unwrap() == [0; 8]).await;
+        // Dropping the schema can deadlock with the consumer.
+        let removed = async || sqlx::raw_sql(remove).execute(&db.pool).await.is_ok();
+        eventually("it is removed", removed).await;
+        let other = PostgresLog::open(&db.pool, "payments").await.unwrap();
+        let error = log.producer().send(Record::new("a", "order")).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotFound, "{error:?}");
+        assert_eq!(payloads(&other).await, [""; 0]);
+        assert_eq!(consumer.await.unwrap().unwrap_err().kind(), ErrorKind::NotFound);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_read_only_session_is_refused_at_once() {
+    let db = database().await;
+    PostgresLog::open(&db.pool, "orders").await.unwrap();
+    let url = format!("{}?log=orders&options=-cdefault_transaction_read_only%3Don", db.url);
+    let error = PostgresLog::connect(&url).await.unwrap_err();
+    assert!(error.to_string().contains("the session is read-only"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn it_works_where_the_position_in_the_write_ahead_log_is_not_available() {
+    let db = database().await;
+    let name = db.url.rsplit_once('/').unwrap().1;
+    let sql = format!(
+        "CREATE ROLE {name} LOGIN; GRANT CREATE ON SCHEMA public TO {name};
+        REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn FROM PUBLIC"
+    );
+    execute(&db.pool, &sql).await;
+    let pool =
+        PgPool::connect(&db.url.replacen("postgres@", &format!("{name}@"), 1)).await.unwrap();
+    let (log, seen) = (PostgresLog::open(&pool, "orders").await.unwrap(), Seen::default());
+    commit(&pool, &log, numbered(0..10)).await;
+    seen.consume(&log);
+    seen.expect(0..10).await;
 }

@@ -129,3 +129,19 @@ async fn a_refused_record_leaves_the_transaction_usable() {
     transaction.commit().await.unwrap();
     assert_eq!(payloads(&log).await, ["yes"]);
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_backlog_of_large_records_is_copied_in_pages_of_limited_size() {
+    let db = database().await;
+    procession_postgres::migrate(&db.pool).await.unwrap();
+    let sql = "SELECT procession_log_create('orders', 1);
+        SELECT procession_send('orders', 'a', rpad(n::TEXT, 1000000)) FROM generate_series(1, 20) n";
+    execute(&db.pool, sql).await;
+    let tick = "SELECT (procession_log_tick(id)).ends[1] FROM procession_logs";
+    for end in [9, 18, 20, 20] {
+        assert_eq!(number(&db.pool, tick).await, end);
+    }
+    let sent = payloads(&PostgresLog::open(&db.pool, "orders").await.unwrap()).await;
+    assert!(sent.iter().map(|it| it.trim().parse::<u32>().unwrap()).eq(1..=20));
+}

@@ -88,13 +88,22 @@ pub(crate) async fn open_for_writing(
         Location::Kafka { .. } => Err(without_kafka(location, client)),
         #[cfg(feature = "postgres")]
         Location::Postgres(url) => {
-            let options = PostgresLog::connect(&url.0);
-            let options = match missing {
-                IfMissing::Fail => options.must_exist(),
-                IfMissing::Create(Some(count)) => options.partitions(count.get()),
-                IfMissing::Create(None) => options,
+            let options = || PostgresLog::connect(&url.0);
+            let log = match (options().must_exist().await, missing) {
+                (Err(error), IfMissing::Create(count)) if error.kind() == ErrorKind::NotFound => {
+                    let log =
+                        count.map_or_else(options, |it| options().partitions(it.get())).await?;
+                    // Unlike a new folder, a misspelt name or another `search_path` is hard to notice.
+                    tracing::warn!(
+                        target: "procession::postgres",
+                        "created the log {:?}; if it should have existed, check its name and the role's `search_path`",
+                        log.info().name
+                    );
+                    log
+                }
+                (result, _) => result?,
             };
-            Ok(AnyLog::Postgres(options.await?))
+            Ok(AnyLog::Postgres(log))
         }
         #[cfg(not(feature = "postgres"))]
         Location::Postgres(_) => Err(without_postgres(location)),

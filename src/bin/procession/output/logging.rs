@@ -1,4 +1,4 @@
-//! Prints the warnings that a file log reports through `tracing`, such as a full volume or a suspended primary.
+//! Prints the warnings that a log reports through `tracing`, such as a full volume or a suspended primary.
 
 use std::fmt::{Debug, Write};
 
@@ -7,7 +7,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 /// A consumer's warnings reach `on_warning`, so their events are left out.
-const TARGET: &str = "procession_file";
+const TARGETS: [&str; 2] = ["procession_file", "procession::postgres"];
 
 /// Passes each warning to `print`.
 pub(crate) fn install(print: fn(&str)) {
@@ -19,7 +19,8 @@ struct Warnings(fn(&str));
 
 impl Subscriber for Warnings {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::WARN && metadata.target().starts_with(TARGET)
+        *metadata.level() <= Level::WARN
+            && TARGETS.iter().any(|it| metadata.target().starts_with(it))
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

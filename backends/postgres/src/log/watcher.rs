@@ -1,0 +1,91 @@
+//! Waits for records in all logs of a pool that are read, with one statement on one connection.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use procession_core::{Error, ErrorKind};
+use sqlx::__rt::sleep;
+use tokio::sync::mpsc;
+
+use super::shared::Shared;
+use crate::db::{Backoff, Db, Statement, column};
+use crate::per_pool::PerPool;
+
+/// How long one statement waits on the server.
+const WAIT_MS: i32 = 500;
+/// The pause between waits. It lets the commits of a busy log collect.
+const PAUSE: Duration = Duration::from_millis(5);
+
+static WATCHERS: PerPool<mpsc::UnboundedSender<Weak<Shared>>> = PerPool::new();
+
+struct Watched {
+    log: Weak<Shared>,
+    /// While its statements fail: the delays, and the end of the current one.
+    failing: Option<(Backoff, Instant)>,
+}
+
+/// Announces the log's changes. Resolves if that has ended.
+pub(super) async fn watch(log: &Arc<Shared>) {
+    let start = || {
+        let (sender, added) = mpsc::unbounded_channel();
+        log.db.spawn(run(log.db.clone(), added));
+        Ok::<_, Infallible>(sender)
+    };
+    let Ok(watcher) = WATCHERS.get(&log.db, start);
+    _ = watcher.send(Arc::downgrade(log));
+    watcher.closed().await;
+}
+
+/// Ends when the pool is closed, or no log is left.
+async fn run(pool: Db, mut added: mpsc::UnboundedReceiver<Weak<Shared>>) {
+    // A waiting statement would keep a connection of the application's pool busy.
+    let (db, mut watched) = (pool.dedicated(), Vec::new());
+    while !added.is_closed() && !pool.is_closed() {
+        let new = std::iter::from_fn(|| added.try_recv().ok());
+        watched.extend(new.map(|log| Watched { log, failing: None }));
+        watched.retain(|it| it.log.strong_count() > 0);
+        step(&db, &mut watched).await;
+        sleep(PAUSE).await;
+    }
+}
+
+/// Waits once, and reads the state of each log that has changed.
+async fn step(db: &Db, watched: &mut [Watched]) {
+    let now = Instant::now();
+    let due = watched.iter_mut().filter(|it| it.failing.as_ref().is_none_or(|(_, at)| *at <= now));
+    let mut due: Vec<_> = due.filter_map(|it| Some((it.log.upgrade()?, it))).collect();
+    if due.is_empty() {
+        return;
+    }
+    let (ids, ticks): (Vec<_>, Vec<_>) = due.iter().map(|(log, _)| (log.id, log.tick())).unzip();
+    let statement = Statement::new("SELECT * FROM procession_log_wait($1, $2, $3)");
+    let rows = db.run("wait for records".to_owned(), statement.bind(ids).bind(ticks).bind(WAIT_MS));
+    let changed: Result<Vec<i32>, Error> =
+        rows.await.and_then(|rows| rows.iter().map(|row| column(row, 0)).collect());
+    for (number, (log, watched)) in (1..).zip(&mut due) {
+        let result = match &changed {
+            Ok(changed) if changed.contains(&number) => log.poll(db).await,
+            Ok(_) => Ok(()),
+            Err(error) => Err(error.clone()),
+        };
+        watched.note(log, result);
+    }
+}
+
+impl Watched {
+    fn note(&mut self, log: &Shared, result: Result<(), Error>) {
+        let failing = self.failing.take();
+        let Err(error) = result else { return };
+        if failing.is_none() && error.kind() != ErrorKind::Closed {
+            tracing::warn!(target: "procession::postgres", "cannot wait for records; retrying: {error}");
+        }
+        // Readers then get the error from their own statements.
+        if !error.is_retryable() {
+            log.announce();
+        }
+        let mut backoff = failing.map_or_else(Backoff::new, |(backoff, _)| backoff);
+        let at = Instant::now() + backoff.next_delay();
+        self.failing = Some((backoff, at));
+    }
+}

@@ -1,0 +1,35 @@
+//! Lets the logs of one pool share a connection outside the pool's limit.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use sqlx::postgres::PgConnectOptions;
+
+use crate::db::Db;
+
+/// One value for each pool, for as long as it is used.
+pub(crate) struct PerPool<T>(Mutex<Vec<(Weak<PgConnectOptions>, Weak<T>)>>);
+
+impl<T> PerPool<T> {
+    pub(crate) const fn new() -> Self {
+        Self(Mutex::new(Vec::new()))
+    }
+
+    pub(crate) fn get<E>(
+        &self,
+        db: &Db,
+        create: impl FnOnce() -> Result<T, E>,
+    ) -> Result<Arc<T>, E> {
+        // Only the clones of a pool share this allocation.
+        let pool = Arc::downgrade(&db.connect_options());
+        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        values.retain(|(_, value)| value.strong_count() > 0);
+        if let Some(value) =
+            values.iter().filter(|it| it.0.ptr_eq(&pool)).find_map(|it| it.1.upgrade())
+        {
+            return Ok(value);
+        }
+        let value = Arc::new(create()?);
+        values.push((pool, Arc::downgrade(&value)));
+        Ok(value)
+    }
+}
