@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const MALFORMED: &str = "expected the path of a folder, or kafka://HOST:PORT/TOPIC, or postgres://USER@HOST/DATABASE?log=NAME";
 const MALFORMED_POSTGRES: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?log=NAME, with special characters percent-encoded";
@@ -31,6 +31,10 @@ impl Location {
     pub(crate) fn parse(text: &OsStr) -> Result<Self, &'static str> {
         let file = |path: &OsStr| match path.is_empty() {
             true => Err(MALFORMED),
+            // A connection string of libpq or JDBC, which errors about a folder would repeat.
+            false if path.to_string_lossy().contains("password=") && !Path::new(path).exists() => {
+                Err(MALFORMED_POSTGRES)
+            }
             false => Ok(Self::File(path.into())),
         };
         let Some((scheme, rest)) = text.to_str().and_then(|text| text.split_once(':')) else {

@@ -42,6 +42,7 @@ fn a_refused_url_is_not_repeated() {
         url.to_owned(),
         format!("cat {url}"),
         format!("cat a {url}"),
+        "status jdbc:postgresql://127.0.0.1/db?password=secret".to_owned(),
         format!("verify {url}?log=a"),
     ] {
         let ended = Folder::new().run(&words);

@@ -669,6 +669,10 @@ BEGIN
     THEN
         RETURN false;
     END IF;
+    -- pg_dump fails if a table is dropped between its snapshot and its lock.
+    IF EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'pg_dump' AND datname = current_database()) THEN
+        RETURN false;
+    END IF;
     EXECUTE format('DROP TABLE procession_log_%s_%s', p_log, v_oldest);
     DELETE FROM procession_log_segments WHERE log = p_log AND segment = v_oldest;
     RETURN true;

@@ -27,6 +27,8 @@ const LAST_EPOCH: &str = "procession_log_last_epoch";
 #[derive(Clone)]
 pub(crate) struct Db {
     pool: PgPool,
+    /// The application's pool, if `pool` is a dedicated connection.
+    parent: Option<PgPool>,
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
     /// The default isolation level is above READ COMMITTED, so each statement needs an explicit transaction.
     is_strict: Arc<AtomicBool>,
@@ -50,7 +52,12 @@ pub(crate) struct Failed {
 impl Db {
     /// Must be called on the pool's runtime.
     pub(crate) async fn new(pool: &PgPool) -> Result<Self, Error> {
-        let db = Self { pool: pool.clone(), tasks: dispatcher(), is_strict: Arc::default() };
+        let db = Self {
+            pool: pool.clone(),
+            parent: None,
+            tasks: dispatcher(),
+            is_strict: Arc::default(),
+        };
         let settings = "SELECT current_setting('transaction_isolation') <> 'read committed',
             current_setting('transaction_read_only') = 'on'";
         let operation = "connect to PostgreSQL";
@@ -69,7 +76,8 @@ impl Db {
     pub(crate) fn dedicated(&self) -> Self {
         let options = self.pool.options().clone().min_connections(0).max_connections(1);
         let pool = options.connect_lazy_with((*self.connect_options()).clone());
-        Self { pool, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
+        let parent = Some(self.pool.clone());
+        Self { pool, parent, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
     }
 
     pub(crate) fn connect_options(&self) -> Arc<PgConnectOptions> {
@@ -117,6 +125,10 @@ impl Db {
         operation: &str,
         statement: Statement,
     ) -> Result<Vec<PgRow>, Failed> {
+        if let Some(parent) = &self.parent {
+            // The application may have changed its password.
+            self.pool.set_connect_options((*parent.connect_options()).clone());
+        }
         loop {
             let (is_strict, statement) =
                 (self.is_strict.load(Ordering::Relaxed), statement.clone());
@@ -274,7 +286,7 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
     }
 }
 
-pub(crate) const MIGRATE_HINT: &str = "the log tables are missing or out of date; call `procession::postgres::migrate`, or apply its SQL files";
+pub(crate) const MIGRATE_HINT: &str = "the log tables are missing or out of date; check the `search_path`, create a log, or call `procession::postgres::migrate`";
 
 pub(crate) fn runtime_gone() -> Error {
     Error::new(ErrorKind::Closed, "use a PostgreSQL log")

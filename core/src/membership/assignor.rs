@@ -8,58 +8,77 @@ use crate::types::{LogUuid, Partition};
 pub(super) type LogPartition = (LogUuid, Partition);
 
 /// Assigns each partition to an eligible member. Current owners keep their partitions, unless one
-/// has at least two more than a member that could take one over.
+/// has at least two more than a member that could take one over. That member takes one of the log
+/// in which the two differ most, so that a busy log is shared too.
 ///
 /// `eligible` says whether a member reads a partition's log; a partition without an eligible member
-/// stays unassigned. Deterministic; O(partitions x members).
-pub(super) fn assign<P: Copy + Ord, M: Copy + Ord>(
+/// stays unassigned. Deterministic; O(partitions x members x logs).
+pub(super) fn assign<L: Copy + Ord, N: Copy + Ord, M: Copy + Ord>(
     members: &[M],
-    owners: &BTreeMap<P, Option<M>>,
-    eligible: impl Fn(M, P) -> bool,
-) -> BTreeMap<P, M> {
-    let mut shares: BTreeMap<M, Vec<P>> = members.iter().map(|m| (*m, Vec::new())).collect();
+    owners: &BTreeMap<(L, N), Option<M>>,
+    eligible: impl Fn(M, (L, N)) -> bool,
+) -> BTreeMap<(L, N), M> {
+    let mut shares: BTreeMap<M, Share<L, N>> = members.iter().map(|m| (*m, Share::new())).collect();
     let mut unowned = Vec::new();
     for (partition, owner) in owners {
         match owner.filter(|m| shares.contains_key(m) && eligible(*m, *partition)) {
-            Some(owner) => shares.entry(owner).or_default().push(*partition),
+            Some(owner) => add(&mut shares, owner, *partition),
             None => unowned.push(*partition),
         }
     }
     for partition in unowned {
-        let least = members
-            .iter()
-            .filter(|m| eligible(**m, partition))
-            .min_by_key(|m| (shares.get(m).map_or(0, Vec::len), **m));
-        if let Some(least) = least {
-            shares.entry(*least).or_default().push(partition);
+        let readers = shares.iter().filter(|(m, _)| eligible(**m, partition));
+        if let Some((&least, _)) = readers.min_by_key(|(_, it)| (size(it), count(it, &partition.0)))
+        {
+            add(&mut shares, least, partition);
         }
     }
-    while let Some((from, at, to)) = next_move(members, &shares, &eligible) {
-        let partition = shares.get_mut(&from).map(|share| share.remove(at));
-        shares.entry(to).or_default().extend(partition);
+    while let Some((from, partition, to)) = next_move(members, &shares, &eligible) {
+        shares.get_mut(&from).and_then(|share| share.get_mut(&partition.0)?.pop());
+        add(&mut shares, to, partition);
     }
-    shares.into_iter().flat_map(|(m, share)| share.into_iter().map(move |p| (p, m))).collect()
+    let partitions = |(log, numbers): (L, Vec<N>)| numbers.into_iter().map(move |it| (log, it));
+    let owned =
+        |(m, share): (M, Share<L, N>)| share.into_iter().flat_map(partitions).map(move |p| (p, m));
+    shares.into_iter().flat_map(owned).collect()
 }
 
-/// Finds the next balancing move: the owner, the index in its share, and the recipient.
-fn next_move<P: Copy, M: Copy + Ord>(
+/// A member's partitions, by log.
+type Share<L, N> = BTreeMap<L, Vec<N>>;
+
+fn add<L: Ord, N, M: Ord>(shares: &mut BTreeMap<M, Share<L, N>>, member: M, (log, number): (L, N)) {
+    shares.entry(member).or_default().entry(log).or_default().push(number);
+}
+
+fn size<L, N>(share: &Share<L, N>) -> usize {
+    share.values().map(Vec::len).sum()
+}
+
+fn count<L: Ord, N>(share: &Share<L, N>, log: &L) -> usize {
+    share.get(log).map_or(0, Vec::len)
+}
+
+/// Finds the next balancing move: the owner, its last partition of a log, and the recipient.
+fn next_move<L: Copy + Ord, N: Copy, M: Copy + Ord>(
     members: &[M],
-    shares: &BTreeMap<M, Vec<P>>,
-    eligible: &impl Fn(M, P) -> bool,
-) -> Option<(M, usize, M)> {
-    let size = |m: &M| shares.get(m).map_or(0, Vec::len);
-    let mut largest_first = members.to_vec();
-    largest_first.sort_by_key(|m| std::cmp::Reverse(size(m)));
-    let mut smallest_first = members.to_vec();
-    smallest_first.sort_by_key(size);
-    for from in &largest_first {
-        for to in &smallest_first {
-            if size(from) < size(to) + 2 {
+    shares: &BTreeMap<M, Share<L, N>>,
+    eligible: &impl Fn(M, (L, N)) -> bool,
+) -> Option<(M, (L, N), M)> {
+    let mut largest_first: Vec<_> =
+        members.iter().filter_map(|m| shares.get_key_value(m)).collect();
+    let mut smallest_first = largest_first.clone();
+    largest_first.sort_by_key(|(_, share)| std::cmp::Reverse(size(share)));
+    smallest_first.sort_by_key(|(_, share)| size(share));
+    for &(from, large) in &largest_first {
+        for &(to, small) in &smallest_first {
+            if size(large) < size(small) + 2 {
                 break;
             }
-            let share = shares.get(from)?;
-            if let Some(at) = share.iter().rposition(|partition| eligible(*to, *partition)) {
-                return Some((*from, at, *to));
+            let last = large.iter().filter_map(|(log, numbers)| Some((*log, *numbers.last()?)));
+            let surplus =
+                |(log, _): &(L, N)| count(large, log) as isize - count(small, log) as isize;
+            if let Some(partition) = last.filter(|it| eligible(*to, *it)).max_by_key(surplus) {
+                return Some((*from, partition, *to));
             }
         }
     }
@@ -70,7 +89,7 @@ fn next_move<P: Copy, M: Copy + Ord>(
 mod tests {
     use super::*;
 
-    fn sizes(assignment: &BTreeMap<u32, u32>, members: &[u32]) -> Vec<usize> {
+    fn sizes(assignment: &BTreeMap<(u32, u32), u32>, members: &[u32]) -> Vec<usize> {
         members.iter().map(|m| assignment.values().filter(|owner| *owner == m).count()).collect()
     }
 
@@ -82,8 +101,8 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(seed);
         for _ in 0..200 {
             let partitions = random.u32(0..40);
-            let mut owners: BTreeMap<u32, Option<u32>> =
-                (0..partitions).map(|p| (p, None)).collect();
+            let mut owners: BTreeMap<(u32, u32), Option<u32>> =
+                (0..partitions).map(|p| ((p % 3, p), None)).collect();
             let mut members: Vec<u32> = Vec::new();
             let mut last = 0;
             for _ in 0..20 {
@@ -120,13 +139,21 @@ mod tests {
 
     #[test]
     fn a_partition_is_assigned_only_to_an_eligible_member() {
-        // Member 1 reads the even partitions and member 2 all of them, except partition 100.
-        let owners: BTreeMap<u32, Option<u32>> =
-            (0..8).chain([100]).map(|p| (p, Some(2))).collect();
-        let eligible = |m: u32, p: u32| p != 100 && (m == 2 || p.is_multiple_of(2));
+        // Member 1 reads log 0 and member 2 logs 0 and 1. Nobody reads log 2.
+        let partitions = (0..8).map(|p| (p % 2, p)).chain([(2, 100)]);
+        let owners = partitions.map(|it| (it, Some(2))).collect();
+        let eligible = |m: u32, (log, _): (u32, u32)| log < m;
         let assignment = assign(&[1, 2], &owners, eligible);
         assert_eq!(sizes(&assignment, &[1, 2]), [4, 4]);
         assert!(assignment.iter().all(|(p, m)| eligible(*m, *p)));
-        assert!(!assignment.contains_key(&100));
+        assert!(!assignment.contains_key(&(2, 100)));
+    }
+
+    #[test]
+    fn a_new_member_gets_its_share_of_each_log() {
+        let owners = (0..16).map(|p| ((p / 8, p % 8), Some(1))).collect();
+        let mut assignment = assign(&[1, 2], &owners, |_, _| true);
+        assignment.retain(|(log, _), _| *log == 0);
+        assert_eq!(sizes(&assignment, &[1, 2]), [4, 4]);
     }
 }

@@ -6,7 +6,7 @@ use procession_core::{BoxError, Log, Position, SeekTo};
 use procession_postgres::{PostgresLog, migrate};
 use sqlx::PgPool;
 
-use crate::support::{commit, database, execute, number, numbered, payloads, read_all};
+use crate::support::{commit, database, eventually, execute, number, numbered, payloads, read_all};
 
 /// Does what the background task does every few seconds.
 async fn maintain(pool: &PgPool) {
@@ -36,6 +36,24 @@ async fn retention_by_age_waits_for_every_subscription() {
     assert_eq!(log.subscriptions().await.unwrap(), ["billing".into()]);
     maintain(&db.pool).await;
     assert_eq!(read_all(&log).await.len(), 0);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn retention_waits_for_pg_dump() {
+    let db = database().await;
+    let dump = PgPool::connect(&format!("{}?application_name=pg_dump", db.url)).await.unwrap();
+    let log = PostgresLog::open(&db.pool, "orders").retain_for(Duration::ZERO).await.unwrap();
+    commit(&db.pool, &log, numbered(0..100)).await;
+    log.ends(Position::End).await.unwrap();
+    maintain(&db.pool).await;
+    assert_eq!(read_all(&log).await.len(), 100);
+    dump.close().await;
+    let is_trimmed = async || {
+        maintain(&db.pool).await;
+        log.ends(Position::Earliest).await.unwrap() == log.ends(Position::End).await.unwrap()
+    };
+    eventually("the segment is dropped", is_trimmed).await;
 }
 
 #[tokio::test]

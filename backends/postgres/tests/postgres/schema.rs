@@ -125,3 +125,30 @@ async fn it_works_where_the_position_in_the_write_ahead_log_is_not_available() {
     seen.consume(&log);
     seen.expect(0..10).await;
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_consumer_reconnects_with_the_new_credentials_of_its_pool() {
+    let db = database().await;
+    let name = db.url.rsplit_once('/').unwrap().1;
+    let sql = format!("CREATE ROLE {name}_old LOGIN SUPERUSER");
+    execute(&db.pool, &sql).await;
+    let options = db.pool.connect_options();
+    let pool =
+        PgPool::connect_with((*options).clone().username(&format!("{name}_old"))).await.unwrap();
+    let (log, seen) = (PostgresLog::open(&pool, "orders").await.unwrap(), Seen::default());
+    let consumer = seen.consume(&log);
+    commit(&db.pool, &log, numbered(0..10)).await;
+    seen.expect(0..10).await;
+    pool.set_connect_options((*options).clone());
+    let sql = format!(
+        "ALTER ROLE {name}_old NOLOGIN; COMMIT;
+        SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{name}_old'"
+    );
+    execute(&db.pool, &sql).await;
+    let renewal =
+        async || number(&db.pool, "SELECT max(sequence) FROM procession_log_members").await;
+    let before = renewal().await;
+    eventually("it renews", async || consumer.is_finished() || renewal().await > before + 1).await;
+    assert!(!consumer.is_finished(), "{:?}", consumer.await);
+}

@@ -22,6 +22,7 @@ use self::verdict::{Halt, Verdict};
 use super::letters;
 use crate::error::CliError;
 use crate::location::{IfMissing, Location, LogArgs, open_for_writing};
+use crate::output::names::shell_word;
 use crate::output::{Output, Pipe, note};
 use crate::stop;
 
@@ -227,6 +228,7 @@ fn print(turn: &Turn, printer: &Printer) -> Verdict {
 fn report(summary: &Summary, interrupted: usize, args: &Args) -> Result<(), CliError> {
     if let Some(park) = args.park.as_ref().filter(|_| summary.records_parked > 0) {
         let parked = summary.records_parked;
+        let park = shell_word(&park.to_string());
         note(&format!("records parked: {parked}; see `procession parked list --log {park}`"));
     }
     match (summary.turns_open.max(interrupted), summary.groups_blocked) {

@@ -23,7 +23,7 @@ use crate::output::phrases::count;
 ///
 /// A CSV row becomes a JSON object of strings, and a line of JSON is sent unchanged. A file is
 /// checked first, so a bad one appends nothing. Standard input is sent as it arrives, up to its
-/// first bad line. A missing file log is created; a topic must exist.
+/// first bad line. A missing file or PostgreSQL log is created; a topic must exist.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   procession send data/orders --file orders.csv --key order --partitions 16
