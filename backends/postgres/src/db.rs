@@ -10,7 +10,7 @@ use futures::{FutureExt, StreamExt};
 use procession_core::{Error, ErrorKind, LogUuid};
 use procession_sql::backend::on_connection;
 use sqlx::__rt::{sleep, spawn};
-use sqlx::postgres::{PgArguments, PgRow};
+use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::{Arguments, Connection, Decode, Encode, PgConnection, PgPool, Postgres, Row, Type};
 
 /// Above the 10 s for which the functions wait for a lock, so that such a wait gets its own error.
@@ -27,6 +27,8 @@ const LAST_EPOCH: &str = "procession_log_last_epoch";
 #[derive(Clone)]
 pub(crate) struct Db {
     pool: PgPool,
+    /// The application's pool, if `pool` is a dedicated connection.
+    parent: Option<PgPool>,
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
     /// The default isolation level is above READ COMMITTED, so each statement needs an explicit transaction.
     is_strict: Arc<AtomicBool>,
@@ -37,7 +39,6 @@ pub(crate) struct Db {
 pub(crate) struct Statement {
     sql: &'static str,
     arguments: Result<PgArguments, String>,
-    timeout: Duration,
 }
 
 /// The error of one attempt.
@@ -51,9 +52,21 @@ pub(crate) struct Failed {
 impl Db {
     /// Must be called on the pool's runtime.
     pub(crate) async fn new(pool: &PgPool) -> Result<Self, Error> {
-        let db = Self { pool: pool.clone(), tasks: dispatcher(), is_strict: Arc::default() };
-        let level = "SELECT current_setting('transaction_isolation') <> 'read committed'";
-        let rows = db.run("connect to PostgreSQL".to_owned(), Statement::new(level)).await?;
+        let db = Self {
+            pool: pool.clone(),
+            parent: None,
+            tasks: dispatcher(),
+            is_strict: Arc::default(),
+        };
+        let settings = "SELECT current_setting('transaction_isolation') <> 'read committed',
+            current_setting('transaction_read_only') = 'on'";
+        let operation = "connect to PostgreSQL";
+        let rows = db.run(operation.to_owned(), Statement::new(settings)).await?;
+        if column(one(&rows)?, 1)? {
+            return Err(Error::new(ErrorKind::Unavailable, operation).with_hint(
+                "the session is read-only; even reading a log needs a session on the primary that may write",
+            ));
+        }
         db.is_strict.store(column(one(&rows)?, 0)?, Ordering::Relaxed);
         Ok(db)
     }
@@ -62,8 +75,13 @@ impl Db {
     /// belongs to the runtime on which this is called.
     pub(crate) fn dedicated(&self) -> Self {
         let options = self.pool.options().clone().min_connections(0).max_connections(1);
-        let pool = options.connect_lazy_with((*self.pool.connect_options()).clone());
-        Self { pool, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
+        let pool = options.connect_lazy_with((*self.connect_options()).clone());
+        let parent = Some(self.pool.clone());
+        Self { pool, parent, tasks: dispatcher(), is_strict: Arc::clone(&self.is_strict) }
+    }
+
+    pub(crate) fn connect_options(&self) -> Arc<PgConnectOptions> {
+        self.pool.connect_options()
     }
 
     /// Whether the application has closed the pool.
@@ -107,10 +125,14 @@ impl Db {
         operation: &str,
         statement: Statement,
     ) -> Result<Vec<PgRow>, Failed> {
+        if let Some(parent) = &self.parent {
+            // The application may have changed its password.
+            self.pool.set_connect_options((*parent.connect_options()).clone());
+        }
         loop {
             let (is_strict, statement) =
                 (self.is_strict.load(Ordering::Relaxed), statement.clone());
-            let result = on_connection(&self.pool, statement.timeout, move |connection| {
+            let result = on_connection(&self.pool, STATEMENT_TIMEOUT, move |connection| {
                 statement.fetch(connection, is_strict).boxed()
             });
             let (error, is_uncertain) = match result.await {
@@ -164,7 +186,7 @@ impl std::fmt::Debug for Db {
 
 impl Statement {
     pub(crate) fn new(sql: &'static str) -> Self {
-        Self { sql, arguments: Ok(PgArguments::default()), timeout: STATEMENT_TIMEOUT }
+        Self { sql, arguments: Ok(PgArguments::default()) }
     }
 
     pub(crate) fn bind<'a>(mut self, value: impl Encode<'a, Postgres> + Type<Postgres>) -> Self {
@@ -173,12 +195,6 @@ impl Statement {
         {
             self.arguments = Err(error.to_string());
         }
-        self
-    }
-
-    /// How long the server may take to answer; 15 s by default.
-    pub(crate) const fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
         self
     }
 
@@ -246,7 +262,7 @@ pub(crate) fn signed(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
-/// Classifies an error. The hint is the message of one of this crate's functions, or says how to get the tables.
+/// Classifies an error. The hint has the server's message, or says how to get the tables.
 pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
     let database = error.as_database_error();
     let kind = match database.and_then(|it| it.code()).as_deref() {
@@ -258,17 +274,19 @@ pub(crate) fn failed(operation: String, error: sqlx::Error) -> Error {
         }
         _ => None,
     };
-    if let Some((kind, message)) = kind.zip(database.map(|it| it.message().to_owned())) {
+    let message = database.map(|it| it.message().to_owned());
+    if let Some((kind, message)) = kind.zip(message.clone()) {
         return Error::new(kind, operation).with_hint(message).caused_by(error);
     }
     let error = procession_sql::backend::failed(operation, error);
-    match error.kind() {
-        ErrorKind::NotFound => error.with_hint(MIGRATE_HINT),
-        _ => error,
+    match (error.kind(), message) {
+        (ErrorKind::NotFound, _) => error.with_hint(MIGRATE_HINT),
+        (_, Some(message)) => error.with_hint(message),
+        (_, None) => error,
     }
 }
 
-pub(crate) const MIGRATE_HINT: &str = "the log tables are missing or out of date; call `procession::postgres::migrate`, or apply its SQL files";
+pub(crate) const MIGRATE_HINT: &str = "the log tables are missing or out of date; check the `search_path`, create a log, or call `procession::postgres::migrate`";
 
 pub(crate) fn runtime_gone() -> Error {
     Error::new(ErrorKind::Closed, "use a PostgreSQL log")
