@@ -8,13 +8,14 @@ use futures::channel::oneshot;
 use futures::future::try_join_all;
 use procession_core::{
     ConsumerBuilder, Error, ErrorKind, Key, Leaseholder, Log, LogId, MemberStatus, OffsetStore,
-    Partition, PartitionId, Position, Producer, Record, SubscriptionOffsets,
+    Partition, PartitionId, Position, Producer, Record, SubscriptionOffsets, TransactionalStore,
 };
 use sqlx::PgConnection;
 
 use crate::log::{Shared, Writer, stage};
 use crate::members::Members;
 use crate::store::PostgresStore;
+use crate::transactions::{Transactions, elsewhere};
 
 /// A log in a PostgreSQL database. Any number of processes on any hosts can send to it and consume it. Clones share the
 /// log.
@@ -43,6 +44,8 @@ pub(crate) struct Handle {
     pub(crate) writer: Writer,
     pub(crate) members: Members,
     pub(crate) lease: Duration,
+    /// Names its database and schema.
+    pub(crate) home: String,
     /// Dropping it ends the background tasks.
     pub(crate) _stop: oneshot::Sender<()>,
 }
@@ -91,9 +94,20 @@ impl PostgresLog {
     /// Starts building a consumer for the subscription `name`. Consumers of one subscription share its partitions, on
     /// whichever hosts they run.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
-        let builder = ConsumerBuilder::new(name, self.clone(), self.store());
+        let source = self.clone();
+        let builder = ConsumerBuilder::new(name, self.clone(), self.store())
+            .transactions(move |logs| source.transactions(logs));
         // Logs of one database share their store, so an added log needs no copy of the progress.
         builder.membership(self.0.members.membership(self.0.lease)).own_stores(|_| None)
+    }
+
+    fn transactions(&self, logs: &[Arc<dyn Log>]) -> Result<Arc<dyn TransactionalStore>, Error> {
+        let shared = |log: &Arc<dyn Log>| match log.as_any().and_then(|it| it.downcast_ref()) {
+            Some(Self(handle)) if handle.home == self.0.home => Ok(Arc::clone(&handle.shared)),
+            _ => Err(elsewhere(&**log)),
+        };
+        let logs = logs.iter().map(shared).collect::<Result<_, _>>()?;
+        Ok(Arc::new(Transactions::new(self.0.shared.db.clone(), logs)))
     }
 
     /// The store that has the progress of all subscriptions in this log's schema.

@@ -102,6 +102,17 @@ impl Db {
         )
     }
 
+    /// Like [`run`](Self::run), and says whether a statement that has failed may be committed.
+    pub(crate) async fn try_run(
+        &self,
+        operation: &'static str,
+        statement: Statement,
+    ) -> Result<Vec<PgRow>, Failed> {
+        let db = self.clone();
+        let attempt = self.on_runtime(async move { Ok(db.attempt(operation, statement).await) });
+        attempt.await.unwrap_or_else(|error| Err(Failed { error, is_uncertain: true }))
+    }
+
     /// Like [`run`](Self::run), but retries transient errors for 30 s. Dropping the future ends the retries.
     pub(crate) async fn retry(
         &self,

@@ -9,6 +9,7 @@ mod options;
 mod per_pool;
 mod schema;
 mod store;
+mod transactions;
 mod url;
 
 pub use api::PostgresLog;

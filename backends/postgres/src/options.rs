@@ -174,7 +174,8 @@ impl PostgresOptions {
             false => schema::migrate(&pool).await?,
         }
         let statement = Statement::new(
-            "SELECT id, uuid::TEXT, record_bytes_max, retain_ms, retain_bytes, trim_unfinished, gen_random_uuid()::TEXT
+            "SELECT id, uuid::TEXT, record_bytes_max, retain_ms, retain_bytes, trim_unfinished, gen_random_uuid()::TEXT,
+                procession_log_home()
             FROM procession_log_open($1, $2, $3, $4, $5, $6, $7)",
         )
         .bind(name.as_str())
@@ -209,8 +210,8 @@ impl PostgresOptions {
         shared.refresh().await?;
         let writer = Writer::start(Arc::clone(&shared), column(row, 6)?);
         let _stop = background::start(Arc::clone(&shared)).await;
-        let (members, lease) = (Members::new(db), self.lease);
-        Ok(PostgresLog(Arc::new(Handle { shared, writer, members, lease, _stop })))
+        let (members, lease, home) = (Members::new(db), self.lease, column(row, 7)?);
+        Ok(PostgresLog(Arc::new(Handle { shared, writer, members, lease, home, _stop })))
     }
 }
 

@@ -31,7 +31,7 @@ pub fn migrations() -> Vec<Migration> {
     macro_rules! files {
         ($($name:literal),*) => {[$(($name, include_str!(concat!("../migrations/", $name, ".sql")))),*]};
     }
-    let files = files!("0001_logs", "0002_members");
+    let files = files!("0001_logs", "0002_members", "0003_outputs");
     (1..).zip(files).map(|(version, (name, sql))| Migration { version, name, sql }).collect()
 }
 

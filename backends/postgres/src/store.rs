@@ -62,23 +62,10 @@ impl OffsetStore for PostgresStore {
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        fn each<T>(batch: &[Commit<'_>], value: impl Fn(&Commit<'_>) -> T) -> Vec<T> {
-            batch.iter().map(value).collect()
-        }
-        let statement = Statement::new(
-            "SELECT * FROM procession_log_commit($1::TEXT[]::UUID[], $2, $3, $4, $5, $6)",
-        )
-        .bind(each(batch, |it| it.key.log.to_string()))
-        .bind(each(batch, |it| it.key.subscription.as_bytes().to_vec()))
-        .bind(each(batch, |it| it.key.partition.get() as i32))
-        .bind(each(batch, |it| signed(it.epoch.get())))
-        .bind(each(batch, |it| signed(it.progress.next.get())))
-        .bind(each(batch, |it| it.progress.to_bytes()));
+        let sql = "SELECT * FROM procession_log_commit($1::TEXT[]::UUID[], $2, $3, $4, $5, $6)";
+        let statement = bind_commits(Statement::new(sql), batch);
         Ok(match self.db.run("commit progress".to_owned(), statement).await {
-            Ok(rows) => {
-                let results = batch.iter().zip(&rows).map(|(commit, row)| committed(commit, row));
-                results.map(|it| it.unwrap_or_else(Committed::Unknown)).collect()
-            }
+            Ok(rows) => results(batch, &rows),
             Err(error) => vec![Committed::Unknown(error); batch.len()],
         })
     }
@@ -125,6 +112,26 @@ fn keyed(sql: &'static str, key: &Key) -> Statement {
 
 fn epoch(stored: i64) -> Epoch {
     Epoch::new(stored as u64).unwrap_or(Epoch::LAST)
+}
+
+/// Binds the arguments of `procession_log_commit`.
+pub(crate) fn bind_commits(statement: Statement, batch: &[Commit<'_>]) -> Statement {
+    fn each<T>(batch: &[Commit<'_>], value: impl Fn(&Commit<'_>) -> T) -> Vec<T> {
+        batch.iter().map(value).collect()
+    }
+    statement
+        .bind(each(batch, |it| it.key.log.to_string()))
+        .bind(each(batch, |it| it.key.subscription.as_bytes().to_vec()))
+        .bind(each(batch, |it| it.key.partition.get() as i32))
+        .bind(each(batch, |it| signed(it.epoch.get())))
+        .bind(each(batch, |it| signed(it.progress.next.get())))
+        .bind(each(batch, |it| it.progress.to_bytes()))
+}
+
+/// Decodes its answer.
+pub(crate) fn results(batch: &[Commit<'_>], rows: &[PgRow]) -> Vec<Committed> {
+    let results = batch.iter().zip(rows).map(|(commit, row)| committed(commit, row));
+    results.map(|it| it.unwrap_or_else(Committed::Unknown)).collect()
 }
 
 fn committed(commit: &Commit<'_>, row: &PgRow) -> Result<Committed, Error> {

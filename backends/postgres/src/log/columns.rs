@@ -8,7 +8,7 @@ use crate::db::Statement;
 const LETTER_HEADROOM: usize = 16 << 10;
 
 /// Binds the timestamps, keys, headers and payloads.
-pub(super) fn bind<'a>(
+pub(crate) fn bind<'a>(
     statement: Statement,
     records: impl Iterator<Item = &'a Record> + Clone,
 ) -> Statement {

@@ -9,6 +9,7 @@ mod stage;
 mod watcher;
 mod writer;
 
+pub(crate) use self::columns::bind as bind_records;
 pub(crate) use self::router::Sha256Router;
 pub(crate) use self::shared::Shared;
 pub(crate) use self::stage::stage;

@@ -92,7 +92,7 @@ impl Shared {
     }
 
     /// Announces records that this handle has appended.
-    pub(super) fn announce(&self) {
+    pub(crate) fn announce(&self) {
         self.state.send_modify(|state| state.version.0 += 1);
     }
 

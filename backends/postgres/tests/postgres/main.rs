@@ -10,6 +10,7 @@ mod faults;
 mod features;
 mod interruptions;
 mod members;
+mod outputs;
 mod retention;
 mod schema;
 mod sending;
