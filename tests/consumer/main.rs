@@ -27,6 +27,7 @@ mod large_records;
 mod observed;
 mod ordering_keys;
 mod outages;
+mod outputs;
 mod overflow;
 mod producer;
 mod progress;

@@ -61,5 +61,11 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
     ];
     let live = ["live seek", "live skip"].into_iter().filter(|_| scenario.has(Feature::Live));
     let noted = noted.into_iter().chain(live).map(|name| (name, outcome.fired.contains(name)));
-    noted.chain(seen).collect()
+    let outputs = [
+        ("outputs", ran),
+        ("exactly once", ran_with(Feature::ExactlyOnce)),
+        ("reclaim", saw!(Event::Reclaimed)),
+    ];
+    let outputs = outputs.into_iter().filter(|_| scenario.has(Feature::Outputs));
+    noted.chain(seen).chain(outputs).collect()
 }

@@ -112,7 +112,11 @@ impl Driver {
         {
             world.fire("overflow");
         }
-        Ok(())
+        let is_refused = Model::replay(&world.scenario, &world.state().events)?.is_refused();
+        match &self.logs.outputs {
+            Some(log) if !is_refused => crate::outputs::check(&world, &**log).await,
+            _ => Ok(()),
+        }
     }
 
     async fn step(&mut self, step: Step) -> Result<(), Fault> {

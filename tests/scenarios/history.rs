@@ -32,6 +32,8 @@ pub(crate) enum Event {
     ParkedWhenFull(Place),
     /// A warning said that this record was not redriven, because another member has its key.
     RedriveRefused(Place),
+    /// A warning said that a partition's uncommitted records run again.
+    Reclaimed,
     Started(Member),
     Crashed(Member),
     Stopped(Member, Result<(), (ErrorKind, String)>),

@@ -21,6 +21,7 @@ pub(crate) struct Logs {
     pub(crate) source: Arc<dyn Log>,
     pub(crate) letters: Arc<dyn Log>,
     pub(crate) overflow: Option<FileLog>,
+    pub(crate) outputs: Option<Arc<dyn Log>>,
     pub(crate) producer: Producer,
     pub(crate) offsets: SubscriptionOffsets,
     pub(crate) subscribe: Arc<dyn Fn() -> ConsumerBuilder + Send + Sync>,
@@ -33,7 +34,11 @@ impl Logs {
         let [source, letters] = file_options(scenario, Path::new("/"));
         let logs = Self::of_files(machine.open(source)?, machine.open(letters)?);
         let overflow = overflow_options(scenario, Path::new("/")).map(|it| machine.open(it));
-        Ok(Self { overflow: overflow.transpose()?, ..logs })
+        let options = FileLog::open("/outputs").partitions(2).progress_bytes(16 << 10);
+        let options = options.segment_bytes(256 << 10).record_bytes_max(4 << 10);
+        let outputs = scenario.has(Feature::Outputs).then(|| machine.open(options)).transpose()?;
+        let outputs = outputs.map(|log| Arc::new(log) as _);
+        Ok(Self { overflow: overflow.transpose()?, outputs, ..logs })
     }
 
     pub(crate) async fn open(scenario: &Scenario, folder: &Path) -> Result<Self, Error> {
@@ -85,6 +90,7 @@ impl Logs {
             source: Arc::new(source.clone()),
             letters: Arc::new(letters),
             overflow: None,
+            outputs: None,
             producer: source.producer(),
             offsets: source.offsets(SUBSCRIPTION),
             file: Some(source.clone()),
@@ -101,6 +107,10 @@ impl Logs {
         Ok(Self {
             source: Arc::new(source.clone()),
             letters: Arc::new(connect(&format!("{url}-letters")).partitions(2).await?),
+            outputs: match scenario.has(Feature::Outputs) {
+                true => Some(Arc::new(connect(&format!("{url}-outputs")).partitions(2).await?)),
+                false => None,
+            },
             producer: source.producer(),
             offsets: source.offsets(SUBSCRIPTION),
             overflow: None,
@@ -125,6 +135,10 @@ impl Logs {
         Ok(Self {
             source: Arc::new(source.clone()),
             letters: Arc::new(topic(format!("{name}-letters"), 2).await?),
+            outputs: match scenario.has(Feature::Outputs) {
+                true => Some(Arc::new(topic(format!("{name}-outputs"), 2).await?)),
+                false => None,
+            },
             producer: source.producer(),
             offsets: source.offsets(name.as_str()),
             overflow: None,

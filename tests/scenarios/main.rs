@@ -12,8 +12,10 @@ mod logs;
 mod member;
 mod operator;
 mod oracle;
+mod outputs;
 mod scenario;
 mod shrink;
+mod transactions;
 mod world;
 
 use std::collections::BTreeMap;
@@ -52,6 +54,15 @@ fn every_receipt_and_command_is_honoured_with_a_delay() {
 }
 
 #[test]
+fn outputs_are_complete_ordered_and_under_exactly_once_unique() {
+    let seeds = seeds(0..60);
+    let is_sample = seeds.end - seeds.start >= 60;
+    let coverage = check(seeds, |seed| Scenario::draw(seed, false).with_options().with_outputs());
+    let features = ["outputs", "exactly once", "reclaim", "redrive", "isolation"];
+    assert!(features.iter().all(|it| coverage[it] > 0) || !is_sample, "{coverage:?}");
+}
+
+#[test]
 fn seeds_that_found_rare_faults_pass() {
     // Redrives after a resize, abandoned replays, and a claim that commits nothing.
     for seed in [825, 1441, 1516, 262, 589, 1709, 3284, 4186, 4816, 2438] {
@@ -82,6 +93,13 @@ fn every_receipt_and_command_is_honoured_on_postgres() {
 #[cfg(any(feature = "kafka", feature = "postgres"))]
 fn sometimes_delayed(scenario: Scenario) -> Scenario {
     if scenario.seed % 4 == 3 { scenario.with_delay() } else { scenario }
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs scripts/postgres"]
+fn outputs_are_complete_ordered_and_unique_on_postgres() {
+    check(seeds(0..2), |seed| Scenario::on_postgres(seed).with_options().with_outputs());
 }
 
 #[test]

@@ -11,7 +11,7 @@ use futures::{FutureExt, TryStreamExt};
 use procession::leases::{LeaseServer, LeaseWorker};
 use procession::{
     Budget, CircuitBreaker, Consumer, ConsumerBuilder, Epoch, Error, ErrorKind, Failure, Fence,
-    Handle, Policy, Retry, TenantLimits, Timestamp, Turn, Warning,
+    Handle, Output, Policy, Retry, TenantLimits, Timestamp, Turn, Warning,
 };
 use procession_slots::{Slots, SlotsOptions};
 
@@ -19,6 +19,7 @@ use crate::history::{Event, Member};
 use crate::logs::{Logs, PROGRESS_BYTES_MAX};
 use crate::scenario::{DELAY, Feature, Handling, Id, Key, OnFailure, tenant_of};
 use crate::world::{KEY_HEADER, World, decode};
+use crate::{outputs, transactions};
 
 /// Longer than any run, so that no turn is cancelled because the machine is slow.
 const LONG: Duration = Duration::from_secs(600);
@@ -47,8 +48,9 @@ pub(crate) fn start(
         }
     };
     let (handle, owned) = (consumer.handle(), Arc::clone(world));
+    let output = logs.outputs.clone().map(Output::new);
     let (task, ended) = async move {
-        let run = Box::pin(run(Arc::clone(&owned), consumer, member, folder));
+        let run = Box::pin(run(Arc::clone(&owned), consumer, member, output, folder));
         let result = match AssertUnwindSafe(run).catch_unwind().await {
             Ok(result) => result.map_err(describe),
             Err(panic) => Err((ErrorKind::Unknown, Failure::panic(&*panic).to_string())),
@@ -84,6 +86,9 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
     if let Some(log) = &logs.overflow {
         builder = builder.progress_bytes_max(PROGRESS_BYTES_MAX).progress_overflow(log.clone());
     }
+    if let Some(log) = &logs.outputs {
+        builder = builder.output(&Output::new(Arc::clone(log)));
+    }
     for feature in &scenario.features {
         builder = match feature {
             Feature::Extractor | Feature::EventIds => builder.ordering_header(KEY_HEADER),
@@ -103,6 +108,10 @@ fn configure(world: &Arc<World>, logs: &Logs, member: Member) -> ConsumerBuilder
                 })
             }
             Feature::Live => builder.fence(ClaimGate(Arc::clone(world))),
+            Feature::ExactlyOnce if logs.outputs.is_some() => match &logs.file {
+                Some(source) => transactions::add(builder.exactly_once(), world, source),
+                None => builder.exactly_once(),
+            },
             Feature::KeepNewest => builder.keep_newest(),
             Feature::Delay => builder.delay_by(DELAY),
             Feature::Slots => {
@@ -135,6 +144,7 @@ fn note(world: &World, warning: &Warning) {
         Warning::CircuitOpened { .. } => world.fire("breaker"),
         Warning::GroupIsolated { .. } => world.fire("isolation"),
         Warning::DeadLettersRetired { .. } => world.fire("retired letters"),
+        Warning::OutputsDiscarded { .. } => world.record(Event::Reclaimed),
         Warning::GroupParked { partition, offset, .. } => {
             world.record(Event::ParkedWhenFull((partition.partition, *offset)));
         }
@@ -149,11 +159,12 @@ async fn run(
     world: Arc<World>,
     consumer: Consumer,
     member: Member,
+    output: Option<Output>,
     folder: PathBuf,
 ) -> Result<(), Error> {
     let (leases, stream) =
         (world.scenario.has(Feature::Leases), world.scenario.has(Feature::Stream));
-    let handler = move |turn: &Turn| handle(Arc::clone(&world), member, turn);
+    let handler = move |turn: &Turn| handle(Arc::clone(&world), member, turn, output.as_ref());
     if leases {
         let server = LeaseServer::bind(&folder, consumer.stream())?.lease_duration(LONG).run();
         let worker = LeaseWorker::new(folder).concurrency(4).run(move |turn| handler(&turn));
@@ -176,6 +187,7 @@ fn handle(
     world: Arc<World>,
     member: Member,
     turn: &Turn,
+    output: Option<&Output>,
 ) -> impl Future<Output = Result<(), Failure>> + Send + use<> {
     let records = turn.records().iter().map(|stored| decode(stored.payload()));
     let records: Vec<_> = records.map(|(id, _, version)| (id, version)).collect();
@@ -186,6 +198,12 @@ fn handle(
         world.record(Event::Failed(format!("offset {} ran before it was due", turn.offset())));
     }
     let key = decode(turn.payload()).1;
+    let mut attempts = Vec::new();
+    for (stored, output) in turn.records().iter().filter_map(|it| Some(it).zip(output)) {
+        let (index, record) = outputs::attempt(&world, stored.payload(), turn.is_redriven());
+        turn.emit_for(stored, output, record).expect("a valid output");
+        attempts.push(index);
+    }
     let mut open = OpenTurn { world, member, key, done: Vec::new(), rejected: None, ended: false };
     async move {
         let mut result = Ok(());
@@ -198,6 +216,10 @@ fn handle(
         let done = open.done.len() as u32;
         if !open.end() {
             pending::<()>().await;
+        }
+        let state = &mut *open.world.state();
+        for index in attempts.into_iter().take(done as usize) {
+            state.attempts[index].succeeded_at = Some(state.events.len());
         }
         result.map_err(|failure| failure.after_first(done))
     }

@@ -73,6 +73,9 @@ pub(crate) enum Feature {
     Sharing,
     Kafka,
     Postgres,
+    /// The handler emits a record for each attempt.
+    Outputs,
+    ExactlyOnce,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -226,6 +229,31 @@ impl Scenario {
             };
             let step = if random.bool() { Step::Race(command) } else { Step::Run(command) };
             self.steps.insert(at, step);
+        }
+        self
+    }
+
+    /// Adds outputs and more crashes. Most such scenarios have no seeks, which excuse repeats and losses.
+    pub(crate) fn with_outputs(mut self) -> Self {
+        use Command::{SeekBackMs, SeekEarliest, SeekLatest};
+        use Feature::*;
+        let mut random = Rng::with_seed(self.seed ^ (19 << 32));
+        self.features.retain(|feature| !matches!(feature, Leases | Sharing));
+        self.features.insert(Outputs);
+        let is_exact = !self.has(Slots) && (random.bool() || !self.is_simulated());
+        self.features.extend(is_exact.then_some(ExactlyOnce));
+        // On real threads, each crash costs a lease.
+        for _ in 0..if self.is_simulated() { random.u8(..4) } else { 0 } {
+            let at = random.usize(1..=self.steps.len());
+            self.steps.splice(at..at, [Step::Crash, Step::Start]);
+        }
+        match random.u8(..6) {
+            0 => return self.with_live_commands(),
+            1 => {}
+            _ => self.steps.retain(|step| {
+                let (Step::Run(command) | Step::Race(command)) = step else { return true };
+                !matches!(command, SeekBackMs(_) | SeekEarliest | SeekLatest)
+            }),
         }
         self
     }

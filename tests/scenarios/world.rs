@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use procession::{Record, Runtime};
 
 use crate::history::{Event, Member, Version};
+use crate::outputs::Attempt;
 use crate::scenario::{Feature, Handling, Id, Key, Scenario};
 
 pub(crate) const KEY_HEADER: &str = "entity";
@@ -15,6 +16,7 @@ pub(crate) const KEY_HEADER: &str = "entity";
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
     pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) transaction: crate::transactions::Lock,
     state: Mutex<State>,
 }
 
@@ -28,12 +30,14 @@ pub(crate) struct State {
     pub(crate) outage_until: Option<Instant>,
     /// A live seek or skip has not been recorded yet, so claims wait.
     pub(crate) holds_claims: bool,
+    pub(crate) attempts: Vec<Attempt>,
     crashed: BTreeSet<Member>,
 }
 
 impl World {
     pub(crate) fn new(scenario: &Scenario, runtime: Arc<dyn Runtime>) -> Arc<Self> {
-        Arc::new(Self { scenario: scenario.clone(), runtime, state: Mutex::default() })
+        let transaction = Arc::new(fastrand::Rng::with_seed(scenario.seed).into());
+        Arc::new(Self { scenario: scenario.clone(), runtime, transaction, state: Mutex::default() })
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
