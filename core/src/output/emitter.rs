@@ -102,6 +102,8 @@ impl Emitter {
             )));
         }
         *bytes += size as u64;
+        // A slice of a source record would keep its whole buffer in memory, outside the budget.
+        let record = record.detached();
         outputs.push(Buffered { emitted: Emitted { log, partition, record }, source });
         Ok(())
     }

@@ -152,6 +152,7 @@ impl Outputs {
         if outputs.is_empty() {
             return Closed::Nothing;
         }
+        let group = group.as_ref().map(GroupKey::detached);
         let queue = self.queues.entry(claim.partition).or_default();
         *queue.by_group.entry(group.clone()).or_default() += outputs.len() as u64;
         for Buffered { emitted, source } in outputs {
