@@ -11,6 +11,9 @@ mod manual {
     #[doc = include_str!("../docs/consuming.md")]
     struct Consuming;
 
+    #[doc = include_str!("../docs/outputs.md")]
+    struct Outputs;
+
     #[doc = include_str!("../docs/inbox.md")]
     struct Inbox;
 
