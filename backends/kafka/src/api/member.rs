@@ -2,15 +2,16 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use procession_core::{
-    Claim, Commit, Committed, ConsumerBuilder, Epoch, Error, ErrorKind, Event, Inlet, Key, Log,
-    LogId, LogInfo, Membership, Offset, OffsetStore, PartitionId, Progress, Seat, Subscription,
+    Claim, Commit, Committed, ConsumerBuilder, Emitted, Epoch, Error, ErrorKind, Event, Inlet, Key,
+    Log, LogId, LogInfo, Membership, Offset, OffsetStore, PartitionId, Progress, Seat,
+    Subscription, TransactionalStore,
 };
 use rdkafka::TopicPartitionList;
 
@@ -18,6 +19,8 @@ use super::log::KafkaLog;
 use super::members::MemberLookup;
 use super::offset_client::{OffsetClient, adopt_copies, decode_commits, keys_of, progress_of};
 use super::seat::KafkaSeat;
+use super::transactions;
+use crate::append::Outputs;
 use crate::config::client_id;
 use crate::group::{
     ClaimRequest, CommitRequest, JoinConfig, LogTable, LoopConfig, Mailbox, PollLoop, Search,
@@ -79,6 +82,16 @@ impl KafkaLog {
     ///   stay without an owner, or their fetches return nothing, `Warning::PartitionsUnread` says
     ///   why, and the member is not ready.
     ///
+    /// # Transactions
+    /// Under [`exactly_once`](ConsumerBuilder::exactly_once), each commit is one transaction with its outputs. It needs
+    /// Kafka 2.5, and outputs and dead-letter topics in this cluster.
+    ///
+    /// - The member has one more client, with this log's properties. Its transactional id is the subscription's name, a
+    ///   slash, and the `group.instance.id` or a random number.
+    /// - `transaction.timeout.ms` defaults to 10 s. It limits a commit, and never a handler.
+    /// - A commit whose metadata is unreadable, mirrored or truncated stops the member with
+    ///   [`Corrupt`](ErrorKind::Corrupt) until you seek, because finished records would run again.
+    ///
     /// # Isolated groups
     /// The backlog of an isolated group stays in the topic while the other keys continue.
     ///
@@ -132,9 +145,8 @@ impl KafkaLog {
     ///   or if the record before the committed offset is compacted or is a transaction marker.
     pub fn subscribe(&self, name: impl Into<Arc<str>>) -> ConsumerBuilder {
         let member = Member::new(self.clone(), None);
-        self.with_defaults(
-            ConsumerBuilder::new(name, self.clone(), member.clone()).membership(member),
-        )
+        let builder = ConsumerBuilder::new(name, self.clone(), member.clone());
+        self.with_defaults(builder.membership(member.clone()), member)
     }
 
     /// A member with this log's options that starts with `logs`, and then follows `search`.
@@ -145,11 +157,19 @@ impl KafkaLog {
         search: Search,
     ) -> ConsumerBuilder {
         let member = Member::new(self.clone(), Some(search));
-        self.with_defaults(ConsumerBuilder::following(name, logs, member.clone(), member))
+        self.with_defaults(
+            ConsumerBuilder::following(name, logs, member.clone(), member.clone()),
+            member,
+        )
     }
 
-    fn with_defaults(&self, builder: ConsumerBuilder) -> ConsumerBuilder {
+    fn with_defaults(&self, builder: ConsumerBuilder, member: Member) -> ConsumerBuilder {
         builder
+            .transactions(move |logs| {
+                let topics = transactions::check(&member.0.log, logs)?;
+                member.0.written.get_or_init(|| topics);
+                Ok(Arc::new(member.clone()))
+            })
             .commit_every(COMMIT_EVERY)
             .progress_bytes_max(progress_bytes_max(self.options().progress_bytes_max))
     }
@@ -172,6 +192,8 @@ struct Inner {
     keeps_progress: Arc<AtomicBool>,
     /// Reads the progress of partitions that this member does not own.
     offset_client: Arc<Mutex<Option<OffsetClient>>>,
+    /// Under `exactly_once`, the topics that its transactions write.
+    written: OnceLock<Vec<KafkaLog>>,
 }
 
 impl Member {
@@ -185,6 +207,7 @@ impl Member {
             search,
             keeps_progress,
             offset_client,
+            written: OnceLock::new(),
         }))
     }
 
@@ -195,6 +218,26 @@ impl Member {
             return Err(Error::new(ErrorKind::NotFound, format!("find {key}")).with_hint(hint));
         };
         Ok(PartitionId::new(LogId::new(log as u32), key.partition))
+    }
+
+    /// `outputs` has those of each commit, or is empty.
+    async fn send_commit(
+        &self,
+        batch: &[Commit<'_>],
+        outputs: &[&[Emitted]],
+    ) -> Result<Vec<Committed>, Error> {
+        let claimed = |commit: &Commit<'_>| {
+            let claim = Claim { partition: self.partition(commit.key)?, epoch: commit.epoch };
+            Ok((claim, commit.progress.clone()))
+        };
+        let commits: Vec<_> = batch.iter().map(claimed).collect::<Result<_, Error>>()?;
+        let outputs =
+            commits.iter().zip(outputs).map(|((claim, _), it)| (claim.partition, it.to_vec()));
+        let outputs: Outputs = outputs.collect();
+        let (reply, response) = oneshot::channel();
+        let request = CommitRequest { commits, reply };
+        self.0.mailbox.send(|commands| commands.commits.push((request, outputs)));
+        response.await.map_err(|_| Self::closed("commit to Kafka"))
     }
 
     fn closed(operation: &'static str) -> Error {
@@ -257,10 +300,15 @@ impl Membership for Member {
         }
         let (own, own_group) = (log.clone(), group.clone());
         let adopt = move || adopt_copies(own, &own_group, &infos);
-        if let Err(error) = spawn_blocking("join the consumer group", adopt).await {
+        // Under `exactly_once`, the claims refuse such commits.
+        if self.0.written.get().is_none()
+            && let Err(error) = spawn_blocking("join the consumer group", adopt).await
+        {
             // Usually another member has adopted them and joined. If not, the claims log what they discard.
             tracing::info!(target: "procession::kafka", "cannot adopt mirrored commits: {error}");
         }
+        let producer = self.0.written.get().map(|it| transactions::producer(log, &group, it));
+        let producer = producer.transpose()?;
         let (client, feed) = config.join()?;
         mailbox.open(client.queue());
         let (task, jobs) = job_channel();
@@ -268,6 +316,9 @@ impl Membership for Member {
             PollLoop::new(client, feed, config, (inlet, task), Arc::clone(mailbox), loop_config);
         if let Some(search) = search {
             poll_loop.follow(Arc::clone(search), Arc::clone(logs));
+        }
+        if let Some(producer) = producer {
+            poll_loop.use_transactions(producer).map_err(|it| spawn_failed(operation(), &it))?;
         }
         let (alive, ended) = oneshot::channel::<()>();
         let run = move || {
@@ -308,15 +359,11 @@ impl OffsetStore for Member {
     }
 
     async fn commit(&self, batch: &[Commit<'_>]) -> Result<Vec<Committed>, Error> {
-        let claimed = |commit: &Commit<'_>| {
-            let claim = Claim { partition: self.partition(commit.key)?, epoch: commit.epoch };
-            Ok((claim, commit.progress.clone()))
+        let plain = |result| match result {
+            Committed::Aborted(error) => Committed::Unknown(error),
+            result => result,
         };
-        let commits = batch.iter().map(claimed).collect::<Result<_, Error>>()?;
-        let (reply, response) = oneshot::channel();
-        let request = CommitRequest { commits, reply };
-        self.0.mailbox.send(|commands| commands.commits.push(request));
-        response.await.map_err(|_| Self::closed("commit to Kafka"))
+        Ok(self.send_commit(batch, &[]).await?.into_iter().map(plain).collect())
     }
 
     async fn read(&self, key: &Key) -> Result<Option<Progress>, Error> {
@@ -348,6 +395,14 @@ impl OffsetStore for Member {
 
     async fn forget(&self, key: &Key) -> Result<(), Error> {
         self.0.log.store().forget(key).await
+    }
+}
+
+#[async_trait]
+impl TransactionalStore for Member {
+    async fn commit_with(&self, batch: &[Commit<'_>], outputs: &[&[Emitted]]) -> Vec<Committed> {
+        let results = self.send_commit(batch, outputs).await;
+        results.unwrap_or_else(|error| vec![Committed::Unknown(error); batch.len()])
     }
 }
 

@@ -17,6 +17,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod topic_state;
+mod transactions;
 mod uncommitted;
 
 pub use log::KafkaLog;

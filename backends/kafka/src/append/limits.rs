@@ -12,7 +12,7 @@ const UNCHECKED_BYTES_MAX: usize = 90 << 20;
 /// The largest `message.max.bytes` that librdkafka accepts.
 const CLIENT_BYTES_MAX: usize = 1_000_000_000;
 /// The most that a batch of one record adds to its key, payload and headers.
-const BATCH_COST_BYTES: usize = 128;
+pub(super) const BATCH_COST_BYTES: usize = 128;
 /// Where the topic's limit is unknown, dead letters above this size are compressed.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 

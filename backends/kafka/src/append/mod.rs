@@ -17,6 +17,7 @@ mod limits;
 mod producer;
 mod record;
 mod routes;
+mod transaction;
 mod tuning;
 
 use std::sync::{Arc, Mutex};
@@ -32,6 +33,7 @@ pub(crate) use producer::SharedProducer;
 use producer::State;
 use record::InFlightRecord;
 use record::{PermitShare, appending, error};
+pub(crate) use transaction::{Outputs, Transaction, TransactionFailure, TransactionalProducer};
 
 use crate::config::KafkaOptions;
 use crate::native::Producer;

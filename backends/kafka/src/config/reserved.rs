@@ -19,7 +19,7 @@ pub(super) const RESERVED: &[(&str, &str)] = &[
     ("partitioner", "use `KafkaOptions::router` instead"),
     ("enable.idempotence", "without idempotence, retries could reorder records"),
     ("acks", "a receipt guarantees that all in-sync replicas have the record"),
-    ("transactional.id", "the producer does not support transactions"),
+    ("transactional.id", "use `ConsumerBuilder::exactly_once`, which chooses the id"),
     ("delivery.report.only.error", "receipts require a delivery report for every record"),
     ("queue.buffering.max.messages", "use `ProducerBuilder::bytes_in_flight_max` instead"),
     ("queue.buffering.max.kbytes", "use `ProducerBuilder::bytes_in_flight_max` instead"),

@@ -13,6 +13,7 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use crate::append::{Outputs, TransactionFailure};
 use crate::native::{PartitionOffset, Queue};
 use crate::offsets::DecodedCommit;
 use crate::support::{clock, lock, time_left};
@@ -45,7 +46,7 @@ pub(crate) struct Commands {
     pub(crate) starts: Vec<(Claim, Offset)>,
     pub(crate) windows: Vec<(Claim, Budget)>,
     pub(crate) claims: Vec<ClaimRequest>,
-    pub(crate) commits: Vec<CommitRequest>,
+    pub(crate) commits: Vec<(CommitRequest, Outputs)>,
     pub(crate) lookups: Vec<LookupResult>,
     /// Dropped when the member has left.
     pub(crate) leave: Option<oneshot::Sender<()>>,
@@ -107,6 +108,8 @@ pub(crate) enum LookupResult {
     Probed(bool),
     /// The topics that match the pattern.
     Matched(Result<Sources, Error>),
+    /// The transaction for the tracker's commit with this id has ended.
+    Transacted(usize, Result<(), TransactionFailure>),
 }
 
 /// A partition and its commit.

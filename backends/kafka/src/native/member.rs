@@ -28,6 +28,7 @@ use super::ffi::{array, logged, millis, result, text};
 use super::queue::Queue;
 use super::rebootstrap::Rebootstrap;
 use super::topics::{TopicId, topic_ids};
+use super::transactions::GroupMetadata;
 use crate::config::{Config, Tokens};
 use crate::support::lock;
 
@@ -313,19 +314,17 @@ impl GroupClient {
 
     /// The current membership. librdkafka's main thread answers without a broker request.
     pub(crate) fn member_info(&self) -> MemberInfo {
-        let mut member = MemberInfo { is_lost: self.assignment_lost(), ..MemberInfo::default() };
-        // SAFETY: the client is alive. What it gives is ours, or null, and freed once; the name is copied before.
-        unsafe {
-            let group = bindings::rd_kafka_consumer_group_metadata(self.native());
-            if !group.is_null() {
-                let name = text(bindings::rd_kafka_consumer_group_metadata_member_id(group));
-                member.member_id = Some(name).filter(|name| !name.is_empty());
-                let generation = bindings::rd_kafka_consumer_group_metadata_generation_id(group);
-                member.generation = Some(generation);
-                bindings::rd_kafka_consumer_group_metadata_destroy(group);
-            }
-        }
-        member
+        self.membership().0
+    }
+
+    /// The same, with the metadata that a transaction needs.
+    pub(crate) fn membership(&self) -> (MemberInfo, Option<GroupMetadata>) {
+        let is_lost = self.assignment_lost();
+        // SAFETY: the client is alive.
+        let group = unsafe { GroupMetadata::of(self.native()) };
+        let member_id = group.as_ref().map(GroupMetadata::member_id).filter(|id| !id.is_empty());
+        let generation = group.as_ref().map(GroupMetadata::generation);
+        (MemberInfo { member_id, generation, is_lost }, group)
     }
 
     fn native(&self) -> *mut bindings::rd_kafka_t {

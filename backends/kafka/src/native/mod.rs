@@ -22,6 +22,7 @@ mod producer;
 mod queue;
 mod rebootstrap;
 mod topics;
+mod transactions;
 
 pub(crate) use admin::{create_partitions, create_topic, topic_config};
 pub(crate) use assignments::{GroupMember, assigned_partitions, group_members};
@@ -36,3 +37,4 @@ pub(crate) use producer::{DeliveryReport, Outgoing, Producer};
 pub(crate) use queue::Queue;
 pub(crate) use rebootstrap::Rebootstrap;
 pub(crate) use topics::{TopicId, may_describe_cluster, topic_ids};
+pub(crate) use transactions::{CallError, GroupMetadata};

@@ -25,6 +25,11 @@ use crate::support::logging::log_transient;
 
 /// A record that a [`Producer`] holds until its delivery report.
 pub(crate) trait Outgoing: Send + Sync {
+    /// The index of its topic among those of the producer.
+    fn topic(&self) -> usize {
+        0
+    }
+
     /// Where the producer notes how many Produce requests it had sent when it took the record.
     fn requests_before(&self) -> &AtomicU64;
 
@@ -39,10 +44,10 @@ pub(crate) trait Outgoing: Send + Sync {
     fn purged(&self, report: DeliveryReport);
 }
 
-/// A client that sends records to one topic.
+/// A client that sends records to a fixed set of topics.
 pub(crate) struct Producer<T: Outgoing> {
     // Fields drop in order, and those that refer to the client must go first.
-    topic: Topic,
+    topics: Vec<Topic>,
     queue: Queue,
     client: Client<Shared>,
     rebootstrap: Rebootstrap,
@@ -77,6 +82,10 @@ pub(crate) enum DeliveryReport {
 
 impl<T: Outgoing> Producer<T> {
     pub(crate) fn new(config: &Config, topic: &str) -> KafkaResult<Self> {
+        Self::with_topics(config, &[topic])
+    }
+
+    pub(crate) fn with_topics(config: &Config, topics: &[&str]) -> KafkaResult<Self> {
         let (config, rebootstrap) = Rebootstrap::enable(config);
         let native = config.create_native_config()?;
         let events = bindings::RD_KAFKA_EVENT_DR
@@ -94,10 +103,11 @@ impl<T: Outgoing> Producer<T> {
         }
         let shared = Shared { requests: AtomicU64::new(0), tokens: config.tokens() };
         let client = start(&config, native, RDKafkaType::RD_KAFKA_PRODUCER, shared)?;
-        let topic = Topic::new(&client, topic).map_err(KafkaError::Global)?;
+        let topics = topics.iter().map(|topic| Topic::new(&client, topic));
+        let topics = topics.collect::<Result<_, _>>().map_err(KafkaError::Global)?;
         let queue = Queue::main(&client);
         Ok(Self {
-            topic,
+            topics,
             queue,
             client,
             rebootstrap,
@@ -122,7 +132,7 @@ impl<T: Outgoing> Producer<T> {
                 code::rd_kafka_producev(
                     self.client.native_ptr(),
                     arg::RD_KAFKA_VTYPE_RKT,
-                    self.topic.as_ptr(),
+                    self.topics[outgoing.topic()].as_ptr(),
                     arg::RD_KAFKA_VTYPE_PARTITION,
                     partition,
                     arg::RD_KAFKA_VTYPE_VALUE,
@@ -209,6 +219,16 @@ impl<T: Outgoing> Producer<T> {
     /// Refreshes the topic's metadata, to learn of added partitions.
     pub(crate) fn refresh_metadata(&self, topic: &str, timeout: Duration) -> KafkaResult<()> {
         metadata(&self.client, Some(topic), timeout).map(drop).map_err(KafkaError::MetadataFetch)
+    }
+
+    /// Fails if the topic does not exist, or may not be described.
+    pub(crate) fn check_topic(&self, topic: &str, timeout: Duration) -> Result<(), Code> {
+        let found = metadata(&self.client, Some(topic), timeout)?;
+        found.topics.into_iter().try_for_each(|(_, partitions)| partitions.map(drop))
+    }
+
+    pub(super) fn native(&self) -> *mut rd_kafka_t {
+        self.client.native_ptr()
     }
 
     /// The error that has made this client unusable, if any.

@@ -100,9 +100,8 @@ pub(crate) enum Ignored {
 }
 
 impl Ignored {
-    /// Logs it, for a partition that resumes at `next`.
-    pub(crate) fn log(self, subscription: &str, topic: &str, partition: i32, next: Offset) {
-        let why = match self {
+    pub(crate) const fn cause(self) -> &'static str {
+        match self {
             Self::Unreadable => {
                 "the commit metadata cannot be decoded: another client wrote it, or it is damaged"
             }
@@ -116,7 +115,12 @@ impl Ignored {
                  if it is a mirror, set the offset with `kafka-consumer-groups --reset-offsets`"
             }
             Self::Truncated => "the log was truncated below records that were already finished",
-        };
+        }
+    }
+
+    /// Logs it, for a partition that resumes at `next`.
+    pub(crate) fn log(self, subscription: &str, topic: &str, partition: i32, next: Offset) {
+        let why = self.cause();
         tracing::warn!(
             target: "procession::kafka",
             subscription,

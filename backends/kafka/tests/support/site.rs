@@ -148,6 +148,11 @@ impl Site {
         .set("reconnect.backoff.max.ms", 200)
     }
 
+    /// The same brokers at other addresses.
+    pub(crate) fn through(self, brokers: String) -> Self {
+        Self { brokers, ..self }
+    }
+
     pub(crate) fn set(mut self, name: &'static str, value: impl ToString) -> Self {
         self.properties.retain(|(known, _)| *known != name);
         self.properties.push((name, value.to_string()));

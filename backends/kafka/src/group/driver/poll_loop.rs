@@ -14,6 +14,7 @@ mod lookups;
 mod pattern;
 mod rebalance;
 mod session;
+mod transactions;
 mod unread;
 
 use std::collections::{BTreeSet, HashMap};
@@ -30,6 +31,7 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
 use self::pattern::Pattern;
+use self::transactions::Transactions;
 use super::consumer_task::ConsumerTask;
 use super::handoff::Handoff;
 use super::intake::RecordIntake;
@@ -101,6 +103,8 @@ pub(crate) struct PollLoop {
     has_foreign: bool,
     starvation: Starvation,
     pattern: Option<Pattern>,
+    /// Set under `exactly_once`.
+    transactions: Option<Transactions>,
     leave: Option<oneshot::Sender<()>>,
 }
 
@@ -177,6 +181,7 @@ impl PollLoop {
             rejoining: None,
             reported_waiting: false,
             pattern: None,
+            transactions: None,
             leave: None,
         }
     }
@@ -286,6 +291,7 @@ impl PollLoop {
                 }
                 LookupResult::Topics(known) => self.on_topics(known),
                 LookupResult::Matched(found) => self.on_matched(found),
+                LookupResult::Transacted(id, result) => self.on_transacted(id, result),
                 LookupResult::Woken => self.is_waking = false,
                 LookupResult::Recreated(topic) => self.recreated(&topic),
                 LookupResult::Assigned(assigned) => self.on_described(assigned),
@@ -293,9 +299,11 @@ impl PollLoop {
                 LookupResult::Probed(is_reachable) => self.on_probed(is_reachable),
             }
         }
-        for commit in commits {
-            if let Some((id, entries)) = self.tracker.commit(commit, now) {
-                self.send_progress(id, entries);
+        for (commit, outputs) in commits {
+            let Some((id, entries)) = self.tracker.commit(commit, now) else { continue };
+            match self.transactions {
+                Some(_) => self.send_transaction(id, entries, outputs),
+                None => self.send_progress(id, entries),
             }
         }
         self.leave = leave;

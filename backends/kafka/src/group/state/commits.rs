@@ -12,6 +12,7 @@ use procession_core::{
 };
 use rdkafka::error::RDKafkaErrorCode as Code;
 
+use crate::append::TransactionFailure;
 use crate::group::commands::{ClaimRequest, CommitRequest};
 use crate::native::TopicId;
 use crate::offsets::{CommitMetadata, UncommittedProgress};
@@ -53,6 +54,8 @@ pub(crate) struct CommitTracker {
     missing_since: Option<Instant>,
     /// A missing topic never ends the run, because the member removes it.
     expects_deletions: bool,
+    /// Commits are transactions, which time out by themselves and then say whether they may have taken effect.
+    has_transactions: bool,
 }
 
 /// A request that waits for its response.
@@ -123,6 +126,10 @@ impl CommitTracker {
         self.expects_deletions = true;
     }
 
+    pub(crate) const fn use_transactions(&mut self) {
+        self.has_transactions = true;
+    }
+
     /// A topic no longer exists, and its partitions are [lost](Self::lost).
     pub(crate) fn forget(&mut self, log: LogId) {
         self.uncommitted.retain(|partition, _| partition.log != log);
@@ -145,10 +152,10 @@ impl CommitTracker {
     }
 
     /// Schedules a failed claim again, or fails it after [`CLAIM_WITHIN`].
-    pub(crate) fn claim_again(&mut self, request: ClaimRequest, code: Code, now: Instant) {
+    pub(crate) fn claim_again(&mut self, request: ClaimRequest, why: impl ToString, now: Instant) {
         if self.requested_at.get(&request.partition).is_some_and(|at| now >= *at + CLAIM_WITHIN) {
             let error = Error::new(ErrorKind::Unavailable, "claim a partition");
-            let error = error.in_partition(request.partition).with_hint(code.to_string());
+            let error = error.in_partition(request.partition).with_hint(why.to_string());
             return drop(request.reply.send(Err(error)));
         }
         self.claims.push((now + CLAIM_BACKOFF, request));
@@ -326,6 +333,32 @@ impl CommitTracker {
         }
     }
 
+    /// Handles the failure of the transaction that wrote commit `id`.
+    pub(crate) fn on_failed_transaction(
+        &mut self,
+        id: usize,
+        failure: &TransactionFailure,
+        now: Instant,
+    ) {
+        let is_retryable = self.is_retryable(failure.code, now);
+        match self.in_flight.remove(&id).map(|in_flight| in_flight.kind) {
+            Some(RequestKind::Progress(mut pending)) => {
+                pending.fill(|claim| failure.result(claim.partition, is_retryable));
+                pending.finish();
+            }
+            Some(RequestKind::EpochCommit(claims)) => {
+                for PendingClaim { request, .. } in claims {
+                    let error = failure.error(is_retryable);
+                    match is_retryable {
+                        true => self.claim_again(request, error, now),
+                        false => drop(request.reply.send(Err(error))),
+                    }
+                }
+            }
+            Some(RequestKind::Fetch(_)) | None => {}
+        }
+    }
+
     /// Fails all claims and commits of lost partitions: their responses can no longer be trusted.
     pub(crate) fn lost(&mut self, partitions: &[PartitionId]) {
         self.owned.retain(|partition, _| !partitions.contains(partition));
@@ -372,6 +405,7 @@ impl CommitTracker {
         let overdue: Vec<usize> = self
             .in_flight
             .iter()
+            .filter(|(_, it)| !self.has_transactions || matches!(it.kind, RequestKind::Fetch(_)))
             .filter(|(_, in_flight)| now.duration_since(in_flight.since) > age)
             .map(|(id, _)| *id)
             .collect();

@@ -9,11 +9,12 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset as KafkaOffset, TopicPartitionList};
 
 use super::PollLoop;
+use crate::append::Outputs;
 use crate::group::commands::{ClaimRequest, FetchedCommit};
 use crate::group::driver::join::RECREATED_HINT;
 use crate::group::driver::progress::UncommittedByPartition;
 use crate::group::state::{CommitEntry, EpochBound, PendingClaim};
-use crate::native::{GroupClient, PartitionOffset};
+use crate::native::{GroupClient, MemberInfo, PartitionOffset};
 use crate::offsets::{DecodedCommit, Ignored, next_claim};
 use crate::support::errors::from_code;
 use crate::support::{clock, number};
@@ -26,7 +27,7 @@ impl PollLoop {
     pub(super) fn claims_at(&self) -> Option<Instant> {
         let may_start =
             || self.tracker.fetches() < FETCHES_MAX || self.assignment.handoff().is_some();
-        self.tracker.claims_at().filter(|_| may_start())
+        self.tracker.claims_at().filter(|_| may_start() && !self.is_transacting())
     }
 
     /// Starts the claims that are due by fetching their commits. This uses a lookup thread, because
@@ -79,6 +80,10 @@ impl PollLoop {
                 Some(Ok(found)) => found.clone(),
                 None => DecodedCommit::default(),
             };
+            if let Some(error) = ignored.and_then(|it| self.refuse_repeats(request.partition, it)) {
+                drop(request.reply.send(Err(error)));
+                continue;
+            }
             let topic = metadata.topic;
             // A moved or copied commit says nothing about this log.
             let is_own = matches!(ignored, None | Some(Ignored::Truncated));
@@ -103,7 +108,10 @@ impl PollLoop {
         }
         if !claims.is_empty() {
             let (id, entries) = self.tracker.begin_epoch_commit(claims, Instant::now());
-            self.send(id, entries);
+            match self.transactions {
+                Some(_) => self.send_transaction(id, entries, Outputs::new()),
+                None => self.send(id, entries),
+            }
         }
     }
 
@@ -150,20 +158,38 @@ impl PollLoop {
         self.handoff.is_none() && self.tracker.postpone(id, code, Instant::now())
     }
 
-    fn send(&mut self, id: usize, mut entries: Vec<CommitEntry>) {
+    fn send(&mut self, id: usize, entries: Vec<CommitEntry>) {
         // Another member may own the partitions now. The broker would not refuse the commit: it
         // checks only the generation, and librdkafka sends the current one.
         let member = self.client.member_info();
         if self.assignment.is_lost(&member) {
             return self.commit_failed(id, Code::AssignmentLost);
         }
-        let actions = self.assignment.check_generation(&member);
-        self.perform(actions);
-        entries.retain(|(partition, ..)| self.assignment.owned().contains(partition));
+        let entries = self.still_owned(&member, entries);
         if entries.is_empty() {
-            // The tracker replied when the last partition was lost.
             return;
         }
+        let list = self.encode(entries);
+        match self.client.commit(&list, id, &waker_ref(&self.mailbox)) {
+            Ok(()) => self.unanswered.sent(id, member),
+            Err(code) => self.commit_failed(id, code),
+        }
+    }
+
+    /// The tracker has replied for the others, when their partitions were lost.
+    pub(super) fn still_owned(
+        &mut self,
+        member: &MemberInfo,
+        mut entries: Vec<CommitEntry>,
+    ) -> Vec<CommitEntry> {
+        let actions = self.assignment.check_generation(member);
+        self.perform(actions);
+        entries.retain(|(partition, ..)| self.assignment.owned().contains(partition));
+        entries
+    }
+
+    /// The offsets of a commit that is about to be sent.
+    pub(super) fn encode(&mut self, entries: Vec<CommitEntry>) -> TopicPartitionList {
         let mut list = TopicPartitionList::with_capacity(entries.len());
         let now = clock::now();
         for (partition, offset, metadata) in entries {
@@ -179,10 +205,7 @@ impl PollLoop {
                 GroupClient::set_last_leader_epoch(&list, epoch);
             }
         }
-        match self.client.commit(&list, id, &waker_ref(&self.mailbox)) {
-            Ok(()) => self.unanswered.sent(id, member),
-            Err(code) => self.commit_failed(id, code),
-        }
+        list
     }
 
     /// The leader epoch to commit with progress that ends at `end`.

@@ -1,0 +1,348 @@
+//! Writes a member's progress and its outputs in one transaction. Blocks.
+//!
+//! ```text
+//!  begin ──> offsets ──> outputs ──> commit
+//!  └─ a failure here is an abort ─┘  └ here its outcome is unknown
+//! ```
+//!
+//! The offsets go first. The coordinator then refuses a member of an old generation before it has written anything,
+//! and a later owner's claim waits for the outcome.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant};
+
+use procession_core::{Committed, Emitted, Error, ErrorKind, Log, PartitionId, Record, Timestamp};
+use rdkafka::TopicPartitionList;
+use rdkafka::error::RDKafkaErrorCode as Code;
+
+use super::limits::{BATCH_COST_BYTES, Limits};
+use super::record::error;
+use super::refusal;
+use super::tuning::{RefusedBatch, Tuning};
+use crate::config::{Config, Settings};
+use crate::native::{CallError, DeliveryReport, GroupMetadata, Outgoing, Producer};
+use crate::support::errors::{explain, kind_of, kind_of_refusal};
+use crate::support::time_left;
+use crate::support::timestamps::encode_timestamp;
+
+/// The default of `transaction.timeout.ms`. A crashed member's transaction holds back readers for this long.
+const TIMEOUT_MS: u64 = 10_000;
+/// If an abort takes longer, the next client does it.
+const ABORT_WITHIN: Duration = Duration::from_secs(2);
+/// A fatal error of the client ends no wait for a delivery report.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// The outputs of each source partition, in the order to write.
+pub(crate) type Outputs = BTreeMap<PartitionId, Vec<Emitted>>;
+
+pub(crate) struct Transaction {
+    pub(crate) offsets: TopicPartitionList,
+    /// From a moment at which the member owned these partitions.
+    pub(crate) group: GroupMetadata,
+    pub(crate) outputs: Outputs,
+}
+
+/// Why a transaction is not known to be committed.
+#[derive(Debug)]
+pub(crate) struct TransactionFailure {
+    pub(crate) code: Code,
+    reason: String,
+    /// The commit was requested, so it may have taken effect.
+    is_in_doubt: bool,
+    /// The outputs that can never be written, by their source partition and index.
+    refused: Vec<(PartitionId, usize, Error)>,
+}
+
+pub(crate) struct TransactionalProducer {
+    config: Config,
+    timeout: Duration,
+    /// Indexed by [`Emitted::log`].
+    logs: Vec<Arc<dyn Log>>,
+    tuning: Tuning,
+    /// `None` after a failure.
+    client: Option<Producer<Output>>,
+}
+
+struct Output {
+    source: PartitionId,
+    index: usize,
+    emitted: Emitted,
+    requests_before: AtomicU64,
+}
+
+/// At least one record, each with its error.
+type FailedBatch = Vec<(Arc<Output>, Code)>;
+
+impl TransactionalProducer {
+    pub(crate) fn new(settings: &Settings, id: &str, logs: Vec<Arc<dyn Log>>) -> Self {
+        let timeout = settings.millis("transaction.timeout.ms", TIMEOUT_MS);
+        let mut config = Limits::new(settings, None).config(settings);
+        config.set("transactional.id", id).set("allow.auto.create.topics", "false");
+        // librdkafka refuses any that exceeds the first.
+        for name in ["transaction", "message", "delivery", "socket"] {
+            config.set(&format!("{name}.timeout.ms"), timeout.as_millis().to_string());
+        }
+        // The coordinator refuses a transaction until it has finished the last, a few milliseconds after its reply.
+        config.set("retry.backoff.ms", settings.get("retry.backoff.ms").unwrap_or("10"));
+        let limits = || logs.iter().map(|log| log.info().record_bytes_max + BATCH_COST_BYTES);
+        let batch = config.get("batch.size").and_then(|bytes| bytes.parse().ok());
+        config.set("batch.size", limits().chain(batch).min().unwrap_or(1).to_string());
+        config.set("message.max.bytes", limits().fold(1000, usize::max).to_string());
+        Self { config, timeout, logs, tuning: Tuning::NONE, client: None }
+    }
+
+    /// Creates the client if there is none, which also ends the transaction that its predecessor left open.
+    pub(crate) fn connect(&mut self) -> Result<(), CallError> {
+        if self.client.as_ref().is_some_and(|client| client.fatal().is_none()) {
+            return Ok(());
+        }
+        self.client = None;
+        self.client = Some(self.open(&self.tuning.apply(&self.config, |_| ()))?);
+        Ok(())
+    }
+
+    fn open(&self, config: &Config) -> Result<Producer<Output>, CallError> {
+        let infos: Vec<_> = self.logs.iter().map(|log| log.info()).collect();
+        let topics: Vec<_> = infos.iter().map(|info| info.name.as_str()).collect();
+        let client = Producer::with_topics(config, &topics)
+            .map_err(|cause| CallError::new(Code::Fail, cause.to_string()))?;
+        client.init_transactions(self.timeout)?;
+        self.check_topics(&client, self.timeout)?;
+        Ok(client)
+    }
+
+    /// Records for a missing topic would only time out.
+    fn check_topics(&self, client: &Producer<Output>, within: Duration) -> Result<(), CallError> {
+        self.logs.iter().map(|log| log.info()).try_for_each(|info| {
+            let reason = |code| format!("topic \"{}\": {}", info.name, explain(code));
+            client.check_topic(&info.name, within).map_err(|it| CallError::new(it, reason(it)))
+        })
+    }
+
+    /// Serves the events of an idle client, which would otherwise pile up.
+    pub(crate) fn poll(&self) {
+        self.client.iter().for_each(|client| client.poll(Duration::ZERO, |_, _| ()));
+    }
+
+    pub(crate) fn commit(&mut self, transaction: Transaction) -> Result<(), TransactionFailure> {
+        self.check(&transaction.outputs)?;
+        self.connect()?;
+        let Some(client) = self.client.take() else { unreachable!("it has just connected") };
+        let deadline = Instant::now() + self.timeout;
+        if let Err(failure) = self.write(&client, transaction, deadline) {
+            // After any other failure a request may be under way. A new producer epoch keeps it out of the next
+            // transaction.
+            let is_rebalancing = kind_of(failure.code) == ErrorKind::Fenced;
+            if client.abort_transaction(ABORT_WITHIN).is_ok() && is_rebalancing {
+                self.client = Some(client);
+            }
+            return Err(failure);
+        }
+        let deadline = Instant::now() + self.timeout;
+        repeat(deadline, |left| client.commit_transaction(left))
+            .map_err(|cause| TransactionFailure { is_in_doubt: true, ..cause.into() })?;
+        self.client = Some(client);
+        Ok(())
+    }
+
+    /// Refuses the outputs that `append` would.
+    fn check(&self, outputs: &Outputs) -> Result<(), TransactionFailure> {
+        let infos: Vec<_> = self.logs.iter().map(|log| log.info()).collect();
+        let refuse = |(source, index, it): (PartitionId, usize, &Emitted)| {
+            let error = refusal(&infos[it.log], None, false, it.partition, &it.record, false)?;
+            Some((source, index, error))
+        };
+        let all = outputs.iter().flat_map(|(source, all)| {
+            all.iter().enumerate().map(|(index, emitted)| (*source, index, emitted))
+        });
+        let refused: Vec<_> = all.filter_map(refuse).collect();
+        if refused.is_empty() { Ok(()) } else { Err(TransactionFailure::refusing(refused)) }
+    }
+
+    fn write(
+        &mut self,
+        client: &Producer<Output>,
+        Transaction { offsets, group, outputs }: Transaction,
+        deadline: Instant,
+    ) -> Result<(), TransactionFailure> {
+        client.begin_transaction()?;
+        repeat(deadline, |left| client.send_offsets(&offsets, &group, left))?;
+        let outputs = outputs.into_iter().flat_map(|(source, outputs)| {
+            outputs.into_iter().enumerate().map(move |(index, mut emitted)| {
+                emitted.record = encode_timestamp(emitted.record);
+                Arc::new(Output { source, index, emitted, requests_before: AtomicU64::new(0) })
+            })
+        });
+        let Err(batches) = send(client, outputs, deadline) else { return Ok(()) };
+        // The reports may only say that the records were purged.
+        let cause = client.begin_transaction().err().filter(|cause| cause.code != Code::State);
+        let code = batches.first().map_or(Code::MessageTimedOut, |batch| batch[0].1);
+        let refused = self.blame(batches);
+        if !refused.is_empty() {
+            return Err(TransactionFailure::refusing(refused));
+        }
+        let missing = self.check_topics(client, ABORT_WITHIN).err();
+        let cause = missing.filter(|it| kind_of(it.code) == ErrorKind::NotFound).or(cause);
+        Err(cause.unwrap_or_else(|| CallError::new(code, explain(code))).into())
+    }
+
+    /// Finds outputs that the broker will never accept. If only their batch was too large, the next ones are smaller.
+    fn blame(&mut self, batches: Vec<FailedBatch>) -> Vec<(PartitionId, usize, Error)> {
+        // One bad record gives its code to its whole batch.
+        let is_ambiguous =
+            |batch: &FailedBatch| batch.len() > 1 && batch.iter().all(|it| blames_a_record(it.1));
+        let (ambiguous, mut clear): (Vec<_>, Vec<_>) = batches.into_iter().partition(is_ambiguous);
+        if !ambiguous.is_empty() {
+            clear.extend(self.send_singly(&ambiguous).unwrap_or_default());
+        }
+        let refuse = |(output, code): (Arc<Output>, Code)| {
+            let Output { source, index, emitted, .. } = &*output;
+            let error =
+                error(kind_of_refusal(code), &self.logs[emitted.log].info(), emitted.partition);
+            (*source, *index, error.with_hint(format!("the broker refused this output: {code}")))
+        };
+        let blamed = clear.into_iter().flatten().filter(|(_, code)| blames_a_record(*code));
+        let refused: Vec<_> = blamed.map(refuse).collect();
+        if let Some(batch) = ambiguous.first().filter(|_| refused.is_empty()) {
+            let bytes = batch.iter().map(|(output, _)| output.emitted.record.size_bytes()).sum();
+            let (code, records) = (batch[0].1, batch.len());
+            let batch = RefusedBatch { code, records, bytes, needs_compression: false };
+            self.tuning = self.tuning.after(batch).unwrap_or(self.tuning);
+        }
+        refused
+    }
+
+    /// Sends each record in a batch of its own, in a transaction that is never committed. Returns those that fail.
+    fn send_singly(&self, batches: &[FailedBatch]) -> Option<Vec<FailedBatch>> {
+        let client = self.open(self.config.clone().set("batch.num.messages", "1")).ok()?;
+        client.begin_transaction().ok()?;
+        let outputs = batches.iter().flatten().map(|(output, _)| Arc::clone(output));
+        let failed = send(&client, outputs, Instant::now() + self.timeout).err();
+        // If this fails, the next client aborts it.
+        let _ = client.abort_transaction(ABORT_WITHIN);
+        failed
+    }
+}
+
+/// Waits until all outputs are stored. Otherwise returns the batches that have failed by the deadline.
+fn send(
+    client: &Producer<Output>,
+    outputs: impl Iterator<Item = Arc<Output>>,
+    deadline: Instant,
+) -> Result<(), Vec<FailedBatch>> {
+    let (mut unreported, mut batches) = (0_usize, Vec::new());
+    for output in outputs {
+        if let Err(code) = client.send(&output) {
+            batches.push(vec![(output, code)]);
+            break;
+        }
+        unreported += 1;
+    }
+    while unreported > 0 && client.fatal().is_none() && Instant::now() < deadline {
+        // One poll reports on one batch.
+        let mut failed = Vec::new();
+        client.poll(time_left(deadline).min(CHECK_EVERY), |output, report| {
+            unreported -= 1;
+            if let DeliveryReport::Refused(code) | DeliveryReport::Unknown(code) = report {
+                failed.push((output, code));
+            }
+        });
+        batches.extend((!failed.is_empty()).then_some(failed));
+    }
+    if unreported == 0 && batches.is_empty() { Ok(()) } else { Err(batches) }
+}
+
+const fn blames_a_record(code: Code) -> bool {
+    matches!(kind_of_refusal(code), ErrorKind::TooLarge | ErrorKind::Config)
+}
+
+/// Repeats a call that can be continued, until the deadline.
+fn repeat(
+    deadline: Instant,
+    call: impl Fn(Duration) -> Result<(), CallError>,
+) -> Result<(), CallError> {
+    loop {
+        match call(time_left(deadline)) {
+            Err(error) if error.is_retriable && Instant::now() + CHECK_EVERY < deadline => {
+                std::thread::sleep(CHECK_EVERY);
+            }
+            result => return result,
+        }
+    }
+}
+
+impl TransactionFailure {
+    fn refusing(refused: Vec<(PartitionId, usize, Error)>) -> Self {
+        Self { refused, ..CallError::new(Code::Fail, "an output was refused").into() }
+    }
+
+    pub(crate) fn error(&self, is_retryable: bool) -> Error {
+        let kind = if is_retryable { ErrorKind::Unavailable } else { kind_of(self.code) };
+        let remedy = match self.code {
+            Code::TransactionalIdAuthorizationFailed => {
+                "; grant Write on the transactional ids that begin with the subscription's name"
+            }
+            Code::OffsetMetadataTooLarge | Code::InvalidCommitOffsetSize => {
+                "; lower `KafkaOptions::progress_bytes_max`"
+            }
+            _ => "",
+        };
+        Error::new(kind, "commit a Kafka transaction").with_hint(format!("{}{remedy}", self.reason))
+    }
+
+    /// What the failure means for the commit of a partition.
+    pub(crate) fn result(&self, partition: PartitionId, is_retryable: bool) -> Committed {
+        let own = self.refused.iter().filter(|(source, ..)| *source == partition);
+        let refused: Vec<_> = own.map(|(_, index, error)| (*index, error.clone())).collect();
+        if !refused.is_empty() {
+            Committed::Refused(refused)
+        } else if self.is_in_doubt {
+            Committed::Unknown(self.error(is_retryable))
+        } else {
+            Committed::Aborted(self.error(is_retryable))
+        }
+    }
+}
+
+impl From<CallError> for TransactionFailure {
+    fn from(CallError { code, reason, .. }: CallError) -> Self {
+        // A new client resolves these, or the next attempt finds the record that causes them.
+        let code = match code {
+            Code::InvalidTransactionalState
+            | Code::InvalidMessage
+            | Code::InvalidRecord
+            | Code::InvalidTimestamp
+            | Code::MessageSizeTooLarge
+            | Code::MessageBatchTooLarge => Code::Fail,
+            code => code,
+        };
+        Self { code, reason, is_in_doubt: false, refused: Vec::new() }
+    }
+}
+
+impl Outgoing for Output {
+    fn topic(&self) -> usize {
+        self.emitted.log
+    }
+
+    fn requests_before(&self) -> &AtomicU64 {
+        &self.requests_before
+    }
+
+    fn with_record(
+        &self,
+        send: impl FnOnce(i32, &Record, i64) -> Result<(), Code>,
+    ) -> Result<(), Code> {
+        let Emitted { partition, record, .. } = &self.emitted;
+        send(
+            partition.get().cast_signed(),
+            record,
+            record.timestamp().map_or(0, Timestamp::as_millis),
+        )
+    }
+
+    /// Its transaction has failed already.
+    fn purged(&self, _: DeliveryReport) {}
+}

@@ -1,0 +1,587 @@
+//! Under `exactly_once`, a `read_committed` reader finds each output once and in order, whatever happens to a
+//! transaction. A proxy holds back or changes the broker's responses.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::executor::block_on;
+use procession_core::{
+    Budget, Chains, ChainsOptions, ConsumerBuilder, ErrorKind, Failure, Letters, Log, Offset,
+    Output, Partition, Policy, Position, Record, SeekTo, Stored, Turn, Want,
+};
+use procession_kafka::{KafkaLog, Protocol};
+use procession_memory::{MemoryLog, MemoryStore};
+use rdkafka::consumer::{CommitMode, Consumer};
+use rdkafka::producer::{BaseProducer, Producer};
+use rdkafka::types::{RDKafkaApiKey as Api, RDKafkaRespErr as Answer};
+use rdkafka::{ClientConfig, TopicPartitionList};
+
+use crate::support::{Admin, Cluster, Member, PATIENCE, Site, Step, broker, proxy, sleep};
+use crate::{Door, QUICK};
+
+const KEYS: usize = 20;
+const PARTITIONS: i32 = 4;
+
+/// A source topic whose payloads are numbers, and a topic that gets two outputs of each.
+#[derive(Clone)]
+struct Pipe {
+    site: Site,
+    target: Site,
+    output: Output,
+    sent: Arc<Mutex<Vec<(String, usize)>>>,
+}
+
+impl Pipe {
+    fn new(purpose: &str) -> Self {
+        let target = Site::new(&broker(), "outputs", 3);
+        let (site, output) = (Site::new(&broker(), purpose, PARTITIONS), Output::new(target.log()));
+        Self { site, target, output, sent: Arc::default() }
+    }
+
+    fn set(mut self, name: &'static str, value: impl ToString) -> Self {
+        self.site = self.site.set(name, value);
+        self
+    }
+
+    /// The same for a member whose responses pass through `change`, with their request's type.
+    fn behind(&self, change: impl Fn(Api, &mut [u8]) + Send + Sync + 'static) -> Self {
+        let proxy = proxy(&broker(), move |request, response| {
+            let known = STEPS.into_iter().chain([Api::Heartbeat]).find(|api| request.is(*api));
+            change(known.unwrap_or(Api::Metadata), response);
+        });
+        Self { site: self.site.clone().through(proxy), ..self.clone() }
+    }
+
+    /// Sends `each` records of every key.
+    fn fill(&self, each: usize) {
+        self.send((0..KEYS * each).map(|n| format!("g{}", n % KEYS)));
+    }
+
+    fn send(&self, keys: impl IntoIterator<Item = String>) {
+        let (producer, mut sent) = (self.site.log().producer(), self.sent.lock().unwrap());
+        let send = |key: String| {
+            let number = sent.len();
+            sent.push((key.clone(), number));
+            producer.send(Record::new(key, number.to_string()))
+        };
+        let sends: Vec<_> = keys.into_iter().map(send).collect();
+        block_on(futures::future::try_join_all(sends)).unwrap();
+    }
+
+    fn builder(&self, member: &str) -> ConsumerBuilder {
+        self.site.builder(member).output(&self.output).exactly_once()
+    }
+
+    fn join(&self, member: &str) -> Member {
+        self.start(self.builder(member), |_, _| async {
+            sleep(QUICK).await;
+            Ok(())
+        })
+    }
+
+    /// The handler emits, and then calls `rest`.
+    fn start<F: Future<Output = Result<(), Failure>> + Send + 'static>(
+        &self,
+        builder: ConsumerBuilder,
+        rest: impl Fn(Turn, Output) -> F + Send + Sync + 'static,
+    ) -> Member {
+        let (story, output) = (self.site.story.clone(), self.output.clone());
+        let handler = move |turn: Turn| {
+            let emitted = turn.records().iter().try_for_each(|stored| {
+                let key = stored.key().unwrap().to_string();
+                let record = |part| Record::new(key.clone(), format!("{}{part}", number(stored)));
+                ["a", "b"].into_iter().try_for_each(|it| turn.emit_for(stored, &output, record(it)))
+            });
+            let (story, place) = (story.clone(), (turn.partition(), turn.offset()));
+            let rest = rest(turn, output.clone());
+            async move {
+                emitted?;
+                rest.await?;
+                story.tell(Step::Done(place));
+                Ok::<_, Failure>(())
+            }
+        };
+        Member::start(builder.build().unwrap(), |consumer| block_on(consumer.run(handler)))
+    }
+
+    /// The committed outputs of each key.
+    fn outputs(&self) -> BTreeMap<String, Vec<String>> {
+        let (log, mut found) = (self.target.log(), BTreeMap::<_, Vec<_>>::new());
+        let (ends, max) = (block_on(log.ends(Position::End)).unwrap(), Budget::MAX);
+        let want = |number| Want { partition: Partition::new(number), from: Offset::ZERO, max };
+        let mut wants: Vec<_> = (0..ends.len() as u32).map(want).collect();
+        loop {
+            wants.retain(|want| want.from < ends[want.partition.get() as usize]);
+            if wants.is_empty() {
+                return found;
+            }
+            for chunk in block_on(log.read(&wants, max)).unwrap() {
+                wants.iter_mut().find(|it| it.partition == chunk.partition).unwrap().from =
+                    chunk.next;
+                for stored in chunk.records {
+                    let payload = String::from_utf8_lossy(stored.payload()).into_owned();
+                    found.entry(stored.key().unwrap().to_string()).or_default().push(payload);
+                }
+            }
+        }
+    }
+
+    /// Waits for the outputs of the sent records that `keep` selects, and asserts that there are no others.
+    #[track_caller]
+    fn expect(&self, keep: impl Fn(usize) -> bool) {
+        let mut expected = BTreeMap::<_, Vec<_>>::new();
+        for (key, number) in self.sent.lock().unwrap().iter().filter(|(_, number)| keep(*number)) {
+            expected
+                .entry(key.clone())
+                .or_default()
+                .extend(["a", "b"].map(|it| format!("{number}{it}")));
+        }
+        let (count, deadline) = (expected.values().flatten().count(), Instant::now() + PATIENCE);
+        let mut found = self.outputs();
+        while found.values().flatten().count() < count && Instant::now() < deadline {
+            block_on(sleep(QUICK * 50));
+            found = self.outputs();
+        }
+        assert_eq!(found, expected);
+    }
+
+    /// The members leave once every output is there, and the next one finds nothing to repeat.
+    #[track_caller]
+    fn finish(&self, members: impl IntoIterator<Item = Member>) {
+        self.expect(|_| true);
+        members.into_iter().for_each(|member| _ = member.leave());
+        assert_eq!(self.site.committed_total(PARTITIONS), self.sent.lock().unwrap().len());
+        self.expect(|_| true);
+    }
+}
+
+/// The requests of a transaction, in order.
+const STEPS: [Api; 5] = [
+    Api::AddOffsetsToTxn,
+    Api::TxnOffsetCommit,
+    Api::AddPartitionsToTxn,
+    Api::Produce,
+    Api::EndTxn,
+];
+
+fn number(stored: &Stored) -> usize {
+    str::from_utf8(stored.payload()).unwrap().parse().unwrap()
+}
+
+/// Writes an error into a response. For `TxnOffsetCommit`, it is that of the last partition.
+fn refuse(api: Api, response: &mut [u8], answer: Answer) {
+    let at = if api == Api::TxnOffsetCommit { response.len() - 5 } else { 12 };
+    response[at..at + 2].copy_from_slice(&(answer as i16).to_be_bytes());
+}
+
+/// Once it is armed, the next response of one type and all later ones wait until the door opens.
+#[derive(Clone, Default)]
+struct Freezer {
+    is_armed: Arc<AtomicBool>,
+    is_frozen: Arc<AtomicBool>,
+    door: Door,
+}
+
+impl Freezer {
+    fn before(&self, pipe: &Pipe, step: Api) -> Pipe {
+        let Self { is_armed, is_frozen, door } = self.clone();
+        let frozen = pipe.behind(move |api, _| {
+            is_frozen.fetch_or(api == step && is_armed.load(SeqCst), SeqCst);
+            if is_frozen.load(SeqCst) {
+                door.pass();
+            }
+        });
+        frozen.set("transaction.timeout.ms", 4000).set("session.timeout.ms", 3000)
+    }
+}
+
+/// To the others, a frozen member is a killed one. It then returns as a zombie.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_member_that_stops_at_any_step_of_a_transaction_and_returns_adds_no_output() {
+    let run = |step| {
+        let (pipe, freezer) = (Pipe::new("frozen"), Freezer::default());
+        let is_armed = Arc::clone(&freezer.is_armed);
+        let first = pipe.start(freezer.before(&pipe, step).builder("m1"), move |turn, _| {
+            is_armed.fetch_or(number(turn.record()) >= KEYS * 5, SeqCst);
+            async { Ok(()) }
+        });
+        pipe.fill(5);
+        pipe.expect(|_| true);
+        pipe.fill(20);
+        first.wait("freeze", |_| freezer.is_frozen.load(SeqCst));
+        let second = pipe.join("m2");
+        pipe.expect(|_| true);
+        freezer.door.open();
+        second.wait("return of the first", |handle| handle.partitions().len() < 4);
+        pipe.fill(5);
+        pipe.finish([first, second]);
+    };
+    thread::scope(|scope| STEPS.into_iter().for_each(|step| _ = scope.spawn(move || run(step))));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_redrive_finishes_only_in_the_transaction_of_its_outputs() {
+    let run = |step| {
+        let (pipe, freezer) = (Pipe::new("redrive"), Freezer::default());
+        let parked = Site::new(&broker(), "parked", 1).log();
+        let parking = |builder: ConsumerBuilder| builder.on_exhausted(Policy::park(parked.clone()));
+        let is_armed = Arc::clone(&freezer.is_armed);
+        let builder = parking(freezer.before(&pipe, step).builder("m1"));
+        let first = pipe.start(builder, move |turn, _| {
+            is_armed.fetch_or(turn.is_redriven(), SeqCst);
+            let fails = number(turn.record()) == KEYS && !turn.is_redriven();
+            async move { if fails { Err(Failure::permanent("closed")) } else { Ok(()) } }
+        });
+        pipe.fill(5);
+        pipe.expect(|number| number == 0 || number % KEYS != 0);
+        pipe.site.wait_for_commits(PARTITIONS, KEYS * 5);
+        block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
+        first.wait("freeze", |_| freezer.is_frozen.load(SeqCst));
+        let second = pipe.start(parking(pipe.builder("m2")), |_, _| async { Ok(()) });
+        second.wait_for_partitions(4);
+        // These follow the redriven records, so they show that the redrive has ended.
+        pipe.fill(1);
+        pipe.expect(|_| true);
+        freezer.door.open();
+        pipe.finish([first, second]);
+    };
+    thread::scope(|scope| {
+        [Api::Produce, Api::EndTxn].into_iter().for_each(|step| _ = scope.spawn(move || run(step)));
+    });
+}
+
+fn transactional_producer(id: &str) -> BaseProducer {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", broker()).set("transactional.id", id);
+    let producer: BaseProducer = config.create().unwrap();
+    producer.init_transactions(PATIENCE).unwrap();
+    producer
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_claim_waits_for_the_open_transaction_of_the_last_owner() {
+    let pipe = Pipe::new("stable");
+    pipe.fill(5);
+    let mut ends = TopicPartitionList::new();
+    for (partition, end) in (0..).zip(block_on(pipe.site.log().ends(Position::End)).unwrap()) {
+        let end = rdkafka::Offset::Offset(end.get().cast_signed());
+        ends.add_partition_offset(&pipe.site.topic, partition, end).unwrap();
+    }
+    let (owner, outsider) = (transactional_producer(&pipe.site.topic), pipe.site.outsider());
+    owner.begin_transaction().unwrap();
+    owner
+        .send_offsets_to_transaction(&ends, &outsider.group_metadata().unwrap(), PATIENCE)
+        .unwrap();
+    let member = pipe.join("m1");
+    // Longer than one request of a claim, and than librdkafka's retries.
+    block_on(sleep(Duration::from_secs(5)));
+    assert_eq!(member.handle.partitions(), []);
+    owner.commit_transaction(PATIENCE).unwrap();
+    pipe.fill(1);
+    pipe.expect(|number| number >= KEYS * 5);
+    member.leave();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn finished_records_of_a_lost_partition_run_again_for_their_outputs() {
+    let (pipe, evicts) = (Pipe::new("lost"), Arc::new(AtomicBool::new(false)));
+    let armed = Arc::clone(&evicts);
+    let behind = pipe.behind(move |api, response| {
+        if api == Api::Heartbeat && armed.swap(false, SeqCst) {
+            refuse(api, response, Answer::RD_KAFKA_RESP_ERR_ILLEGAL_GENERATION);
+        }
+    });
+    let builder = behind.builder("m1").commit_every(PATIENCE * 10);
+    let member = pipe.start(builder, |_, _| async { Ok(()) });
+    // The first commit may include these.
+    pipe.fill(1);
+    pipe.site.story.wait_for(KEYS);
+    pipe.fill(5);
+    pipe.site.story.wait_for(KEYS * 6);
+    evicts.store(true, SeqCst);
+    member.wait("repeats", |_| pipe.site.story.repeats() as usize >= KEYS * 5);
+    pipe.fill(1);
+    pipe.site.story.wait_for(KEYS * 7);
+    member.leave();
+    pipe.finish([]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn unreadable_commit_metadata_stops_the_member_until_a_seek() {
+    let pipe = Pipe::new("foreign");
+    pipe.fill(2);
+    let mut list = TopicPartitionList::new();
+    let mut element = list.add_partition(&pipe.site.topic, 0);
+    element.set_offset(rdkafka::Offset::Offset(0)).unwrap();
+    element.set_metadata("bgAQAAE=");
+    pipe.site.outsider().commit(&list, CommitMode::Sync).unwrap();
+    let error = pipe.join("m1").end().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
+    assert!(error.to_string().contains("seek partition 0"), "{error}");
+    let offsets = pipe.site.log().offsets(&*pipe.site.subscription);
+    let seek = offsets.seek(SeekTo::Offset(Offset::ZERO)).partition(Partition::new(0));
+    assert_eq!(block_on(seek.execute()).unwrap().len(), 1);
+    pipe.finish([pipe.join("m2")]);
+}
+
+#[test]
+fn a_combination_that_one_transaction_cannot_cover_is_refused() {
+    let (cluster, other) = (Cluster::new(1), Cluster::new(1));
+    let site = Site::mocked(&cluster, "source", 1);
+    let (near, far) =
+        (Site::mocked(&cluster, "near", 1).log(), Site::mocked(&other, "far", 1).log());
+    let to =
+        |source: KafkaLog, output: Output| source.subscribe("s").output(&output).exactly_once();
+    let valid = || to(site.log(), Output::new(near.clone()));
+    let uncommitted = site.clone().set("isolation.level", "read_uncommitted").log();
+    assert!(valid().build().is_ok());
+    for (builder, hint) in [
+        (to(site.log(), Output::new(far)), "is not a topic in the Kafka cluster"),
+        (to(site.log(), Output::new(MemoryLog::new(1))), "is not a topic in the Kafka cluster"),
+        (valid().on_exhausted(Policy::park(MemoryLog::new(1))), "the dead letters"),
+        (to(uncommitted, Output::new(near.clone())), "isolation.level"),
+        (valid().store(MemoryStore::new()), "store"),
+        (valid().executor(Chains::new(ChainsOptions::new())), "executor"),
+    ] {
+        let error = builder.build().map(drop).unwrap_err();
+        assert!(error.kind() == ErrorKind::Config && error.to_string().contains(hint), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_revocation_during_a_slow_commit_evicts_no_member() {
+    let pipe = Pipe::new("slow-commit").set("session.timeout.ms", 3000);
+    let (pipe, freezer) = (pipe.set("max.poll.interval.ms", 3000), Freezer::default());
+    let Freezer { is_armed, is_frozen, .. } = freezer.clone();
+    let behind = pipe.behind(move |api, _| {
+        if api == Api::EndTxn && is_armed.swap(false, SeqCst) {
+            is_frozen.store(true, SeqCst);
+            thread::sleep(Duration::from_millis(3500));
+        }
+    });
+    let first = behind.join("m1");
+    first.wait_for_partitions(4);
+    freezer.is_armed.store(true, SeqCst);
+    pipe.fill(20);
+    first.wait("a slow commit", |_| freezer.is_frozen.load(SeqCst));
+    let second = pipe.join("m2");
+    second.wait_for_partitions(2);
+    assert_eq!((crate::revoked(&pipe.site.story.steps()), pipe.site.story.repeats()), (2, 0));
+    pipe.finish([first, second]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn handoffs_commit_outputs_with_their_offsets_under_every_protocol() {
+    let run = |protocol| {
+        let mut pipe = Pipe::new("handoffs");
+        pipe.site = pipe.site.protocol(protocol);
+        // Only a handoff or a shutdown commits.
+        let join = |name| {
+            pipe.start(pipe.builder(name).commit_every(PATIENCE), |_, _| async {
+                sleep(QUICK * 10).await;
+                Ok(())
+            })
+        };
+        let first = join("m0");
+        for guest in ["m1", "m2"] {
+            first.wait_for_partitions(4);
+            pipe.fill(30);
+            let guest = join(guest);
+            guest.wait_for_partitions(1);
+            pipe.fill(10);
+            guest.leave();
+        }
+        pipe.site.story.wait_for(KEYS * 80);
+        first.leave();
+        pipe.finish([]);
+        assert_eq!(pipe.site.story.repeats(), 0, "{protocol:?}");
+    };
+    let protocols = [Protocol::Cooperative, Protocol::Eager, Protocol::Consumer];
+    thread::scope(|scope| protocols.into_iter().for_each(|it| _ = scope.spawn(move || run(it))));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_aborted_transaction_is_sent_again_and_its_offsets_never_count() {
+    let (pipe, refusals) = (Pipe::new("aborted"), Arc::new(AtomicU32::new(0)));
+    let left = Arc::clone(&refusals);
+    let behind = pipe.behind(move |api, response| {
+        let counts = |left: u32| left.checked_sub(1);
+        if api == Api::TxnOffsetCommit && left.fetch_update(SeqCst, SeqCst, counts).is_ok() {
+            refuse(api, response, Answer::RD_KAFKA_RESP_ERR_ILLEGAL_GENERATION);
+        }
+    });
+    let member = behind.join("m1");
+    member.wait_for_partitions(4);
+    refusals.store(u32::MAX, SeqCst);
+    pipe.fill(5);
+    pipe.site.story.wait_for(KEYS * 5);
+    let before = refusals.load(SeqCst);
+    member.wait("aborts", |_| refusals.load(SeqCst) < before - 3);
+    assert_eq!((pipe.site.committed_total(PARTITIONS), pipe.outputs().len()), (0, 0));
+    refusals.store(0, SeqCst);
+    pipe.finish([member]);
+    assert_eq!(pipe.site.story.repeats(), 0);
+}
+
+/// The last is an unknown outcome: the broker has committed, and the producer takes itself for fenced.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_producer_with_an_invalid_id_or_epoch_is_replaced() {
+    let run = |(step, answer)| {
+        let (pipe, fails) = (Pipe::new("invalid"), Arc::new(AtomicBool::new(false)));
+        let armed = Arc::clone(&fails);
+        let behind = pipe.behind(move |api, response| {
+            if api == step && armed.swap(false, SeqCst) {
+                refuse(api, response, answer);
+            }
+        });
+        let arms = Arc::clone(&fails);
+        let member = pipe.start(behind.builder("m1"), move |turn, _| {
+            arms.fetch_or(number(turn.record()) == KEYS * 5 && turn.attempt() == 1, SeqCst);
+            async { Ok(()) }
+        });
+        pipe.fill(5);
+        pipe.expect(|_| true);
+        pipe.send(["g0".to_owned()]);
+        pipe.expect(|_| true);
+        member.wait("the failure", |handle| handle.counts().commits_failed > 0);
+        pipe.fill(5);
+        pipe.finish([member]);
+        assert_eq!(pipe.site.story.repeats(), 0, "{step:?}");
+    };
+    let cases = [
+        (Api::AddOffsetsToTxn, Answer::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_ID_MAPPING),
+        (Api::TxnOffsetCommit, Answer::RD_KAFKA_RESP_ERR_INVALID_TXN_STATE),
+        (Api::EndTxn, Answer::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_EPOCH),
+    ];
+    thread::scope(|scope| cases.into_iter().for_each(|case| _ = scope.spawn(move || run(case))));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_fenced_producer_stops_no_member_and_repeats_no_handler() {
+    let pipe = Pipe::new("fenced").set("group.instance.id", "one");
+    let member = pipe.join("m1");
+    pipe.fill(5);
+    pipe.expect(|_| true);
+    drop(transactional_producer(&format!("{}/one", pipe.site.subscription)));
+    pipe.fill(5);
+    pipe.expect(|_| true);
+    assert!(member.handle.counts().commits_failed > 0);
+    pipe.finish([member]);
+    assert_eq!(pipe.site.story.repeats(), 0);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_output_that_the_broker_refuses_fails_its_record_and_publishes_none_of_its_outputs() {
+    let mut pipe = Pipe::new("refused");
+    pipe.target = Site::at(broker(), "small").set("compression.type", "lz4");
+    let limits = [("max.message.bytes", "50000"), ("message.timestamp.after.max.ms", "600000")];
+    block_on(Admin::new(&broker()).create(&pipe.target.topic, 3, &limits));
+    // With compression, only the broker knows whether a record fits.
+    pipe.output = Output::new(pipe.target.log());
+    let member =
+        pipe.start(pipe.builder("m1").on_exhausted(Policy::Skip), |turn, output| async move {
+            let key = turn.group().unwrap().to_string();
+            let noise =
+                (0..50_000_u32).flat_map(|n| crc32fast::hash(&n.to_be_bytes()).to_be_bytes());
+            let record = match number(turn.record()) {
+                21 => Record::new(key, noise.collect::<Vec<_>>()),
+                42 => Record::new(key, "").with_timestamp(SystemTime::now() + PATIENCE * 100),
+                63 => Record::new(key, "").with_header("a\0b", "c"),
+                _ => return Ok(()),
+            };
+            turn.emit(&output, record)
+        });
+    pipe.fill(5);
+    pipe.site.wait_for_commits(PARTITIONS, KEYS * 5);
+    pipe.expect(|number| ![21, 42, 63].contains(&number));
+    member.leave();
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_batch_that_fails_halfway_keeps_the_outputs_of_its_finished_records() {
+    let pipe = Pipe::new("batches");
+    pipe.fill(12);
+    let member = pipe.start(pipe.builder("m1").batch(4, QUICK), |turn, _| async move {
+        match turn.records().len() {
+            3.. => Err(Failure::transient("busy").after_first(2).retry_after(QUICK)),
+            _ => Ok(()),
+        }
+    });
+    member.wait("a failure", |handle| handle.counts().turns_failed > 0);
+    pipe.finish([member]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_missing_output_topic_is_named_and_nothing_is_committed_until_it_exists() {
+    let pipe = Pipe::new("missing").set("transaction.timeout.ms", 3000);
+    let (admin, (warn, warnings)) = (Admin::new(&broker()), channel());
+    let builder = pipe.builder("m1").on_warning(move |it| drop(warn.send(it.to_string())));
+    let member = pipe.start(builder, |_, _| async { Ok(()) });
+    member.wait_for_partitions(4);
+    block_on(admin.delete(&pipe.target.topic));
+    while pipe.target.options().connect_blocking().is_ok() {}
+    pipe.fill(2);
+    let mut warnings = std::iter::from_fn(|| warnings.recv_timeout(PATIENCE).ok());
+    assert!(warnings.any(|warning| warning.contains(&pipe.target.topic)));
+    assert_eq!(pipe.site.committed_total(PARTITIONS), 0);
+    block_on(admin.create(&pipe.target.topic, 3, &[]));
+    pipe.finish([member]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_slow_key_outlasts_the_transaction_timeout_and_holds_back_no_other_output() {
+    let (pipe, is_open) = (Pipe::new("slow").set("transaction.timeout.ms", 2000), Arc::default());
+    let seen: Arc<AtomicBool> = Arc::clone(&is_open);
+    let member = pipe.start(pipe.builder("m1"), move |turn, _| {
+        let is_open = Arc::clone(&seen);
+        async move {
+            if number(turn.record()) == 0 {
+                sleep(Duration::from_secs(3)).await;
+                while !is_open.load(SeqCst) {
+                    sleep(QUICK).await;
+                }
+            }
+            Ok(())
+        }
+    });
+    pipe.fill(3);
+    pipe.expect(|number| number % KEYS != 0);
+    is_open.store(true, SeqCst);
+    pipe.finish([member]);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn an_isolated_tenant_keeps_its_place_in_transactions_across_a_restart() {
+    let pipe = Pipe::new("tenants");
+    pipe.send((0..2000).map(|n| format!("big/{}", n % 100)));
+    pipe.fill(1);
+    let builder = |name| {
+        let builder = pipe.builder(name).budget(Budget::new(400, 1 << 20));
+        builder.tenant("prefix", |key| Some(key.as_str()?.split_once('/')?.0.into()))
+    };
+    let first = pipe.start(builder("m1"), |turn, _| async move {
+        if number(turn.record()) < 2000 { Err(Failure::postpone(PATIENCE)) } else { Ok(()) }
+    });
+    pipe.expect(|number| number >= 2000);
+    assert!(first.leave().isolations > 0);
+    pipe.finish([pipe.start(builder("m2"), |_, _| async { Ok(()) })]);
+}
