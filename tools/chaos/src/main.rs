@@ -75,6 +75,14 @@ enum Command {
     /// partition was lost.
     #[cfg(feature = "kafka")]
     Kafka(kafka::Kafka),
+    /// Members copy the permit events under `exactly_once`, and the Java client reads the outputs. The broker and the
+    /// exit codes are those of `kafka`.
+    #[cfg(feature = "kafka")]
+    ExactlyOnce(kafka::exactly_once::ExactlyOnce),
+    /// One member of `exactly-once`.
+    #[cfg(feature = "kafka")]
+    #[command(hide = true)]
+    ExactlyOnceLife(kafka::exactly_once::Copier),
     /// On a file log that five processes share, and that is resized meanwhile. The exit codes and the
     /// last line are those of `file`.
     Shared(shared::Shared),
@@ -98,6 +106,10 @@ fn main() -> ExitCode {
         Command::KafkaLife(life) => kafka::live(&life).map(|()| true),
         #[cfg(feature = "kafka")]
         Command::Kafka(args) => kafka::run(&args),
+        #[cfg(feature = "kafka")]
+        Command::ExactlyOnce(args) => kafka::exactly_once::run(&args),
+        #[cfg(feature = "kafka")]
+        Command::ExactlyOnceLife(args) => kafka::exactly_once::live(&args).map(|()| true),
         Command::SharedLife(args) => shared::live(&args).map(|()| true),
         Command::Shared(args) => shared::run(&args),
         Command::File(args) if args.alone => driver::run(&args),

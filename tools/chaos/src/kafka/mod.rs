@@ -9,6 +9,7 @@
 
 mod broker;
 mod cast;
+pub(crate) mod exactly_once;
 mod fate;
 mod life;
 mod operator;
