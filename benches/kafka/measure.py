@@ -34,11 +34,13 @@ JAVA = ["java", *shlex.split(os.environ.get("PCBENCH_JAVA_OPTS", "-Xmx2g")), "-c
 OURS = [binary("procession", "kafka-arm")]
 PROSODY = [binary("prosody", "prosody-arm")]
 EAGER = ["-X", "fetch.queue.backoff.ms=10"]  # without it librdkafka waits a second whenever its queue is full
+OUTPUT = "{output}"  # replaced by a new topic in each run
 
 # name -> command; run with the common flags behind it
 ARMS = {
     "procession": OURS,
     "procession-slots": [*OURS, "--slots"],
+    "procession-exactly-once": [*OURS, "--output", OUTPUT],
     "prosody": PROSODY,
     "prosody-tuned": [*PROSODY, "--max-uncommitted", "1000000"],
     "rust-drain": [*RUST, "drain", *EAGER],
@@ -50,6 +52,7 @@ ARMS = {
     "pc-key-async": [*JAVA, "pc", "--order", "key", "--commit", "async"],
     "pc-key-sync": [*JAVA, "pc", "--order", "key", "--commit", "sync"],
     "pc-key-async-buf5000": [*JAVA, "pc", "--order", "key", "--commit", "async", "--buffer", "5000"],
+    "pc-key-transactional": [*JAVA, "pc", "--order", "key", "--output", OUTPUT],
     "pc-partition-async": [*JAVA, "pc", "--order", "partition", "--commit", "async"],
     "pc-unordered-async": [*JAVA, "pc", "--order", "unordered", "--commit", "async"],
 }
@@ -79,6 +82,8 @@ WORKLOADS = [
     workload("W1", records=350_000, work_us=1000, note="1 ms a record",
              arms=["rust-serial", "rust-lanes", *PC, "pc-key-async-buf5000", "pc-partition-async", *PROSODIES],
              fewer={"rust-serial": 70_000, "pc-partition-async": 10_000, "prosody": 50_000}),
+    workload("WOUT", records=350_000, work_us=1000, commit_interval_ms=250, note="1 ms and one output a record, exactly once",
+             arms=["procession-exactly-once", "pc-key-transactional"], fewer={"pc-key-transactional": 100_000}),
     workload("W10", records=100_000, work_us=10_000, note="10 ms a record",
              arms=["rust-serial", "rust-lanes", *PC, *PROSODIES], fewer={"rust-serial": 8_000, "prosody": 50_000}),
     workload("W100", records=500_000, keys=5000, round_robin=True, work_us=100_000, concurrency=5000,
@@ -243,8 +248,11 @@ class Bench:
         if 0 < self.a.records_max < records:
             w["tell_at"] = w["tell_at"] * self.a.records_max // records
             records = self.a.records_max
-        cmd = ARMS[arm]
         group = f"g-{uuid.uuid4().hex[:10]}"
+        cmd = [f"{group}-output" if word == OUTPUT else word for word in ARMS[arm]]
+        output = ["--brokers", self.a.brokers, "--topic", f"{group}-output"] if OUTPUT in ARMS[arm] else []
+        if output:
+            subprocess.run([*RUST, "create", *output, "--partitions", str(w["partitions"])], check=True)
         if w["kind"] == "live":
             topic, _ = self.topic(w, records, live=True)
             self.quiet()
@@ -258,6 +266,8 @@ class Bench:
             else:
                 row = self.timed([*cmd, *self.flags(w, topic, records, group)], timeout_s=w["timeout_s"])
                 row.update(ideal(w, records, filled, row))
+        if output:
+            subprocess.run([*RUST, "delete", *output], check=True)
         row.update(workload=w["name"], arm=arm, records=records)
         return row
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use pcbench::{Args, Payload, Probe};
-use procession::{Budget, Error, ErrorKind, KafkaLog, Retry, Slots, Turn};
+use procession::{Budget, Error, ErrorKind, KafkaLog, Output, Record, Retry, Slots, Turn};
 
 use crate::barrier::Batches;
 
@@ -26,6 +26,12 @@ fn main() -> Result<(), Error> {
         let mut consumer =
             log.subscribe(args.need("group")).concurrency(args.num("concurrency", 100) as usize);
         let name = if args.has("slots") { "procession-slots" } else { "procession" };
+        let name = if args.has("output") { "procession-exactly-once" } else { name };
+        let mut output = None;
+        if let Some(topic) = args.get("output") {
+            let log = KafkaLog::connect(args.need("brokers"), topic).await?;
+            consumer = consumer.output(output.insert(Output::new(log))).exactly_once();
+        }
         let batches = (args.has("slots") && args.num("work-us", 0) > 0).then(Batches::default);
         if let Some(batches) = &batches {
             consumer = consumer.executor(batches.executor());
@@ -50,7 +56,7 @@ fn main() -> Result<(), Error> {
         };
         let (counts, begun) = (Arc::clone(&probe), Instant::now());
         let run = consumer.run(move |turn: Turn| {
-            let probe = Arc::clone(&counts);
+            let (probe, output) = (Arc::clone(&counts), output.clone());
             async move {
                 if !failing.is_zero()
                     && Payload::read(turn.payload()).key == 0
@@ -63,6 +69,10 @@ fn main() -> Result<(), Error> {
                     None => std::future::pending().await,
                     Some(work) if work.is_zero() => {}
                     Some(work) => drop(Timer::after(work).await),
+                }
+                if let Some((output, key)) = output.zip(turn.group()) {
+                    let emitted = turn.emit(&output, Record::new(key.clone(), turn.payload().to_vec()));
+                    emitted.expect("the output topic accepts the record");
                 }
                 probe.end(begun);
                 Ok::<_, Error>(())
