@@ -1,6 +1,7 @@
 //! `delay_by`: no record runs early, memory stays bounded, and the wait is no fault.
 
 use std::cell::{Cell, RefCell};
+use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -42,24 +43,24 @@ impl Site {
         builder(&self.world, &self.log, &self.store)
     }
 
-    async fn send(&self, key: &str, number: u64) {
-        fill(self.log.clone(), [(key.to_owned(), number.to_string())]).await;
+    fn send(&self, key: &str, number: u64) -> impl Future<Output = ()> + use<> {
+        fill(self.log.clone(), [(key.to_owned(), number.to_string())])
     }
 
-    async fn handle(&self, turn: Turn) -> Result<(), Failure> {
+    fn handle(&self, turn: &Turn) -> Ready<Result<(), Failure>> {
         let age =
             |time: Timestamp| self.world.elapsed().saturating_sub(ms(time.as_millis() as u64));
         self.ages.borrow_mut().extend(turn.records().iter().map(|it| age(it.log_time)));
-        self.effects.add(&turn);
-        Ok(())
+        self.effects.add(turn);
+        ready(Ok(()))
     }
 
     fn run(&self, builder: ConsumerBuilder, script: impl AsyncFnOnce(&Handle)) -> Summary {
-        run_during(&self.world, builder, |turn| self.handle(turn), script)
+        run_during(&self.world, builder, |turn| self.handle(&turn), script)
     }
 
     fn finish(&self, builder: ConsumerBuilder) -> Summary {
-        self.world.block_on(builder.until_end().run_local(|turn| self.handle(turn))).unwrap()
+        self.world.block_on(builder.until_end().run_local(|turn| self.handle(&turn))).unwrap()
     }
 
     /// Asserts that `count` records have run, each within a second of being due.
@@ -151,7 +152,7 @@ fn a_consumer_that_is_not_polled_while_records_wait_is_not_live() {
     site.world.block_on(site.send("a", 0));
     let consumer = site.builder().delay_by(HOUR).build().unwrap();
     let handle = consumer.handle();
-    let mut run = Box::pin(consumer.run_local(|turn| site.handle(turn)));
+    let mut run = Box::pin(consumer.run_local(|turn| site.handle(&turn)));
     site.world.block_on(futures::future::select(&mut run, Box::pin(site.world.sleep(HOUR / 2))));
     assert!(handle.health().live);
     site.world.block(HOUR);

@@ -168,7 +168,7 @@ impl KafkaLog {
             .transactions(move |logs| {
                 let topics = transactions::check(&member.0.log, logs)?;
                 member.0.written.get_or_init(|| topics);
-                Ok(Arc::new(member.clone()))
+                Ok(Arc::new(member))
             })
             .commit_every(COMMIT_EVERY)
             .progress_bytes_max(progress_bytes_max(self.options().progress_bytes_max))

@@ -28,6 +28,7 @@ use crate::router::Murmur2;
 /// | Produce | Topic | Write |
 /// | Produce, before Kafka 2.8 | Also the cluster | IdempotentWrite |
 /// | Dead-letter, park or redrive | The dead-letter or park topic | Read and Write |
+/// | Use `exactly_once` | Transactional ids with the prefix `SUBSCRIPTION/`, and the output topics | Write |
 /// | Query `lag` | Topic and consumer group | Describe, which Read implies |
 /// | `create` a missing topic | Topic | Create |
 /// | `resize` | Topic | Alter |
