@@ -241,6 +241,10 @@ fn send(
         unreported += 1;
     }
     while unreported > 0 && client.fatal().is_none() && Instant::now() < deadline {
+        if !batches.is_empty() {
+            // Batches that were in flight behind a failed one return to the queue, and would wait for their timeout.
+            client.purge_queued();
+        }
         // One poll reports on one batch.
         let mut failed = Vec::new();
         client.poll(time_left(deadline).min(CHECK_EVERY), |output, report| {
