@@ -20,6 +20,9 @@ mod manual {
     #[doc = include_str!("../docs/outbox.md")]
     struct Outbox;
 
+    #[doc = include_str!("../docs/timers.md")]
+    struct Timers;
+
     #[doc = include_str!("../docs/versions.md")]
     struct Versions;
 

@@ -260,6 +260,22 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{procession_outbox_name="down"}', value: 1}, {labels: '{procession_outbox_name="gone"}', value: 1}]
 
+  - name: an overdue timer fires, unless its relay cannot read it
+    interval: 30s
+    input_series:
+      - series: 'procession_timers_overdue_by{procession_outbox_name="late", instance="a"}'
+        values: 400x9
+      - series: 'procession_timers_overdue_by{procession_outbox_name="fine", instance="a"}'
+        values: 20x9
+      - series: 'procession_timers_overdue_by{procession_outbox_name="fine", instance="b"}'
+        values: 400x9
+      - series: 'procession_outbox_relay_up{procession_outbox_name="fine", instance="b"}'
+        values: 0x9
+    promql_expr_test:
+      - expr: count by (procession_outbox_name) (ALERTS{alertname="ProcessionTimersOverdue", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{procession_outbox_name="late"}', value: 1}]
+
   - name: a version gap fires only if it lasts
     interval: 30s
     input_series:

@@ -150,6 +150,15 @@ groups:
           summary: No relay can read outbox {{ $labels.procession_outbox_name }}
           description: Its database is down, or its relays have stopped. If it was retired, silence this alert for a day.
 
+      - alert: ProcessionTimersOverdue
+        expr: max by (procession_outbox_name) (procession_timers_overdue_by unless procession_outbox_relay_up == 0) > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Outbox {{ $labels.procession_outbox_name }} has a timer that is {{ $value | humanizeDuration }} overdue
+          description: "`procession admin timers` lists it. If it has fired, its consumer is behind or has skipped it; if not, see the relay."
+
       - alert: ProcessionVersionsWaiting
         expr: max by (procession_versions_name) (procession_versions_oldest_age) > 300
         for: 1m

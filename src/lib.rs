@@ -42,6 +42,7 @@
 //! | Run turns in more processes than there are partitions | `leases` |
 //! | Seek a subscription or skip a record | [`SubscriptionOffsets`] |
 //! | Change database rows once per record, or send from a transaction | `sql::Inbox`, `sql::Outbox` |
+//! | Handle a record later, unless it is cancelled | `sql::Timers` |
 //! | Commit progress to your own database | [`OffsetStore`], [`Fence`] |
 //! | Add a log or a runtime | [`backend`] |
 //!
@@ -72,7 +73,7 @@
 //! | `metrics` | Producers, consumers and file logs report to the recorder of the `metrics` crate |
 //! | `opentelemetry` | W3C trace context travels in record headers, from a send to its turn |
 //! | `admin` | `admin::Admin`: health routes, `/metrics`, a JSON API and a web page. Uses axum and tokio |
-//! | `postgres`, `sqlite` | `sql`: an inbox, an outbox and version checks on a sqlx 0.9 pool. `postgres` also adds `PostgresLog`. Needs Rust 1.94 |
+//! | `postgres`, `sqlite` | `sql`: an inbox, an outbox, timers and version checks on a sqlx 0.9 pool. `postgres` also adds `PostgresLog`. Needs Rust 1.94 |
 //! | `postgres-tls` | TLS for PostgreSQL, with rustls |
 //! | `spool` | `spool`: a durable local buffer in front of another log, and half messages |
 //! | `anyhow` | `?` converts an `anyhow::Error` into a [`Failure`] |

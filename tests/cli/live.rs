@@ -248,3 +248,35 @@ fn a_held_outbox_record_is_retried_or_discarded_by_its_id() {
         ["retry", "discard"].map(|it| format!("POST /api/outbox/{it}?outbox=orders&id=42"));
     assert_eq!(requests, expected);
 }
+
+#[test]
+fn a_timer_is_listed_and_cancelled_by_its_id() {
+    let list = |subscriptions: &[&str]| {
+        let timer = |it| json!({"id": it, "key": "-7", "name": "un paid", "subscription": it, "state": "pending", "due_in": 600.0});
+        let timers = Vec::from_iter(subscriptions.iter().map(timer));
+        (
+            "200 OK",
+            json!({"outboxes": [{"name": "orders", "count": 2, "has_relay": false, "timers": timers}]}),
+        )
+    };
+    let both = || list(&["audit", "shop"]);
+    let done = ("200 OK", json!({"outbox": "orders", "timers": 1}));
+    let (url, server) = scripted(vec![both(), both(), list(&[]), both(), both(), done]);
+    let (folder, command) = (Folder::new(), format!("admin --url {url} timers"));
+    let listed = folder.ok(&command);
+    for part in ["2 timers", "no relay is running", "un paid", "in 10 min"] {
+        assert!(listed.contains(part), "{part}: {listed}");
+    }
+    folder.refuses(&format!("{command} cancel --execute a t"), 1, "more than one timer");
+    folder.refuses(&format!("{command} cancel --execute a t"), 1, "there is no timer");
+    let shown = folder.ok(&format!("{command} cancel --subscription shop a t"));
+    paste(&folder, &shown, "to cancel it, run: ");
+    let requests = server.join().unwrap();
+    assert_eq!(
+        requests[4..],
+        [
+            "GET /api/timers?outbox=orders&key=-7&name=t",
+            "POST /api/timers/cancel?outbox=orders&id=shop"
+        ]
+    );
+}

@@ -1,10 +1,11 @@
-//! A relay without a consumer, and its admin page: two outboxes, two held keys and a version buffer.
+//! A relay without a consumer, and its admin page: two outboxes, two held keys, two timers and a version buffer.
 //!
 //! `cargo run --features admin,sqlite --example held_outbox`
 //!
 //! `scripts/check-page` and `scripts/check-monitoring` use it. It runs until Ctrl-C.
 
 use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
 
 use futures::StreamExt;
 use procession::admin::{Admin, install_recorder};
@@ -27,6 +28,10 @@ async fn main() -> Result<(), BoxError> {
         orders.enqueue(&mut tx, Record::new(key, "paid")).await?;
     }
     invoices.enqueue(&mut tx, Record::new("invoice-1", "sent")).await?;
+    for key in ["invoice-1", "<b>invoice-2</b>"] {
+        let (timers, reminder) = (invoices.timers("billing"), Record::new(key, "remind"));
+        timers.set(&mut tx, "<i>reminder</i>", Duration::from_secs(3600), reminder).await?;
+    }
     // The first account misses version 1, and version 2 of the second fails.
     for (key, version) in [("account-1", 2), ("account-2", 2), ("account-2", 1)] {
         let applying = versions.apply(&mut tx, version, Record::new(key, ""), |_, version, _| {

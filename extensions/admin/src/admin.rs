@@ -58,8 +58,8 @@ impl Admin {
         self
     }
 
-    /// Shows an outbox's backlog, its age and its held keys, and lets an operator retry or discard their records. This
-    /// process need not run the relay. The health routes do not depend on it.
+    /// Shows an outbox's backlog, its age, its held keys and its timers. An operator can retry or discard a held record,
+    /// and cancel a timer. This process need not run the relay. The health routes do not depend on it.
     ///
     /// The routes take no connection from `pool`. They open up to two of their own for each pool, with its settings and
     /// hooks, and close them when they are idle. A database that does not answer within 5 s is shown as unavailable.

@@ -24,6 +24,7 @@
 //! | `POST /api/pause`, `/api/resume`, `/api/release`, `/api/redrive`, `/api/discard` | Actions, which need the token |
 //! | `POST /api/seek`, `/api/skip` | Move the subscription, or skip one record. They need the token |
 //! | `GET /api/outbox`, `POST /api/outbox/retry`, `/api/outbox/discard` | Outboxes and version buffers |
+//! | `GET /api/timers`, `POST /api/timers/cancel` | The timers of the outboxes |
 //!
 //! # Requests
 //! Parameters go in the query string, and unknown ones are refused. With several consumers, add
@@ -87,6 +88,11 @@
 //! - `/api/outbox/retry` takes `id`, `key` or `all=true`, and `/api/outbox/discard` takes `id`. Add
 //!   `outbox` if there are several. They return the number of `records`, or 404 if the record is
 //!   not held. The request is durable, and the relay that has the lease carries it out.
+//! - `/api/timers` returns `outboxes` with the `timers` that are due first, and their `count` up to
+//!   100,000. It takes `outbox`, `key`, `name` (with a key) and `limit` (default 100, at most
+//!   10,000). A timer's `state` is `pending` or `fired`, and `due_in` is negative once it is due.
+//! - `/api/timers/cancel` takes a timer's `id`, and `outbox` if there are several. It answers 404 if
+//!   the timer was delivered, cancelled or set again.
 //!
 //! # The page
 //! The page shows `/api/subscription`. With worker processes, it also lists the workers and their

@@ -46,6 +46,7 @@ pub(crate) fn router(
         .route("/api/pauses", get(peers::list_pauses))
         .route("/metrics", get(prometheus::scrape).with_state(render))
         .route("/api/outbox", get(outbox::list).with_state(Arc::clone(&tables)))
+        .route("/api/timers", get(outbox::timers::list).with_state(Arc::clone(&tables)))
         .route_layer(from_fn(guard_read));
     let actions = Router::new()
         .route("/api/pause", post(actions::pause))
@@ -56,6 +57,7 @@ pub(crate) fn router(
         .route("/api/seek", post(seek::seek))
         .route("/api/skip", post(seek::skip))
         .route_layer(forward)
+        .route("/api/timers/cancel", post(outbox::timers::cancel).with_state(Arc::clone(&tables)))
         .route("/api/outbox/retry", post(outbox::retry).with_state(Arc::clone(&tables)))
         .route("/api/outbox/discard", post(outbox::discard).with_state(tables))
         .route_layer(from_fn_with_state(on_action, guard_action));

@@ -19,6 +19,7 @@ const SCRIPT: &str = concat!(
     include_str!("members.js"),
     include_str!("seek.js"),
     include_str!("outbox.js"),
+    include_str!("timers.js"),
     include_str!("app.js"),
 );
 

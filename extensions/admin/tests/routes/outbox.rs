@@ -59,7 +59,8 @@ on_each_database!(
     held_records_are_listed_retried_and_discarded_once,
     an_action_that_times_out_has_no_later_effect,
     a_long_backlog_is_counted_only_in_part,
-    waiting_and_failed_versions_are_listed
+    waiting_and_failed_versions_are_listed,
+    timers_are_listed_and_only_the_listed_setting_is_cancelled
 );
 
 async fn postgres() -> PgPool {
@@ -219,4 +220,59 @@ fn the_routes_answer_without_a_consumer_or_an_outbox() {
     client.get("/api/explain?key=a").refused(404, "no consumer");
     client.post("/api/pause").refused(404, "no consumer");
     client.post("/api/outbox/retry?id=1").refused(404, "no outbox");
+}
+
+async fn timers_are_listed_and_only_the_listed_setting_is_cancelled<DB: TestDatabase>(
+    pool: Pool<DB>,
+) {
+    let (outbox, client) = hold(&pool, &[]).await;
+    let set = async |key: &[u8], name, seconds| {
+        let (timers, mut tx) = (outbox.timers("shop"), pool.begin().await.unwrap());
+        timers
+            .set(&mut tx, name, Duration::from_secs(seconds), Record::new(key, ""))
+            .await
+            .unwrap();
+        tx.commit().await.unwrap();
+    };
+    let list = |query: &str| client.get(&format!("/api/timers{query}")).ok()["outboxes"][0].clone();
+    let names = |query| -> Value {
+        list(query)["timers"].as_array().unwrap().iter().map(|it| it["name"].clone()).collect()
+    };
+    let cancel = |query| {
+        format!("/api/timers/cancel?id={}", list(query)["timers"][0]["id"].as_str().unwrap())
+    };
+    set(b"a", "third", 7200).await;
+    set(b"\xff", "second", 3600).await;
+    set(b"a", "first", 0).await;
+    assert_eq!(drain(&outbox, &pool).await, 1);
+    let shown = list("");
+    assert_eq!(
+        fields(&shown, &["name", "count", "count_capped", "has_relay"]),
+        json!(["orders", 3, false, false])
+    );
+    let [first, second] =
+        [0, 1].map(|at| fields(&shown["timers"][at], &["key", "subscription", "state"]));
+    assert_eq!(
+        [first, second],
+        [json!(["a", "shop", "fired"]), json!([{"hex": "ff"}, "shop", "pending"])]
+    );
+    assert!((3500.0..3601.).contains(&shown["timers"][1]["due_in"].as_f64().unwrap()), "{shown}");
+    assert_eq!(names("?limit=2"), json!(["first", "second"]));
+    assert_eq!(
+        [names("?key=a"), names("?key=a&name=third")],
+        [json!(["first", "third"]), json!(["third"])]
+    );
+    client.get("/api/timers?name=first").refused(400, "needs `key`");
+    client.get("/api/timers?limit=10001").refused(400, "at most 10000");
+
+    let replaced = cancel("?key_hex=ff");
+    set(b"\xff", "second", 3600).await;
+    for target in [&*replaced, "/api/timers/cancel?id=", "/api/timers/cancel?id=zz-%00"] {
+        client.post(target).refused(404, "no timer has this id");
+    }
+    for target in [cancel("?key_hex=ff"), cancel("?key=a")] {
+        client.request("POST", &target, &[]).refused(401, "token");
+        assert_eq!(client.post(&target).ok()["timers"], 1);
+    }
+    assert_eq!(names(""), json!(["third"]));
 }

@@ -1,4 +1,4 @@
-//! The routes of outboxes and version buffers. They ask the database, so every replica gives the same answer.
+//! The routes of outboxes, their timers and version buffers. They ask the database, so all replicas answer alike.
 
 #![cfg_attr(
     not(feature = "sql"),
@@ -7,6 +7,7 @@
 
 #[cfg(feature = "sql")]
 mod sql;
+pub(crate) mod timers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +34,26 @@ type Read = Arc<dyn Fn(Option<GroupKey>, u32) -> Pending<Value> + Send + Sync>;
 /// Returns the number of held records that it has resolved.
 type Resolve = Arc<dyn Fn(Command) -> Pending<usize> + Send + Sync>;
 
+/// What only an outbox has.
+#[derive(Clone)]
+struct Actions {
+    resolve: Resolve,
+    timers: Arc<dyn Fn(TimerFilter) -> Pending<Value> + Send + Sync>,
+    /// Takes an id, and returns whether it had a timer.
+    cancel_timer: Arc<dyn Fn(String) -> Pending<bool> + Send + Sync>,
+}
+
+#[derive(Clone)]
+struct TimerFilter {
+    key: Option<GroupKey>,
+    name: Option<String>,
+    limit: u32,
+}
+
 /// The outboxes and version buffers behind the routes.
 #[derive(Clone, Default)]
 pub(crate) struct Tables {
-    outboxes: Vec<Table<Resolve>>,
+    outboxes: Vec<Table<Actions>>,
     versions: Vec<Table<()>>,
     #[cfg(feature = "sql")]
     pools: sql::Pools,
@@ -46,7 +63,7 @@ pub(crate) struct Tables {
 struct Table<R> {
     name: String,
     read: Read,
-    resolve: R,
+    actions: R,
 }
 
 /// With neither `id` nor `key`, it applies to all held records.
@@ -58,7 +75,7 @@ struct Command {
 
 impl Tables {
     /// The name is optional if there is only one outbox.
-    fn select(&self, name: Option<&str>) -> Result<&Table<Resolve>, Refusal> {
+    fn select(&self, name: Option<&str>) -> Result<&Table<Actions>, Refusal> {
         let names = Vec::from_iter(self.outboxes.iter().map(|it| it.name.as_str())).join(", ");
         let not_found = |message: String| Refusal::new(StatusCode::NOT_FOUND, message);
         match (name, &self.outboxes[..]) {
@@ -95,11 +112,18 @@ pub(crate) async fn list(
     let versions = versions.iter().map(|it| ("versions", &it.name, &it.read));
     let mut reads = Vec::new();
     for (list, name, read) in outboxes.chain(versions) {
-        let read = read(key.clone(), params.limit.unwrap_or(LIMIT_DEFAULT));
-        reads.push((list, name, tokio::spawn(timeout(DATABASE_WITHIN, read))));
+        reads.push((list, &**name, read(key.clone(), params.limit.unwrap_or(LIMIT_DEFAULT))));
     }
-    let mut answer = json!({"outboxes": [], "versions": []});
+    Ok(Json(gather(json!({"outboxes": [], "versions": []}), reads).await))
+}
+
+/// Runs the reads together, and adds each result under its name to a list of `answer`.
+async fn gather(mut answer: Value, reads: Vec<(&str, &str, Pending<Value>)>) -> Value {
+    let mut running = Vec::new();
     for (list, name, read) in reads {
+        running.push((list, name, tokio::spawn(timeout(DATABASE_WITHIN, read))));
+    }
+    for (list, name, read) in running {
         let mut entry = match read.await {
             Ok(Ok(Ok(entry))) => entry,
             Ok(Ok(Err(error))) => json!({"error": Refusal::from(error).message()}),
@@ -109,7 +133,7 @@ pub(crate) async fn list(
         entry["name"] = json!(name);
         answer[list].as_array_mut().expect("it is a list").push(entry);
     }
-    Ok(Json(answer))
+    answer
 }
 
 #[derive(Debug, Deserialize)]
@@ -149,18 +173,19 @@ async fn resolve(tables: &Tables, params: &ResolveParams, discard: bool) -> Answ
     {
         return Err(Refusal::bad_request("set one of `id`, `key`, `key_hex` and `all=true`"));
     }
-    let unavailable = |message: &str| {
-        let message = format!("{message}; the request may have been stored, and is safe to repeat");
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
-    };
-    let records =
-        timeout(DATABASE_WITHIN, (outbox.resolve)(Command { id: params.id, key, discard }))
-            .await
-            .map_err(|_| unavailable(NO_ANSWER))?
-            .map_err(|error| unavailable(Refusal::from(error).message()))?;
+    let records = act((outbox.actions.resolve)(Command { id: params.id, key, discard })).await?;
     if records == 0 && !params.all {
         let message = "no such record is held; /api/outbox lists those that are";
         return Err(Refusal::new(StatusCode::NOT_FOUND, message));
     }
     Ok(Json(json!({"outbox": outbox.name, "records": records})))
+}
+
+async fn act<T>(action: Pending<T>) -> Result<T, Refusal> {
+    let unavailable = |message: &str| {
+        let message = format!("{message}; the request may have been stored, and is safe to repeat");
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    };
+    let result = timeout(DATABASE_WITHIN, action).await.map_err(|_| unavailable(NO_ANSWER))?;
+    result.map_err(|error| unavailable(Refusal::from(error).message()))
 }

@@ -6,11 +6,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use procession_core::GroupKey;
-use procession_sql::{Database, Outbox, Overview, VersionGap, Versions};
+use procession_sql::{Database, Outbox, Overview, TimerOverview, VersionGap, Versions};
 use serde_json::{Value, json};
 use sqlx::Pool;
 
-use super::{Command, DATABASE_WITHIN, Read, Resolve, Table, Tables};
+use super::{
+    Actions, Command, DATABASE_WITHIN, Pending, Read, Resolve, Table, Tables, TimerFilter,
+};
 
 const CONNECTIONS_MAX: u32 = 2;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,7 +21,7 @@ impl Tables {
     pub(crate) fn add_outbox<DB: Database>(&mut self, outbox: &Outbox, pool: &Pool<DB>) {
         let name = free_name(&self.outboxes, outbox.name());
         let shared = (outbox.clone(), self.pools.of(pool));
-        let for_reads = shared.clone();
+        let (for_reads, for_timers, for_cancel) = (shared.clone(), shared.clone(), shared.clone());
         let read: Read = Arc::new(move |key, limit| {
             let (outbox, pool) = for_reads.clone();
             Box::pin(async move {
@@ -30,7 +32,22 @@ impl Tables {
             let (outbox, pool) = shared.clone();
             Box::pin(async move { outbox.resolve(pool.get(), (id, key.as_ref()), discard).await })
         });
-        self.outboxes.push(Table { name, read, resolve });
+        let timers = Arc::new(move |TimerFilter { key, name, limit }| -> Pending<Value> {
+            let (outbox, pool) = for_timers.clone();
+            Box::pin(async move {
+                let of = key.as_ref().map(|key| (key, name.as_deref()));
+                Ok(describe_timers(&outbox.timer_overview(pool.get(), of, limit).await?))
+            })
+        });
+        let cancel_timer = Arc::new(move |id: String| -> Pending<bool> {
+            let (outbox, pool) = for_cancel.clone();
+            Box::pin(async move { outbox.cancel_timer(pool.get(), &id).await })
+        });
+        self.outboxes.push(Table {
+            name,
+            read,
+            actions: Actions { resolve, timers, cancel_timer },
+        });
     }
 
     pub(crate) fn add_versions<DB: Database>(&mut self, versions: &Versions, pool: &Pool<DB>) {
@@ -42,7 +59,7 @@ impl Tables {
                 Ok(describe_gaps(&versions.gaps(pool.get()).await?, key.as_ref(), limit))
             })
         });
-        self.versions.push(Table { name, read, resolve: () });
+        self.versions.push(Table { name, read, actions: () });
     }
 }
 
@@ -74,6 +91,28 @@ fn describe_outbox(overview: &Overview) -> Value {
         "has_relay": overview.has_relay,
         "held_keys": overview.status.held_keys,
         "held": Vec::from_iter(held),
+        "timers_overdue_by": overview.status.timers_overdue_by.as_secs_f64(),
+    })
+}
+
+fn describe_timers(overview: &TimerOverview) -> Value {
+    let timers = overview.timers.iter().map(|it| {
+        json!({
+            "id": it.id(),
+            "key": it.key,
+            "name": it.name,
+            "subscription": it.subscription,
+            "state": if it.has_fired { "fired" } else { "pending" },
+            "due_at_ms": it.due.as_millis(),
+            "due_in": (it.due.as_millis() - overview.now.as_millis()) as f64 / 1000.,
+        })
+    });
+    json!({
+        "error": null,
+        "count": overview.count,
+        "count_capped": overview.is_count_capped,
+        "has_relay": overview.has_relay,
+        "timers": Vec::from_iter(timers),
     })
 }
 

@@ -88,10 +88,10 @@ pub(crate) fn handle<'t, DB: App>(
             let key = stored.key().unwrap().clone();
             match stored.payload() {
                 b"placed" => {
-                    _ = timers.set(tx, "unpaid", PAST, Record::new(key, "expired")).await?
+                    _ = timers.set(tx, "unpaid", PAST, Record::new(key, "expired")).await?;
                 }
                 b"extended" => {
-                    _ = timers.set(tx, "unpaid", HOUR, Record::new(key, "later")).await?
+                    _ = timers.set(tx, "unpaid", HOUR, Record::new(key, "later")).await?;
                 }
                 b"paid" => _ = timers.cancel(tx, "unpaid", key).await?,
                 _ => {}

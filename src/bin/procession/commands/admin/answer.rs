@@ -55,3 +55,11 @@ pub(super) fn require_complete(answer: &Value) -> Result<(), CliError> {
     let cause = [&answer["error"], &answer["warning"]].into_iter().find(|it| it.is_string());
     Err(cause.map_or_else(|| "some replicas did not answer".to_owned(), text).into())
 }
+
+/// Fails if the database of an outbox or a version buffer could not be read.
+pub(super) fn require_answers(entries: &[Value]) -> Result<(), CliError> {
+    let describe =
+        |it: &Value| format!("cannot read \"{}\": {}", text(&it["name"]), text(&it["error"]));
+    let errors: Vec<_> = entries.iter().filter(|it| !it["error"].is_null()).map(describe).collect();
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n").into()) }
+}

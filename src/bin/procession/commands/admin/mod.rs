@@ -6,6 +6,7 @@ mod outbox;
 mod seek;
 mod server;
 mod status;
+mod timers;
 
 use self::server::{Server, ServerArgs};
 use crate::error::CliError;
@@ -21,7 +22,8 @@ use crate::output::Output;
   procession admin status
   procession admin pause order-17
   procession admin seek --to -1h --execute
-  procession admin outbox retry order-17")]
+  procession admin outbox retry order-17
+  procession admin timers cancel order-17 unpaid --execute")]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -44,6 +46,7 @@ enum Command {
     Seek(seek::SeekArgs),
     Skip(seek::SkipArgs),
     Outbox(outbox::Args),
+    Timers(timers::Args),
 }
 
 pub(crate) fn run(args: Args, out: Output) -> Result<(), CliError> {
@@ -57,5 +60,6 @@ pub(crate) fn run(args: Args, out: Output) -> Result<(), CliError> {
         Command::Seek(args) => seek::seek(&server, args, out),
         Command::Skip(args) => seek::skip(&server, args, out),
         Command::Outbox(args) => outbox::run(&server, args, out),
+        Command::Timers(args) => timers::run(&server, args, out),
     }
 }

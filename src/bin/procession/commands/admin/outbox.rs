@@ -3,7 +3,7 @@
 use procession::GroupKey;
 use serde_json::{Value, json};
 
-use super::answer::{age, items, key_argument, key_name, text};
+use super::answer::{age, items, key_argument, key_name, require_answers, text};
 use super::server::{Query, Server};
 use crate::error::CliError;
 use crate::output::names::{self, shell_word};
@@ -108,13 +108,6 @@ fn list(server: &Server, answer: &Value, out: Output) -> Result<(), CliError> {
     out.report(answer, &texts.join("\n"))?;
     require_answers(outboxes)?;
     require_answers(versions)
-}
-
-fn require_answers(entries: &[Value]) -> Result<(), CliError> {
-    let describe =
-        |it: &Value| format!("cannot read \"{}\": {}", text(&it["name"]), text(&it["error"]));
-    let errors: Vec<_> = entries.iter().filter(|it| !it["error"].is_null()).map(describe).collect();
-    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n").into()) }
 }
 
 fn describe_outbox(server: &Server, outbox: &Value) -> String {
