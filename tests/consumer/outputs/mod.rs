@@ -155,7 +155,7 @@ fn unsent_outputs_stop_turns_at_their_part_of_the_budget_and_the_status_says_so(
         );
         site.set_fault(Fault::None);
         site.world.sleep(ms(200)).await;
-        assert_eq!(handle.status().await.usage.records, 0);
+        assert_eq!(handle.counts().records_done, 1000);
     };
     // Only early commits can finish in time.
     let builder = site.without_outputs().output(&second).output(&site.output);

@@ -137,8 +137,10 @@ async fn store(engine: &Engine, snapshots: &[Snapshot], unsent: &[Unsent]) -> Re
     let asked = asking(config);
     let outputs_of =
         |claim| unsent.iter().find(|it| it.claim == claim).map_or(&[][..], |it| &it.records);
-    let outputs: Vec<_> = snapshots.iter().map(|snapshot| outputs_of(snapshot.claim)).collect();
-    let transaction = config.options.transactions.as_deref().map(|store| (store, &outputs[..]));
+    let transaction = config.options.transactions.as_deref().map(|store| {
+        (store, snapshots.iter().map(|snapshot| outputs_of(snapshot.claim)).collect::<Vec<_>>())
+    });
+    let transaction = transaction.as_ref().map(|(store, outputs)| (*store, &outputs[..]));
     let results = overflow::commit_in(engine, &batch, transaction).await;
     for (index, snapshot) in snapshots.iter().enumerate() {
         let end = match results.as_ref().ok().and_then(|results| results.get(index)) {
@@ -160,14 +162,14 @@ async fn store(engine: &Engine, snapshots: &[Snapshot], unsent: &[Unsent]) -> Re
         return Err(config.error(ErrorKind::Unsupported).with_hint(hint));
     }
     let mut failure = None;
-    for ((snapshot, result), emitted) in snapshots.iter().zip(results).zip(&outputs) {
+    for (snapshot, result) in snapshots.iter().zip(results) {
         match result {
             Committed::Done => {
                 let limit = config.options.progress_bytes_max;
                 let bytes = limit.map_or(0, |_| snapshot.progress.to_bytes().len());
-                let now = engine.runtime.now();
+                let (now, sent) = (engine.runtime.now(), outputs_of(snapshot.claim).len());
                 engine.update(|state, effects| {
-                    state.outputs_stored(snapshot.claim, |at| at < emitted.len(), effects);
+                    state.outputs_stored(snapshot.claim, |at| at < sent, effects);
                     state.committed(snapshot, bytes, now, effects);
                 });
             }

@@ -70,6 +70,9 @@ impl State {
         effects: &mut Effects,
     ) -> Vec<Unsent> {
         let mut unsent = Vec::new();
+        if self.outputs.is_none() {
+            return unsent;
+        }
         for partition in self.assignment.partitions() {
             let Some(outputs) = self.outputs.as_ref().filter(|it| it.count_in(partition) > 0)
             else {
