@@ -237,6 +237,27 @@ BEGIN
 END
 $$;
 
+-- The same for one record, whose `procession_log_hash` the caller has computed. Arrays, sorts and the hash would take a
+-- third of the time.
+CREATE FUNCTION procession_log_stage_one(
+    p_uuid UUID, p_hash BIGINT, p_timestamp BIGINT, p_key BYTEA, p_headers BYTEA, p_payload BYTEA) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    v_log INT;
+    v_slot INT;
+    v_xid BIGINT := pg_current_xact_id()::TEXT::BIGINT;
+BEGIN
+    SELECT id, (SELECT slot FROM procession_log_slot) INTO v_log, v_slot FROM procession_logs WHERE uuid = p_uuid;
+    IF v_log IS NULL THEN
+        RAISE 'the log is not in the database and schema of this transaction' USING ERRCODE = '42704';
+    END IF;
+    INSERT INTO procession_log_keys VALUES (v_log, p_hash) ON CONFLICT (log, hash) DO UPDATE SET log = v_log WHERE false;
+    p_timestamp := coalesce(p_timestamp, procession_log_now());
+    INSERT INTO procession_log_staged (xid, hash, timestamp_ms, log, key, headers, payload, slot)
+    VALUES (v_xid, p_hash, p_timestamp, v_log, p_key, p_headers, p_payload, v_slot);
+END
+$$;
+
 CREATE FUNCTION procession_log_state(p_log INT) RETURNS procession_log_ticks LANGUAGE plpgsql STABLE AS $$
 DECLARE
     t procession_log_ticks;
@@ -788,7 +809,7 @@ BEGIN
 END
 $$;
 
-REVOKE ALL ON FUNCTION procession_log_create, procession_log_open, procession_send(TEXT, BYTEA, BYTEA),
+REVOKE ALL ON FUNCTION procession_log_create, procession_log_open, procession_send(TEXT, BYTEA, BYTEA), procession_log_stage_one,
     procession_log_stage, procession_log_tick, procession_log_wait, procession_log_poll, procession_log_read, procession_log_find,
     procession_log_history, procession_log_resize, procession_log_append, procession_log_claim, procession_log_commit,
     procession_log_progress_of, procession_log_list, procession_log_forget, procession_log_trim, procession_log_rotate,

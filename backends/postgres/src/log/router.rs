@@ -14,8 +14,12 @@ impl Router for Sha256Router {
     }
 
     fn route(&self, key: &[u8], partitions: NonZeroU32) -> u32 {
-        let digest = Sha256::digest(key);
-        let hash = u64::from_be_bytes(std::array::from_fn(|index| digest[index])) & (u64::MAX >> 1);
-        (hash % u64::from(partitions.get())) as u32
+        (hash(key) % i64::from(partitions.get())) as u32
     }
+}
+
+/// Never negative.
+pub(super) fn hash(key: &[u8]) -> i64 {
+    let digest = Sha256::digest(key);
+    i64::from_be_bytes(std::array::from_fn(|index| digest[index])) & i64::MAX
 }

@@ -3,11 +3,11 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use procession_core::{Error, ErrorKind, Record};
+use procession_core::{Error, ErrorKind, LogUuid, Record, Timestamp};
 use sqlx::PgConnection;
 
-use super::columns;
 use super::shared::Shared;
+use super::{columns, router};
 use crate::db::{Statement, failed};
 
 /// The interval of warnings while a send waits.
@@ -28,8 +28,7 @@ pub(crate) async fn stage(
             return Err(error.with_hint("the record has no key; add one"));
         }
     }
-    let sql = "SELECT procession_log_stage($1::TEXT::UUID, $2, $3, $4, $5)";
-    let statement = columns::bind(Statement::new(sql).bind(info.uuid.to_string()), records.iter());
+    let statement = statement(info.uuid, &records);
     let (mut insert, started) = (pin!(statement.fetch(connection, false)), Instant::now());
     // The transaction is the application's, so a wait is reported but not ended.
     loop {
@@ -44,4 +43,22 @@ pub(crate) async fn stage(
             started.elapsed().as_secs()
         );
     }
+}
+
+fn statement(log: LogUuid, records: &[Record]) -> Statement {
+    if let [record] = records
+        && let Some(key) = record.key().map(AsRef::<[u8]>::as_ref)
+    {
+        return Statement::new(
+            "SELECT procession_log_stage_one($1::TEXT::UUID, $2, $3, $4, $5, $6)",
+        )
+        .bind(log.to_string())
+        .bind(router::hash(key))
+        .bind(record.timestamp().map(Timestamp::as_millis))
+        .bind(key)
+        .bind(&record.headers().encoded()[..])
+        .bind(record.payload().map(AsRef::<[u8]>::as_ref));
+    }
+    let sql = "SELECT procession_log_stage($1::TEXT::UUID, $2, $3, $4, $5)";
+    columns::bind(Statement::new(sql).bind(log.to_string()), records.iter())
 }

@@ -49,7 +49,8 @@ async fn a_key_is_in_commit_order_although_the_later_transaction_is_older() {
     sqlx::query("SELECT pg_current_xact_id()").execute(&mut *older).await.unwrap();
     log.send_in(&mut newer, Record::new("a", "1")).await.unwrap();
     let waits = async {
-        log.send_in(&mut older, Record::new("a", "3")).await.unwrap();
+        // One record and several are sent by different statements, which must take the same lock.
+        log.send_all_in(&mut older, ["3", "4"].map(|it| Record::new("a", it))).await.unwrap();
         older.commit().await.unwrap();
     };
     let goes_on = async {
@@ -59,8 +60,8 @@ async fn a_key_is_in_commit_order_although_the_later_transaction_is_older() {
         newer.commit().await.unwrap();
     };
     tokio::join!(waits, goes_on);
-    log.producer().send(Record::new("a", "4")).await.unwrap();
-    assert_eq!(payloads(&log).await, ["1", "2", "3", "4"]);
+    log.producer().send(Record::new("a", "5")).await.unwrap();
+    assert_eq!(payloads(&log).await, ["1", "2", "3", "4", "5"]);
 }
 
 #[tokio::test]
@@ -104,11 +105,14 @@ async fn any_key_and_name_stay_data_and_both_ways_to_send_route_alike() {
     let (headers, time) = (Headers::EMPTY.with("h", None), Some(Timestamp::from_millis(5)));
     let records = keys.map(|key| Record::from_parts(Some(key), None, headers.clone(), time));
     commit(&db.pool, &log, records.to_vec()).await;
+    for record in &records {
+        commit(&db.pool, &log, vec![record.clone()]).await;
+    }
     let all = read_all(&log).await;
-    assert_eq!((all.len(), &*log.info().name), (4, name));
+    assert_eq!((all.len(), &*log.info().name), (8, name));
     for record in records {
-        let (partition, _) = all.iter().find(|(_, it)| it.record == record).unwrap();
-        assert_eq!(log.producer().send(record).await.unwrap().partition, *partition);
+        let found: Vec<_> = all.iter().filter(|it| it.1.record == record).map(|it| it.0).collect();
+        assert_eq!(found, [log.producer().send(record).await.unwrap().partition; 2]);
     }
 }
 
