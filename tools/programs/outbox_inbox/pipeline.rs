@@ -1,5 +1,6 @@
 //! The three stages. In production they are often separate services, and the inbox has its own database.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -135,12 +136,24 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, BoxError>> + Send>(
     step: impl Fn() -> F + Send,
 ) -> Result<T, BoxError> {
     loop {
-        match step().await.map_err(sql::classify) {
+        match step().await.map_err(classify) {
             Err(failure) if failure.is_unavailable() => {
                 tracing::warn!("retrying: {}", failure.into_inner());
             }
             result => return result.map_err(Failure::into_inner),
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// Also counts `idle_in_transaction_session_timeout` as an outage: these steps reach it only if the process was frozen.
+fn classify(error: BoxError) -> Failure {
+    let causes = std::iter::successors(Some(&*error as &dyn Error), |it| (*it).source());
+    let mut codes =
+        causes.filter_map(|it| it.downcast_ref::<sqlx::Error>()?.as_database_error()?.code());
+    if codes.any(|code| code == "25P03") {
+        Failure::unavailable(error)
+    } else {
+        sql::classify(error)
     }
 }
