@@ -5,18 +5,20 @@ import subprocess
 import sys
 from pathlib import Path
 
-from .cases import BASELINE, PARALLEL_CONSUMER, Case, KafkaCase, LocalCase
+from .cases import BASELINE, PARALLEL_CONSUMER, Case, KafkaCase, LocalCase, PostgresCase
 from .paths import BENCHES, KAFKA, ROOT, TARGET
 from .results import BenchmarkError
 
 BENCHMARKS = "procession-benches"
 BASELINE_BENCHMARKS = f"{BENCHMARKS}-{BASELINE}"
 BASELINE_SOURCE = TARGET / BASELINE
+POSTGRES_BENCH = "postgres-bench"
 
 # The workspace and the binary of each program. Two of them share one build of librdkafka.
 PROGRAMS = {
     BENCHMARKS: (BENCHES, BENCHMARKS),
     BASELINE_BENCHMARKS: (BASELINE_SOURCE / "benches", BENCHMARKS),
+    POSTGRES_BENCH: (BENCHES, POSTGRES_BENCH),
     "pcbench": (KAFKA / "procession", "pcbench"),
     "kafka-arm": (KAFKA / "procession", "kafka-arm"),
     "prosody-arm": (KAFKA / "prosody", "prosody-arm"),
@@ -31,6 +33,7 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
     needed = {BASELINE_BENCHMARKS if variant.baseline else BENCHMARKS for variant in variants}
     needed |= {"pcbench", "kafka-arm"} if kafka else set()
     needed |= {"prosody-arm"} if "prosody" in arms else set()
+    needed |= {POSTGRES_BENCH} if any(isinstance(case, PostgresCase) for case in cases) else set()
     tools = ["java", "mvn", "time"] if kafka else []
     tools += ["protoc"] if "prosody-arm" in needed and not prebuilt else []
     if missing := [tool for tool in tools if not shutil.which(tool)]:
@@ -55,6 +58,7 @@ def build(name: str, folder: Path) -> None:
         unpack_baseline()
     # Selecting both packages gives their dependencies the same features.
     packages = ["-p", "kafka-arm", "-p", "pcbench"] if workspace == KAFKA / "procession" else []
+    packages += ["-p", name] if name == POSTGRES_BENCH else []
     cargo = ["cargo", "build", "--release", *packages, "--bin", binary, "--target-dir", "target"]
     subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)

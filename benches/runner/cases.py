@@ -31,6 +31,15 @@ HEADINGS = {
     "redelivered": "Finished records that run again",
     "cpu_s": "CPU s",
     "rss_mb": "Peak RSS, MiB",
+    "read_past_ms": "Reading past it, ms",
+    "statements_per_s": "Statements/s",
+    "server_cpu_ms_per_s": "Server CPU, ms/s",
+    "takeover_ms": "Takeover, ms",
+    **{
+        f"{part}_{when}_mb": f"{title}, {when}, MB"
+        for part, title in (("segments", "Segments"), ("staging", "Staging"), ("other", "Other tables"))
+        for when in ("early", "late")
+    },
 }
 
 
@@ -76,6 +85,15 @@ class KafkaCase(Case):
     arms: tuple[str, ...]
     # Measured only with --peers.
     peers: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class PostgresCase(Case):
+    """A command of postgres-bench. A contender is a name, and may have settings after a colon."""
+
+    command: str
+    seconds: float
+    contenders: tuple[str, ...]
 
 
 RATE = ("records_per_s",)
@@ -202,4 +220,45 @@ KAFKA = [
     ),
 ]
 
-CASES: list[Case] = [*LOCAL, *KAFKA]
+# The settings are the fastest that were found; see postgres/README.md.
+PRODUCER = "producer:senders=4,batch=1000"
+LARGE_BATCHES = "senders=1,batch=5000,backlog=50000"
+PGMQ_RR = "pgmq-rr:senders=2,batch=2000,backlog=20000,read=20000"
+PGMQ_HEAD = "pgmq-head:senders=1,batch=1000,backlog=2000"
+PG_BOSS = "pg-boss:senders=1,batch=1000,backlog=5000,vacuum_ms=300"
+MILLION = ",blocked=1000000"
+SIZES = tuple(key for key in HEADINGS if key.endswith(("_early_mb", "_late_mb")))
+
+POSTGRES = [
+    PostgresCase(
+        "postgres-batches", "Sent in batches", "postgres-rate", RATE,
+        "rate", 3, (PRODUCER, f"send_all_in:{LARGE_BATCHES}", PGMQ_RR, PGMQ_HEAD, PG_BOSS),
+    ),
+    PostgresCase(
+        "postgres-singles", "One record per transaction", "postgres-rate", RATE,
+        "rate", 2, ("send_in", "pgmq-head", "pg-boss:backlog=1000,vacuum_ms=500"),
+    ),
+    PostgresCase(
+        "postgres-blocked", "A blocked key", "postgres-blocked", (*RATE, "read_past_ms"),
+        "rate", 3, (PRODUCER, PRODUCER + MILLION, PGMQ_RR + MILLION),
+    ),
+    PostgresCase(
+        "postgres-send", "With an update and an insert", "postgres-send", RATE,
+        "send", 2, ("send_in:work=1", "insert:work=1"),
+    ),
+    PostgresCase("postgres-send-alone", "With nothing else", "postgres-send", RATE, "send", 1, ("send_in", "insert")),
+    PostgresCase(
+        "postgres-latency", "From a commit to its turn", "postgres-latency", ("p50_us", "p99_us"),
+        "latency", 3, ("100/s:pace=100", "1,000/s:pace=1000"),
+    ),
+    PostgresCase(
+        "postgres-idle", "Idle", "postgres-members", ("statements_per_s", "server_cpu_ms_per_s"), "idle", 10, (OURS,)
+    ),
+    PostgresCase("postgres-takeover", "One of two is killed", "postgres-members", ("takeover_ms",), "takeover", 1, (OURS,)),
+    PostgresCase(
+        "postgres-snapshot", "A snapshot that is open for ten minutes", "postgres-snapshot", (*RATE, *SIZES),
+        "snapshot", 3, tuple(f"{name}:{LARGE_BATCHES},steady_s=600" for name in ("no-snapshot", "snapshot-held")),
+    ),
+]
+
+CASES: list[Case] = [*LOCAL, *POSTGRES, *KAFKA]

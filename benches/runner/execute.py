@@ -1,18 +1,22 @@
-"""Runs a case through procession-benches or kafka/measure.py, and collects its samples."""
+"""Runs a case through procession-benches, postgres-bench or kafka/measure.py, and collects its samples."""
 
 import csv
 import os
+import re
 import socket
 import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from .build import BASELINE_BENCHMARKS, BENCHMARKS
-from .cases import Case, KafkaCase, LocalCase, Variant
+from . import queues
+from .build import BASELINE_BENCHMARKS, BENCHMARKS, POSTGRES_BENCH
+from .cases import Case, KafkaCase, LocalCase, PostgresCase, Variant
 from .machine import Watch
 from .paths import KAFKA, ROOT, TARGET
 from .results import BenchmarkError, Origin, Sample
@@ -70,6 +74,8 @@ def measure(case: Case, settings: Settings, broker: Broker | None) -> list[Sampl
     origin = Origin(time.strftime("%Y-%m-%d"), commit.strip(), len(os.sched_getaffinity(0)))
     if isinstance(case, LocalCase):
         return measure_locally(case, settings, origin)
+    if isinstance(case, PostgresCase):
+        return measure_on_postgres(case, settings, origin)
     assert isinstance(case, KafkaCase) and broker is not None
     return measure_on_kafka(case, settings, broker, origin)
 
@@ -104,6 +110,42 @@ def call(
     # The lines of `open` name a log instead of a contender.
     names = (line.get("contender") or "{size_gb} GB, {end}, {cache}".format(**line) for line in lines)
     return [(name + variant.suffix, figures(case, line)) for name, line in zip(names, lines, strict=True)]
+
+
+def measure_on_postgres(case: PostgresCase, settings: Settings, origin: Origin) -> list[Sample]:
+    seconds, contenders = case.seconds, list(case.contenders)
+    if settings.smoke:
+        seconds = 0.2
+        contenders = [re.sub(r"(blocked|steady_s)=\d+", r"\1=2", contender) for contender in contenders]
+    folder, samples = queues.install(contenders), []
+    # The runs of `snapshot` share their preparation, so they take one call.
+    calls, runs = (1, settings.runs) if case.command == "snapshot" else (settings.runs, 1)
+    command = [str(settings.programs / POSTGRES_BENCH), case.command, str(runs), str(seconds), *contenders]
+    with postgres() as (url, pid):
+        environment = {**os.environ, "PROCESSION_POSTGRES": url}
+        for earlier in range(calls):
+            for _ in range(1 if settings.smoke or runs > 1 else ATTEMPTS):
+                watch = Watch(postgres_pid=pid)
+                output = subprocess.check_output(command, cwd=folder, env=environment, text=True)
+                if not (is_disturbed := watch.is_disturbed()):
+                    break
+            label = "disturbed" if is_disturbed else ""
+            for line in map(fields, output.splitlines()):
+                run = earlier + int(line["run"])
+                samples.append(Sample(case.name, line["contender"], run, origin, figures(case, line), label))
+    return samples
+
+
+@contextmanager
+def postgres() -> Iterator[tuple[str, int]]:
+    """The URL and the process id of a new server. Leaving the context deletes its data."""
+    script, state = ROOT / "scripts" / "postgres", Path(tempfile.mkdtemp(prefix="procession-postgres-"))
+    try:
+        started = fields(subprocess.check_output([script, "start", "--state", state], text=True))
+        pid = (state / "home" / "data" / "postmaster.pid").read_text().split()[0]
+        yield started["PROCESSION_POSTGRES"], int(pid)
+    finally:
+        subprocess.run([script, "stop", "--state", state], check=False)
 
 
 def measure_on_kafka(case: KafkaCase, settings: Settings, broker: Broker, origin: Origin) -> list[Sample]:

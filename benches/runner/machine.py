@@ -16,8 +16,8 @@ class Watch:
     Read it after waiting for the child processes, which are otherwise counted as foreign.
     """
 
-    def __init__(self, broker_pid: int | None = None) -> None:
-        self._broker_pid = broker_pid
+    def __init__(self, broker_pid: int | None = None, postgres_pid: int | None = None) -> None:
+        self._broker_pid, self._postgres_pid = broker_pid, postgres_pid
         self._begun, self._own, self._all = time.monotonic(), self._own_seconds(), self._all_seconds()
 
     def own_seconds(self) -> float:
@@ -34,7 +34,8 @@ class Watch:
     def _own_seconds(self) -> float:
         own = os.times()
         kernel_and_broker = own.system + own.children_system + process_cpu(self._broker_pid) if self._broker_pid else 0
-        return own.user + own.children_user + kernel_and_broker
+        postgres = ended_children_cpu(self._postgres_pid) if self._postgres_pid else 0
+        return own.user + own.children_user + kernel_and_broker + postgres
 
     def _all_seconds(self) -> float:
         user, nice, system, *_, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
@@ -44,3 +45,8 @@ class Watch:
 def process_cpu(pid: int) -> float:
     user, system = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]
     return (int(user) + int(system)) / TICKS_PER_SECOND
+
+
+def ended_children_cpu(pid: int) -> float:
+    """In user mode. PostgreSQL has a child process for each connection."""
+    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13]) / TICKS_PER_SECOND

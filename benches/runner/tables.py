@@ -74,6 +74,8 @@ def table(headings: list[str], rule: str, rows: list[list[str]]) -> str:
 
 
 def cell(spread: Spread) -> str:
+    if spread.low == spread.high:
+        return number(spread.median)
     return f"{number(spread.median)} ({number(spread.low)}–{number(spread.high)})"
 
 

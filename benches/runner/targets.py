@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from .cases import AT_BASELINE, BARE, BASELINE, BATCHED, CONCURRENCIES, OURS, SLOTS
+from .cases import AT_BASELINE, BARE, BASELINE, BATCHED, CONCURRENCIES, HEADINGS, OURS, SLOTS
 from .results import Sample, Spread
 
 # A contender and the key of one of its figures.
@@ -98,4 +98,23 @@ TARGETS = [
         for keys, case in (("5,000 keys", "kafka-100ms"), ("unique keys", "kafka-100ms-unique"))
     ),
     rate("CPU-bound handler, two workers", 1.9, "workers", "procession-2", "procession-1", "one worker"),
+    *(
+        target
+        for ours in ("producer", "send_all_in")
+        for target in (
+            rate(f"PostgreSQL, `{ours}`", 5, "postgres-batches", ours, "pgmq-rr"),
+            Target(f"PostgreSQL, `{ours}`", "Records/s", 30_000, "postgres-batches", (ours, "records_per_s")),
+        )
+    ),
+    rate("PostgreSQL, a blocked key", 0.9, "postgres-blocked", "producer-behind-1000000", "producer", "none"),
+    rate("PostgreSQL, `send_in`", 0.8, "postgres-send", "send_in", "insert", "a plain `INSERT`"),
+    rate("PostgreSQL, an old snapshot", 0.7, "postgres-snapshot", "snapshot-held", "no-snapshot", "none"),
+    *(
+        Target(f"PostgreSQL, {path}", HEADINGS[key], goal, f"postgres-{case}", (contender, key), is_upper_limit=True)
+        for path, goal, case, contender, key in (
+            ("from a commit to its turn", 50_000, "latency", "1,000/s", "p99_us"),
+            ("an idle member", 10, "idle", OURS, "statements_per_s"),
+            ("a lease of 10 s", 11_000, "takeover", OURS, "takeover_ms"),
+        )
+    ),
 ]
