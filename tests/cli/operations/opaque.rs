@@ -12,8 +12,9 @@ fn isolate(
     configure: impl FnOnce(ConsumerBuilder) -> ConsumerBuilder,
     is_ready: fn(&IsolatedProgress) -> bool,
 ) {
-    let noisy = (0..NOISY).map(|number| Record::new(format!("noisy/{}", number % 300), ""));
-    folder.append("orders", noisy.chain([Record::new("quiet/0", "")]));
+    let noisy = (1..NOISY).map(|number| Record::new(format!("noisy/{}", number % 300), ""));
+    // A key with several records may get a cursor of its own, which the CLI can read.
+    folder.append("orders", noisy.chain(["noisy/last", "quiet/0"].map(|key| Record::new(key, ""))));
     let log = folder.open("orders");
     let builder = log.subscribe("billing").budget(Budget::new(1_200, 64 << 20));
     let consumer = configure(builder).build().unwrap();
@@ -36,7 +37,7 @@ fn isolate(
 }
 
 fn assert_unknown(folder: &Folder, reason: &str) {
-    let explain = "explain orders noisy/7";
+    let explain = "explain orders noisy/last";
     assert_eq!(folder.fields(explain, "state is_complete"), json!(["unknown", false]));
     for command in [explain, "status orders"] {
         let text = folder.ok(command);
