@@ -32,6 +32,8 @@ struct State {
     version: Version,
     /// Why no more changes are announced.
     failure: Option<Error>,
+    /// Why committed records cannot be copied into the log at the moment, unless a retry may help.
+    problem: Option<Error>,
 }
 
 /// An answer of `procession_log_poll`.
@@ -44,7 +46,14 @@ struct Polled {
 impl Shared {
     pub(crate) fn new(db: Db, id: i32, info: LogInfo, cleanup: CleanupPolicy) -> Self {
         let (readable, info) = (info.partitions, Arc::new(info));
-        let state = State { tick: 0, info, readable, version: Version::NEVER, failure: None };
+        let state = State {
+            tick: 0,
+            info,
+            readable,
+            version: Version::NEVER,
+            failure: None,
+            problem: None,
+        };
         let (state, resizes) = (watch::Sender::new(state), Mutex::default());
         Self { db, id, cleanup, state, interest: Notify::new(), resizes }
     }
@@ -86,9 +95,10 @@ impl Shared {
     pub(crate) async fn changed(&self, seen: Version) -> Result<Version, Error> {
         let mut receiver = self.state.subscribe();
         self.show_interest();
-        let state = receiver.wait_for(|it| it.version > seen || it.failure.is_some()).await;
+        let error = |state: &State| state.failure.clone().or_else(|| state.problem.clone());
+        let state = receiver.wait_for(|it| it.version > seen || error(it).is_some()).await;
         let state = state.map_err(|_| runtime_gone())?;
-        state.failure.clone().filter(|_| state.version <= seen).map_or(Ok(state.version), Err)
+        error(&state).filter(|_| state.version <= seen).map_or(Ok(state.version), Err)
     }
 
     /// Announces records that this handle has appended.
@@ -98,6 +108,11 @@ impl Shared {
 
     pub(super) fn fail(&self, error: Error) {
         self.state.send_modify(|state| _ = state.failure.get_or_insert(error));
+    }
+
+    /// Makes waiters fail until it is called with `None`.
+    pub(super) fn set_problem(&self, problem: Option<Error>) {
+        self.state.send_modify(|state| state.problem = problem);
     }
 
     pub(super) fn show_interest(&self) {

@@ -76,13 +76,12 @@ async fn step(db: &Db, watched: &mut [Watched]) {
 impl Watched {
     fn note(&mut self, log: &Shared, result: Result<(), Error>) {
         let failing = self.failing.take();
+        if failing.is_some() || result.is_err() {
+            log.set_problem(result.clone().err().filter(|error| !error.is_retryable()));
+        }
         let Err(error) = result else { return };
         if failing.is_none() && error.kind() != ErrorKind::Closed {
             tracing::warn!(target: "procession::postgres", "cannot wait for records; retrying: {error}");
-        }
-        // Readers then get the error from their own statements.
-        if !error.is_retryable() {
-            log.announce();
         }
         let mut backoff = failing.map_or_else(Backoff::new, |(backoff, _)| backoff);
         let at = Instant::now() + backoff.next_delay();

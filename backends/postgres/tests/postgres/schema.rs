@@ -152,3 +152,18 @@ async fn a_consumer_reconnects_with_the_new_credentials_of_its_pool() {
     eventually("it renews", async || consumer.is_finished() || renewal().await > before + 1).await;
     assert!(!consumer.is_finished(), "{:?}", consumer.await);
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn a_consumer_stops_if_committed_records_cannot_be_copied() {
+    let db = database().await;
+    let (log, seen) = (PostgresLog::open(&db.pool, "orders").await.unwrap(), Seen::default());
+    let consumer = seen.consume(&log);
+    commit(&db.pool, &log, numbered(0..10)).await;
+    seen.expect(0..10).await;
+    execute(&db.pool, "ALTER TABLE procession_log_ticks ADD CHECK (false) NOT VALID").await;
+    commit(&db.pool, &log, numbered(10..20)).await;
+    eventually("it stops", async || consumer.is_finished()).await;
+    let error = consumer.await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("violates check constraint"), "{error}");
+}
