@@ -226,7 +226,6 @@ LARGE_BATCHES = "senders=1,batch=5000,backlog=50000"
 PGMQ_RR = "pgmq-rr:senders=2,batch=2000,backlog=20000,read=20000"
 PGMQ_HEAD = "pgmq-head:senders=1,batch=1000,backlog=2000"
 PG_BOSS = "pg-boss:senders=1,batch=1000,backlog=5000,vacuum_ms=300"
-MILLION = ",blocked=1000000"
 SIZES = tuple(key for key in HEADINGS if key.endswith(("_early_mb", "_late_mb")))
 
 POSTGRES = [
@@ -240,7 +239,7 @@ POSTGRES = [
     ),
     PostgresCase(
         "postgres-blocked", "A blocked key", "postgres-blocked", (*RATE, "read_past_ms"),
-        "rate", 3, (PRODUCER, PRODUCER + MILLION, PGMQ_RR + MILLION),
+        "rate", 3, (PRODUCER, f"{PRODUCER},blocked=1000000"),
     ),
     PostgresCase(
         "postgres-send", "With an update and an insert", "postgres-send", RATE,
