@@ -34,6 +34,8 @@ pub(crate) enum Event {
     RedriveRefused(Place),
     /// A warning said that a partition's uncommitted records run again.
     Reclaimed,
+    /// A transaction has failed. If it was that of a handoff, the next owner repeats its records.
+    Aborted,
     Started(Member),
     Crashed(Member),
     Stopped(Member, Result<(), (ErrorKind, String)>),

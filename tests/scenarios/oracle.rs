@@ -184,7 +184,7 @@ impl<'a> Model<'a> {
                 self.running.retain(|_, owner| owner != member);
                 self.change_all(Need::Done, Need::May);
             }
-            Event::Reclaimed => self.change_all(Need::Done, Need::May),
+            Event::Reclaimed | Event::Aborted => self.change_all(Need::Done, Need::May),
             Event::Stopped(member, result) => self.stopped(*member, result.as_ref().err())?,
             Event::Paused(member, key) => _ = self.pauses.entry((*member, *key)).or_default(),
             Event::Resumed(member, key) => _ = self.pauses.remove(&(*member, *key)),

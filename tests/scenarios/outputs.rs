@@ -96,7 +96,8 @@ fn check_complete(
     let last: BTreeMap<_, _> = attempts.iter().map(|it| (it.id, it)).collect();
     let sent: BTreeSet<_> = stored.iter().map(|index| attempts[*index].id).collect();
     for (id, at) in last.iter().filter_map(|(id, it)| Some((id, it.succeeded_at?))) {
-        let is_interrupted = |it: &Event| matches!(it, Event::Crashed(_) | Event::Reclaimed);
+        let is_interrupted =
+            |it: &Event| matches!(it, Event::Crashed(_) | Event::Reclaimed | Event::Aborted);
         let passes = |event: &Event| match event {
             Event::Returned(Reply::Skipped { id: skipped, .. }) => skipped == id,
             Event::Returned(Reply::LetterSkipped(letter)) => letter.id == *id,

@@ -239,6 +239,10 @@ impl Scenario {
         use Feature::*;
         let mut random = Rng::with_seed(self.seed ^ (19 << 32));
         self.features.retain(|feature| !matches!(feature, Leases | Sharing));
+        // A newer record may replace one whose letter a crash has prevented, and the oracle does not see letters.
+        if !matches!(self.policy, OnFailure::Stop | OnFailure::Skip | OnFailure::Block) {
+            self.features.remove(&KeepNewest);
+        }
         self.features.insert(Outputs);
         let is_exact = !self.has(Slots) && (random.bool() || !self.is_simulated());
         self.features.extend(is_exact.then_some(ExactlyOnce));

@@ -9,6 +9,7 @@ use procession::{
     Key, Log, OffsetStore, Outcome, TransactionalStore,
 };
 
+use crate::history::Event;
 use crate::scenario::Feature;
 use crate::world::World;
 
@@ -64,7 +65,10 @@ impl Transactions {
             ![Feature::Stream, Feature::Live].iter().any(|it| self.world.scenario.has(*it));
         let fate = if outputs.iter().all(Vec::is_empty) { 9 } else { random.u8(..10) };
         match fate {
-            0 => return vec![Committed::Aborted(error); batch.len()],
+            0 => {
+                self.world.record(Event::Aborted);
+                return vec![Committed::Aborted(error); batch.len()];
+            }
             1 if may_reclaim => return vec![Committed::Unknown(error); batch.len()],
             _ => {}
         }
