@@ -32,9 +32,11 @@ struct Script {
     takes: Duration,
     /// Outputs with this payload are refused.
     refuses: Option<&'static str>,
-    /// For each stored transaction, the records that its progress covers and the logs of its outputs.
-    stored: Arc<Mutex<Vec<(u64, Vec<usize>)>>>,
+    stored: Arc<Mutex<Vec<Transaction>>>,
 }
+
+/// The number of records that its progress covers, and the log of each output.
+type Transaction = (u64, Vec<usize>);
 
 struct Scripted(Script, Virtual, MemoryStore, Vec<Arc<dyn Log>>);
 

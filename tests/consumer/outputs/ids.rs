@@ -22,7 +22,7 @@ fn send(site: &Site, record: Record) {
 #[test]
 fn a_repeat_has_the_same_event_ids_however_its_batches_are_cut() {
     let site = Site::new(round_robin(1, 6));
-    let twice = async |turn: Turn| site.copy(&turn).and(site.copy(&turn));
+    let twice = async |turn: Turn| site.copy(&turn).and_then(|()| site.copy(&turn));
     let sorted_ids = |from| {
         let mut ids: Vec<_> = site.sent().into_iter().zip(site.event_ids()).skip(from).collect();
         ids.sort();

@@ -133,8 +133,9 @@ fn unsent_outputs_stop_turns_at_their_part_of_the_budget_and_the_status_says_so(
     let (site, healthy) = (Site::new(round_robin(2, 1000)), MemoryLog::new(1));
     let second = Output::new(healthy.clone());
     site.set_fault(DOWN);
-    let handler =
-        async |turn: Turn| site.copy(&turn).and(turn.emit(&second, copy_of(turn.record())));
+    let handler = async |turn: Turn| {
+        site.copy(&turn).and_then(|()| turn.emit(&second, copy_of(turn.record())))
+    };
     let script = async |handle: &Handle| {
         site.world.sleep(ms(15_000)).await;
         let status = handle.status().await;
@@ -288,7 +289,7 @@ fn an_output_is_refused_beside_an_inbox_and_as_a_log_of_the_consumer() {
     for (builder, hint) in [
         (site.builder().with_inbox(), "inbox"),
         (site.builder().on_exhausted(Policy::park(site.target.clone())), "separate log"),
-        (site.builder().progress_overflow(site.target.clone()), "separate log"),
+        (site.builder().progress_overflow(site.target), "separate log"),
     ] {
         let error = builder.build().unwrap_err();
         assert!(error.kind() == ErrorKind::Config && error.to_string().contains(hint), "{error}");

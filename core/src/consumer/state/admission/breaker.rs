@@ -56,6 +56,7 @@ pub(crate) enum Blame {
     Outage,
 }
 
+#[allow(clippy::large_enum_variant, reason = "it is only returned, never stored")]
 pub(crate) enum Probe {
     /// Return this turn to the executor, which then applies its holds and intervals again.
     Chosen(Turn),
