@@ -206,6 +206,17 @@ fn an_output_that_its_log_refuses_fails_only_its_own_record() {
 }
 
 #[test]
+fn refused_outputs_fail_their_records_although_their_neighbours_get_transient_errors() {
+    let site = Site::new(round_robin(3, 12));
+    site.set_fault(Fault::RefusesKey("g1"));
+    let builder = site.builder().on_exhausted(Policy::Skip);
+    site.crash_after(ms(60_000), builder, async |turn| site.copy(&turn));
+    let sent: std::collections::BTreeSet<_> = site.sent().into_iter().collect();
+    assert_eq!((sent.len(), site.progress().next.get()), (8, 12), "{sent:?}");
+    assert!(sent.iter().all(|it| !it.starts_with("g1")));
+}
+
+#[test]
 fn emit_refuses_bad_input_and_adds_nothing() {
     let site = Site::new(round_robin(1, 1));
     let (large, undeclared) =

@@ -31,6 +31,8 @@ pub(super) enum Fault {
     Refuses(&'static str, ErrorKind),
     /// Refuses every batch that has a record with this payload.
     RefusesBatch(&'static str),
+    /// Refuses the records of this key, and gives the rest of their batch a transient error, as Kafka does.
+    RefusesKey(&'static str),
 }
 
 pub(super) struct Site {
@@ -171,7 +173,17 @@ fn append(log: &MemoryLog, batch: Batch, fault: Fault) -> Appending {
         Fault::RefusesBatch(payload) if batch.records.iter().any(|it| has(&it.1, payload)) => {
             (None, ErrorKind::Corrupt)
         }
-        Fault::None | Fault::RefusesBatch(_) => return log.append(batch),
+        Fault::RefusesKey(key) if batch.records.iter().any(|it| *it.1.key().unwrap() == key) => {
+            let refuse = |(_, record): (_, Record)| {
+                let is_invalid = *record.key().unwrap() == key;
+                let kind = if is_invalid { ErrorKind::Config } else { ErrorKind::Unavailable };
+                Outcome::Refused(record, Error::new(kind, "append"))
+            };
+            return Appending::ready(
+                batch.records.into_iter().map(refuse).collect::<OneOrMany<_>>(),
+            );
+        }
+        Fault::None | Fault::RefusesBatch(_) | Fault::RefusesKey(_) => return log.append(batch),
     };
     let outcome = |(partition, record)| {
         if only.is_none_or(|payload| has(&record, payload)) {

@@ -99,6 +99,10 @@ async fn append(
         // The log's default for receipts may be lower, and progress passes the records on these receipts.
         let batch = Batch { durability: Some(target.info().delivers), ..Batch::many(records) };
         let outcomes = target.append(batch).await;
+        // The neighbours of a refused record may get any error, and would get it again with every retry.
+        let has_refusal = outcomes
+            .iter()
+            .any(|it| matches!(it, Outcome::Refused(_, error) if is_about_the_record(error)));
         for ((claim, position, emitted), outcome) in rest.drain(..count).zip(outcomes) {
             let (sent, lane) = (&mut sent[claim], (claim, emitted.partition));
             match outcome {
@@ -109,7 +113,9 @@ async fn append(
                 }
                 Outcome::Refused(_, error) | Outcome::Unknown(error) => {
                     broken.insert(lane);
-                    sent.failure.get_or_insert(error);
+                    if !has_refusal {
+                        sent.failure.get_or_insert(error);
+                    }
                 }
             }
         }
