@@ -167,10 +167,7 @@ impl SharedProducer {
                 {
                     self.resume(&producer, tuning);
                 }
-                if refreshed.elapsed() >= self.refresh_every {
-                    refreshed = Instant::now();
-                    (self.refresh)();
-                }
+                self.refresh_if_due(&mut refreshed);
             }
             // Hold new records for the next client, so that they cannot overtake this one's.
             let mut state = self.lock();
@@ -194,6 +191,14 @@ impl SharedProducer {
                 }
                 *queued = unsent;
             }
+        }
+    }
+
+    /// Starts a check for new partitions, if the `last` one is old enough.
+    pub(super) fn refresh_if_due(&self, last: &mut Instant) {
+        if last.elapsed() >= self.refresh_every {
+            *last = Instant::now();
+            (self.refresh)();
         }
     }
 

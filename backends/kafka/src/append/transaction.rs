@@ -9,6 +9,7 @@
 //! and a later owner's claim waits for the outcome.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use rdkafka::TopicPartitionList;
 use rdkafka::error::RDKafkaErrorCode as Code;
 
 use super::limits::{BATCH_COST_BYTES, Limits};
+use super::producer::SharedProducer;
 use super::record::error;
 use super::refusal;
 use super::tuning::{RefusedBatch, Tuning};
@@ -60,6 +62,10 @@ pub(crate) struct TransactionalProducer {
     timeout: Duration,
     /// Indexed by [`Emitted::log`].
     logs: Vec<Arc<dyn Log>>,
+    /// The logs' own producers, which may never run, and when each last checked for new partitions.
+    watched: Vec<(Arc<SharedProducer>, Instant)>,
+    /// The partition counts that the client knows.
+    partitions: Vec<NonZeroU32>,
     tuning: Tuning,
     /// `None` after a failure.
     client: Option<Producer<Output>>,
@@ -76,7 +82,13 @@ struct Output {
 type FailedBatch = Vec<(Arc<Output>, Code)>;
 
 impl TransactionalProducer {
-    pub(crate) fn new(settings: &Settings, id: &str, logs: Vec<Arc<dyn Log>>) -> Self {
+    pub(crate) fn new(
+        settings: &Settings,
+        id: &str,
+        logs: Vec<(Arc<dyn Log>, Arc<SharedProducer>)>,
+    ) -> Self {
+        let watch = |(log, producer)| (log, (producer, Instant::now()));
+        let (logs, watched): (Vec<Arc<dyn Log>>, Vec<_>) = logs.into_iter().map(watch).unzip();
         let timeout = settings.millis("transaction.timeout.ms", TIMEOUT_MS);
         let mut config = Limits::new(settings, None).config(settings);
         config.set("transactional.id", id).set("allow.auto.create.topics", "false");
@@ -90,15 +102,26 @@ impl TransactionalProducer {
         let batch = config.get("batch.size").and_then(|bytes| bytes.parse().ok());
         config.set("batch.size", limits().chain(batch).min().unwrap_or(1).to_string());
         config.set("message.max.bytes", limits().fold(1000, usize::max).to_string());
-        Self { config, timeout, logs, tuning: Tuning::NONE, client: None }
+        Self {
+            config,
+            timeout,
+            logs,
+            watched,
+            partitions: Vec::new(),
+            tuning: Tuning::NONE,
+            client: None,
+        }
     }
 
-    /// Creates the client if there is none, which also ends the transaction that its predecessor left open.
+    /// Creates a client if there is none or a topic has grown. That ends a transaction that the last one left open.
     pub(crate) fn connect(&mut self) -> Result<(), CallError> {
-        if self.client.as_ref().is_some_and(|client| client.fatal().is_none()) {
+        let partitions: Vec<_> = self.logs.iter().map(|log| log.info().partitions).collect();
+        if partitions == self.partitions
+            && self.client.as_ref().is_some_and(|it| it.fatal().is_none())
+        {
             return Ok(());
         }
-        self.client = None;
+        (self.client, self.partitions) = (None, partitions);
         self.client = Some(self.open(&self.tuning.apply(&self.config, |_| ()))?);
         Ok(())
     }
@@ -121,8 +144,9 @@ impl TransactionalProducer {
         })
     }
 
-    /// Serves the events of an idle client, which would otherwise pile up.
-    pub(crate) fn poll(&self) {
+    /// Serves the events of an idle client, which would otherwise pile up, and checks for new partitions.
+    pub(crate) fn poll(&mut self) {
+        self.watched.iter_mut().for_each(|(producer, last)| producer.refresh_if_due(last));
         self.client.iter().for_each(|client| client.poll(Duration::ZERO, |_, _| ()));
     }
 

@@ -547,6 +547,21 @@ fn a_missing_output_topic_is_named_and_nothing_is_committed_until_it_exists() {
 
 #[test]
 #[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn outputs_reach_the_added_partitions_of_their_topic() {
+    let mut pipe = Pipe::new("grown");
+    let log = pipe.target.clone().set("topic.metadata.refresh.interval.ms", 200).log();
+    pipe.output = Output::new(log.clone());
+    let member = pipe.join("m1");
+    member.wait_for_partitions(4);
+    block_on(Admin::new(&broker()).widen(&pipe.target.topic, 6));
+    member.wait("new partitions", |_| log.info().partitions.get() == 6);
+    pipe.fill(2);
+    pipe.finish([member]);
+    assert!(block_on(log.ends(Position::End)).unwrap()[3..].iter().any(|end| *end > Offset::ZERO));
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
 fn a_slow_key_outlasts_the_transaction_timeout_and_holds_back_no_other_output() {
     let (pipe, is_open) = (Pipe::new("slow").set("transaction.timeout.ms", 2000), Arc::default());
     let seen: Arc<AtomicBool> = Arc::clone(&is_open);
