@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use procession_core::{Committed, Emitted, Error, ErrorKind, Log, PartitionId, Record, Timestamp};
 use rdkafka::TopicPartitionList;
-use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
 use super::limits::{BATCH_COST_BYTES, Limits};
 use super::producer::SharedProducer;
@@ -31,6 +31,8 @@ use crate::support::timestamps::encode_timestamp;
 
 /// The default of `transaction.timeout.ms`. A crashed member's transaction holds back readers for this long.
 const TIMEOUT_MS: u64 = 10_000;
+/// The largest `socket.timeout.ms` of librdkafka. The default timeout grows no further either.
+const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 /// If an abort takes longer, the next client does it.
 const ABORT_WITHIN: Duration = Duration::from_secs(2);
 /// A fatal error of the client ends no wait for a delivery report.
@@ -60,6 +62,8 @@ pub(crate) struct TransactionFailure {
 pub(crate) struct TransactionalProducer {
     config: Config,
     timeout: Duration,
+    /// The user has not set `transaction.timeout.ms`.
+    may_extend: bool,
     /// Indexed by [`Emitted::log`].
     logs: Vec<Arc<dyn Log>>,
     /// The logs' own producers, which may never run, and when each last checked for new partitions.
@@ -81,6 +85,13 @@ struct Output {
 /// At least one record, each with its error.
 type FailedBatch = Vec<(Arc<Output>, Code)>;
 
+/// Not all outputs were stored.
+struct Incomplete {
+    /// Those that had failed by the deadline.
+    batches: Vec<FailedBatch>,
+    last_stored: Option<Instant>,
+}
+
 impl TransactionalProducer {
     pub(crate) fn new(
         settings: &Settings,
@@ -92,10 +103,7 @@ impl TransactionalProducer {
         let timeout = settings.millis("transaction.timeout.ms", TIMEOUT_MS);
         let mut config = Limits::new(settings, None).config(settings);
         config.set("transactional.id", id).set("allow.auto.create.topics", "false");
-        // librdkafka refuses any that exceeds the first.
-        for name in ["transaction", "message", "delivery", "socket"] {
-            config.set(&format!("{name}.timeout.ms"), timeout.as_millis().to_string());
-        }
+        set_timeouts(&mut config, timeout);
         // The coordinator refuses a transaction until it has finished the last, a few milliseconds after its reply.
         config.set("retry.backoff.ms", settings.get("retry.backoff.ms").unwrap_or("10"));
         let limits = || logs.iter().map(|log| log.info().record_bytes_max + BATCH_COST_BYTES);
@@ -105,6 +113,7 @@ impl TransactionalProducer {
         Self {
             config,
             timeout,
+            may_extend: settings.get("transaction.timeout.ms").is_none(),
             logs,
             watched,
             partitions: Vec::new(),
@@ -129,9 +138,19 @@ impl TransactionalProducer {
     fn open(&self, config: &Config) -> Result<Producer<Output>, CallError> {
         let infos: Vec<_> = self.logs.iter().map(|log| log.info()).collect();
         let topics: Vec<_> = infos.iter().map(|info| info.name.as_str()).collect();
-        let client = Producer::with_topics(config, &topics)
-            .map_err(|cause| CallError::new(Code::Fail, cause.to_string()))?;
-        client.init_transactions(self.timeout)?;
+        let client = Producer::with_topics(config, &topics).map_err(|cause| match cause {
+            KafkaError::ClientConfig(_, why, ..) | KafkaError::ClientCreation(why) => {
+                CallError::new(Code::InvalidArgument, why)
+            }
+            cause => CallError::new(Code::Fail, cause.to_string()),
+        })?;
+        client.init_transactions(self.timeout).map_err(|mut cause| {
+            if cause.is_retriable {
+                cause.reason += "; if this lasts, check that the cluster has as many brokers as its \
+                                 `transaction.state.log.replication.factor` and `transaction.state.log.min.isr` need";
+            }
+            cause
+        })?;
         self.check_topics(&client, self.timeout)?;
         Ok(client)
     }
@@ -199,7 +218,15 @@ impl TransactionalProducer {
                 Arc::new(Output { source, index, emitted, requests_before: AtomicU64::new(0) })
             })
         });
-        let Err(batches) = send(client, outputs, deadline) else { return Ok(()) };
+        let Err(Incomplete { batches, last_stored }) = send(client, outputs, deadline) else {
+            return Ok(());
+        };
+        // The broker was still storing outputs when the time ran out, so this is no outage.
+        if Instant::now() >= deadline
+            && last_stored.is_some_and(|at| at + self.timeout / 2 > deadline)
+        {
+            return Err(self.extend_timeout().into());
+        }
         // The reports may only say that the records were purged.
         let cause = client.begin_transaction().err().filter(|cause| cause.code != Code::State);
         let code = batches.first().map_or(Code::MessageTimedOut, |batch| batch[0].1);
@@ -210,6 +237,19 @@ impl TransactionalProducer {
         let missing = self.check_topics(client, ABORT_WITHIN).err();
         let cause = missing.filter(|it| kind_of(it.code) == ErrorKind::NotFound).or(cause);
         Err(cause.unwrap_or_else(|| CallError::new(code, explain(code))).into())
+    }
+
+    /// The next transaction has at least the same outputs, so behind a quota or a slow link it would time out too.
+    fn extend_timeout(&mut self) -> CallError {
+        let cause = format!("the broker did not store all outputs within {:?}", self.timeout);
+        let remedy = if self.may_extend && self.timeout < TIMEOUT_MAX {
+            self.timeout = (self.timeout * 2).min(TIMEOUT_MAX);
+            set_timeouts(&mut self.config, self.timeout);
+            format!("transactions now get {:?}", self.timeout)
+        } else {
+            "raise `transaction.timeout.ms` or lower `budget`".to_owned()
+        };
+        CallError::new(Code::MessageTimedOut, format!("{cause}; {remedy}"))
     }
 
     /// Finds outputs that the broker will never accept. If only their batch was too large, the next ones are smaller.
@@ -246,17 +286,25 @@ impl TransactionalProducer {
         let failed = send(&client, outputs, Instant::now() + self.timeout).err();
         // If this fails, the next client aborts it.
         let _ = client.abort_transaction(ABORT_WITHIN);
-        failed
+        Some(failed?.batches)
     }
 }
 
-/// Waits until all outputs are stored. Otherwise returns the batches that have failed by the deadline.
+/// librdkafka refuses any timeout that exceeds that of the transaction.
+fn set_timeouts(config: &mut Config, timeout: Duration) {
+    for name in ["transaction", "message", "delivery"] {
+        config.set(&format!("{name}.timeout.ms"), timeout.as_millis().to_string());
+    }
+    config.set("socket.timeout.ms", timeout.min(TIMEOUT_MAX).as_millis().to_string());
+}
+
+/// Waits until all outputs are stored.
 fn send(
     client: &Producer<Output>,
     outputs: impl Iterator<Item = Arc<Output>>,
     deadline: Instant,
-) -> Result<(), Vec<FailedBatch>> {
-    let (mut unreported, mut batches) = (0_usize, Vec::new());
+) -> Result<(), Incomplete> {
+    let (mut unreported, mut batches, mut last_stored) = (0_usize, Vec::new(), None);
     for output in outputs {
         if let Err(code) = client.send(&output) {
             batches.push(vec![(output, code)]);
@@ -270,16 +318,24 @@ fn send(
             client.purge_queued();
         }
         // One poll reports on one batch.
-        let mut failed = Vec::new();
+        let (mut failed, before) = (Vec::new(), unreported);
         client.poll(time_left(deadline).min(CHECK_EVERY), |output, report| {
             unreported -= 1;
             if let DeliveryReport::Refused(code) | DeliveryReport::Unknown(code) = report {
                 failed.push((output, code));
             }
         });
-        batches.extend((!failed.is_empty()).then_some(failed));
+        if !failed.is_empty() {
+            batches.push(failed);
+        } else if unreported < before {
+            last_stored = Some(Instant::now());
+        }
     }
-    if unreported == 0 && batches.is_empty() { Ok(()) } else { Err(batches) }
+    if unreported == 0 && batches.is_empty() {
+        Ok(())
+    } else {
+        Err(Incomplete { batches, last_stored })
+    }
 }
 
 const fn blames_a_record(code: Code) -> bool {

@@ -600,3 +600,55 @@ fn an_isolated_tenant_keeps_its_place_in_transactions_across_a_restart() {
     assert!(first.leave().isolations > 0);
     pipe.finish([pipe.start(builder("m2"), |_, _| async { Ok(()) })]);
 }
+
+/// Sending the outputs of one commit takes 12 s, as behind a quota.
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn outputs_that_outlast_the_default_timeout_get_more_time() {
+    let pipe = Pipe::new("throttled");
+    pipe.send(vec!["g0".to_owned(); 30]);
+    let slow = pipe.behind(|api, _| {
+        if api == Api::Produce {
+            thread::sleep(Duration::from_millis(200));
+        }
+    });
+    let builder = slow.set("batch.num.messages", 1).builder("m1").commit_every(PATIENCE);
+    let member = pipe.start(builder.until_end(), |_, _| async { Ok(()) });
+    pipe.expect(|_| true);
+    assert!(member.end().unwrap().commits_failed > 0);
+    pipe.finish([]);
+    assert_eq!(pipe.site.story.repeats(), 0);
+}
+
+#[test]
+#[ignore = "needs a Kafka broker; see scripts/kafka"]
+fn a_long_transaction_timeout_works_and_an_unusable_setting_stops_the_member() {
+    let pipe = Pipe::new("timeouts");
+    pipe.fill(2);
+    // Only the transactional producer refuses this: it exceeds the transaction's timeout.
+    let error = pipe.clone().set("linger.ms", 20_000).join("m1").end().unwrap_err();
+    assert!(
+        error.kind() == ErrorKind::Config && error.to_string().contains("linger.ms"),
+        "{error}"
+    );
+    pipe.finish([pipe.clone().set("transaction.timeout.ms", 600_000).join("m2")]);
+}
+
+/// A single broker with Kafka's default settings cannot create the transaction log.
+#[test]
+fn a_cluster_without_a_transaction_coordinator_is_reported_with_the_settings_to_check() {
+    let (cluster, (warn, warnings)) = (Cluster::new(1), channel());
+    let site = Site::mocked(&cluster, "source", 1).set("transaction.timeout.ms", 1000);
+    let output = Output::new(Site::mocked(&cluster, "target", 1).log());
+    cluster.faults().request_errors(
+        Api::InitProducerId,
+        &[Answer::RD_KAFKA_RESP_ERR_COORDINATOR_NOT_AVAILABLE; 10_000],
+    );
+    let builder = site.builder("m1").output(&output).exactly_once();
+    let builder = builder.on_warning(move |it| drop(warn.send(it.to_string())));
+    let _member = Member::start(builder.build().unwrap(), |consumer| {
+        block_on(consumer.run(|_| async { Ok::<_, Failure>(()) }))
+    });
+    let mut warnings = std::iter::from_fn(|| warnings.recv_timeout(PATIENCE).ok());
+    assert!(warnings.any(|it| it.contains("transaction.state.log.replication.factor")));
+}
