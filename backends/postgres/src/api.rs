@@ -97,12 +97,19 @@ impl PostgresLog {
         let source = self.clone();
         let builder = ConsumerBuilder::new(name, self.clone(), self.store())
             .transactions(move |logs| source.transactions(logs));
-        // Logs of one database share their store, so an added log needs no copy of the progress.
-        builder.membership(self.0.members.membership(self.0.lease)).own_stores(|_| None)
+        // Logs of one schema share their store, so an added log needs no copy of the progress.
+        let builder = builder.own_stores(|_| None).shares_store(|first, added| {
+            Self::of(first).zip(Self::of(added)).is_some_and(|(a, b)| a.0.home == b.0.home)
+        });
+        builder.membership(self.0.members.membership(self.0.lease))
+    }
+
+    fn of(log: &dyn Log) -> Option<&Self> {
+        log.as_any()?.downcast_ref()
     }
 
     fn transactions(&self, logs: &[Arc<dyn Log>]) -> Result<Arc<dyn TransactionalStore>, Error> {
-        let shared = |log: &Arc<dyn Log>| match log.as_any().and_then(|it| it.downcast_ref()) {
+        let shared = |log: &Arc<dyn Log>| match Self::of(&**log) {
             Some(Self(handle)) if handle.home == self.0.home => Ok(Arc::clone(&handle.shared)),
             _ => Err(elsewhere(&**log)),
         };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use procession_core::{BoxError, Log, Position, SeekTo};
+use procession_core::{BoxError, ErrorKind, Log, Position, SeekTo};
 use procession_postgres::{PostgresLog, migrate};
 use sqlx::PgPool;
 
@@ -132,4 +132,27 @@ async fn a_program_that_only_opens_the_log_applies_retention() {
         open().await;
     }
     assert_eq!(read_all(&open().await).await.len(), 1000);
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn retention_waits_for_a_subscription_whose_first_log_is_in_another_database() {
+    let (home, db) = (database().await, database().await);
+    let first = PostgresLog::open(&home.pool, "refunds").await.unwrap();
+    let log = PostgresLog::open(&db.pool, "orders").retain_for(Duration::ZERO).await.unwrap();
+    let consume = async || {
+        let builder = first.subscribe("billing").log(log.clone()).until_end();
+        builder.run(|_| async { Ok::<_, BoxError>(()) }).await.unwrap().records_done
+    };
+    assert_eq!(consume().await, 0);
+    commit(&db.pool, &log, numbered(0..100)).await;
+    log.ends(Position::End).await.unwrap();
+    maintain(&db.pool).await;
+    assert_eq!(read_all(&log).await.len(), 100);
+    // The consumer would not see it.
+    let seek = log.offsets("billing").seek(SeekTo::Latest).execute().await;
+    assert_eq!(seek.unwrap_err().kind(), ErrorKind::Unsupported);
+    assert_eq!(consume().await, 100);
+    maintain(&db.pool).await;
+    assert_eq!(read_all(&log).await.len(), 0);
 }

@@ -71,6 +71,7 @@ pub struct ConsumerBuilder {
     /// Whether retention waits for a store that is not the log's own.
     holds_retention: bool,
     find_own: Option<fn(&dyn Any) -> Option<OwnStore>>,
+    shares_store: fn(&dyn Log, &dyn Log) -> bool,
     /// Those of the further logs, and that of the first one once it is replaced.
     own_stores: Vec<(LogUuid, OwnStore)>,
     membership: Arc<dyn Membership>,
@@ -107,6 +108,7 @@ impl ConsumerBuilder {
             store: Arc::new(store),
             has_own_store: false,
             find_own: None,
+            shares_store: |_, _| false,
             own_stores: Vec::new(),
             membership: Arc::new(LocalMembership::new()),
             executor: None,
@@ -120,7 +122,8 @@ impl ConsumerBuilder {
     /// different logs are different groups.
     ///
     /// Progress is kept in the first log's store. If both are file logs or memory logs, the added log's own store has
-    /// a copy, so its retention, status, seeks and skips work as for a subscription of its own.
+    /// a copy, so its retention, status, seeks and skips work as for a subscription of its own. So do those of
+    /// PostgreSQL logs in one schema. Any other log treats the first log's store as a [custom store](Self::store).
     pub fn log(mut self, log: impl Log + 'static) -> Self {
         let own = self.find_own.and_then(|find| find(log.as_any().unwrap_or(&log)));
         self.own_stores.extend(own.map(|own| (log.info().uuid, own)));
@@ -132,6 +135,13 @@ impl ConsumerBuilder {
     #[doc(hidden)]
     pub const fn own_stores(mut self, find: fn(&dyn Any) -> Option<OwnStore>) -> Self {
         (self.has_own_store, self.find_own) = (true, Some(find));
+        self
+    }
+
+    /// Declares how to tell that the first log and an added one have the same own store. For backends.
+    #[doc(hidden)]
+    pub const fn shares_store(mut self, shares: fn(&dyn Log, &dyn Log) -> bool) -> Self {
+        self.shares_store = shares;
         self
     }
 

@@ -15,6 +15,7 @@ use crate::consumer::report::Summary;
 use crate::consumer::state::Executor;
 use crate::executor::{Chains, ChainsOptions, Order, Turn};
 use crate::failure::BoxError;
+use crate::log::Log;
 use crate::membership::name::default_name;
 use crate::runtime::Bare;
 
@@ -69,21 +70,20 @@ impl ConsumerBuilder {
                  executor; use `Order::PerGroup` or `Policy::DeadLetter`",
             ));
         }
-        let given = Arc::clone(&self.store);
+        let (given, external) = (Arc::clone(&self.store), self.logs_without_progress());
         if self.has_own_store && !self.own_stores.is_empty() {
             let own = std::mem::take(&mut self.own_stores);
             self.options.guest_of = own.iter().filter_map(|(_, (_, it))| it.clone()).collect();
             let copies = own.into_iter().map(|(log, (store, _))| (log, store)).collect();
             self.store = Arc::new(CopyingStore::new(self.store, copies));
-        } else if !self.has_own_store {
-            self.store = ExternalStore::wrap(
-                self.store,
-                &self.subscription.logs,
-                &self.own_stores,
-                self.holds_retention,
-                bytes_max,
-            );
         }
+        self.store = ExternalStore::wrap(
+            self.store,
+            &external,
+            &self.own_stores,
+            self.holds_retention,
+            bytes_max,
+        );
         self.open_transactions(&given)?;
         let Self { mut subscription, store, membership, mut options, .. } = self;
         let member = options.member_name.get_or_insert_with(|| default_name(&subscription.name));
@@ -93,6 +93,19 @@ impl ConsumerBuilder {
         let (logs, name) = (subscription.logs.clone(), Arc::clone(&subscription.name));
         let engine = Arc::new(Engine::new(executor, logs, store, name, runtime, options));
         Ok(Consumer::new(engine, membership, subscription))
+    }
+
+    /// The logs whose own stores get neither the progress nor a copy of it.
+    fn logs_without_progress(&self) -> Vec<Arc<dyn Log>> {
+        let logs = &self.subscription.logs;
+        if !self.has_own_store {
+            return logs.clone();
+        }
+        let has_progress = |log: &dyn Log| {
+            (self.shares_store)(&*logs[0], log)
+                || self.own_stores.iter().any(|(uuid, _)| *uuid == log.info().uuid)
+        };
+        logs.iter().skip(1).filter(|log| !has_progress(*log)).cloned().collect()
     }
 
     /// Builds the consumer and calls [`Consumer::run`]. To stop it from outside, call
