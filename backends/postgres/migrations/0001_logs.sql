@@ -132,6 +132,13 @@ BEGIN
 END
 $$;
 
+CREATE FUNCTION procession_log_raise_emptied() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE 'the tables procession_log* were truncated, or restored without their data; restore it, or migrate a new schema'
+        USING ERRCODE = '55000';
+END
+$$;
+
 -- Creates the log unless it exists, and returns its id.
 CREATE FUNCTION procession_log_create(p_name TEXT, p_partitions INT) RETURNS INT
 LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
@@ -145,6 +152,7 @@ BEGIN
     IF (octet_length(p_name) BETWEEN 1 AND 255) IS NOT TRUE THEN
         RAISE 'use a name of 1 to 255 bytes' USING ERRCODE = '22023';
     END IF;
+    PERFORM procession_log_raise_emptied() WHERE NOT EXISTS (SELECT FROM procession_log_slot);
     INSERT INTO procession_logs (name) VALUES (p_name) ON CONFLICT (name) DO NOTHING RETURNING id INTO v_log;
     IF v_log IS NULL THEN
         RETURN (SELECT id FROM procession_logs WHERE name = p_name);
@@ -206,6 +214,9 @@ BEGIN
     INSERT INTO procession_log_staged (xid, hash, timestamp_ms, log, key, headers, payload, slot)
     SELECT pg_current_xact_id()::TEXT::BIGINT, v_hash, procession_log_now(), v_log, p_key, '', p_payload, slot
     FROM procession_log_slot;
+    IF NOT FOUND THEN
+        PERFORM procession_log_raise_emptied();
+    END IF;
 END
 $$;
 
@@ -396,12 +407,7 @@ $$;
 -- Whether a tick after the state `t` has something to do.
 CREATE FUNCTION procession_log_has_work(t procession_log_ticks, p_origin TEXT) RETURNS BOOLEAN LANGUAGE plpgsql AS $$
 BEGIN
-    -- Each condition is cheaper than the next.
-    RETURN t.origin <> p_origin OR t.page_id IS NOT NULL OR (
-        EXISTS (SELECT FROM procession_log_staged WHERE log = t.log AND xid >= t.below)
-        OR EXISTS (SELECT FROM unnest(t.running) x, LATERAL (
-            SELECT FROM procession_log_staged WHERE log = t.log AND xid = x LIMIT 1) rows)
-    ) AND EXISTS (SELECT FROM pg_current_snapshot() s,
+    RETURN t.origin <> p_origin OR t.page_id IS NOT NULL OR EXISTS (SELECT FROM pg_current_snapshot() s,
         procession_log_ended(t, pg_snapshot_xmax(s)::TEXT::BIGINT, ARRAY(SELECT pg_snapshot_xip(s)::TEXT::BIGINT), 1));
 END
 $$;

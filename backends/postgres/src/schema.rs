@@ -102,5 +102,10 @@ async fn version(connection: &mut PgConnection) -> sqlx::Result<i64> {
         return Ok(0);
     }
     let newest = "SELECT coalesce(max(version), 0) FROM procession_log_migrations WHERE version <= $1 OR is_breaking";
-    sqlx::query_scalar(newest).bind(known()).fetch_one(connection).await
+    let version = sqlx::query_scalar(newest).bind(known()).fetch_one(&mut *connection).await?;
+    if version == 0 {
+        // The first migration records its version together with the table.
+        connection.execute("SELECT procession_log_raise_emptied()").await?;
+    }
+    Ok(version)
 }

@@ -167,3 +167,19 @@ async fn a_consumer_stops_if_committed_records_cannot_be_copied() {
     let error = consumer.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("violates check constraint"), "{error}");
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn tables_that_have_lost_their_initial_rows_refuse_to_send_and_say_why() {
+    let db = database().await;
+    PostgresLog::open(&db.pool, "orders").await.unwrap();
+    execute(&db.pool, "DELETE FROM procession_log_slot").await;
+    for sql in ["SELECT procession_send('orders', 'a', '')", "SELECT procession_log_create('b', 1)"]
+    {
+        let error = sqlx::raw_sql(sql).execute(&db.pool).await.unwrap_err();
+        assert!(error.to_string().contains("restored without their data"), "{error}");
+    }
+    execute(&db.pool, "DELETE FROM procession_log_migrations").await;
+    let error = PostgresLog::open(&db.pool, "orders").await.unwrap_err();
+    assert!(error.to_string().contains("restored without their data"), "{error}");
+}

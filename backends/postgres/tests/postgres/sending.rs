@@ -149,3 +149,25 @@ async fn a_backlog_of_large_records_is_copied_in_pages_of_limited_size() {
     let sent = payloads(&PostgresLog::open(&db.pool, "orders").await.unwrap()).await;
     assert!(sent.iter().map(|it| it.trim().parse::<u32>().unwrap()).eq(1..=20));
 }
+
+#[tokio::test]
+#[ignore = "needs scripts/postgres"]
+async fn readers_do_not_scan_the_records_of_an_open_transaction() {
+    let db = database().await;
+    let log = PostgresLog::open(&db.pool, "orders").await.unwrap();
+    let mut import = db.pool.begin().await.unwrap();
+    log.send_all_in(&mut import, numbered(0..2000)).await.unwrap();
+    // Before and after a tick has noted the transaction.
+    for round in 1..=2 {
+        let mut reader = sqlx::PgConnection::connect(&db.url).await.unwrap();
+        let poll = "BEGIN; SELECT FROM procession_logs, procession_log_poll(id, 0)";
+        sqlx::raw_sql(poll).execute(&mut reader).await.unwrap();
+        let scanned = "SELECT sum(pg_stat_get_xact_tuples_returned(oid))::BIGINT FROM pg_class
+            WHERE relname LIKE 'procession_log_staged%'";
+        let scanned: i64 = sqlx::query_scalar(scanned).fetch_one(&mut reader).await.unwrap();
+        assert!(scanned < 100, "{scanned} rows in round {round}");
+        reader.close().await.unwrap();
+        commit(&db.pool, &log, vec![Record::new("other", "")]).await;
+        assert_eq!(payloads(&log).await.len(), round);
+    }
+}
