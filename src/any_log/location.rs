@@ -32,7 +32,7 @@ impl Location {
         let file = |path: &OsStr| match path.is_empty() {
             true => Err(MALFORMED),
             // A connection string of libpq or JDBC, which errors about a folder would repeat.
-            false if path.to_string_lossy().contains("password=") && !Path::new(path).exists() => {
+            false if has_password(&path.to_string_lossy()) && !Path::new(path).exists() => {
                 Err(MALFORMED_POSTGRES)
             }
             false => Ok(Self::File(path.into())),
@@ -71,6 +71,10 @@ impl Location {
             _ => file(text),
         }
     }
+}
+
+fn has_password(text: &str) -> bool {
+    text.contains("password=") || text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
 }
 
 impl fmt::Display for Location {
@@ -122,7 +126,12 @@ mod tests {
         {
             assert_eq!(shown(url).as_deref(), Ok("postgres://me@h:1/db?log=a"));
         }
-        for url in ["postgres://me:se/cret@h/db?log=a", "postgres://h/db", "postgres:me:secret@h"] {
+        for url in [
+            "postgres://me:se/cret@h/db?log=a",
+            "postgres://h/db",
+            "postgres:me:secret@h",
+            "jdbc:postgresql://me:secret@h/db?log=a",
+        ] {
             assert_eq!(shown(url), Err(MALFORMED_POSTGRES));
         }
     }
