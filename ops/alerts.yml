@@ -91,7 +91,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.messaging_consumer_group_name }} cannot commit on {{ $labels.instance }}"
-          description: Check the disk or the broker. After a restart, the records since the last commit run again.
+          description: Check the disk, the broker and any output logs. After a restart, the records since the last commit run again.
 
       - alert: ProcessionGroupsHeld
         expr: sum by (messaging_consumer_group_name, procession_state) (procession_groups{procession_state=~"parked|blocked"}) > 0

@@ -9,8 +9,8 @@ use futures::future::{join, pending, select};
 use metrics::{set_default_local_recorder, with_local_recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use procession::{
-    Budget, CircuitBreaker, Class, ConsumerBuilder, Failure, FileLog, Log, Policy, Record, Retry,
-    Turn,
+    Budget, CircuitBreaker, Class, ConsumerBuilder, Failure, FileLog, Log, Output, Policy, Record,
+    Retry, Turn,
 };
 use procession_memory::MemoryLog;
 use procession_slots::{Slots, SlotsOptions};
@@ -236,6 +236,30 @@ fn a_delay_is_no_stall_and_does_not_hide_one() {
         expect(&recorder, &[(age, 70.0), ("procession_queue_duration_bucket le=0.5", 2.0)]);
         assert!(values(&recorder, stall)[0] > 60.0);
     });
+}
+
+#[test]
+fn outputs_count_as_unsent_until_their_commit() {
+    let (world, recorder, output) = (Virtual::new(), recorder(), Output::new(MemoryLog::new(1)));
+    let builder = subscribe(&world, &log_of(&world, 1, &["a", "b"]), "outputs");
+    let run = builder.output(&output).commit_every(SECOND * 60).run_local(async |turn| {
+        // The first commit does not wait for the interval.
+        if turn.offset().get() == 1 {
+            world.sleep(SECOND).await;
+            turn.emit(&output, Record::new("b", "1"))?;
+            turn.emit(&output, Record::new("b", "2"))?;
+        }
+        Ok::<_, Failure>(())
+    });
+    let (sent, unsent) = ("procession_outputs_sent", "procession_partition_outputs_unsent");
+    let _guard = set_default_local_recorder(&recorder);
+    let script = async {
+        world.sleep(SECOND * 30).await;
+        expect(&recorder, &[(sent, 0.0), (unsent, 2.0)]);
+        world.sleep(SECOND * 60).await;
+    };
+    let _running = world.block_on(select(Box::pin(run), Box::pin(script)));
+    expect(&recorder, &[(sent, 2.0), (unsent, 0.0)]);
 }
 
 #[test]

@@ -42,6 +42,7 @@ metrics! {
     FILTERED: Counter, Count, "procession.records.filtered", "Records that the filter rejected.";
     OUTDATED: Counter, Count, "procession.records.outdated", "Records that a newer one of their key replaced.";
     REDRIVEN: Counter, Count, "procession.records.redriven", "Records that were redriven successfully.";
+    OUTPUTS_SENT: Counter, Count, "procession.outputs.sent", "Outputs that their logs have stored.";
 
     LIVE: Gauge, Count, "procession.consumer.live", "1 while the consumer runs.";
     READY: Gauge, Count, "procession.consumer.ready", "1 while the consumer processes records or is on standby.";
@@ -69,6 +70,7 @@ metrics! {
     STALL_TIME: Gauge, Seconds, "procession.partition.stall_time", "Time for which the oldest unfinished record has been the same.";
     COMMIT_AGE: Gauge, Seconds, "procession.partition.commit_age", "Time since the last commit or the claim.";
     DEAD_LETTERS: Gauge, Count, "procession.partition.dead_letters", "Dead letters and parked records that are not redriven or discarded.";
+    OUTPUTS_UNSENT: Gauge, Count, "procession.partition.outputs_unsent", "Outputs of finished records that are not stored yet.";
     PARTITION_BLOCKED: Gauge, Count, "procession.partition.blocked", "1 while groups that cannot be isolated block the partition.";
     PARTITION_PAUSED: Gauge, Count, "procession.partition.paused", "1 while the partition is paused.";
 }

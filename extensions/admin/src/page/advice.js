@@ -54,7 +54,7 @@ const PROBLEMS = {
   joining: "The consumer waits for its first assignment.",
   claiming: "The consumer waits to claim its partitions. Check the offset store.",
   session_lost: "The consumer has no contact with the coordinator.",
-  commits_failing: "Progress cannot be committed. Check the offset store and the free disk space.",
+  commits_failing: "Progress cannot be committed. Check the offset store, any output logs and the free disk space.",
   circuit_open: "The circuit breaker is open, so only probes run. It closes when they succeed.",
   partitions_blocked: "More keys lag than can be isolated, so other keys of their partitions wait.",
   no_workers: "No worker is connected, so no turn runs. Start a worker with the folder of the lease server.",

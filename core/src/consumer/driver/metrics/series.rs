@@ -33,7 +33,7 @@ struct PartitionSeries {
 type PartitionGauge = (&'static Metric, fn(&PartitionStatus, f64) -> f64);
 
 /// Each gets the status and the stall time.
-const PARTITION_GAUGES: [PartitionGauge; 10] = [
+const PARTITION_GAUGES: [PartitionGauge; 11] = [
     (names::OWNED, |_, _| 1.0),
     (names::LAG, |it, _| it.lag.unwrap_or_else(|| window_span(it)) as f64),
     (names::UNFINISHED, |it, _| it.unfinished as f64),
@@ -43,6 +43,7 @@ const PARTITION_GAUGES: [PartitionGauge; 10] = [
     (names::STALL_TIME, |_, stalled| stalled),
     (names::COMMIT_AGE, |it, _| it.commit_age.as_secs_f64()),
     (names::DEAD_LETTERS, |it, _| it.dead_letters as f64),
+    (names::OUTPUTS_UNSENT, |it, _| it.outputs_unsent as f64),
     (names::PARTITION_BLOCKED, |it, _| f64::from(it.blocked)),
     (names::PARTITION_PAUSED, |it, _| f64::from(it.paused)),
 ];
@@ -120,6 +121,7 @@ impl Series {
         add(names::FILTERED, shared, |it| it.records_filtered);
         add(names::OUTDATED, shared, |it| it.records_outdated);
         add(names::REDRIVEN, shared, |it| it.records_redriven);
+        add(names::OUTPUTS_SENT, shared, |it| it.outputs_sent);
     }
 
     fn add_gauges(&self, status: &Status, updates: &mut Updates) {
