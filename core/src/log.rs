@@ -120,6 +120,13 @@ pub trait Log: Send + Sync {
         None
     }
 
+    /// Whether a valid record of a batch is stored only if the batch's earlier valid records with its key are. A record
+    /// is valid if it fits [`LogInfo`]. `false` by default: a key's [outputs](crate::Output) are then appended one at a
+    /// time. Must be cheap.
+    fn appends_without_gaps(&self) -> bool {
+        false
+    }
+
     /// Appends a batch, in call order. The returned future resolves with one outcome per record.
     /// The append proceeds even if the future is never polled.
     ///
@@ -301,6 +308,7 @@ macro_rules! forward_log {
             fn as_any(&self) -> Option<&dyn std::any::Any> { (**self).as_any() }
             fn own_store(&self) -> Option<Arc<dyn OffsetStore>> { (**self).own_store() }
             fn uncommitted(&self) -> Option<Arc<dyn Log>> { (**self).uncommitted() }
+            fn appends_without_gaps(&self) -> bool { (**self).appends_without_gaps() }
             fn former_uuid(&self) -> Option<LogUuid> { (**self).former_uuid() }
             fn append(&self, batch: Batch) -> Appending { (**self).append(batch) }
             fn append_blocking(&self, batch: Batch) -> Appending { (**self).append_blocking(batch) }

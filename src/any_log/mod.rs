@@ -169,6 +169,10 @@ impl Log for AnyLog {
         either!(self, log => log.cleanup_policy())
     }
 
+    fn appends_without_gaps(&self) -> bool {
+        either!(self, log => log.appends_without_gaps())
+    }
+
     fn as_any(&self) -> Option<&dyn Any> {
         either!(self, log => log.as_any())
     }

@@ -24,6 +24,10 @@ impl Log for PostgresLog {
         self.0.shared.cleanup
     }
 
+    fn appends_without_gaps(&self) -> bool {
+        true
+    }
+
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
     }

@@ -168,7 +168,7 @@ fn unsent_outputs_stop_turns_at_their_part_of_the_budget_and_the_status_says_so(
 }
 
 #[test]
-fn the_outputs_behind_one_that_failed_are_sent_again_behind_it() {
+fn no_output_overtakes_one_that_failed() {
     let site = Site::new(round_robin(1, 3));
     site.set_fault(Fault::Refuses("g0:1", ErrorKind::Full));
     let script = async |_: &Handle| {
@@ -178,7 +178,22 @@ fn the_outputs_behind_one_that_failed_are_sent_again_behind_it() {
         site.set_fault(Fault::None);
     };
     run_during(&site.world, site.builder(), async |turn| site.copy(&turn), script);
-    assert_eq!(site.sent(), ["g0:0", "g0:2", "g0:1", "g0:2"]);
+    assert_eq!(site.sent(), ["g0:0", "g0:1", "g0:2"]);
+}
+
+#[test]
+fn a_hot_key_queues_few_outputs_for_a_log_that_takes_them_one_at_a_time() {
+    let site = Site::new(round_robin(1, 1000));
+    site.set_fault(DOWN);
+    let script = async |handle: &Handle| {
+        site.world.sleep(ms(1000)).await;
+        assert_eq!(handle.status().await.partitions[0].outputs_unsent, 128);
+        assert_eq!(handle.explain("g0").unwrap().state, GroupState::OutputsFull);
+        site.set_fault(Fault::None);
+        site.world.sleep(ms(200)).await;
+    };
+    run_during(&site.world, site.builder(), async |turn| site.copy(&turn), script);
+    site.assert_copied();
 }
 
 #[test]

@@ -232,6 +232,10 @@ impl Log for FileReader {
         self.stream().current_info()
     }
 
+    fn appends_without_gaps(&self) -> bool {
+        false
+    }
+
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
     }

@@ -271,6 +271,10 @@ impl Log for FileLog {
         }
     }
 
+    fn appends_without_gaps(&self) -> bool {
+        true
+    }
+
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
     }

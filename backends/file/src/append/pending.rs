@@ -128,7 +128,15 @@ impl PendingBatch {
             };
             let (_, at) = queue.current();
             if let Err(e) = queue.push(&prepared, stamp, &now) {
-                state.refuse_record(number, prepared, failed(e));
+                let (error, hash) = (failed(e), prepared.hash);
+                state.refuse_record(number, prepared, error.clone());
+                // The next lookup may succeed, and its record would overtake this one.
+                let same: VecDeque<_>;
+                (same, state.waiting) =
+                    state.waiting.drain(..).partition(|(_, it)| it.hash == hash);
+                for (number, prepared) in same {
+                    state.refuse_record(number, prepared, error.clone());
+                }
                 continue;
             }
             pushed = true;

@@ -77,6 +77,11 @@ async fn append(
     // What follows a record that was not stored must be sent again behind it.
     let mut broken: HashSet<(usize, Partition)> = HashSet::new();
     let target = &engine.config.output_logs[log];
+    // Only outputs have rounds, not the control records of dead-letter logs.
+    let has_rounds = log < engine.options().outputs.len() && !target.appends_without_gaps();
+    let round =
+        |claim: usize, position: usize| unsent[claim].rounds.get(position).filter(|_| has_rounds);
+    rest.sort_by_key(|it| round(it.0, it.1));
     while !rest.is_empty() {
         let continues = |(unsent, sent): (&Unsent, &Sent)| {
             sent.refused.is_none()
@@ -86,10 +91,10 @@ async fn append(
         let continues: Vec<_> = unsent.iter().zip(&*sent).map(continues).collect();
         rest.retain(|&(claim, _, it)| continues[claim] && !broken.contains(&(claim, it.partition)));
         let mut bytes = 0;
-        let fitting = rest.iter().take(records_max).take_while(|(.., emitted)| {
+        let fitting = rest.iter().take(records_max).take_while(|&&(claim, position, emitted)| {
             let before = bytes;
             bytes += emitted.record.size_bytes();
-            before < BYTES_MAX
+            before < BYTES_MAX && round(claim, position) == round(rest[0].0, rest[0].1)
         });
         let records: Vec<_> = fitting.map(|(.., it)| (it.partition, it.record.clone())).collect();
         let count = records.len();

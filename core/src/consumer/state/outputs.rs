@@ -1,19 +1,26 @@
 //! Keeps the outputs of open turns, and queues those of finished records until they are stored.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::dead_letter::ControlWrite;
 use crate::Error;
-use crate::executor::{Scope, Turn, TurnId};
-use crate::output::{Buffered, Emitted, Emitter, Source, Targets};
+use crate::executor::{Order, Scope, Turn, TurnId};
+use crate::output::{Buffered, Emitted, Emitter, Source, Targets, rounds};
 use crate::types::{Budget, Claim, GroupKey, Offset, OneOrMany, PartitionId};
+
+/// With rounds, no turn starts while a group has this many outputs. That bounds the round trips of one commit.
+const GROUP_OUTPUTS_MAX: u64 = 128;
 
 pub(super) struct Outputs {
     targets: Arc<Targets>,
     /// No turn starts while the queues hold this much.
     limit: Budget,
     held: Budget,
+    /// Whether some log gets its outputs in [`rounds`].
+    has_rounds: bool,
+    /// The partitions in which a group has reached [`GROUP_OUTPUTS_MAX`].
+    at_group_limit: HashSet<PartitionId>,
     open: HashMap<TurnId, Open>,
     /// For each owned partition that has queued anything.
     queues: HashMap<PartitionId, Queue>,
@@ -28,6 +35,8 @@ pub(super) struct Outputs {
 pub(crate) struct Unsent {
     pub(crate) claim: Claim,
     pub(crate) records: Vec<Emitted>,
+    /// The round of each record; empty if no log needs them.
+    pub(crate) rounds: Vec<u32>,
 }
 
 /// A position in the order in which records are queued.
@@ -87,11 +96,13 @@ pub(super) enum Closed {
 }
 
 impl Outputs {
-    pub(super) fn new(targets: Targets, limit: Budget) -> Self {
+    pub(super) fn new(targets: Targets, limit: Budget, has_rounds: bool) -> Self {
         Self {
             targets: Arc::new(targets),
             limit,
             held: Budget::default(),
+            has_rounds,
+            at_group_limit: HashSet::new(),
             open: HashMap::new(),
             queues: HashMap::new(),
             repeats: HashMap::new(),
@@ -154,7 +165,11 @@ impl Outputs {
         }
         let group = group.as_ref().map(GroupKey::detached);
         let queue = self.queues.entry(claim.partition).or_default();
-        *queue.by_group.entry(group.clone()).or_default() += outputs.len() as u64;
+        let count = queue.by_group.entry(group.clone()).or_default();
+        *count += outputs.len() as u64;
+        if self.has_rounds && *count >= GROUP_OUTPUTS_MAX {
+            self.at_group_limit.insert(claim.partition);
+        }
         for Buffered { emitted, source } in outputs {
             let origin = Origin { source, group: group.clone(), is_redriven: turn.is_redrive() };
             self.push(claim.partition, emitted, Some(origin));
@@ -179,8 +194,14 @@ impl Outputs {
     }
 
     /// A copy of the partition's queue. Until it is released, only [`stored`](Self::stored) changes these positions.
-    pub(super) fn unsent(&self, partition: PartitionId) -> Vec<Emitted> {
-        self.records(partition).iter().map(|it| it.emitted.clone()).collect()
+    pub(super) fn unsent(&self, claim: Claim, order: Order) -> Unsent {
+        let queue = self.records(claim.partition);
+        let grouped = queue.iter().map(|it| {
+            let origin = it.origin.as_ref().filter(|_| order != Order::PerPartition);
+            (origin.and_then(|origin| origin.group.as_ref()), &it.emitted)
+        });
+        let rounds = if self.has_rounds { rounds(grouped) } else { Vec::new() };
+        Unsent { claim, records: queue.iter().map(|it| it.emitted.clone()).collect(), rounds }
     }
 
     /// Removes the records at the positions that `is_stored`, and returns how many of them are outputs.
@@ -201,6 +222,9 @@ impl Outputs {
                 Some(count @ 2..) => *count -= 1,
                 _ => _ = by_group.remove(&group),
             }
+        }
+        if by_group.values().all(|count| *count < GROUP_OUTPUTS_MAX) {
+            self.at_group_limit.remove(&partition);
         }
         // A burst must not leave every partition with room for the whole budget.
         records.shrink_to(2 * records.len());
@@ -283,12 +307,12 @@ impl Outputs {
         self.held
     }
 
-    pub(super) const fn is_full(&self) -> bool {
-        self.limit.minus(self.held).is_spent()
+    pub(super) fn is_full(&self) -> bool {
+        self.limit.minus(self.held).is_spent() || !self.at_group_limit.is_empty()
     }
 
-    pub(super) const fn is_half_full(&self) -> bool {
-        self.limit.minus(self.held.plus(self.held)).is_spent()
+    pub(super) fn is_half_full(&self) -> bool {
+        self.limit.minus(self.held.plus(self.held)).is_spent() || self.is_full()
     }
 
     pub(super) fn count_in(&self, partition: PartitionId) -> u64 {

@@ -195,6 +195,10 @@ impl Log for SharedLog {
         self.host.view().info()
     }
 
+    fn appends_without_gaps(&self) -> bool {
+        true
+    }
+
     fn as_any(&self) -> Option<&dyn Any> {
         Some(self)
     }

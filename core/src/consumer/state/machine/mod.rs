@@ -124,7 +124,9 @@ impl State {
                 logs: options.outputs.iter().map(|log| log.info().uuid).collect(),
                 bytes_max: options.budget.plus(options.outputs_budget).bytes,
             };
-            Box::new(Outputs::new(targets, options.outputs_budget))
+            let has_rounds = !options.exactly_once
+                && !options.outputs.iter().all(|log| log.appends_without_gaps());
+            Box::new(Outputs::new(targets, options.outputs_budget, has_rounds))
         };
         Self {
             executor,

@@ -84,9 +84,7 @@ impl State {
             };
             if !self.config.options.exactly_once || snapshots.iter().any(covers) {
                 let claim = self.assignment.claim(partition);
-                unsent.extend(
-                    claim.map(|claim| Unsent { claim, records: outputs.unsent(partition) }),
-                );
+                unsent.extend(claim.map(|claim| outputs.unsent(claim, self.ordering())));
                 continue;
             }
             snapshots.retain(|it| it.claim.partition != partition);
