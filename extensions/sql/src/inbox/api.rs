@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use procession_core::{
-    BoxFuture, CircuitBreaker, ConsumerBuilder, Error, Failure, Key, Log, LogUuid, Offset,
-    OffsetStore, Partition, PartitionSeek, Record, SeekRequest, Stored, Summary, Turn,
+    BoxFuture, CircuitBreaker, ConsumerBuilder, Error, ErrorKind, Failure, Key, Log, LogUuid,
+    Offset, OffsetStore, Partition, PartitionSeek, Record, SeekRequest, Stored, Summary, Turn,
 };
 use sqlx::Pool;
 
@@ -89,7 +89,8 @@ use crate::schema;
 /// SQLite. The [concurrency](ConsumerBuilder::concurrency) of each is capped at an equal share; an idle consumer keeps
 /// one connection and lends the rest. Turns therefore wait before they start, which spends neither attempts nor the
 /// turn timeout. Only with more consumers than that can a turn wait after its start.
-/// [`Handle::set_concurrency`](procession_core::Handle::set_concurrency) above the total exempts a consumer.
+/// [`Handle::set_concurrency`](procession_core::Handle::set_concurrency) above the total exempts a consumer. With
+/// [`group_commit`](Self::group_commit), the share always applies, and caps the transactions instead of the turns.
 ///
 /// # Timeouts and cancellation
 /// On PostgreSQL, the inbox's own statements time out after 15 s, and the handler's by
@@ -110,6 +111,7 @@ pub struct Inbox<DB: Database> {
     identity: Identity,
     breaker: Option<CircuitBreaker>,
     idle_timeout: Duration,
+    group_commit: Option<Duration>,
 }
 
 impl<DB: Database> Inbox<DB> {
@@ -119,7 +121,13 @@ impl<DB: Database> Inbox<DB> {
     pub fn new(pool: Pool<DB>) -> Self {
         let (shared, identity) = (Arc::new(Shared::new(pool)), Identity::default());
         let breaker = Some(CircuitBreaker::default());
-        Self { shared, identity, breaker, idle_timeout: Duration::from_secs(30) }
+        Self {
+            shared,
+            identity,
+            breaker,
+            idle_timeout: Duration::from_secs(30),
+            group_commit: None,
+        }
     }
 
     /// Deduplicates by the id that `extract` returns, which may have any length and any bytes.
@@ -164,6 +172,29 @@ impl<DB: Database> Inbox<DB> {
         self
     }
 
+    /// Lets turns of different keys share a transaction, which is faster for short handlers. Off by default. `limit`
+    /// bounds how long one turn holds the others: 100 ms suits most handlers, and the minimum is 1 ms.
+    ///
+    /// The turns of a partition that are waiting for a connection, up to about 64 records, get one statement for their
+    /// marks and one commit. Their handlers run one after another. No turn waits for others to arrive, so keep the
+    /// [concurrency](ConsumerBuilder::concurrency) well above the numbers of connections and partitions.
+    ///
+    /// | Event | Result |
+    /// |---|---|
+    /// | A handler fails or panics, a turn is cancelled, or the commit fails | All are rolled back, and repeated with one transaction each |
+    /// | A handler or a statement takes longer than `limit`, as in a deadlock | It is cancelled, with the same result. A warning is logged, and turns run singly for ten times the time that was lost |
+    /// | The handlers together take longer than `limit` | Those that have run are committed, and the others run singly |
+    ///
+    /// A shared transaction spends neither an attempt nor the [turn timeout](ConsumerBuilder::turn_timeout). Retries
+    /// always run singly. A worker's [`handler`](Self::handler) refuses this setting.
+    ///
+    /// The turns share whatever lasts until the end of a transaction: locks, `SET LOCAL` and `now()`.
+    #[must_use]
+    pub fn group_commit(mut self, limit: Duration) -> Self {
+        self.group_commit = Some(limit.max(Duration::from_millis(1)));
+        self
+    }
+
     /// Runs the consumer, and calls `handler` in a transaction for the new records of each turn. `Ok` commits and
     /// `Err` rolls back. To stop it from outside, call [`build`](Self::build) instead and keep the handle.
     ///
@@ -193,8 +224,13 @@ impl<DB: Database> Inbox<DB> {
         schema::check(self.pool()).await?;
         let consumer = self.for_workers(builder).build()?;
         let handle = consumer.handle();
-        handle.set_concurrency(handle.uncapped_concurrency().min(shares::capacity(self.pool())))?;
-        Ok(InboxConsumer::new(consumer, self.applier(handle.subscription()).of_consumer(handle)))
+        if self.group_commit.is_none() {
+            handle.set_concurrency(
+                handle.uncapped_concurrency().min(shares::capacity(self.pool())),
+            )?;
+        }
+        let applier = self.applier(handle.subscription()).of_consumer(handle, self.group_commit);
+        Ok(InboxConsumer::new(consumer, applier))
     }
 
     /// Adds this inbox's fence and circuit breaker to a consumer that leases its turns to worker processes. The
@@ -224,12 +260,17 @@ impl<DB: Database> Inbox<DB> {
     /// Cancel safe: it only reads.
     ///
     /// # Errors
-    /// As [`build`](Self::build).
+    /// As [`build`](Self::build), and [`Config`](ErrorKind::Config) with [`group_commit`](Self::group_commit).
     pub async fn handler<H: InboxHandler<DB> + 'static>(
         &self,
         subscription: &str,
         handler: H,
     ) -> Result<impl Fn(Turn) -> BoxFuture<'static, Result<(), Failure>> + use<DB, H>, Error> {
+        if self.group_commit.is_some() {
+            return Err(Error::new(ErrorKind::Config, "create an inbox handler for a worker").with_hint(
+                "`group_commit` cannot be used with leases, whose timeouts would count the time of other turns; omit it",
+            ));
+        }
         schema::check(self.pool()).await?;
         let both = Arc::new((self.applier(subscription), handler));
         Ok(move |turn| -> BoxFuture<'static, _> {
@@ -348,7 +389,7 @@ impl<DB: Database> Inbox<DB> {
 impl<DB: Database> Clone for Inbox<DB> {
     fn clone(&self) -> Self {
         let (shared, identity) = (Arc::clone(&self.shared), self.identity.clone());
-        Self { shared, identity, breaker: self.breaker, idle_timeout: self.idle_timeout }
+        Self { shared, identity, ..*self }
     }
 }
 

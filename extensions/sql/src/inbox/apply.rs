@@ -1,7 +1,7 @@
 //! Runs a turn in a transaction, and decides which record a failure belongs to.
 
 use std::num::NonZeroU32;
-use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use procession_core::{BoxError, BoxFuture, ErrorKind, Failure, Handle, Key, Offset, Stored, Turn};
+use procession_core::{BoxError, BoxFuture, Failure, Handle, Key, Offset, Stored, Turn};
 use sqlx::Transaction;
 
 use super::clock::TurnClock;
+use super::commit::{COMMIT, commit};
+use super::group_commit::Committer;
 use super::identity::{Entry, Identity};
 use super::lease;
 use super::mark::{MARK, mark, outage};
@@ -21,7 +23,7 @@ use super::shared::Shared;
 use super::shares::Share;
 use super::timer::Checked;
 use super::transaction::TurnTransaction;
-use crate::database::{Database, Dialect, by_dialect};
+use crate::database::Database;
 use crate::errors::{Damage, among_sources, classify, damage, failed, is_outage, is_timeout};
 use crate::outbox::timers::{is_timer, without_token};
 use crate::session::{STATEMENT_TIMEOUT, timed_out, within};
@@ -31,8 +33,6 @@ use crate::session::{STATEMENT_TIMEOUT, timed_out, within};
 const CONFLICT_RETRIES: u32 = 4;
 /// How long a failed turn waits for its `ROLLBACK`, which follows any statement that the handler has abandoned.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(2);
-
-const COMMIT: &str = "commit the inbox's transaction";
 
 /// The function that an [`Inbox`](crate::Inbox) calls: `|tx, turn| Box::pin(async move { … })`.
 pub trait InboxHandler<DB: Database>:
@@ -52,12 +52,13 @@ impl<DB: Database, H> InboxHandler<DB> for H where
 /// Applies the turns of one subscription.
 pub(super) struct Applier<DB: Database> {
     /// `None` in a worker process. Before `shared`, which holds the pool.
-    share: Option<Share>,
+    share: Option<Arc<Share>>,
+    committer: Option<Arc<Committer<DB>>>,
     handle: Option<Handle>,
     shared: Arc<Shared<DB>>,
     identity: Identity,
     subscription: Arc<str>,
-    notices: Notices,
+    notices: Arc<Notices>,
     idle_timeout: Duration,
     /// The greatest multiple of `idle_timeout` that a successful handler has needed.
     idle_factor: AtomicU32,
@@ -94,8 +95,9 @@ impl<DB: Database> Applier<DB> {
         let (subscription, idle_factor) = (subscription.into(), AtomicU32::new(1));
         let applier = Self {
             share: None,
+            committer: None,
             handle: None,
-            notices: Notices::default(),
+            notices: Arc::default(),
             shared,
             identity,
             subscription,
@@ -107,9 +109,14 @@ impl<DB: Database> Applier<DB> {
     }
 
     /// For a consumer in this process.
-    pub(super) fn of_consumer(mut self, handle: Handle) -> Self {
-        self.notices = Notices::of_consumer(handle.clone());
-        self.share = Some(Share::new(&self.shared.pool, handle.clone()));
+    pub(super) fn of_consumer(mut self, handle: Handle, group_commit: Option<Duration>) -> Self {
+        self.notices = Arc::new(Notices::of_consumer(handle.clone()));
+        let share = Arc::new(Share::new(&self.shared.pool, handle.clone(), group_commit.is_some()));
+        self.committer = group_commit.map(|limit| {
+            let (shared, notices) = (Arc::clone(&self.shared), Arc::clone(&self.notices));
+            Arc::new(Committer::new(Arc::clone(&share), shared, notices, limit))
+        });
+        self.share = Some(share);
         self.handle = Some(handle);
         self
     }
@@ -130,7 +137,17 @@ impl<DB: Database> Applier<DB> {
         handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
         let clock = &TurnClock::new(self.handle.as_ref(), turn);
-        let start = OptionFuture::from(self.share.as_ref().map(Share::start));
+        // The committer has its own limit, and a turn that another one rolls back must keep all of its time.
+        if let Some(committer) = &self.committer
+            && let Some(duplicates) =
+                clock.excluding(self.apply_shared(committer, turn, handler)).await
+        {
+            if duplicates > 0 {
+                self.count_duplicates(duplicates);
+            }
+            return Ok(());
+        }
+        let start = OptionFuture::from(self.share.as_deref().map(Share::start));
         let _running = clock.excluding(start).await;
         lease::raise(&self.shared, &self.subscription, turn).await?;
         let mut done = 0;
@@ -140,6 +157,23 @@ impl<DB: Database> Applier<DB> {
             done += batch.len() as u32;
         }
         Ok(())
+    }
+
+    /// Applies the turn in a group commit, and returns the number of its duplicates. `None` if it must run singly.
+    async fn apply_shared(
+        &self,
+        committer: &Arc<Committer<DB>>,
+        turn: &Turn,
+        handler: &dyn InboxHandler<DB>,
+    ) -> Option<u64> {
+        // A retry is likely to fail again, and a timer within a batch needs a second transaction.
+        if turn.attempt() > 1 || turn.records()[1..].iter().any(is_timer) {
+            return None;
+        }
+        // The application's `event_id` may panic for any record of a batch.
+        let (key, marks) =
+            catch_unwind(AssertUnwindSafe(|| self.marks(turn, turn.records()))).ok()?;
+        committer.join(turn, key, marks)?.run(|tx, new| handler(tx, with_only(turn, new))).await
     }
 
     /// Applies the records that follow the first `before` of the turn.
@@ -185,10 +219,7 @@ impl<DB: Database> Applier<DB> {
         records: &[Stored],
         handler: &dyn InboxHandler<DB>,
     ) -> Result<(), Failure> {
-        let id = turn.record_id();
-        let subscription = Arc::clone(&self.subscription);
-        let key = Key { subscription, log: id.log, partition: id.partition };
-        let marks: Vec<_> = records.iter().map(|it| self.identity.entry(&key, it)).collect();
+        let (key, marks) = self.marks(turn, records);
         let _access = clock.excluding(self.shared.write_access()).await;
         let (mut retries, mut factor) =
             (0..CONFLICT_RETRIES, self.idle_factor.load(Ordering::Relaxed));
@@ -245,7 +276,7 @@ impl<DB: Database> Applier<DB> {
                 handled.await.ok_or(Stop::Idle)?.map_err(classify)?;
             }
             // Deferred triggers and a synchronous standby can take any time.
-            let committed = backend.unless_idle(STATEMENT_TIMEOUT, commit(tx)).await;
+            let committed = backend.unless_idle(STATEMENT_TIMEOUT, commit::<DB>(tx)).await;
             committed.ok_or_else(|| outage(COMMIT, timed_out(STATEMENT_TIMEOUT)))??;
             timer.report(&self.subscription);
             Ok::<_, Stop>(duplicates)
@@ -259,6 +290,14 @@ impl<DB: Database> Applier<DB> {
             self.count_duplicates(duplicates);
         }
         Ok(())
+    }
+
+    fn marks(&self, turn: &Turn, records: &[Stored]) -> (Key, Vec<Entry>) {
+        let id = turn.record_id();
+        let subscription = Arc::clone(&self.subscription);
+        let key = Key { subscription, log: id.log, partition: id.partition };
+        let marks = records.iter().map(|it| self.identity.entry(&key, it)).collect();
+        (key, marks)
     }
 
     fn count_duplicates(&self, count: u64) {
@@ -285,18 +324,6 @@ pub(super) fn with_only(turn: &Turn, offsets: &[Offset]) -> Turn {
     part
 }
 
-/// Commits, and fails if the transaction was aborted.
-async fn commit<DB: Database>(tx: &mut Transaction<'static, DB>) -> Result<(), Failure> {
-    // BEGIN succeeds only if SQLite has rolled back the transaction, as it does on a full disk.
-    if DB::DIALECT == Dialect::Sqlite && DB::execute(tx, "BEGIN", &[]).await.is_ok() {
-        return Err(aborted());
-    }
-    // In an aborted transaction PostgreSQL's COMMIT reports success, but any other statement fails; this one needs no
-    // plan. The chained transaction is empty. It is there for the ROLLBACK that sqlx queues when `tx` is dropped.
-    let sql = by_dialect::<DB>("SET CONSTRAINTS ALL IMMEDIATE; COMMIT AND CHAIN", "COMMIT");
-    DB::script(tx, sql).await.map_err(commit_failure::<DB>)
-}
-
 /// Rolls back, which also shows whether the connection is to blame.
 async fn roll_back<DB: Database>(
     open: TurnTransaction<DB>,
@@ -317,27 +344,6 @@ async fn roll_back<DB: Database>(
     let was_slow =
         |error: &dyn std::error::Error| error.to_string().contains("transaction timeout");
     Failure::unavailable_if(failure, |error| is_lost && cause.is_none() && !was_slow(error)).into()
-}
-
-fn commit_failure<DB: Database>(error: sqlx::Error) -> Failure {
-    let code = error.as_database_error().and_then(|error| error.code());
-    if matches!(code.as_deref(), Some("25P01" | "25P02")) {
-        return aborted();
-    }
-    let error = failed(COMMIT, error);
-    match (DB::DIALECT, error.kind()) {
-        // Without WAL, a reader on another connection blocks the commit of every record.
-        (Dialect::Sqlite, ErrorKind::Timeout) => Failure::unavailable(error),
-        // A deferred constraint is the record's failure.
-        _ => classify(error),
-    }
-}
-
-fn aborted() -> Failure {
-    Failure::transient(
-        "cannot commit the inbox's transaction: the handler returned `Ok` after the transaction had \
-         failed or ended; return the error of every statement, or run the statement in a savepoint",
-    )
 }
 
 /// Whether PostgreSQL rolled the transaction back in favour of another.

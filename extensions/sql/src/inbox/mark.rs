@@ -30,8 +30,10 @@ pub(super) async fn mark<DB: Database>(
             return Ok(new);
         }
         check_epoch::<DB>(connection, turn, key).await?;
-        let (added, skipped): (Vec<_>, Vec<_>) =
+        let (added, mut skipped): (Vec<_>, Vec<_>) =
             entries.iter().partition(|it| new.binary_search(&it.offset).is_ok());
+        // The turns of a group commit are in any order, and a mark is extended to its last duplicate.
+        skipped.sort_by_key(|it| it.offset);
         let marks = tables::find_marks::<DB>(connection, subscription, &ids(&skipped)).await;
         let marks = marks.map_err(outage)?;
         let marks: HashMap<_, _> = marks.iter().map(|mark| (&mark.id, mark)).collect();

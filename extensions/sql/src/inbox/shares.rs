@@ -2,13 +2,18 @@
 //!
 //! Each consumer's concurrency is capped at its share, so that turns wait in the executor, and not in the pool. A
 //! consumer can always start one turn. If that exceeds the capacity, the turn waits here.
+//!
+//! Group commit needs more turns than connections. Its share therefore caps its transactions, which wait here.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::ptr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures::channel::oneshot;
+use futures::future::OptionFuture;
 use procession_core::Handle;
 use sqlx::Pool;
 
@@ -33,6 +38,8 @@ pub(super) fn capacity<DB: Database>(pool: &Pool<DB>) -> usize {
 pub(super) struct Share {
     shares: Arc<Shares>,
     id: u64,
+    /// With group commit, held by the next transaction to start. It is fair.
+    next: Option<futures_intrusive::sync::Mutex<()>>,
 }
 
 /// Counts a turn until it is dropped.
@@ -42,7 +49,7 @@ pub(super) struct Running<'a> {
 }
 
 impl Share {
-    pub(super) fn new<DB: Database>(pool: &Pool<DB>, handle: Handle) -> Self {
+    pub(super) fn new<DB: Database>(pool: &Pool<DB>, handle: Handle, is_grouped: bool) -> Self {
         let address = ptr::from_ref(pool.options()).addr();
         let mut pools = lock(&POOLS);
         pools.retain(|(_, shares)| shares.strong_count() > 0);
@@ -54,15 +61,22 @@ impl Share {
         });
         let mut state = lock(&shares.state);
         let id = state.members.last_key_value().map_or(0, |(id, _)| id + 1);
-        state.members.insert(id, Member { handle, cap: 0, turns: 0, last_turn: Instant::now() });
+        let last_turn = Instant::now();
+        let member = Member { handle, is_grouped, next: None, cap: 0, turns: 0, last_turn };
+        state.members.insert(id, member);
         state.divide(shares.capacity);
         drop(state);
-        Self { shares, id }
+        Self { shares, id, next: is_grouped.then(|| futures_intrusive::sync::Mutex::new((), true)) }
     }
 
     /// Waits until the turn may take a connection.
     pub(super) async fn start(&self) -> Running<'_> {
+        let next = OptionFuture::from(self.next.as_ref().map(|it| it.lock())).await;
+        if next.is_some() {
+            poll_fn(|context| self.poll_below_cap(context.waker())).await;
+        }
         let is_capped = self.count(|turns| turns + 1);
+        drop(next);
         let mut running = Running { share: self, slot: None };
         if is_capped {
             running.slot = Slot::take(&self.shares).await;
@@ -70,12 +84,23 @@ impl Share {
         running
     }
 
+    fn poll_below_cap(&self, waker: &Waker) -> Poll<()> {
+        let mut state = lock(&self.shares.state);
+        let member = state.members.get_mut(&self.id).expect("it is removed only on drop");
+        if member.turns < member.cap.min(self.shares.capacity) {
+            return Poll::Ready(());
+        }
+        member.next = Some(waker.clone());
+        Poll::Pending
+    }
+
     /// Returns false if the application has raised the concurrency above the capacity.
     fn count(&self, change: fn(usize) -> usize) -> bool {
         let mut state = lock(&self.shares.state);
         let member = state.members.get_mut(&self.id).expect("it is removed only on drop");
         (member.turns, member.last_turn) = (change(member.turns), Instant::now());
-        let is_capped = member.handle.uncapped_concurrency() <= self.shares.capacity;
+        member.wake();
+        let is_capped = member.wanted(self.shares.capacity) <= self.shares.capacity;
         if state.members.len() > 1 {
             state.divide(self.shares.capacity);
         }
@@ -112,8 +137,11 @@ struct State {
 
 struct Member {
     handle: Handle,
+    is_grouped: bool,
+    /// The transaction that waits for `turns` to fall below `cap`.
+    next: Option<Waker>,
     cap: usize,
-    /// Its turns that have started, including those that wait for a slot.
+    /// Its turns that have started, including those that wait for a slot. A shared transaction counts as one.
     turns: usize,
     last_turn: Instant,
 }
@@ -123,7 +151,7 @@ impl State {
         let is_alone = self.members.len() == 1;
         let (mut capped, mut demands) = (Vec::new(), Vec::new());
         for member in self.members.values_mut() {
-            let wanted = member.handle.uncapped_concurrency();
+            let wanted = member.wanted(capacity);
             if is_alone || wanted > capacity {
                 member.set_cap(usize::MAX);
                 continue;
@@ -141,7 +169,22 @@ impl State {
 impl Member {
     fn set_cap(&mut self, cap: usize) {
         if std::mem::replace(&mut self.cap, cap) != cap {
-            self.handle.cap_concurrency(cap);
+            if self.is_grouped {
+                self.wake();
+            } else {
+                self.handle.cap_concurrency(cap);
+            }
+        }
+    }
+
+    /// How many connections it could use.
+    fn wanted(&self, capacity: usize) -> usize {
+        self.handle.uncapped_concurrency().min(if self.is_grouped { capacity } else { usize::MAX })
+    }
+
+    fn wake(&mut self) {
+        if let Some(next) = self.next.take() {
+            next.wake();
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::errors::{self, Damage};
 use crate::session::{self, STATEMENT_TIMEOUT, within};
 
 /// How long a cancelled turn's `ROLLBACK` may wait for its statement, before the transaction is terminated.
-const CANCEL_GRACE: Duration = Duration::from_millis(100);
+pub(super) const CANCEL_GRACE: Duration = Duration::from_millis(100);
 
 /// Dropping it rolls back in a task.
 pub(super) struct TurnTransaction<DB: Database>(Option<Open<DB>>);

@@ -6,6 +6,7 @@ mod connections;
 mod faults;
 mod fencing;
 pub(crate) mod fixtures;
+mod group_commit;
 mod leases;
 mod maintenance;
 mod replays;
