@@ -5,20 +5,27 @@ import subprocess
 import sys
 from pathlib import Path
 
-from .cases import BASELINE, PARALLEL_CONSUMER, Case, KafkaCase, LocalCase, PostgresCase
+from .cases import (
+    BASELINE,
+    BENCHMARKS,
+    POSTGRES_BENCH,
+    SHARING_BENCH,
+    SQL_BENCH,
+    Case,
+    KafkaCase,
+    LocalCase,
+    PostgresCase,
+)
 from .paths import BENCHES, KAFKA, ROOT, TARGET
 from .results import BenchmarkError
 
-BENCHMARKS = "procession-benches"
 BASELINE_BENCHMARKS = f"{BENCHMARKS}-{BASELINE}"
 BASELINE_SOURCE = TARGET / BASELINE
-POSTGRES_BENCH = "postgres-bench"
 
 # The workspace and the binary of each program. Two of them share one build of librdkafka.
 PROGRAMS = {
-    BENCHMARKS: (BENCHES, BENCHMARKS),
+    **{name: (BENCHES, name) for name in (BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH)},
     BASELINE_BENCHMARKS: (BASELINE_SOURCE / "benches", BENCHMARKS),
-    POSTGRES_BENCH: (BENCHES, POSTGRES_BENCH),
     "pcbench": (KAFKA / "procession", "pcbench"),
     "kafka-arm": (KAFKA / "procession", "kafka-arm"),
     "prosody-arm": (KAFKA / "prosody", "prosody-arm"),
@@ -30,10 +37,10 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
     kafka = [case for case in cases if isinstance(case, KafkaCase)]
     variants = [variant for case in cases if isinstance(case, LocalCase) for variant in case.variants]
     arms = {arm for case in kafka for arm in case.peers if peers}
-    needed = {BASELINE_BENCHMARKS if variant.baseline else BENCHMARKS for variant in variants}
+    needed = {case.program for case in cases if isinstance(case, LocalCase | PostgresCase)}
+    needed |= {BASELINE_BENCHMARKS for variant in variants if variant.baseline}
     needed |= {"pcbench", "kafka-arm"} if kafka else set()
     needed |= {"prosody-arm"} if "prosody" in arms else set()
-    needed |= {POSTGRES_BENCH} if any(isinstance(case, PostgresCase) for case in cases) else set()
     tools = ["java", "mvn", "time"] if kafka else []
     tools += ["protoc"] if "prosody-arm" in needed and not prebuilt else []
     if missing := [tool for tool in tools if not shutil.which(tool)]:
@@ -45,7 +52,7 @@ def prepare(cases: list[Case], peers: bool, prebuilt: Path | None) -> Path:
             build(name, folder)
         elif not (folder / name).is_file():
             raise BenchmarkError(f"{folder} has no {name}; add it, or leave out --bin-dir to build it")
-    if PARALLEL_CONSUMER in arms:
+    if any(arm.startswith("pc-") for arm in arms):
         maven = ["mvn", "-q", "-B", "compile", "dependency:copy-dependencies"]
         maven += ["-DoutputDirectory=libs", "-DincludeScope=runtime"]
         subprocess.run(maven, cwd=KAFKA / "java", stdout=sys.stderr, check=True)
@@ -58,7 +65,7 @@ def build(name: str, folder: Path) -> None:
         unpack_baseline()
     # Selecting both packages gives their dependencies the same features.
     packages = ["-p", "kafka-arm", "-p", "pcbench"] if workspace == KAFKA / "procession" else []
-    packages += ["-p", name] if name == POSTGRES_BENCH else []
+    packages += ["-p", name] if workspace == BENCHES else []
     cargo = ["cargo", "build", "--release", *packages, "--bin", binary, "--target-dir", "target"]
     subprocess.run(cargo, cwd=workspace, check=True)
     folder.mkdir(parents=True, exist_ok=True)

@@ -6,6 +6,8 @@ from fnmatch import fnmatchcase
 # The commit that some targets are relative to.
 BASELINE = "9b11103"
 
+BENCHMARKS, POSTGRES_BENCH, SQL_BENCH, SHARING_BENCH = "procession-benches", "postgres-bench", "sql-bench", "sharing-bench"
+
 # The heading of each figure, by its key in the benchmarks' output.
 HEADINGS = {
     "records_per_s": "Records/s",
@@ -40,6 +42,13 @@ HEADINGS = {
         for part, title in (("segments", "Segments"), ("staging", "Staging"), ("other", "Other tables"))
         for when in ("early", "late")
     },
+    "client_cpu_us": "Client CPU µs per record",
+    "server_cpu_us": "Server CPU µs per record",
+    "timers": "Timers",
+    "set_per_s": "Set/s",
+    "cancel_per_s": "Cancelled/s",
+    "delay_p50_ms": "Delay p50, ms",
+    "delay_p99_ms": "Delay p99, ms",
 }
 
 
@@ -59,7 +68,7 @@ class Case:
 
 @dataclass(frozen=True)
 class Variant:
-    """One call of procession-benches in each run."""
+    """One call of the program in each run."""
 
     # Appended to the names of its contenders.
     suffix: str = ""
@@ -69,12 +78,13 @@ class Variant:
 
 @dataclass(frozen=True)
 class LocalCase(Case):
-    """A command of procession-benches. `smoke` replaces `size` in a smoke test."""
+    """A command of `program`. `smoke` replaces `size` in a smoke test."""
 
     command: str
     size: str
     smoke: str
     variants: tuple[Variant, ...] = (Variant(),)
+    program: str = BENCHMARKS
 
 
 @dataclass(frozen=True)
@@ -89,11 +99,13 @@ class KafkaCase(Case):
 
 @dataclass(frozen=True)
 class PostgresCase(Case):
-    """A command of postgres-bench. A contender is a name, and may have settings after a colon."""
+    """A command of `program`. A contender is a name, and may have settings after a colon."""
 
     command: str
+    # For sql-bench, a factor for the number of records.
     seconds: float
     contenders: tuple[str, ...]
+    program: str = POSTGRES_BENCH
 
 
 RATE = ("records_per_s",)
@@ -172,10 +184,16 @@ LOCAL = [
         "memory --contenders chains,waiting,parked", "--groups 1000000", "--groups 5000",
     ),
     LocalCase("idle", "An idle log and consumer", "idle", ("wakeups_per_s",), "idle", "--seconds 2", "--seconds 1"),
+    LocalCase("sharing-send", "Sends", "sharing", RATE, "throughput", "1000000", "2000", program=SHARING_BENCH),
+    LocalCase(
+        "sharing-takeover", "The primary is killed", "sharing", ("takeover_ms",),
+        "takeover", "370000", "2000", program=SHARING_BENCH,
+    ),
 ]
 
 OURS, SLOTS, BARE = "procession", "procession-slots", "rust-drain"
 PARALLEL_CONSUMER, LANES = "pc-key-async", "rust-lanes"
+EXACTLY_ONCE, TRANSACTIONAL = "procession-exactly-once", "pc-key-transactional"
 PEERS = ("prosody", "prosody-tuned", PARALLEL_CONSUMER)
 COST = ("cpu_s", "rss_mb")
 IDEAL = ("ratio_to_ideal", "ratio_to_measured_ideal")
@@ -213,6 +231,10 @@ KAFKA = [
     KafkaCase(
         "kafka-zipf", "1 ms, Zipf 0.99", "kafka-work", (*IDEAL, *COST),
         "WZ", (OURS,), (PARALLEL_CONSUMER, LANES),
+    ),
+    KafkaCase(
+        "kafka-exactly-once", "1 ms and one output, exactly once", "kafka-exactly-once", (*RATE, *COST),
+        "WOUT", (OURS, EXACTLY_ONCE), (TRANSACTIONAL,),
     ),
     KafkaCase(
         "kafka-crash", "A crash behind a stuck record", "kafka-crash", ("redelivered",),
@@ -260,4 +282,18 @@ POSTGRES = [
     ),
 ]
 
-CASES: list[Case] = [*LOCAL, *POSTGRES, *KAFKA]
+SQL_COST = (*RATE, "client_cpu_us", "server_cpu_us")
+TIMERS = ("timers", "set_per_s", "cancel_per_s", *RATE, "delay_p50_ms", "delay_p99_ms", "rss_mb")
+
+SQL = [
+    PostgresCase(f"sql-{command}", title, table, keys, command, 1, (), SQL_BENCH)
+    for command, title, table, keys in (
+        ("inbox", "Inbox", "sql", SQL_COST),
+        ("enqueue", "`enqueue`", "sql", SQL_COST),
+        ("relay", "Relay, 100,000 rows", "sql", SQL_COST),
+        ("backlog", "Relay, harder backlogs", "sql", SQL_COST),
+        ("timers", "Timers", "sql-timers", TIMERS),
+    )
+]
+
+CASES: list[Case] = [*LOCAL, *POSTGRES, *SQL, *KAFKA]

@@ -1,4 +1,4 @@
-"""Runs a case through procession-benches, postgres-bench or kafka/measure.py, and collects its samples."""
+"""Runs a case through its program or kafka/measure.py, and collects its samples."""
 
 import csv
 import os
@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Self
 
 from . import queues
-from .build import BASELINE_BENCHMARKS, BENCHMARKS, POSTGRES_BENCH
-from .cases import Case, KafkaCase, LocalCase, PostgresCase, Variant
+from .build import BASELINE_BENCHMARKS
+from .cases import BENCHMARKS, Case, KafkaCase, LocalCase, PostgresCase, Variant
 from .machine import Watch
 from .paths import KAFKA, ROOT, TARGET
 from .results import BenchmarkError, Origin, Sample
@@ -84,7 +84,7 @@ def measure_locally(case: LocalCase, settings: Settings, origin: Origin) -> list
     """Asks for one run at a time, to get each run's figures and to alternate between binaries."""
     arguments = f"{case.command} {case.smoke if settings.smoke else case.size}".split()
     # A prebuilt binary would otherwise write to the folder that it was built in.
-    arguments += [] if arguments[0] == "executor" else ["--dir", str(TARGET / "bench-data")]
+    arguments += [] if arguments[0] == "executor" or case.program != BENCHMARKS else ["--dir", str(TARGET / "bench-data")]
     samples = []
     for run in range(1, settings.runs + 1):
         # The whole run is repeated, because ratios are taken between its variants.
@@ -102,7 +102,7 @@ def call(
     case: LocalCase, variant: Variant, settings: Settings, arguments: list[str]
 ) -> list[tuple[str, dict[str, float]]]:
     """The name and the figures of each contender."""
-    program = settings.programs / (BASELINE_BENCHMARKS if variant.baseline else BENCHMARKS)
+    program = settings.programs / (BASELINE_BENCHMARKS if variant.baseline else case.program)
     output = subprocess.check_output([str(program), *arguments, *variant.arguments.split()], text=True)
     lines = [line for line in map(fields, output.splitlines()) if figures(case, line)]
     if not lines:
@@ -118,9 +118,9 @@ def measure_on_postgres(case: PostgresCase, settings: Settings, origin: Origin) 
         seconds = 0.2
         contenders = [re.sub(r"(blocked|steady_s)=\d+", r"\1=2", contender) for contender in contenders]
     folder, samples = queues.install(contenders), []
-    # The runs of `snapshot` share their preparation, so they take one call.
-    calls, runs = (1, settings.runs) if case.command == "snapshot" else (settings.runs, 1)
-    command = [str(settings.programs / POSTGRES_BENCH), case.command, str(runs), str(seconds), *contenders]
+    # The runs of `snapshot` and `timers` share their preparation, so they take one call.
+    calls, runs = (1, settings.runs) if case.command in ("snapshot", "timers") else (settings.runs, 1)
+    command = [str(settings.programs / case.program), case.command, str(runs), str(seconds), *contenders]
     with postgres() as (url, pid):
         environment = {**os.environ, "PROCESSION_POSTGRES": url}
         for earlier in range(calls):

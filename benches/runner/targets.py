@@ -2,7 +2,18 @@
 
 from dataclasses import dataclass
 
-from .cases import AT_BASELINE, BARE, BASELINE, BATCHED, CONCURRENCIES, HEADINGS, OURS, SLOTS
+from .cases import (
+    AT_BASELINE,
+    BARE,
+    BASELINE,
+    BATCHED,
+    CONCURRENCIES,
+    EXACTLY_ONCE,
+    HEADINGS,
+    OURS,
+    SLOTS,
+    TRANSACTIONAL,
+)
 from .results import Sample, Spread
 
 # A contender and the key of one of its figures.
@@ -46,6 +57,7 @@ def cost(path: str, unit: str, goal: float, case: str, key: str, ours: str, othe
 
 
 LOOP = "a bare rdkafka loop"
+FEW, MANY = "few-pending", "many-pending"
 OPENED = [f"{size} GB, clean, {cache}" for size in ("0.1", "1", "4") for cache in ("warm", "cold")]
 
 TARGETS = [
@@ -117,4 +129,12 @@ TARGETS = [
             ("a lease of 10 s", 11_000, "takeover", OURS, "takeover_ms"),
         )
     ),
+    rate("A shared handle in the primary", 0.9, "sharing-send", "primary", "unshared"),
+    rate("Kafka, exactly once", 0.9, "kafka-exactly-once", EXACTLY_ONCE, OURS, "no outputs"),
+    rate("Kafka, exactly once", 5, "kafka-exactly-once", EXACTLY_ONCE, TRANSACTIONAL),
+    rate("Inbox, group commit", 2, "sql-inbox", "group-commit", "bare", "the transaction without it"),
+    cost("Many pending timers", "Time to set one, relative to few", 1.1, "sql-timers", "set_per_s", FEW, MANY),
+    cost("Many pending timers", "Peak RSS, relative to few", 1.1, "sql-timers", "rss_mb", MANY, FEW),
+    Target("Many pending timers", "Lateness p99, ms", 250, "sql-timers", (MANY, "delay_p99_ms"), is_upper_limit=True),
+    Target("Timers due at once", "Records/s", 20_000, "sql-timers", ("due-at-once", "records_per_s")),
 ]

@@ -1,7 +1,7 @@
 //! Measures a shared file log: sends through the socket beside sends in one process, and takeovers after SIGKILL.
 //!
 //! ```sh
-//! cargo run --release --manifest-path benches/Cargo.toml -p sharing-bench -- [throughput] [takeover]
+//! cargo run --release --manifest-path benches/Cargo.toml -p sharing-bench -- throughput|takeover RECORDS
 //! ```
 //!
 //! The logs are in the temporary folder; set `TMPDIR` to measure another disk.
@@ -12,79 +12,50 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::executor::block_on;
 use procession_core::{Log, Position, Producer, Record};
 use procession_file::FileLog;
 
-const PARTS: [&str; 2] = ["throughput", "takeover"];
 const IN_FLIGHT: usize = 1024;
-const ROUNDS: usize = 5;
-const RECORDS: usize = 500_000;
-/// Recovery reads the last segment, so the kills come while it is almost empty, half full and almost full.
-const RECORDS_BEFORE_KILL: [usize; 3] = [5_000, 190_000, 370_000];
 
 fn main() -> Result<()> {
-    let parts: Vec<_> = std::env::args().skip(1).collect();
-    if let [mode, path] = &parts[..]
-        && mode == "--serve"
-    {
-        return serve(Path::new(path));
+    let args: Vec<_> = std::env::args().skip(1).collect();
+    match Vec::from_iter(args.iter().map(String::as_str))[..] {
+        ["--serve", path] => serve(Path::new(path)),
+        ["throughput", records] => throughput(records.parse()?),
+        ["takeover", records] => takeover(records.parse()?),
+        _ => bail!("usage: sharing-bench throughput|takeover RECORDS"),
     }
-    ensure!(parts.iter().all(|part| PARTS.contains(&&**part)), "usage: sharing-bench {PARTS:?}");
-    let wanted = |part| parts.is_empty() || parts.iter().any(|it| it == part);
-    println!(
-        "load average: {}",
-        std::fs::read_to_string("/proc/loadavg").unwrap_or_default().trim()
-    );
-    if wanted("throughput") {
-        throughput()?;
-    }
-    if wanted("takeover") {
-        takeover()?;
+}
+
+fn throughput(records: usize) -> Result<()> {
+    for name in ["unshared", "primary", "client"] {
+        let folder = tempfile::tempdir()?;
+        let path = folder.path().join("log");
+        let _primary = (name == "client").then(|| Primary::start(&path)).transpose()?;
+        let options = FileLog::open(&path);
+        let log = if name == "unshared" {
+            options.open_blocking()
+        } else {
+            options.shared().open_blocking()
+        }?;
+        send(&log.producer(), IN_FLIGHT, |_| Ok(()))?;
+        let started = Instant::now();
+        send(&log.producer(), records, |_| Ok(()))?;
+        let rate = records as f64 / started.elapsed().as_secs_f64();
+        println!("contender={name} records_per_s={rate:.0}");
     }
     Ok(())
 }
 
-/// The three cases are interleaved, so that a change of the machine's speed affects all of them.
-fn throughput() -> Result<()> {
-    let names = ["not shared", "shared, in the primary", "shared, in a client"];
-    let mut rates = names.map(|_| Vec::new());
-    for _ in 0..ROUNDS {
-        for (case, rates) in rates.iter_mut().enumerate() {
-            let folder = tempfile::tempdir()?;
-            let path = folder.path().join("log");
-            let _primary = (case == 2).then(|| Primary::start(&path)).transpose()?;
-            let options = FileLog::open(&path);
-            let log =
-                if case == 0 { options.open_blocking() } else { options.shared().open_blocking() }?;
-            send(&log.producer(), IN_FLIGHT, |_| Ok(()))?;
-            let started = Instant::now();
-            send(&log.producer(), RECORDS, |_| Ok(()))?;
-            rates.push(RECORDS as f64 / started.elapsed().as_secs_f64());
-        }
-    }
-    println!(
-        "synced sends of 100 bytes, {IN_FLIGHT} in flight; records/s, median (lowest to highest) of {ROUNDS}"
-    );
-    let rates = rates.map(spread);
-    for (name, [lowest, median, highest]) in names.iter().zip(rates) {
+/// Recovery reads the last segment, which 370,000 records almost fill.
+fn takeover(records: usize) -> Result<()> {
+    for before in [100, 2, 1].map(|part| records.div_ceil(part)) {
         println!(
-            "  {name:<24}{median:>9.0} ({lowest:.0} to {highest:.0}), {:.0} %",
-            median / rates[0][1] * 100.0
+            "contender=after-{before}-records takeover_ms={}",
+            kill_after(before)?.as_millis()
         );
-    }
-    Ok(())
-}
-
-fn takeover() -> Result<()> {
-    println!(
-        "from SIGKILL until a later send has its receipt; ms, median (lowest to highest) of {ROUNDS}"
-    );
-    for before in RECORDS_BEFORE_KILL {
-        let times = (0..ROUNDS).map(|_| Ok(kill_after(before)?.as_secs_f64() * 1e3));
-        let [lowest, median, highest] = spread(times.collect::<Result<_>>()?);
-        println!("  after {before:>7} records{median:>9.0} ({lowest:.0} to {highest:.0})");
     }
     Ok(())
 }
@@ -128,11 +99,6 @@ fn send(
         }
         Ok(())
     })
-}
-
-fn spread(mut values: Vec<f64>) -> [f64; 3] {
-    values.sort_by(f64::total_cmp);
-    [0, values.len() / 2, values.len() - 1].map(|index| values[index])
 }
 
 /// Keeps the log open until its standard input ends.

@@ -6,43 +6,37 @@ use procession_file::FileLog;
 use procession_sql::Outbox;
 use sqlx::PgPool;
 
-use crate::report::{Rate, rate, row};
+use crate::report::{Rate, rate};
 
-const ROWS: i64 = 100_000;
 const KEYS: i64 = 10_000;
 
-pub(crate) async fn run(pool: &PgPool) -> Result<()> {
-    let (mut many_keys, mut one_key) = (Vec::new(), Vec::new());
-    for _ in 0..3 {
-        let relayed = ours(pool, ROWS, KEYS).await?;
-        let bare = bare(pool, ROWS).await?;
-        many_keys.push((relayed, bare));
-        one_key.push((ours(pool, ROWS, 1).await?, bare));
-    }
-    row("Relay, 100,000 rows", &many_keys);
-    row("Relay, 100,000 rows of one key", &one_key);
+pub(crate) async fn run(pool: &PgPool, run: i64, rows: i64) -> Result<()> {
+    ours(pool, rows, KEYS).await?.print(run, "relay");
+    bare(pool, rows).await?.print(run, "bare");
+    ours(pool, rows, 1).await?.print(run, "relay-one-key");
+    Ok(())
+}
 
+pub(crate) async fn backlog(pool: &PgPool, run: i64, rows: i64) -> Result<()> {
     // The first drain moves the held key's backlog aside, once.
     let outbox = empty_outbox(pool).await?;
     let mut tx = pool.begin().await?;
     outbox.enqueue(&mut tx, Record::new("held-1", vec![0; 2000])).await?;
     tx.commit().await?;
-    fill(pool, "held-", 2 * ROWS, 1).await?;
-    let moved = rate(2 * ROWS, drain(pool, 0)).await?;
-    fill(pool, "key-", ROWS, KEYS).await?;
-    let (behind, baseline) = (rate(ROWS, drain(pool, ROWS)).await?, bare(pool, ROWS).await?);
-    row("Relay, setting aside 200,000 rows of a held key", &[(moved, baseline)]);
-    row("Relay, 100,000 rows behind those", &[(behind, baseline)]);
+    fill(pool, "held-", 2 * rows, 1).await?;
+    rate(2 * rows, drain(pool, 0)).await?.print(run, "setting-aside");
+    fill(pool, "key-", rows, KEYS).await?;
+    rate(rows, drain(pool, rows)).await?.print(run, "relay-behind-held-key");
 
     // A transaction with an id keeps the deleted rows from being cleaned up.
     let mut open = pool.begin().await?;
     sqlx::query("SELECT txid_current()").execute(&mut *open).await?;
-    let beside_open = (ours(pool, ROWS, KEYS).await?, bare(pool, ROWS).await?);
+    ours(pool, rows, KEYS).await?.print(run, "relay-open-transaction");
+    bare(pool, rows).await?.print(run, "bare-open-transaction");
     open.rollback().await?;
-    row("Relay, 100,000 rows while a transaction is open", &[beside_open]);
 
-    let million = (ours(pool, 10 * ROWS, KEYS).await?, bare(pool, 10 * ROWS).await?);
-    row("Relay, 1,000,000 rows", &[million]);
+    ours(pool, 10 * rows, KEYS).await?.print(run, "relay-tenfold");
+    bare(pool, 10 * rows).await?.print(run, "bare-tenfold");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Prints the results as a Markdown table.
+//! Measures a rate, and prints it for `benches/run`.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -22,35 +22,13 @@ pub(crate) async fn rate(count: i64, work: impl Future<Output = Result<()>>) -> 
     Ok(Rate { per_second, client_us, server_us })
 }
 
-pub(crate) fn header() {
-    println!(
-        "| Case | Records/s | Baseline | Ratio | Range | Rounds | CPU µs, client + server | Baseline |"
-    );
-    println!("|---|---:|---:|---:|---|---:|---:|---:|");
-}
-
-/// Prints the medians of rounds, each of which has a rate and the rate of its baseline.
-pub(crate) fn row(case: &str, rounds: &[(Rate, Rate)]) {
-    let sorted = |value: fn(&(Rate, Rate)) -> f64| {
-        let mut values: Vec<_> = rounds.iter().map(value).collect();
-        values.sort_by(f64::total_cmp);
-        values
-    };
-    let (middle, count) = (rounds.len() / 2, rounds.len());
-    let median = |value| sorted(value)[middle];
-    let ratios = sorted(|it| it.0.per_second / it.1.per_second);
-    println!(
-        "| {case} | {:.0} | {:.0} | {:.2} | {:.2} to {:.2} | {count} | {:.1} + {:.1} | {:.1} + {:.1} |",
-        median(|it| it.0.per_second),
-        median(|it| it.1.per_second),
-        ratios[middle],
-        ratios[0],
-        ratios[count - 1],
-        median(|it| it.0.client_us),
-        median(|it| it.0.server_us),
-        median(|it| it.1.client_us),
-        median(|it| it.1.server_us),
-    );
+impl Rate {
+    pub(crate) fn print(self, run: i64, contender: &str) {
+        let Self { per_second, client_us, server_us } = self;
+        println!(
+            "run={run} contender={contender} records_per_s={per_second:.0} client_cpu_us={client_us:.1} server_cpu_us={server_us:.1}"
+        );
+    }
 }
 
 /// The CPU time of this process, and of the server processes of its database. It needs Linux and a local server.
@@ -67,10 +45,4 @@ fn cpu_us() -> [f64; 2] {
     };
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten().map(|it| it.path());
     [of(Path::new("/proc/self")), processes.filter(serves).map(|it| of(&it)).sum()]
-}
-
-pub(crate) fn load_average() {
-    if let Ok(load) = std::fs::read_to_string("/proc/loadavg") {
-        println!("\nLoad average: {}\n", load.split(' ').take(3).collect::<Vec<_>>().join(" "));
-    }
 }

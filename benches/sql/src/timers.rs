@@ -17,26 +17,31 @@ use tokio::time::sleep;
 const PAYLOAD: &[u8] = &[b'x'; 100];
 const DAY: Duration = Duration::from_secs(86_400);
 const FEW: i64 = 10_000;
-/// The timers whose setting is timed, from eight connections.
-const SETS: usize = 8000;
-/// The timers whose lateness is measured, and the time between them.
-const SAMPLES: u32 = 4000;
+/// The time between the timers whose lateness is measured.
 const SPACING: Duration = Duration::from_millis(5);
 
-pub(crate) async fn run(pool: &PgPool) -> Result<()> {
-    let many = std::env::var("PROCESSION_BENCH_TIMERS").map_or(Ok(10_000_000), |it| it.parse())?;
-    println!(
-        "\n| Pending timers | Set/s | Cancel/s | Lateness in the handler, p50 / p99 ms | Peak RSS, MiB |"
-    );
-    println!("|---:|---:|---:|---:|---:|");
-    for (from, to) in [(0, FEW), (FEW, many)] {
+/// Each run measures the lateness of `count` timers, and sets and cancels five times as many.
+pub(crate) async fn run(pool: &PgPool, runs: i64, count: u32) -> Result<()> {
+    let many = std::env::var("PROCESSION_BENCH_TIMERS").map_or(Ok(100_000), |it| it.parse())?;
+    ensure!(many > FEW, "PROCESSION_BENCH_TIMERS must be above {FEW}");
+    for (name, from, to) in [("few-pending", 0, FEW), ("many-pending", FEW, many)] {
         fill(pool, from..to, true).await?;
-        let (set, cancel) = (change(pool, to, true).await?, change(pool, to, false).await?);
-        let late = percentiles(lateness(pool, to).await?);
-        println!("| {to} | {set:.0} | {cancel:.0} | {late} | {} |", peak_rss_mib()?);
+        for run in 1..=runs {
+            let set = change(pool, to + run, 5 * count, true).await?;
+            let cancel = change(pool, to + run, 5 * count, false).await?;
+            let (late, rss) =
+                (percentiles(lateness(pool, to + run, count).await?), peak_rss_mib()?);
+            println!(
+                "run={run} contender={name} timers={to} set_per_s={set:.0} cancel_per_s={cancel:.0} {late} rss_mb={rss}"
+            );
+        }
     }
-    fill(pool, many..many + many / 10, false).await?;
-    burst(pool, many / 10).await
+    let due = many / 10;
+    for run in 1..=runs {
+        fill(pool, many + (run - 1) * due..many + run * due, false).await?;
+        burst(pool, run, due).await?;
+    }
+    Ok(())
 }
 
 /// Inserts the rows that `set` would, but faster. They are due from tomorrow on, or else all at the same past time.
@@ -66,10 +71,10 @@ async fn fill(pool: &PgPool, numbers: std::ops::Range<i64>, is_pending: bool) ->
 }
 
 /// Sets or cancels one timer per transaction, and returns the rate.
-async fn change(pool: &PgPool, round: i64, sets: bool) -> Result<f64> {
+async fn change(pool: &PgPool, round: i64, count: u32, sets: bool) -> Result<f64> {
     let (timers, started) = (&Outbox::new("timers").timers("timers"), Instant::now());
     let worker = |first| async move {
-        for n in (first..SETS).step_by(8) {
+        for n in (first..count).step_by(8) {
             let (key, mut tx) = (format!("new-{round}-{n}"), pool.begin().await?);
             match sets {
                 true => _ = timers.set(&mut tx, "unpaid", DAY, Record::new(key, PAYLOAD)).await?,
@@ -80,20 +85,21 @@ async fn change(pool: &PgPool, round: i64, sets: bool) -> Result<f64> {
         Ok(())
     };
     try_join_all((0..8).map(worker)).await?;
-    Ok(SETS as f64 / started.elapsed().as_secs_f64())
+    Ok(f64::from(count) / started.elapsed().as_secs_f64())
 }
 
 /// The milliseconds from the due time of each timer to the start of its handler, with default settings.
-async fn lateness(pool: &PgPool, round: i64) -> Result<Vec<f64>> {
+async fn lateness(pool: &PgPool, round: i64, count: u32) -> Result<Vec<f64>> {
     let (dir, outbox) = (tempfile::tempdir()?, Outbox::new("timers"));
     let (log, timers) = (FileLog::open(dir.path().join("log")).await?, outbox.timers("timers"));
-    let (first, mut tx) = (SystemTime::now() + Duration::from_secs(10), pool.begin().await?);
-    for n in 0..SAMPLES {
+    let (first, mut tx) =
+        (SystemTime::now() + Duration::from_millis(500) + SPACING * count / 2, pool.begin().await?);
+    for n in 0..count {
         let record = Record::new(format!("due-{round}-{n}"), PAYLOAD);
         timers.set(&mut tx, "unpaid", first + SPACING * n, record).await?;
     }
     tx.commit().await?;
-    ensure!(SystemTime::now() < first, "setting the timers took over 10 s");
+    ensure!(SystemTime::now() < first, "the first timer was due before all were set");
     let consumer = Inbox::new(pool.clone()).build(log.subscribe("timers")).await?;
     let (handle, (sender, receiver), mut samples) =
         (consumer.handle(), mpsc::channel(), Vec::new());
@@ -104,7 +110,7 @@ async fn lateness(pool: &PgPool, round: i64) -> Result<Vec<f64>> {
     });
     let collected = &mut samples;
     let done = async move {
-        while collected.len() < SAMPLES as usize {
+        while collected.len() < count as usize {
             sleep(Duration::from_millis(100)).await;
             collected.extend(receiver.try_iter());
         }
@@ -115,7 +121,7 @@ async fn lateness(pool: &PgPool, round: i64) -> Result<Vec<f64>> {
 }
 
 /// Publishes the timers that are due, while 50 ordinary records a second are enqueued.
-async fn burst(pool: &PgPool, due: i64) -> Result<()> {
+async fn burst(pool: &PgPool, run: i64, due: i64) -> Result<()> {
     let (dir, outbox) = (tempfile::tempdir()?, Outbox::new("timers"));
     let log = FileLog::open(dir.path().join("log")).await?;
     let (mut sent, started) = (0, Instant::now());
@@ -140,11 +146,10 @@ async fn burst(pool: &PgPool, due: i64) -> Result<()> {
     let relay = outbox.relay(pool.clone(), log.clone()).run_until(stopped.map(drop));
     let (elapsed, _) = try_join(enqueue, relay.err_into()).await?;
     let (rate, rss) = (due as f64 / elapsed.as_secs_f64(), peak_rss_mib()?);
+    let delays = percentiles(ordinary_delays(&log).await?);
     println!(
-        "\n| Due at once | Published/s | Delay of ordinary records, p50 / p99 ms | Peak RSS, MiB |"
+        "run={run} contender=due-at-once timers={due} records_per_s={rate:.0} {delays} rss_mb={rss}"
     );
-    println!("|---:|---:|---:|---:|");
-    println!("| {due} | {rate:.0} | {} | {rss} |", percentiles(ordinary_delays(&log).await?));
     Ok(())
 }
 
@@ -168,8 +173,11 @@ async fn ordinary_delays(log: &FileLog) -> Result<Vec<f64>> {
 
 fn percentiles(mut samples: Vec<f64>) -> String {
     samples.sort_by(f64::total_cmp);
-    let at = |percent| samples.get(samples.len() * percent / 100).copied().unwrap_or(f64::NAN);
-    format!("{:.0} / {:.0}", at(50), at(99))
+    if samples.is_empty() {
+        return String::new();
+    }
+    let at = |percent: usize| samples[samples.len() * percent / 100];
+    format!("delay_p50_ms={:.0} delay_p99_ms={:.0}", at(50), at(99))
 }
 
 fn now_ms() -> f64 {
