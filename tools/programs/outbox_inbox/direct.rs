@@ -27,7 +27,7 @@ pub(crate) async fn run(pool: &PgPool, events: &[Event]) -> Result<Vec<Event>, B
 async fn resume(pool: &PgPool, events: &[Event]) -> Result<Vec<Event>, BoxError> {
     let rows = prepare(pool, events).await?;
     let log = PostgresLog::open(pool, "permits").lease(LEASE).await?;
-    let inbox = Inbox::new(pool.clone());
+    let inbox = Inbox::new(pool.clone()).group_commit(Duration::from_millis(100));
     let subscribe = || log.subscribe("effects").batch(BATCH, Duration::ZERO);
     let consumer = inbox.build(subscribe()).await?;
     let handle = consumer.handle();
