@@ -21,6 +21,7 @@ use crate::requests::maintenance::{Job, MaintenanceQueue, RetentionResult, Work}
 use crate::requests::progress::ProgressRequest;
 use crate::retention::report::Trimmed;
 use crate::segment::file::Segment;
+use crate::segment::folder::Reuse;
 use crate::segment::index::{self, GroupsFile, GroupsList, SparseIndex};
 use crate::segment::lookup::{GroupLast, Lookup};
 use crate::segment::stream::SegmentStream;
@@ -29,6 +30,9 @@ use crate::worker::{Parker, StepOutcome, Worker};
 
 /// How many expired subscription names are kept for the next `trim` report.
 const EXPIRED_MAX: usize = 1000;
+/// Zeroing is skipped only while segments fill this quickly. A slower log gains nothing from it, and
+/// would keep the bytes of removed records for long.
+const BUSY_SEGMENT_MS: u64 = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct MaintenanceWorker {
@@ -159,6 +163,7 @@ impl MaintenanceWorker {
         self.expired.extend(expired);
         let surplus = self.expired.len().saturating_sub(EXPIRED_MAX);
         self.expired.drain(..surplus);
+        let reuse = self.reuse();
         let removed = self.stream.remove(&decision.segments);
         let mut earliest = decision.earliest;
         earliest.resize(self.stream.readable().get() as usize, 0);
@@ -177,7 +182,7 @@ impl MaintenanceWorker {
             // One file that cannot be removed must not keep the others on disk.
             let mut freed = Ok(());
             for segment in &removed {
-                let released = folder.release(&segment.path, segment.size());
+                let released = folder.release(&segment.path, segment.size(), reuse);
                 let released =
                     released.map_err(|e| system("delete a segment or its index", &segment.path, e));
                 freed = freed.and(released);
@@ -195,6 +200,16 @@ impl MaintenanceWorker {
         }
         trimmed.expired = self.expired.iter().cloned().collect();
         Ok(trimmed)
+    }
+
+    fn reuse(&self) -> Reuse {
+        let now = self.clock.wall().as_millis();
+        match &self.stream.segments()[..] {
+            [.., sealed, _] if sealed.header.log_time.abs_diff(now) < BUSY_SEGMENT_MS => {
+                Reuse::Unchanged
+            }
+            _ => Reuse::Zeroed,
+        }
     }
 
     fn reply(&mut self, trimmed: Result<Trimmed, Error>, replies: Vec<Reply<Trimmed>>) {
@@ -261,6 +276,8 @@ impl Worker for MaintenanceWorker {
                 if self.deciding {
                     self.ensure_spare();
                 }
+                // If this fails, the next open does it.
+                let _ = self.stream.folder.wipe_spare();
                 StepOutcome::Stop
             }
             None if self.update.is_some() => {

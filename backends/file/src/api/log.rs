@@ -5,7 +5,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::thread::{self, JoinHandle, ThreadId};
 
 use async_trait::async_trait;
 use futures::channel::oneshot;
@@ -18,6 +18,7 @@ use procession_core::{
 use super::handles::Handles;
 use super::remote::Remote;
 use crate::append::enlist::enlist;
+use crate::append::pending::OnDrop;
 use crate::append::shared_writer::WriterHandle;
 use crate::disk::DiskFile;
 use crate::recovery::report::RecoveryReport;
@@ -127,6 +128,7 @@ pub(super) struct Inner {
     report: RecoveryReport,
     /// Joined on drop. Empty after `close`, and in a stepped log.
     threads: Mutex<Vec<JoinHandle<()>>>,
+    workers: Vec<ThreadId>,
     server: Mutex<Option<(Server, JoinHandle<()>)>>,
     /// Resolves when every worker has dropped its [`WorkerGuard`].
     stopped: future::Shared<oneshot::Receiver<()>>,
@@ -225,13 +227,33 @@ impl FileLog {
         server: Option<(Server, JoinHandle<()>)>,
         stopped: oneshot::Receiver<()>,
     ) -> Self {
+        let workers = threads.iter().map(|worker| worker.thread().id()).collect();
         let (threads, stopped) = (Mutex::new(threads), stopped.shared());
-        let inner = Inner { handles, writer, report, threads, server: Mutex::new(server), stopped };
+        let inner = Inner {
+            handles,
+            writer,
+            report,
+            threads,
+            workers,
+            server: Mutex::new(server),
+            stopped,
+        };
         Self(Backend::Local(Arc::new(inner)))
     }
 }
 
 impl Inner {
+    pub(super) fn append_blocking(&self, batch: Batch, on_drop: OnDrop) -> Appending {
+        self.handles
+            .appender
+            .append_with(batch, on_drop, |parker| self.writer.write_or_wake(parker))
+    }
+
+    /// Whether the caller is one of the workers, which must not wait for the log to close.
+    pub(super) fn is_worker(&self) -> bool {
+        self.workers.contains(&thread::current().id())
+    }
+
     /// Starts the shutdown and returns the threads that have not been joined or detached.
     fn close(&self) -> Vec<JoinHandle<()>> {
         let server = self.server.lock().ignore_poison().take();
@@ -239,7 +261,7 @@ impl Inner {
         self.handles.close();
         let mut threads = std::mem::take(&mut *self.threads.lock().ignore_poison());
         // The socket thread waits for the workers, so a worker must not wait for it.
-        if threads.iter().all(|worker| worker.thread().id() != thread::current().id()) {
+        if !self.is_worker() {
             threads.extend(server.map(|(_, thread)| thread));
         }
         threads
@@ -304,9 +326,7 @@ impl Log for FileLog {
 
     fn append_blocking(&self, batch: Batch) -> Appending {
         match &self.0 {
-            Backend::Local(log) => {
-                log.handles.appender.append_with(batch, |parker| log.writer.write_or_wake(parker))
-            }
+            Backend::Local(log) => log.append_blocking(batch, OnDrop::Discard),
             Backend::Shared(log) => log.append_blocking(batch),
         }
     }

@@ -7,7 +7,7 @@ use procession_core::{
     Appending, Batch, Durability, Error, ErrorKind, OneOrMany, Outcome, Receipts,
 };
 
-use super::pending::{Admitted, Backlog, PendingBatch};
+use super::pending::{Admitted, Backlog, OnDrop, PendingBatch};
 use super::queue::{AppendQueue, PreparedRecord, State, WritePosition};
 use super::refusal::{bad_stamp, follows_failure, lookup_failed, validate};
 use super::resize;
@@ -49,12 +49,17 @@ impl Appender {
 
     /// Queues a batch. Batches are stored in call order.
     pub(crate) fn append(&self, batch: Batch) -> Appending {
-        self.append_with(batch, Parker::unpark)
+        self.append_with(batch, OnDrop::Discard, Parker::unpark)
     }
 
     /// Like [`append`](Self::append), but calls `start_write` outside the append lock if the writer
     /// must be woken. It must wake the writer or do its work.
-    pub(crate) fn append_with(&self, batch: Batch, start_write: impl FnOnce(&Parker)) -> Appending {
+    pub(crate) fn append_with(
+        &self,
+        batch: Batch,
+        on_drop: OnDrop,
+        start_write: impl FnOnce(&Parker),
+    ) -> Appending {
         let level = level_of(&batch, self.durability);
         let wake = || match level {
             // The sender does not wait for the write.
@@ -67,7 +72,7 @@ impl Appender {
             OneOrMany::One(record) if plain => record,
             _ => {
                 let count = batch.records.len() as u32;
-                let batch = self.queue_pending(prepare(&self.stream, batch, level), wake);
+                let batch = self.queue_pending(prepare(&self.stream, batch, level), on_drop, wake);
                 return Appending::waiting(batch, 0, count);
             }
         };
@@ -82,7 +87,7 @@ impl Appender {
             drop(guard);
             let waiting = VecDeque::from([(0, prepared)]);
             let batch = PendingBatch::new(vec![None], waiting, level, None, batch.permit);
-            return Appending::waiting(self.queue_pending(batch, wake), 0, 1);
+            return Appending::waiting(self.queue_pending(batch, on_drop, wake), 0, 1);
         }
         let (write_group, at) = queue.current();
         let write_group = Arc::clone(write_group);
@@ -111,7 +116,7 @@ impl Appender {
         let level = level_of(&batch, self.durability);
         let batch = prepare(&self.stream, batch, level);
         let run = batch.into_run(starts, follows_failure(&self.stream));
-        self.queue_pending(run, || self.parker.unpark())
+        self.queue_pending(run, OnDrop::Discard, || self.parker.unpark())
     }
 
     /// Changes the partition count, and waits until that is durable.
@@ -221,7 +226,12 @@ impl Appender {
         unwritten
     }
 
-    fn queue_pending(&self, batch: PendingBatch, wake: impl FnOnce()) -> Arc<PendingBatch> {
+    fn queue_pending(
+        &self,
+        batch: PendingBatch,
+        on_drop: OnDrop,
+        wake: impl FnOnce(),
+    ) -> Arc<PendingBatch> {
         let batch = Arc::new(batch);
         let mut guard = self.lock();
         let (queue, backlog) = &mut *guard;
@@ -232,7 +242,7 @@ impl Appender {
         }
         let admitted = backlog.is_empty().then(|| self.admit(&batch, queue));
         if admitted.as_ref().is_none_or(|admitted| !admitted.all) {
-            backlog.push(&batch);
+            backlog.push(&batch, on_drop);
         }
         drop(guard);
         if admitted.is_some_and(|admitted| admitted.pushed) {

@@ -3,7 +3,7 @@
 pub(crate) mod appender;
 pub(crate) mod enlist;
 pub(crate) mod layout;
-mod pending;
+pub(crate) mod pending;
 mod placement;
 pub(crate) mod producers;
 pub(crate) mod queue;
@@ -12,5 +12,6 @@ mod resize;
 mod sealed;
 pub(crate) mod shared_writer;
 mod shutdown;
+mod stale_tail;
 pub(crate) mod write_group;
 pub(crate) mod writer;

@@ -16,8 +16,14 @@ use crate::format::batch::{BATCH_HEADER, BatchStamp};
 use crate::format::frame;
 use crate::sync::IgnorePoison;
 
-/// Owned by the caller's future. The backlog holds only a weak reference, so dropping the future
-/// discards the records that are not yet queued.
+/// What happens to the records that are not yet queued when their future is dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnDrop {
+    Discard,
+    Keep,
+}
+
+/// Owned by the caller's future, and under [`OnDrop::Keep`] also by the backlog.
 #[derive(Debug)]
 pub(crate) struct PendingBatch(Mutex<BatchState>);
 
@@ -263,15 +269,16 @@ impl Receipts for PendingBatch {
 
 /// Batches that wait for room in the queue, in call order.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog(VecDeque<Weak<PendingBatch>>);
+pub(crate) struct Backlog(VecDeque<(Weak<PendingBatch>, Option<Arc<PendingBatch>>)>);
 
 impl Backlog {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn push(&mut self, batch: &Arc<PendingBatch>) {
-        self.0.push_back(Arc::downgrade(batch));
+    pub(crate) fn push(&mut self, batch: &Arc<PendingBatch>, on_drop: OnDrop) {
+        let kept = (on_drop == OnDrop::Keep).then(|| Arc::clone(batch));
+        self.0.push_back((Arc::downgrade(batch), kept));
     }
 
     /// Admits batches in order until one does not fit. Wake and drop the results outside the append
@@ -281,7 +288,7 @@ impl Backlog {
         mut admit: impl FnMut(&PendingBatch) -> Admitted,
     ) -> Vec<(Arc<PendingBatch>, Admitted)> {
         let mut results = Vec::new();
-        while let Some(first) = self.0.front() {
+        while let Some((first, _)) = self.0.front() {
             if let Some(batch) = first.upgrade() {
                 let admitted = admit(&batch);
                 let all = admitted.all;
@@ -296,7 +303,10 @@ impl Backlog {
     }
 
     pub(crate) fn refuse(self, error: &Error) {
-        self.0.iter().filter_map(Weak::upgrade).for_each(|batch| batch.refuse(error));
+        self.0
+            .iter()
+            .filter_map(|(batch, _)| batch.upgrade())
+            .for_each(|batch| batch.refuse(error));
     }
 }
 
@@ -315,7 +325,7 @@ mod tests {
             let outcomes = (0..count).map(|_| None).collect();
             let batch =
                 Arc::new(PendingBatch::new(outcomes, waiting, Durability::Buffered, None, None));
-            backlog.push(&batch);
+            backlog.push(&batch, OnDrop::Discard);
             batch
         });
         drop(dropped);

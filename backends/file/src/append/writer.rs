@@ -14,8 +14,9 @@ use super::layout::{self, Layout};
 use super::queue::{State, WritePosition};
 use super::resize;
 use super::sealed::{SealedWrite, SegmentRoll};
+use super::stale_tail::StaleTail;
 use super::write_group::{WriteGroup, WriteOutcome};
-use crate::disk::{DiskFile, write_all, zero_fill};
+use crate::disk::{DiskFile, zero_fill};
 use crate::errors::{is_full, poisoned, system};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, QUIET, StreamPosition};
 use crate::format::codec::Codec;
@@ -46,6 +47,7 @@ pub(crate) struct Writer {
     stream: Arc<SegmentStream>,
     segment: Arc<Segment>,
     file: Arc<dyn DiskFile>,
+    stale: StaleTail,
     /// Where the next batch goes.
     byte: u64,
     /// Everything before is durable.
@@ -100,6 +102,7 @@ impl Writer {
             checkpoint: Checkpoint::of_segments(&stream.folder, stream.log),
             checkpointed: byte,
             routing: stream.info.routing.get(),
+            stale: StaleTail::default(),
             resizing: None,
             with_caller: None,
             #[cfg(feature = "metrics")]
@@ -198,7 +201,7 @@ impl Writer {
                 return self.poison(error, SealedWrite::refuse, Some(sealed));
             }
         }
-        if let Err(e) = write_all(&*self.file, bytes, at) {
+        if let Err(e) = self.stale.write(&*self.file, bytes, at) {
             let wiped = is_full(&e) && self.wipe_failed_write(at, bytes.len()).is_ok();
             if wiped {
                 return self.refuse(sealed, e);
@@ -332,6 +335,7 @@ impl Writer {
             log_time: time,
             previous_end: self.byte,
             base: roll.base.clone(),
+            is_recycled: false,
         };
         let partitions = roll.base.len();
         let table = roll.table.as_ref().map(|table| {
@@ -348,6 +352,7 @@ impl Writer {
         };
         let old = std::mem::replace(&mut self.segment, Arc::clone(&segment));
         self.file = file;
+        self.stale = StaleTail::of(&segment);
         self.marked = None;
         self.byte = segment.end();
         self.synced = StreamPosition { segment: segment.id(), byte: self.byte };
@@ -447,7 +452,7 @@ impl Writer {
     fn mark(&mut self, flags: u16) -> io::Result<()> {
         let mut bytes = [0; BATCH_HEADER];
         BatchHeader { flags, ..self.blank() }.encode(&mut bytes, self.segment.salt, self.byte);
-        match write_all(&*self.file, &bytes, self.byte) {
+        match self.stale.write(&*self.file, &bytes, self.byte) {
             // A mark is optional; the next write overwrites this one.
             Err(e) if is_full(&e) => return Ok(()),
             written => written?,
@@ -491,6 +496,11 @@ impl Writer {
     /// Syncs, and writes the closing mark.
     fn close(&mut self) -> io::Result<()> {
         self.sync()?;
+        // Only zeros after the mark show that no later run has written there. Without them, the next open recovers.
+        match self.stale.wipe(&*self.file) {
+            Err(e) if is_full(&e) => return Ok(()),
+            wiped => wiped?,
+        }
         if self.reserve_mark()? {
             return self.mark(CLOSED);
         }

@@ -153,6 +153,7 @@ fn fuzz_segment_headers() {
     const PARTITIONS: usize = 3;
     const END: usize = 72 + 8 * PARTITIONS;
     let header = SegmentHeader {
+        is_recycled: false,
         log: 7,
         codecs: 0,
         id: 2,

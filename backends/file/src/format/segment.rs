@@ -16,6 +16,9 @@
 //! A resize does not start a segment, so a segment may hold records of partitions that its header
 //! does not list. Those begin at offset 0.
 //!
+//! The last four of those zeros are `RCYC` if the file was reused without being zeroed. That only
+//! affects what is reported as torn, so it needs no checksum, and older builds may ignore it.
+//!
 //! The codecs are those that its batches may be compressed with, one bit each.
 //!
 //! `previous end` says how many bytes of the segment before count. What lies after them is the rest
@@ -27,6 +30,7 @@ const MAGIC: [u8; 8] = *b"PRCNSEGM";
 /// 2 since batches can have stamps and codecs, and there are tables of producers; a segment of
 /// version 1 is read, but nothing is added to it.
 pub(crate) const VERSION: u16 = 2;
+const RECYCLED: [u8; 4] = *b"RCYC";
 const FIXED: usize = 72;
 const BLOCK: usize = 4096;
 
@@ -45,6 +49,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) previous_end: u64,
     /// The next offset of each partition.
     pub(crate) base: Vec<u64>,
+    /// Whether bytes of the file's previous use may follow the batches.
+    pub(crate) is_recycled: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -101,6 +107,9 @@ impl SegmentHeader {
         let end = FIXED + 8 * self.base.len();
         let crc = crc32c::crc32c(&out[..end]);
         put(&mut out, end, &crc.to_le_bytes());
+        if self.is_recycled {
+            put(&mut out, self.start() - RECYCLED.len(), &RECYCLED);
+        }
         out
     }
 
@@ -132,6 +141,9 @@ impl SegmentHeader {
             log_time: u64_at(bytes, 56) as i64,
             previous_end: u64_at(bytes, 64),
             base: (0..partitions).map(|i| u64_at(bytes, FIXED + 8 * i)).collect(),
+            is_recycled: bytes
+                .get(..Self::size(partitions))
+                .is_some_and(|it| it.ends_with(&RECYCLED)),
         })
     }
 }

@@ -322,7 +322,8 @@ impl Follower {
             let Some(header) = BatchHeader::check(rest, segment.salt, at) else {
                 let blank = rest.iter().take(BATCH_HEADER).all(|byte| *byte == 0);
                 // A write in progress, or corruption. A later header tells which.
-                return if blank { Ok(proven) } else { self.proven_behind(segment, &*file, at) };
+                let behind = if blank { 0 } else { self.proven_behind(segment, &*file, at)? };
+                return Ok(proven.max(behind));
             };
             if header.synced.segment == segment.id() && header.synced.byte <= at {
                 proven = proven.max(header.synced.byte);

@@ -1,6 +1,6 @@
 //! Verifies a segment for a backup, and finds the synced end of the newest one.
 
-use super::scan::{for_each, prove, scan, used};
+use super::scan::{for_each, prove, scan, torn_bytes, used};
 use crate::format::batch::{BATCH_HEADER, BatchHeader, CLOSED, StreamPosition};
 use crate::format::meta::Meta;
 use crate::format::segment::SegmentHeader;
@@ -74,6 +74,6 @@ pub(crate) fn check_tail(
     Tail {
         proven: proven as u64,
         records: unproven.map(|batch| u64::from(batch.records)).sum(),
-        torn_bytes: used.saturating_sub(scanned.end) as u64,
+        torn_bytes: torn_bytes(bytes, header, &scanned),
     }
 }

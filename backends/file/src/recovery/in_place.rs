@@ -5,9 +5,10 @@ use std::path::Path;
 use procession_core::Error;
 
 use super::inspect::OPERATION;
-use super::scan::{Scanned, used};
+use super::scan::{Scanned, torn_bytes, used};
 use crate::disk::{DiskFile, write_all};
 use crate::errors::system;
+use crate::format::segment::SegmentHeader;
 use crate::recovery::report::RecoveryReport;
 
 /// Rewrites the unproven tail with the same bytes, zeroes everything after it, and syncs. A crash
@@ -17,6 +18,7 @@ pub(super) fn rewrite_in_place(
     file: &dyn DiskFile,
     path: &Path,
     bytes: &[u8],
+    header: &SegmentHeader,
     scanned: &mut Scanned,
     proven: usize,
     report: &mut RecoveryReport,
@@ -25,10 +27,7 @@ pub(super) fn rewrite_in_place(
         scanned.end = torn.at;
     }
     let (end, used) = (scanned.end, used(bytes));
-    if used > end {
-        report.cut_bytes = (used - end) as u64;
-        report.cut_may_have_been_acknowledged = true;
-    }
+    report.cut(torn_bytes(bytes, header, scanned));
     let tail = scanned.batches.iter().filter(|batch| batch.at >= proven);
     report.rewritten_records = tail.map(|batch| u64::from(batch.records)).sum();
     let zeros = vec![0; used.saturating_sub(end)];

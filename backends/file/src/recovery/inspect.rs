@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use procession_core::{Error, ErrorKind};
 
-use super::scan::{scan, used};
+use super::scan::{scan, torn_bytes};
 use crate::disk::{DiskFile, read_full, read_whole};
 use crate::errors::system;
 use crate::format::batch::BATCH_HEADER;
@@ -111,7 +111,7 @@ impl Inspector<'_> {
         let (path, end) = (self.folder.index(id), scanned.end as u64);
         index::read(&self.folder.disk, &path, self.log, id, end, self.partitions).ok()??;
         // A recovery shortens the old segment only once the new one exists.
-        let untouched = used(&bytes) <= scanned.end;
+        let untouched = torn_bytes(&bytes, &header, &scanned) == 0;
         Some(size == end || (scanned.end > start && untouched && !scanned.closed))
     }
 

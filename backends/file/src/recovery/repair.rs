@@ -10,7 +10,7 @@ use super::inventory::{SealedSegments, list_segments, sealed_segments};
 use super::reindex::{index_contents, write_index};
 use super::report::{Quarantined, RecoveryReport};
 use super::saved::{self, Saved};
-use super::scan::{Scanned, ScannedBatch, for_each, prove, scan, used};
+use super::scan::{Scanned, ScannedBatch, for_each, prove, scan, torn_bytes, used};
 use crate::append::layout;
 use crate::append::producers::Producers;
 use crate::append::write_group::NO_SEQUENCE;
@@ -23,7 +23,7 @@ use crate::format::producers::{self as table, StampedRecord};
 use crate::format::segment::{self, SegmentHeader};
 use crate::format::{Salt, u16_at};
 use crate::segment::file::{Cached, Segment};
-use crate::segment::folder::QUARANTINE;
+use crate::segment::folder::{QUARANTINE, Reuse};
 use crate::segment::groups::Groups;
 use crate::segment::lookup::{GroupHash, Lookup};
 use crate::segment::trims::Trims;
@@ -147,10 +147,7 @@ impl Recovery<'_> {
                 .map_or(scanned.end, |p| p.at);
             self.quarantine_damage(&bytes, &header, &mut scanned, report)?;
         }
-        if used > scanned.end {
-            report.cut_bytes = (used - scanned.end) as u64;
-            report.cut_may_have_been_acknowledged = true;
-        }
+        report.cut(torn_bytes(&bytes, &header, &scanned));
         // A new segment is safer, because it avoids the suspect pages. But it needs space for its
         // name, and for the file if there is no spare.
         let spare = self.files.folder.ensure_spare(0);
@@ -165,7 +162,7 @@ impl Recovery<'_> {
                 return rewritten;
             }
         }
-        rewrite_in_place(&*file, &path, &bytes, &mut scanned, keep, report)?;
+        rewrite_in_place(&*file, &path, &bytes, &header, &mut scanned, keep, report)?;
         self.resume(segments, older, header, file, &bytes, scanned, trimmed)
     }
 
@@ -178,7 +175,7 @@ impl Recovery<'_> {
                 .files
                 .folder
                 .file_size(&path)
-                .and_then(|s| self.files.folder.release(&path, s));
+                .and_then(|s| self.files.folder.release(&path, s, Reuse::Zeroed));
             released.map_err(|e| system(OPERATION, &path, e))?;
         }
         Ok(())
@@ -196,6 +193,7 @@ impl Recovery<'_> {
             log_time: self.now,
             previous_end: 0,
             base: vec![0; self.files.partitions],
+            is_recycled: false,
         };
         let path = self.files.folder.segment(1);
         let (segment, file) = self
@@ -318,6 +316,7 @@ impl Recovery<'_> {
             log_time: tail.first().map_or(scanned.time, |batch| batch.header.log_time),
             previous_end: end,
             base,
+            is_recycled: false,
         };
         let start = SegmentHeader::size(self.files.partitions);
         let synced = StreamPosition { segment: id, byte: end };

@@ -37,6 +37,10 @@ pub struct RecoveryReport {
 }
 
 impl RecoveryReport {
+    pub(super) const fn cut(&mut self, bytes: u64) {
+        (self.cut_bytes, self.cut_may_have_been_acknowledged) = (bytes, bytes > 0);
+    }
+
     /// Logs what was lost or repaired.
     pub(crate) fn log(&self, log: &str) {
         if !self.segments_missing.is_empty() {

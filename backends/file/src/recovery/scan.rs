@@ -160,6 +160,22 @@ pub(super) fn prove(
     if scanned.closed { proven.max(scanned.end) } else { proven }
 }
 
+/// The bytes after the valid ones that an unfinished write has left. In a recycled segment, only
+/// those that a batch header accounts for can be told from the file's previous contents.
+pub(super) fn torn_bytes(bytes: &[u8], segment: &SegmentHeader, scanned: &Scanned) -> u64 {
+    let mut end = used(bytes);
+    if segment.is_recycled && end > scanned.end {
+        let mut at = scanned.batches.last().map_or(scanned.end, |batch| batch.at);
+        end = scanned.end + BATCH_HEADER;
+        while let Some((found, header)) = BatchHeader::search(bytes, segment.salt(), at) {
+            end = end.max((found + BATCH_HEADER).saturating_add(header.body as usize));
+            at = found + 1;
+        }
+        end = used(&bytes[..end.min(bytes.len())]);
+    }
+    end.saturating_sub(scanned.end) as u64
+}
+
 /// Bytes up to the last one that is not zero.
 pub(super) fn used(bytes: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];

@@ -262,6 +262,7 @@ mod tests {
     fn segments(count: u64) -> Vec<Arc<Segment>> {
         let one = |id: u64| {
             let header = SegmentHeader {
+                is_recycled: false,
                 log: 1,
                 codecs: 0,
                 id,

@@ -28,6 +28,14 @@ pub(crate) struct Folder {
     spare: Mutex<()>,
 }
 
+/// How a removed segment becomes the spare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reuse {
+    Zeroed,
+    /// It keeps its header, which marks it as dirty.
+    Unchanged,
+}
+
 impl Folder {
     pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, segment_bytes: u64) -> Self {
         Self { disk, path, segment_bytes, spare: Mutex::new(()) }
@@ -78,13 +86,12 @@ impl Folder {
         self.make_spare(self.sizes().spare(active_bytes, || self.disk.free_bytes(&self.path)))
     }
 
-    /// At open: a spare that an earlier attempt has begun to fill is wiped, in place.
+    /// Zeroes a dirty spare in place. At open this is required: an interrupted attempt to begin a
+    /// segment may have left batches whose salt will be used again.
     pub(crate) fn wipe_spare(&self) -> io::Result<()> {
         let _guard = self.spare.lock().ignore_poison();
         let Some(file) = self.open_spare()? else { return Ok(()) };
-        let mut head = vec![0; HEAD as usize];
-        read_full(&*file, &mut head, 0)?;
-        if head.iter().any(|byte| *byte != 0) {
+        if is_dirty(&*file)? {
             return wipe_dirty(&*file, file.size()?);
         }
         Ok(())
@@ -92,12 +99,16 @@ impl Folder {
 
     /// Recycles a removed segment as the spare if there is none, and deletes it otherwise. The
     /// removal must be durable already; after a crash, the next open finishes the job.
-    pub(crate) fn release(&self, path: &Path, size: u64) -> io::Result<()> {
+    pub(crate) fn release(&self, path: &Path, size: u64, reuse: Reuse) -> io::Result<()> {
         let _guard = self.spare.lock().ignore_poison();
         if size < self.segment_bytes || self.spare_size()? >= Some(self.segment_bytes) {
             return self.unlink(path);
         }
         match self.disk.rename(path, &self.at(UNFINISHED)) {
+            Ok(()) if reuse == Reuse::Unchanged => {
+                self.unlink(&self.at(SPARE))?;
+                self.finish_spare()
+            }
             Ok(()) => self.make_spare(self.segment_bytes),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(e) => Err(e),
@@ -140,8 +151,7 @@ impl Folder {
         let file = self.disk.open(&unfinished, true)?;
         let size = file.size()?;
         let made = if size >= self.segment_bytes {
-            // A recycled segment must be zeroed. Stale frames would fail their checksums, but
-            // recovery detects torn writes by non-zero bytes.
+            // A removed segment, which keeps its blocks.
             wipe(&*file, 0, size)
         } else {
             file.set_size(0).and_then(|()| zero_fill(&*file, 0..bytes))
@@ -151,7 +161,11 @@ impl Folder {
             let _ = self.disk.unlink(&unfinished);
             return Err(e);
         }
-        self.disk.rename(&unfinished, &self.at(SPARE))?;
+        self.finish_spare()
+    }
+
+    fn finish_spare(&self) -> io::Result<()> {
+        self.disk.rename(&self.at(UNFINISHED), &self.at(SPARE))?;
         self.disk.sync_dir(&self.path)
     }
 
@@ -159,16 +173,21 @@ impl Folder {
     /// and durable on return.
     pub(crate) fn begin(
         &self,
-        header: SegmentHeader,
+        mut header: SegmentHeader,
         batches: &[u8],
         partitions: usize,
         bytes_min: u64,
     ) -> io::Result<(Arc<Segment>, Arc<dyn DiskFile>)> {
         let _guard = self.spare.lock().ignore_poison();
-        let encoded = header.encode();
-        let needed = (encoded.len() + batches.len() + BATCH_HEADER) as u64;
+        let end = (header.start() + batches.len()) as u64;
+        let needed = end + BATCH_HEADER as u64;
         self.make_spare(self.sizes().fitting(needed.max(bytes_min)))?;
         let file = self.disk.open(&self.at(SPARE), false)?;
+        header.is_recycled = is_dirty(&*file)?;
+        if header.is_recycled {
+            write_all(&*file, &[0; BATCH_HEADER], end)?;
+        }
+        let encoded = header.encode();
         write_all(&*file, &encoded, 0)?;
         // The header must be durable before anything after it: it marks the spare as dirty.
         file.sync()?;
@@ -180,13 +199,13 @@ impl Folder {
         if let Err(e) = self.disk.rename(&self.at(SPARE), &path) {
             // If there is no space for the name, the file is still the spare. After any other error
             // the segment may exist.
-            let used = (encoded.len() + batches.len()) as u64;
+            let used = if header.is_recycled { file.size()? } else { end };
             let undone = is_full(&e) && wipe_dirty(&*file, used).is_ok();
             return Err(if undone { e } else { io::Error::other(e) });
         }
         // The segment may now exist, so even a full disk must poison the log.
         self.disk.sync_dir(&self.path).map_err(io::Error::other)?;
-        let (end, size) = ((encoded.len() + batches.len()) as u64, file.size()?);
+        let size = file.size()?;
         let (sparse_index, open) = (Some(SparseIndex::new(partitions)), Some(Arc::clone(&file)));
         let cached = Cached { sparse_index, file: open, indexed: false };
         Ok((Arc::new(Segment::new(header, path, end, size, cached)), file))
@@ -274,6 +293,12 @@ pub(crate) fn is_system_entry(name: &str) -> bool {
 
 /// The prefix of a spare that shows whether it is clean: a segment header would start there.
 const HEAD: u64 = 4096;
+
+fn is_dirty(spare: &dyn DiskFile) -> io::Result<bool> {
+    let mut head = [0; HEAD as usize];
+    read_full(spare, &mut head, 0)?;
+    Ok(head.iter().any(|byte| *byte != 0))
+}
 
 /// Zeroes a used spare. The header goes last, because it marks the rest as dirty.
 fn wipe_dirty(file: &dyn DiskFile, to: u64) -> io::Result<()> {

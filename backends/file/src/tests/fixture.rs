@@ -121,7 +121,8 @@ fn opens_what_retention_left_in_version_2_of_the_progress_files() {
         let entry = entry.unwrap();
         fs::copy(entry.path(), folder.path().join(entry.file_name())).unwrap();
     }
-    let log = trimming(folder.path());
+    // Opening seals its last segment, which retention could remove before it is read.
+    let log = open(folder.path());
     assert!(log.recovery().clean && log.recovery().segments_missing.is_empty());
     let low = earliest(&log, 0);
     assert!(low > 0 && low == earliest(&fresh, 0));

@@ -31,6 +31,7 @@ mod retained;
 mod retention;
 mod shutdown;
 mod space;
+mod stale_tail;
 mod stepped;
 mod stepping;
 mod subscriptions;

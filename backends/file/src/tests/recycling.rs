@@ -37,7 +37,9 @@ fn a_removed_segment_becomes_the_spare_where_there_is_none() {
     block_on(log.close()).unwrap();
     disk.unlink(&Path::new(FOLDER).join(SPARE)).unwrap();
     disk.space_left(Some(0));
-    let log = keeping(&disk, 0).open_blocking().unwrap();
+    // Long after the records were written, so the log does not count as busy.
+    let later = Arc::new(TestClock { wall: (1 << 50).into(), ..TestClock::default() });
+    let log = keeping(&disk, 0).clock(later).open_blocking().unwrap();
     trim(&log);
     let spare = disk.bytes(&Path::new(FOLDER).join(SPARE));
     assert!(spare.len() == 64 << 10 && spare.iter().all(|byte| *byte == 0));
@@ -458,7 +460,6 @@ fn stale_frames_of_a_file_that_is_used_again_never_decode() {
     }
 }
 
-/// Wiping comes first; this is what still stands where a disk kept the old bytes all the same.
 #[test]
 fn a_frame_of_another_segment_or_of_an_earlier_life_of_its_file_is_none() {
     let place = RecordPosition {

@@ -150,7 +150,7 @@ impl Verifier<'_> {
             self.findings.damage(Damage::new(path, at, cause));
         }
         let report = self.findings.report();
-        // Retention deletes a segment, or zeroes it for reuse, even while it is being read.
+        // Retention deletes a segment, or reuses its file, even while it is being read.
         if (report.damage.len(), report.damage_omitted) != before && self.is_removed_now(id) {
             let report = self.findings.report();
             report.damage.truncate(before.0);

@@ -33,7 +33,7 @@ impl OpenOptions {
     ///
     /// The process that gets the lock is the *primary*: it writes the files, with its own options. If it sets no
     /// retention, it applies that of another open handle. Every shared handle
-    /// sends its requests to the primary's socket, and reads records from the files. When the primary closes the log
+    /// sends its requests to the primary's socket, and reads records from the files; only the primary appends directly. When the primary closes the log
     /// or is killed, another process takes over, and requests in flight are repeated.
     ///
     /// ```
@@ -63,7 +63,7 @@ impl OpenOptions {
     /// Dropping a future does not cancel its append. Closing or dropping the handle waits for the appends in flight.
     ///
     /// # Cost
-    /// Three threads, one more for each consumer, and five more in the primary. A handle that sends counts as one of
+    /// Three threads, one more for each consumer, and five more in the primary. A handle that sends through the socket counts as one of
     /// the log's [producers](FileLog::producer_names) while it is open.
     ///
     /// At most 1,024 records or 2 MiB of a handle are at the primary at a time; further ones wait

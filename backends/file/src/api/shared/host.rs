@@ -1,6 +1,5 @@
 //! What the driver of a shared handle changes: the view, and the log while this process is the primary.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use futures::channel::oneshot;
@@ -8,7 +7,7 @@ use futures::executor::block_on;
 use procession_core::{Error, ErrorKind, Log};
 
 use super::view::View;
-use crate::api::log::FileLog;
+use crate::api::log::{Backend, FileLog, Inner};
 use crate::read::follow::Follower;
 use crate::requests::read::ReadClient;
 use crate::retention::policy::RetentionRules;
@@ -34,7 +33,8 @@ pub(crate) trait Opener: Send + Sync {
 pub(super) struct Host {
     opener: Box<dyn Opener>,
     primary: Mutex<Option<FileLog>>,
-    has_taken_over: AtomicBool,
+    /// The same log, without a lock and also after it has closed.
+    local: OnceLock<Arc<Inner>>,
     /// Set by the first connection.
     view: OnceLock<RwLock<Arc<View>>>,
     closed: Mutex<Option<oneshot::Sender<Result<(), Error>>>>,
@@ -46,12 +46,13 @@ impl Host {
         opener: Box<dyn Opener>,
         closed: oneshot::Sender<Result<(), Error>>,
     ) -> Arc<Self> {
-        let (primary, has_taken_over, view) = Default::default();
-        Arc::new(Self { opener, primary, has_taken_over, view, closed: Mutex::new(Some(closed)) })
+        let (primary, local, view) = Default::default();
+        Arc::new(Self { opener, primary, local, view, closed: Mutex::new(Some(closed)) })
     }
 
-    pub(super) fn has_taken_over(&self) -> bool {
-        self.has_taken_over.load(Ordering::SeqCst)
+    /// Set from the takeover on.
+    pub(super) fn local(&self) -> Option<&Inner> {
+        self.local.get().map(|log| &**log)
     }
 
     pub(super) fn primary(&self) -> Option<FileLog> {
@@ -71,8 +72,10 @@ impl Hooks for Host {
             if previous.is_some() {
                 tracing::info!(log = log.info().name, "this process is now the primary");
             }
-            *self.primary.lock().ignore_poison() = Some(log);
-            self.has_taken_over.store(true, Ordering::SeqCst);
+            *self.primary.lock().ignore_poison() = Some(log.clone());
+            if let Backend::Local(local) = log.backend() {
+                self.local.get_or_init(|| Arc::clone(local));
+            }
         }
         Ok(())
     }

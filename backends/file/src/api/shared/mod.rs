@@ -15,17 +15,19 @@ use async_trait::async_trait;
 use futures::channel::oneshot;
 use futures::future::{self, FutureExt};
 use procession_core::{
-    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Enlisted, Error, ErrorKind, Growth,
-    Log, LogInfo, LogUuid, Membership, Offset, OffsetStore, Partition, Position, Resize, Version,
-    Want,
+    Appending, Barrier, Batch, Budget, Chunk, CleanupPolicy, Durability, Enlisted, Error,
+    ErrorKind, Growth, Log, LogInfo, LogUuid, Membership, Offset, OffsetStore, Partition, Position,
+    Resize, Version, Want,
 };
 
 use self::host::Host;
 pub(super) use self::host::Opener;
 use self::view::View;
 use super::handles::Handles;
+use super::log::Inner;
 use super::remote::Remote;
 use crate::append::enlist::check_name;
+use crate::append::pending::OnDrop;
 use crate::recovery::report::RecoveryReport;
 use crate::requests::progress::ProgressRequest;
 use crate::requests::read::{Page, PageRequest, ReadClient, ReadRequest};
@@ -33,7 +35,7 @@ use crate::retention::report::Trimmed;
 use crate::segment::checkpoint::Extent;
 use crate::socket::client::{self, Connection, Linker, SharedMembership};
 use crate::socket::protocol::{Request, Response, pick};
-use crate::worker::join_others;
+use crate::worker::{Parker, join_others};
 
 pub(super) struct SharedLog {
     path: PathBuf,
@@ -71,6 +73,21 @@ impl SharedLog {
             threads: vec![thread],
             closed: closed.shared(),
         })
+    }
+
+    /// The primary's own records need no numbers for a takeover, because their sender ends with it.
+    fn route(
+        &self,
+        mut batch: Batch,
+        direct: impl FnOnce(&Inner, Batch) -> Appending,
+    ) -> Appending {
+        if self.connection.bypasses(&batch, self.is_primary())
+            && let Some(log) = self.host.local()
+        {
+            batch.durability = batch.durability.max(Some(Durability::Synced));
+            return direct(log, batch);
+        }
+        self.connection.append(self.host.view().reader.stream(), batch)
     }
 
     /// The view of a primary that answers, and how far that has synced the log.
@@ -122,7 +139,10 @@ async fn patiently<T: Send, F: Future<Output = Result<T, Error>> + Send>(
 impl Drop for SharedLog {
     fn drop(&mut self) {
         self.connection.close();
-        join_others(std::mem::take(&mut self.threads));
+        // The writer may drop the last handle with a permit, and the client's thread waits for the writer.
+        if !self.host.local().is_some_and(Inner::is_worker) {
+            join_others(std::mem::take(&mut self.threads));
+        }
     }
 }
 
@@ -137,7 +157,7 @@ impl Remote for SharedLog {
     }
 
     fn is_primary(&self) -> bool {
-        self.host.has_taken_over()
+        self.host.local().is_some()
     }
 
     fn primary(&self) -> Option<Handles> {
@@ -216,12 +236,13 @@ impl Log for SharedLog {
     }
 
     fn append(&self, batch: Batch) -> Appending {
-        self.connection.append(self.host.view().reader.stream(), batch)
+        self.route(batch, |log, batch| {
+            log.handles.appender.append_with(batch, OnDrop::Keep, Parker::unpark)
+        })
     }
 
     fn append_blocking(&self, batch: Batch) -> Appending {
-        // Also in the primary, records go through the socket, which numbers them for a takeover.
-        self.append(batch)
+        self.route(batch, |log, batch| log.append_blocking(batch, OnDrop::Keep))
     }
 
     async fn read(&self, wants: &[Want], max: Budget) -> Result<Vec<Chunk>, Error> {

@@ -8,6 +8,7 @@ use std::task::Wake;
 use futures::channel::{mpsc, oneshot};
 use procession_core::{Appending, Batch, Error, ErrorKind};
 
+use super::bypass::Bypass;
 use super::primary::{OPERATION, Primary};
 use super::receipts::{Entry, split};
 use crate::segment::stream::SegmentStream;
@@ -32,6 +33,7 @@ struct Shared {
     id: ClientId,
     folder: PathBuf,
     wakeup: Arc<Wakeup>,
+    bypass: Arc<Bypass>,
     queue: Mutex<Queue>,
     /// Changed under the lock of `queue`.
     is_closed: AtomicBool,
@@ -54,13 +56,27 @@ pub(super) struct Queue {
 
 impl Connection {
     pub(super) fn new(id: ClientId, folder: PathBuf, wakeup: Arc<Wakeup>) -> Self {
-        let (queue, is_closed, members, last_member) = Default::default();
-        Self(Arc::new(Shared { id, folder, wakeup, queue, is_closed, members, last_member }))
+        let (bypass, queue, is_closed, members, last_member) = Default::default();
+        Self(Arc::new(Shared {
+            id,
+            folder,
+            wakeup,
+            bypass,
+            queue,
+            is_closed,
+            members,
+            last_member,
+        }))
+    }
+
+    /// Whether the batch must be appended directly. Otherwise it must be passed to [`append`](Self::append).
+    pub(crate) fn bypasses(&self, batch: &Batch, is_primary: bool) -> bool {
+        self.0.bypass.admits(batch.records.len(), is_primary)
     }
 
     /// `stream` has the primary's limits.
     pub(crate) fn append(&self, stream: &SegmentStream, batch: Batch) -> Appending {
-        let (appending, entries) = split(stream, batch);
+        let (appending, entries) = split(stream, batch, Arc::clone(&self.0.bypass));
         let Some(mut queue) = self.open_queue() else {
             entries.into_iter().for_each(|entry| entry.fail(&self.closed()));
             return appending;

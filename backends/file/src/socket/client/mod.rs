@@ -7,12 +7,14 @@
 //! | `link` | Finds the primary, or makes this process the primary |
 //! | `receipts` | The outcomes of one batch |
 //! | `appends` | Numbers records, and repeats them after a takeover; a state machine |
+//! | `bypass` | Decides when the primary appends its own records directly |
 //! | `connection` | The handle through which requests are queued |
 //! | `driver` | The thread that sends requests, matches their responses and reconnects |
 //! | `store` | Forwards requests to the primary's progress store |
 //! | `membership` | Renews the leases of a shared handle's members |
 
 mod appends;
+mod bypass;
 mod connection;
 mod driver;
 mod handshake;

@@ -8,6 +8,7 @@ use procession_core::{
     Receipts, Record, Stamp,
 };
 
+use super::bypass::Bypass;
 use crate::append::refusal::validate;
 use crate::segment::stream::SegmentStream;
 use crate::sync::IgnorePoison;
@@ -34,17 +35,22 @@ struct Pending(Mutex<State>);
 struct State {
     outcomes: OneOrMany<Option<Outcome>>,
     unanswered: usize,
+    bypass: Arc<Bypass>,
     base: Option<u64>,
     permit: Option<Permit>,
     waker: Option<Waker>,
 }
 
 /// `stream` has the primary's limits. An oversized record is refused here, because it may not fit into a frame.
-pub(super) fn split(stream: &SegmentStream, batch: Batch) -> (Appending, OneOrMany<Entry>) {
+pub(super) fn split(
+    stream: &SegmentStream,
+    batch: Batch,
+    bypass: Arc<Bypass>,
+) -> (Appending, OneOrMany<Entry>) {
     let Batch { records, durability, stamp, permit } = batch;
     let (count, base) = (records.len(), stamp.and_then(|stamp| stamp.base));
     let (outcomes, permit) = ((0..count).map(|_| None).collect(), permit.filter(|_| count > 0));
-    let state = State { outcomes, unanswered: count, base, permit, waker: None };
+    let state = State { outcomes, unanswered: count, bypass, base, permit, waker: None };
     let pending = Arc::new(Pending(Mutex::new(state)));
     let entries = records.into_iter().enumerate().filter_map(|(index, (partition, record))| {
         let base = base.map(|base| base.saturating_add(index as u64));
@@ -78,6 +84,9 @@ impl Slot {
     /// `number` is the one under which the record may be stored. Call this outside all locks: it may call `append`.
     pub(super) fn finish(self, outcome: Outcome, number: Option<u64>) {
         let mut state = self.pending.0.lock().ignore_poison();
+        if !matches!(outcome, Outcome::Unknown(_)) {
+            state.bypass.settle(1);
+        }
         match &mut state.outcomes {
             OneOrMany::One(slot) => *slot = Some(outcome),
             OneOrMany::Many(slots) => slots[self.index] = Some(outcome),

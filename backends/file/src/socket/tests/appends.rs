@@ -186,6 +186,55 @@ fn a_deleted_log_is_not_created_again_by_a_takeover() {
 }
 
 #[test]
+fn a_new_primary_continues_the_numbers_of_its_producers_without_the_socket() {
+    let (_parent, log) = open();
+    let client = connect(log.path()).unwrap();
+    let producer = block_on(Producer::builder(client.clone()).id("p").build()).unwrap();
+    let send = |number: usize| producer.send(Record::new("k", number.to_string()));
+    let mut sends: Vec<_> = (0..3_000).map(send).collect();
+    drop(log);
+    eventually(|| client.is_primary());
+    sends.extend((3_000..4_000).map(send));
+    block_on(try_join_all(sends)).unwrap();
+    block_on(send(4_000)).unwrap();
+    block_on(producer.send_as(4_000, Record::new("k", "4000"))).unwrap();
+    outcome(append(&client, 4_001)).unwrap();
+    assert_eq!(client.producer_names(), ["p"], "the socket needs a producer for the handle");
+    assert!(contents(&client).into_iter().eq(0..4_002));
+}
+
+#[test]
+fn dropping_a_shared_primary_cancels_no_append() {
+    let parent = tempfile::tempdir().unwrap();
+    let small = options(&parent.path().join("log")).record_bytes_max(100).round_bytes_max(8 << 10);
+    let primary = small.clone().shared().open_blocking().unwrap();
+    // Far more than the queue holds.
+    drop(primary.append(Batch::many((0..5_000).map(|n| (P0, Record::new("k", n.to_string()))))));
+    drop(append(&primary, 5_000));
+    drop(primary);
+    assert!(contents(&small.open_blocking().unwrap()).into_iter().eq(0..=5_000));
+}
+
+#[test]
+fn the_writer_may_drop_the_last_handle_of_a_shared_primary() {
+    /// Makes the thread that returns the permit drop the handle.
+    struct LastOwner(std::sync::Mutex<std::sync::mpsc::Receiver<FileLog>>);
+    impl Credit for LastOwner {
+        fn give_back(&self, _: u64) {
+            drop(self.0.lock().unwrap().recv());
+        }
+    }
+    let parent = tempfile::tempdir().unwrap();
+    let options = options(&parent.path().join("log"));
+    let primary = options.clone().shared().open_blocking().unwrap();
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let permit = Some(Permit::new(std::sync::Arc::new(LastOwner(receiver.into())), 1));
+    drop(primary.append(Batch { permit, ..Batch::one(P0, Record::new("k", "0")) }));
+    sender.send(primary).unwrap();
+    eventually(|| options.clone().open_blocking().is_ok_and(|log| contents(&log) == [0]));
+}
+
+#[test]
 fn dropping_a_client_cancels_no_append() {
     let (_parent, log) = open();
     let client = connect(log.path()).unwrap();
