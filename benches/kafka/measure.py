@@ -43,7 +43,7 @@ ARMS = {
     "procession-exactly-once": [*OURS, "--output", OUTPUT],
     "prosody": PROSODY,
     "prosody-tuned": [*PROSODY, "--max-uncommitted", "1000000"],
-    "rust-drain": [*RUST, "drain", *EAGER],
+    "rust-drain": [*RUST, "drain", *EAGER, "-X", "check.crcs=true"],
     "rust-drain-default": [*RUST, "drain"],
     "java-drain": [*JAVA, "drain"],
     "rust-serial": [*RUST, "serial", *EAGER],

@@ -31,9 +31,10 @@ use stage::{Round, Stage, Tally};
 /// `--in-flight` records, as the peers do. procession-many keeps two `send_many` calls in flight,
 /// each with half of them. The first of these three that runs is the numerator of the ratios.
 ///
-/// The limits, raw-append and raw-preallocated, are one thread that writes as many bytes a round
-/// as that contender did in the same run and syncs: at the end of a growing file, or in a
-/// zero-filled one from its start again and again. Where procession did not run, a round is
+/// The limits, raw-append, raw-preallocated and raw-growing, are one thread that writes as many
+/// bytes a round as that contender did in the same run and syncs: at the end of a growing file, in a
+/// zero-filled one from its start again and again, or in one that it extends with zeros first.
+/// Where procession did not run, a round is
 /// payload × producers × in-flight.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Args {
@@ -52,6 +53,9 @@ pub(crate) struct Args {
     /// What a receipt stands for
     #[arg(long, default_value = "synced")]
     durability: Durability,
+    /// Retention of procession, in MiB; it keeps everything when absent
+    #[arg(long)]
+    retain_mib: Option<u64>,
     /// Groups over all producers
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..))]
     groups: u32,
@@ -127,6 +131,7 @@ fn contenders() -> Vec<Box<dyn Contender>> {
         Box::new(persistent_queue::PersistentQueue),
         Box::new(raw::Raw::Append),
         Box::new(raw::Raw::Preallocated),
+        Box::new(raw::Raw::Growing),
     ]
 }
 

@@ -26,6 +26,8 @@ pub(super) enum Procession {
 
 /// Bytes of a round beside its frames: the log's format.
 const ROUND_HEADER: u64 = 80;
+/// The default size of a segment.
+const SEGMENT_MIB: u64 = 64;
 
 impl Contender for Procession {
     fn name(&self) -> &'static str {
@@ -42,14 +44,23 @@ impl Contender for Procession {
 
     fn run(&self, stage: &Stage<'_>) -> Result<Tally> {
         let level = if stage.synced() { Durability::Synced } else { Durability::Flushed };
-        let log = FileLog::open(stage.folder.join("log"))
+        let mut options = FileLog::open(stage.folder.join("log"))
             .partitions(stage.args.partitions)
-            .durability(level)
-            .open_blocking()?;
+            .durability(level);
+        if let Some(mib) = stage.args.retain_mib {
+            options = options.retain_bytes(mib << 20);
+        }
+        let log = options.open_blocking()?;
         let groups: Vec<GroupKey> =
             (0..stage.args.groups).map(|group| keys::name(group).into()).collect();
         let payload = Bytes::from(stage.noise(stage.args.payload.into()));
         let in_flight = stage.args.in_flight as usize;
+        if let Some(mib) = stage.args.retain_mib {
+            // Until segments are reused: the retained ones, the active one and the spare.
+            let record = Record::new(groups[0].clone(), vec![1; 1 << 19]);
+            (0..2 * (mib + 2 * SEGMENT_MIB))
+                .try_for_each(|_| log.producer().send_blocking(record.clone()).map(drop))?;
+        }
         let mut tally = stage.drive(stage.args.producers, |lane| {
             let producer = Producer::new(log.clone());
             // A buffer of its own, as a real payload would be.

@@ -1,7 +1,7 @@
 //! The limits: write as many bytes as a round has, sync, and again.
 
 use std::fs::{File, OpenOptions};
-use std::io::{Seek, Write};
+use std::io::{Seek, SeekFrom, Write};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
@@ -16,6 +16,8 @@ pub(super) enum Raw {
     Append,
     /// In a file of zeros, from the start again when it is full: no length, no new blocks.
     Preallocated,
+    /// In a file that is extended with synced zeros whenever it is full: the limit of a log that keeps everything.
+    Growing,
 }
 
 /// At least; always room for four rounds.
@@ -26,6 +28,7 @@ impl Contender for Raw {
         match self {
             Self::Append => "raw-append",
             Self::Preallocated => "raw-preallocated",
+            Self::Growing => "raw-growing",
         }
     }
 
@@ -38,12 +41,12 @@ impl Contender for Raw {
         let round = stage.noise(stage.round.bytes);
         let rewind_at = match self {
             Self::Append => u64::MAX,
-            Self::Preallocated => PREALLOCATED_BYTES.max(4 * stage.round.bytes),
+            Self::Preallocated | Self::Growing => PREALLOCATED_BYTES.max(4 * stage.round.bytes),
         };
         let path = stage.folder.join("raw");
         let create = || OpenOptions::new().write(true).create_new(true).open(&path);
         let file = create()?;
-        if let Self::Preallocated = self {
+        if !matches!(self, Self::Append) {
             fill(&file, rewind_at)?;
         }
         stage.drive(1, |lane| {
@@ -55,7 +58,12 @@ impl Contender for Raw {
             while lane.open() {
                 let begun = Instant::now();
                 if at_byte + stage.round.bytes > rewind_at {
-                    file.rewind()?;
+                    let mut start = 0;
+                    if let Self::Growing = self {
+                        start = file.seek(SeekFrom::End(0))?;
+                        fill(file, rewind_at)?;
+                    }
+                    file.seek(SeekFrom::Start(start))?;
                     at_byte = 0;
                 }
                 file.write_all(&round)?;

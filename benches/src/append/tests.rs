@@ -13,6 +13,7 @@ fn every_contender_confirms_and_syncs() -> Result<()> {
             in_flight: 8,
             partitions: 1,
             durability: Durability::Synced,
+            retain_mib: None,
             groups: 10,
             zipf: 0.0,
             seed: 1,
