@@ -115,20 +115,26 @@ BATCHED = ", batched"
 APPENDERS = "procession,procession-blocking,raft-engine,okaywal,persistent-queue,raw-preallocated"
 
 
-def append(name: str, title: str, shape: str, seconds: int, *more: Variant) -> LocalCase:
+def append(name: str, title: str, shape: str, seconds: int, *more: Variant, contenders: str = APPENDERS) -> LocalCase:
     return LocalCase(
         name, title, "appends", (*RATE, "p50_us", "p99_us"),
         f"append --runs 1 --payload 256 --durability synced {shape}", f"--seconds {seconds}", "--seconds 0.1",
-        (Variant(arguments=f"--contenders {APPENDERS}"), *more),
+        (Variant(arguments=f"--contenders {contenders}"), *more),
     )
 
 
 LOCAL = [
     append("append-one", "One send at a time", "--producers 1 --in-flight 1 --partitions 1", 2),
     append(
-        "append-in-flight", "1,024 sends in flight", "--producers 1 --in-flight 1024 --partitions 1", 3,
+        "append-in-flight", "1,024 in flight, keeping everything", "--producers 1 --in-flight 1024 --partitions 1", 3,
         # A call of its own, so that the baseline's writes are as large as those of `send_many`.
-        Variant(BATCHED, "--contenders procession-many,raw-preallocated"),
+        Variant(BATCHED, "--contenders procession-many,raw-growing"),
+        contenders="procession,procession-blocking,raft-engine,persistent-queue,raw-growing",
+    ),
+    append(
+        "append-retained", "1,024 in flight, with retention",
+        "--producers 1 --in-flight 1024 --partitions 1 --retain-mib 64", 2,
+        contenders="procession,procession-many,okaywal,raw-preallocated",
     ),
     append("append-producers", "16 producers", "--producers 16 --in-flight 1 --partitions 8", 2),
     LocalCase(

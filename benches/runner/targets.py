@@ -83,9 +83,13 @@ TARGETS = [
         for peer in ("raft-engine", "okaywal")
     ),
     *(
-        rate(f"1,024 in flight, `{method}`", goal, "append-in-flight", ours + suffix, peer, label)
-        for method, ours, suffix in (("send", OURS, ""), ("send_many", "procession-many", BATCHED))
-        for peer, label, goal in (("okaywal", "", 1.1), ("raw-preallocated" + suffix, "a raw preallocated write", 0.8))
+        target
+        for method, ours, suffix, goal in (("send", OURS, "", 0.8), ("send_many", "procession-many", BATCHED, 1.0))
+        for target in (
+            rate(f"Keeping everything, `{method}`", 0.9, "append-in-flight", ours + suffix, "raw-growing" + suffix),
+            rate(f"With retention, `{method}`", goal, "append-retained", ours, "okaywal"),
+            Target(f"With retention, `{method}`", "p99 µs", 3000, "append-retained", (ours, "p99_us"), is_upper_limit=True),
+        )
     ),
     rate("Cold read, 4 KiB records", 0.9, "consume-cold", OURS, "bare-read", "a bare checksummed read"),
     cost(
