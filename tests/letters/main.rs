@@ -21,4 +21,5 @@ mod resets;
 mod retention;
 mod seeks;
 mod sources;
+mod summaries;
 mod trouble;

@@ -22,6 +22,7 @@ pub(crate) fn fired(scenario: &Scenario, outcome: &Outcome) -> BTreeMap<&'static
         "isolation",
         "overflow",
         "retired letters",
+        "summary",
         "takeover",
         "tenant breaker",
         "tenant isolation",

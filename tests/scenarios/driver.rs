@@ -112,6 +112,9 @@ impl Driver {
         {
             world.fire("overflow");
         }
+        if self.logs.has_claim_after_summary().await? {
+            world.fire("summary");
+        }
         let is_refused = Model::replay(&world.scenario, &world.state().events)?.is_refused();
         match &self.logs.outputs {
             Some(log) if !is_refused => crate::outputs::check(&world, &**log).await,

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use procession::{
-    Commit, ConsumerBuilder, Epoch, Error, FileLog, Key, Log, Offset, OffsetStore, OpenOptions,
-    Partition, Producer, SubscriptionOffsets,
+    Budget, Commit, ConsumerBuilder, Epoch, Error, FileLog, Key, LETTER_HEADER, Log, Offset,
+    OffsetStore, OpenOptions, Partition, Producer, SubscriptionOffsets, Want,
 };
 use procession_sim::Machine;
 
@@ -83,6 +83,25 @@ impl Logs {
             }
         }
         Ok(())
+    }
+
+    /// Whether a claim has found a summary of unfinished dead letters.
+    pub(crate) async fn has_claim_after_summary(&self) -> Result<bool, Error> {
+        let max = Budget::new(4096, 1 << 20);
+        let wants =
+            [0, 1].map(|it| Want { partition: Partition::new(it), from: Offset::ZERO, max });
+        let chunks = self.letters.read(&wants, max).await?;
+        let mut summarized = Vec::new();
+        Ok(chunks.iter().flat_map(|chunk| &chunk.records).any(|stored| {
+            let header =
+                std::str::from_utf8(stored.headers().get(LETTER_HEADER).unwrap_or_default());
+            let header = header.unwrap_or_default();
+            let field = |name| header.split(' ').find_map(|it| it.strip_prefix(name));
+            if field("summary=").is_some() && field("from=") != field("below=") {
+                summarized.push(field("partition="));
+            }
+            header.starts_with("claimed") && summarized.contains(&field("partition="))
+        }))
     }
 
     fn of_files(source: FileLog, letters: FileLog) -> Self {

@@ -15,6 +15,9 @@ pub(crate) enum ControlRecord {
     Claimed { epoch: Epoch },
     /// Loading can start at `from`. `epoch` is the highest claim below it.
     Snapshot { from: Offset, epoch: Epoch },
+    /// A snapshot with a part of a summary. It is no kind of its own: older versions would deliver that to a
+    /// subscription of the dead-letter log.
+    Summary { from: Offset, epoch: Epoch, part: SummaryPart },
     /// These letters were redriven, discarded or retired.
     Finished { letters: Ranges, epoch: Epoch },
     /// These letters are about to be finished because their source records are delivered again.
@@ -40,6 +43,16 @@ pub(crate) enum ControlRecord {
     Supersede { letter: Offset, payload: Option<Bytes> },
 }
 
+/// A part of the summary of the records below an offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SummaryPart {
+    pub(super) below: Offset,
+    /// Of all parts together.
+    pub(super) checksum: u64,
+    pub(super) number: u32,
+    pub(super) bytes: Bytes,
+}
+
 /// The groups that a command applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Target {
@@ -57,6 +70,13 @@ impl ControlRecord {
         let _ = match self {
             Self::Claimed { epoch } => write!(text, " epoch={epoch}"),
             Self::Snapshot { from, epoch } => write!(text, " from={from} epoch={epoch}"),
+            Self::Summary { from, epoch, part: SummaryPart { below, checksum, number, bytes } } => {
+                payload = Some(bytes.clone());
+                write!(
+                    text,
+                    " from={from} epoch={epoch} below={below} summary={checksum} part={number}"
+                )
+            }
             Self::Finished { letters, epoch } | Self::Repeats { letters, epoch } => {
                 payload = Some(write_ranges(letters));
                 write!(text, " epoch={epoch}")
@@ -113,10 +133,20 @@ impl ControlRecord {
             Some(below) => offset_of(below).map(Some),
             None => Some(None),
         };
+        let part = || {
+            let (checksum, number) = (fields.number("summary")?, fields.number("part")?);
+            let bytes = stored.record.payload()?.clone();
+            Some(SummaryPart { below: below()??, checksum, number, bytes })
+        };
         let control = match fields.kind() {
             "claimed" => Self::Claimed { epoch: epoch()? },
             "stands" => {
-                Self::Snapshot { from: Offset::new(fields.number("from")?), epoch: epoch()? }
+                let (from, epoch) = (Offset::new(fields.number("from")?), epoch()?);
+                part().map_or(Self::Snapshot { from, epoch }, |part| Self::Summary {
+                    from,
+                    epoch,
+                    part,
+                })
             }
             "finished" => Self::Finished { letters: ranges(stored.payload())?, epoch: epoch()? },
             "repeats" => Self::Repeats { letters: ranges(stored.payload())?, epoch: epoch()? },
@@ -148,6 +178,7 @@ impl ControlRecord {
         match self {
             Self::Claimed { .. }
             | Self::Snapshot { .. }
+            | Self::Summary { .. }
             | Self::Finished { .. }
             | Self::Repeats { .. }
             | Self::Extended { .. }
@@ -165,7 +196,7 @@ impl ControlRecord {
     const fn word(&self) -> &'static str {
         match self {
             Self::Claimed { .. } => "claimed",
-            Self::Snapshot { .. } => "stands",
+            Self::Snapshot { .. } | Self::Summary { .. } => "stands",
             Self::Finished { .. } => "finished",
             Self::Repeats { .. } => "repeats",
             Self::Failed { .. } => "failed",

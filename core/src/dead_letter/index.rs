@@ -5,13 +5,15 @@ mod group;
 mod offset_set;
 mod postponed;
 mod redrive;
+mod summary;
 
 pub(super) use offset_set::OffsetSet;
 pub(crate) use postponed::Earlier;
 pub(crate) use redrive::Offer;
+pub(super) use summary::IndexSummary;
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -60,9 +62,21 @@ pub(crate) struct PartitionIndex {
     groups: HashMap<Group, GroupEntry>,
     /// Caches [`Self::bounds`]; `None` after a group was removed or changed.
     bounds: Option<Bounds>,
-    /// The offset of each unfinished letter, by source offset. Any other letter of that record is a
-    /// duplicate.
-    by_source: BTreeMap<Offset, Offset>,
+    /// The number of unfinished letters.
+    letters: u64,
+    /// The valid letters that were added. Some are finished.
+    added: OffsetSet,
+    /// The offsets that a summary has supplied. There, a group's letters are valid from its first one on, unless
+    /// they are `finished`.
+    summarized: Range<Offset>,
+    is_exact: bool,
+    /// The offset of each unfinished letter that holds no group, by source offset. Any other letter of that record
+    /// is a duplicate. Those of a held group are in source order, so they need no entry.
+    dead: BTreeMap<Offset, Offset>,
+    /// While loading: the same for held groups, if a finished copy may follow.
+    copies: BTreeMap<Offset, Offset>,
+    /// While loading: the finished and invalid letters that follow an unfinished one of their group.
+    holes: OffsetSet,
     /// Finished and duplicate letters that no control record names yet.
     unwritten: OffsetSet,
     unwritten_repeats: OffsetSet,
@@ -102,7 +116,13 @@ impl PartitionIndex {
             crashes: 0,
             groups: HashMap::new(),
             bounds: None,
-            by_source: BTreeMap::new(),
+            letters: 0,
+            added: OffsetSet::default(),
+            summarized: Range::default(),
+            is_exact: true,
+            dead: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            holes: OffsetSet::default(),
             unwritten: OffsetSet::default(),
             unwritten_repeats: OffsetSet::default(),
             completed: Vec::new(),
@@ -126,7 +146,8 @@ impl PartitionIndex {
             ControlRecord::Resumed => self.crashes = self.crashes.saturating_add(1),
             ControlRecord::Retired { .. } => {}
             ControlRecord::Claimed { epoch } => self.claimed(at, epoch),
-            ControlRecord::Snapshot { from, epoch } => {
+            ControlRecord::Snapshot { from, epoch }
+            | ControlRecord::Summary { from, epoch, .. } => {
                 if self.claims.last().is_none() {
                     self.claims.push(from, epoch);
                 }
@@ -183,6 +204,18 @@ impl PartitionIndex {
     /// Loads the letter at offset `at`. Call it in log order, after applying all control records.
     /// Returns `false` for a letter that is fenced or whose predecessor is missing.
     pub(crate) fn see(&mut self, at: Offset, letter: &Letter) -> bool {
+        let is_valid = self.load_letter(at, letter);
+        if is_valid && !self.finished.contains(at) {
+            if letter.kind.holds() && self.finished.has_above(at) {
+                self.copies.insert(letter.stored.offset, at);
+            }
+        } else if self.groups.contains_key(&letter.stored.key().cloned()) {
+            self.holes.add(at, at.after());
+        }
+        is_valid
+    }
+
+    fn load_letter(&mut self, at: Offset, letter: &Letter) -> bool {
         if self.claims.is_fenced(at, letter.epoch) {
             return false;
         }
@@ -211,7 +244,10 @@ impl PartitionIndex {
     /// such a copy, and redriving it would run the record after newer ones.
     fn finish_copy(&mut self, group: &Group, origin: Offset) {
         let Some(entry) = self.groups.get_mut(group) else { return };
-        let Some(copy) = self.by_source.remove(&origin) else { return };
+        self.is_exact &= !(self.summarized.contains(&entry.first) && origin < entry.handled_below);
+        let copy = self.dead.remove(&origin).or_else(|| self.copies.remove(&origin));
+        let Some(copy) = copy else { return };
+        self.letters -= entry.letters.min(1);
         entry.letters = entry.letters.saturating_sub(1);
         if entry.letters == 0 {
             self.remove(group);
@@ -228,13 +264,17 @@ impl PartitionIndex {
         origin: Offset,
         failed: bool,
     ) {
-        let handled_below = self.groups.get(&group).map_or(Offset::ZERO, |it| it.handled_below);
-        match self.by_source.entry(origin) {
-            Entry::Vacant(source) if origin >= handled_below => source.insert(at),
+        let handled_below = self.groups.get(&group).map(|it| it.handled_below);
+        if handled_below.is_some_and(|below| origin < below) || self.dead.contains_key(&origin) {
             // Written twice, because the outcome of the first write was unknown.
-            _ => return self.repeat(at),
-        };
-        if !self.groups.contains_key(&group) {
+            return self.repeat(at);
+        }
+        self.letters += 1;
+        self.added.add(at, at.after());
+        if !kind.holds() {
+            self.dead.insert(origin, at);
+        }
+        if handled_below.is_none() {
             // Copy the key: it shares a buffer with many letters, and a group may wait for weeks.
             let own = group.as_ref().map(GroupKey::detached);
             self.groups.insert(own, GroupEntry::new(at, origin));
@@ -275,6 +315,7 @@ impl PartitionIndex {
 
     /// Applies the pending commands. Returns the groups whose hold must be recomputed.
     pub(crate) fn settle(&mut self) -> Vec<Group> {
+        (self.copies, self.holes) = Default::default();
         let extended = std::mem::take(&mut self.extended).into_iter();
         let resumed = extended.map(|(group, request)| (Target::Group(group), request));
         for (target, request) in resumed.chain(std::mem::take(&mut self.commands)) {
@@ -320,7 +361,7 @@ impl PartitionIndex {
     pub(crate) fn counts(&self) -> (u64, usize) {
         let held = self.counts.held;
         debug_assert_eq!(held, self.groups.values().filter(|it| it.kind().holds()).count());
-        (self.by_source.len() as u64, held)
+        (self.letters, held)
     }
 
     /// How the group's newer records are diverted; `None` if they run normally.
@@ -348,7 +389,16 @@ impl PartitionIndex {
         self.following.remove(group);
         if let Some(entry) = self.groups.remove(group) {
             self.counts.subtract(&entry);
+            self.letters -= entry.letters;
         }
+        if self.groups.is_empty() {
+            self.added = OffsetSet::default();
+        }
+    }
+
+    /// Whether an unfinished letter that does not precede the first of its group is valid.
+    fn was_added(&self, at: Offset) -> bool {
+        self.summarized.contains(&at) || self.added.contains(at)
     }
 
     /// For a held group, the source offset below which every record has a letter or was finished
@@ -359,7 +409,7 @@ impl PartitionIndex {
 
     /// Whether a further letter of this source record would be a duplicate.
     pub(super) fn has_letter(&self, group: &Group, source: Offset) -> bool {
-        self.by_source.contains_key(&source)
+        self.dead.contains_key(&source)
             || self.groups.get(group).is_some_and(|entry| source < entry.handled_below)
     }
 
@@ -388,7 +438,7 @@ impl PartitionIndex {
     pub(crate) fn drop_if_discarded(&mut self, at: Offset, letter: &Letter) {
         let (group, origin) = (letter.stored.key().cloned(), letter.stored.offset);
         let Some(entry) = self.groups.get(&group).filter(|it| it.is_discarded(at)) else { return };
-        if self.by_source.get(&origin) == Some(&at) {
+        if self.was_added(at) && !self.finished.contains(at) {
             let is_last = entry.letters == 1;
             self.done(at, &group, origin);
             if is_last {
@@ -434,9 +484,14 @@ impl PartitionIndex {
 
     /// A record that tells later owners where to start reading: at the first unfinished letter, or at `latest`.
     pub(crate) fn snapshot(&self, latest: Offset) -> ControlRecord {
-        let from = self.groups.values().map(|entry| entry.first).fold(latest, Offset::min);
-        let epoch = self.claims.epoch_below(from).unwrap_or(Epoch::FIRST);
+        let (from, epoch) = self.start(latest);
         ControlRecord::Snapshot { from, epoch }
+    }
+
+    /// The fields of that record.
+    pub(super) fn start(&self, latest: Offset) -> (Offset, Epoch) {
+        let from = self.groups.values().map(|entry| entry.first).fold(latest, Offset::min);
+        (from, self.claims.epoch_below(from).unwrap_or(Epoch::FIRST))
     }
 }
 

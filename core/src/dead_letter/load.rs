@@ -12,15 +12,18 @@ use super::index::{Group, PartitionIndex};
 use super::letter::{Letter, is_key};
 use super::reconcile::{Loss, Reconciler, Resolution, Uncovered, fingerprint};
 use super::scan::{Spans, each_in, end_of, offsets_of, read_next};
+use super::summary::{Epochs, Summary};
 use crate::log::{Log, Position};
 use crate::store::Key;
-use crate::types::{Epoch, LetterKind, Offset, Partition, Progress, Stored};
+use crate::types::{Epoch, LetterKind, Offset, Partition, Progress, Record, Stored};
 use crate::{Error, ErrorKind};
 
 /// The minimum number of offsets in the first step of a backward search. Each step doubles it.
 const TAIL_MIN: u64 = 256;
 /// Reading this many offsets again costs less than writing a snapshot to skip them.
 const SHORT_SCAN_MAX: u64 = 16;
+/// A summary is written only if it saves reading one offset for this many entries.
+const ENTRIES_PER_OFFSET: u64 = 4;
 /// The size of the control records that the search for snapshots keeps. If it finds more, they are read again.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -54,6 +57,15 @@ impl Loader {
         found.await.map_err(retry_if_trimmed)
     }
 
+    /// The records of a new summary for each request. It joins no batch, so it delays no claim.
+    pub(crate) async fn summarize(
+        &self,
+        requests: Vec<LoadRequest>,
+    ) -> Result<Vec<Vec<Record>>, Error> {
+        let loaded = load(Arc::clone(&self.log), requests).await?;
+        Ok(loaded.into_iter().map(|it| it.summary).collect())
+    }
+
     /// Reads the held groups of a partition without claiming it; `None` if its `progress` says that it has none in
     /// this log. `last` is an earlier result, which is reused if the log has not changed.
     pub(crate) async fn held_groups(
@@ -77,16 +89,7 @@ impl Loader {
         if let Some(last) = last.filter(|last| last.read_to == read_to) {
             return Ok(Some(last));
         }
-        // As if the partition were claimed at the end of the log.
-        let request = LoadRequest {
-            key: Arc::clone(key),
-            epoch: Epoch::LAST,
-            partition,
-            claimed: read_to.1,
-            reconciler,
-            control_records: Vec::new(),
-            is_foreign: Arc::new(|_| false),
-        };
+        let request = LoadRequest::unclaimed(key, read_to, reconciler);
         let mut groups = HashMap::new();
         for loaded in load(Arc::clone(&self.log), vec![request]).await.map_err(retry_if_trimmed)? {
             if loaded.loss == Some(Loss::HeldRecords) {
@@ -189,6 +192,31 @@ pub(crate) struct LoadRequest {
     pub(crate) control_records: Vec<ControlRecord>,
     /// Whether a dead letter belongs to a group of another ordering than the consumer's.
     pub(crate) is_foreign: Arc<dyn Fn(&Letter) -> bool + Send + Sync>,
+    /// Only the letters can show that a key extractor has changed, so no summary replaces those of held groups.
+    pub(crate) has_extractor: bool,
+    /// Asks for [`LoadedIndex::summary`].
+    pub(crate) summarizes: bool,
+}
+
+impl LoadRequest {
+    /// Loads the index as if the partition were claimed at this position.
+    pub(crate) fn unclaimed(
+        key: &Arc<Key>,
+        (partition, claimed): (Partition, Offset),
+        reconciler: Reconciler,
+    ) -> Self {
+        Self {
+            key: Arc::clone(key),
+            epoch: Epoch::LAST,
+            partition,
+            claimed,
+            reconciler,
+            control_records: Vec::new(),
+            is_foreign: Arc::new(|_| false),
+            has_extractor: false,
+            summarizes: false,
+        }
+    }
 }
 
 /// The dead-letter state that a new owner starts with.
@@ -201,8 +229,12 @@ pub(crate) struct LoadedIndex {
     /// The claim must be repeated above this epoch, which another owner has used.
     pub(crate) conflict: Option<Epoch>,
     pub(crate) loss: Option<Loss>,
-    /// The scan was long enough to justify a new snapshot.
+    /// The scan was long enough to justify a new snapshot, and that would hide no useful summary.
     pub(crate) long_scan: bool,
+    /// The records of a new summary, which replace that snapshot. Empty if none is possible or worthwhile.
+    pub(crate) summary: Vec<Record>,
+    /// The letters that were read or finished after the last summary, unless there is a new one.
+    pub(crate) backlog: u64,
     /// The unfinished parked and cascaded letters of another ordering.
     pub(crate) foreign: Vec<Offset>,
     /// A later claim than the one that committed the progress has finished letters.
@@ -244,11 +276,20 @@ fn key_of(stored: &Stored) -> Option<Key> {
 async fn load(log: Arc<dyn Log>, requests: Vec<LoadRequest>) -> Result<Vec<LoadedIndex>, Error> {
     let partitions = requests.iter().map(|request| request.partition).collect();
     let earliest = offsets_of(&*log, partitions, Position::Earliest).await?;
-    let mut indexes = Indexes::new(requests, &earliest);
-    let searched = indexes.find_starts(&*log).await?;
-    indexes.read_control_records(&*log, searched).await?;
-    indexes.read_letters(&*log).await?;
-    Ok(indexes.all.into_iter().map(Loading::finish).collect())
+    let new = |request: &LoadRequest| Loading::new(request.clone(), earliest[&request.partition]);
+    let mut all = Indexes::read(&*log, requests.iter().map(new).collect()).await?;
+    let failed: Vec<_> = (0..all.len()).filter(|number| all[*number].needs_letters()).collect();
+    let again = failed.iter().map(|&number| Loading {
+        start: all[number].start.map(|start| Start { summary: None, ..start }),
+        epochs: all[number].epochs,
+        ..new(&requests[number])
+    });
+    let again = again.collect();
+    for (loading, number) in Indexes::read(&*log, again).await?.into_iter().zip(failed) {
+        all[number] = loading;
+    }
+    let record_bytes_max = log.info().record_bytes_max;
+    Ok(all.into_iter().map(|loading| loading.finish(record_bytes_max)).collect())
 }
 
 struct Indexes {
@@ -262,12 +303,25 @@ struct Loading {
     request: LoadRequest,
     index: PartitionIndex,
     earliest: Offset,
-    /// A dead letter has the epoch of the claim: a restored store has issued it twice.
-    epoch_reused: bool,
-    /// The last snapshot: its offset, where reading starts and the epoch there.
-    start: Option<(Offset, Offset, Epoch)>,
-    is_ahead: bool,
+    start: Option<Start>,
+    /// The control records after a summary, until that is restored.
+    later: Vec<(Offset, ControlRecord)>,
+    /// The summary is incomplete, or does not fit the log or the progress.
+    is_rejected: bool,
+    epochs: Epochs,
+    backlog: u64,
     foreign: Vec<Offset>,
+}
+
+/// The last snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Start {
+    at: Offset,
+    /// Where the unfinished letters start, and the epoch there.
+    from: Offset,
+    epoch: Epoch,
+    /// Where its summary ends, and the checksum of that.
+    summary: Option<(Offset, u64)>,
 }
 
 /// What the search for snapshots has read, so that it need not be read again.
@@ -280,18 +334,13 @@ struct Searched {
 }
 
 impl Indexes {
-    fn new(requests: Vec<LoadRequest>, earliest: &BTreeMap<Partition, Offset>) -> Self {
-        let by_key = requests.iter().map(|request| Arc::clone(&request.key)).zip(0..).collect();
-        let all = requests.into_iter().map(|request| Loading {
-            index: PartitionIndex::new(Arc::clone(&request.key)),
-            earliest: earliest[&request.partition],
-            start: None,
-            epoch_reused: false,
-            is_ahead: false,
-            foreign: Vec::new(),
-            request,
-        });
-        Self { all: all.collect(), by_key, last_letters: BTreeMap::new() }
+    async fn read(log: &dyn Log, all: Vec<Loading>) -> Result<Vec<Loading>, Error> {
+        let by_key = all.iter().map(|it| Arc::clone(&it.request.key)).zip(0..).collect();
+        let mut indexes = Self { all, by_key, last_letters: BTreeMap::new() };
+        let searched = indexes.find_starts(log).await?;
+        indexes.read_control_records(log, searched).await?;
+        indexes.read_letters(log).await?;
+        Ok(indexes.all)
     }
 
     async fn find_starts(&mut self, log: &dyn Log) -> Result<Searched, Error> {
@@ -308,10 +357,8 @@ impl Indexes {
                 let Some((number, control)) = self.control_record(partition, &stored) else {
                     return;
                 };
-                if let ControlRecord::Snapshot { from, epoch } = control {
-                    let start = &mut self.all[number].start;
-                    *start = (*start).max(Some((at, from, epoch)));
-                }
+                let start = &mut self.all[number].start;
+                *start = (*start).max(Start::of(at, &control));
                 bytes += stored.record.size_bytes();
                 if bytes <= KEPT_BYTES_MAX {
                     searched.control_records.insert((number, at), control);
@@ -320,7 +367,7 @@ impl Indexes {
             .await?;
         }
         for loading in &mut self.all {
-            if let Some((.., epoch)) = loading.start {
+            if let Some(Start { epoch, summary: None, .. }) = loading.start {
                 let from = loading.span().start;
                 loading.index.apply(from, ControlRecord::Snapshot { from, epoch });
             }
@@ -339,30 +386,24 @@ impl Indexes {
         }
         each_in(log, spans, |partition, stored| {
             if let Some((number, control)) = self.control_record(partition, &stored) {
-                self.all[number].index.apply(stored.offset, control);
+                self.all[number].apply(stored.offset, control);
             }
         })
         .await?;
         for ((number, at), control) in searched.control_records {
             let loading = &mut self.all[number];
             if loading.span().contains(&at) {
-                loading.index.apply(at, control);
+                loading.apply(at, control);
             }
         }
-        for Loading { request, index, .. } in &mut self.all {
-            index.claimed(request.claimed, request.epoch);
-            request
-                .control_records
-                .drain(..)
-                .for_each(|control| index.apply(request.claimed, control));
-        }
+        self.all.iter_mut().for_each(Loading::end_control_records);
         Ok(())
     }
 
     async fn read_letters(&mut self, log: &dyn Log) -> Result<(), Error> {
         let spans = self.spans(|loading| {
             let last = self.last_letters.get(&loading.request.partition);
-            last.is_some_and(|last| *last >= loading.span().start)
+            !loading.is_rejected && last.is_some_and(|last| *last >= loading.span().start)
         });
         let mut number = 0;
         each_in(log, spans, |partition, stored| {
@@ -378,10 +419,12 @@ impl Indexes {
             if let Some(letter) = letter
                 && self.all[number].needs(partition, at)
             {
-                let Loading { request, index, epoch_reused, foreign, .. } = &mut self.all[number];
+                let Loading { request, index, epochs, backlog, foreign, .. } =
+                    &mut self.all[number];
+                *backlog += 1;
                 request.reconciler.note_present(at);
                 if index.see(at, &letter) {
-                    *epoch_reused |= letter.epoch == request.epoch;
+                    epochs.letter = epochs.letter.max(Some(letter.epoch));
                     if letter.kind.holds()
                         && !index.is_finished(at)
                         && (request.is_foreign)(&letter)
@@ -417,7 +460,7 @@ impl Indexes {
             return None;
         }
         if let ControlRecord::Finished { epoch, .. } = control {
-            loading.is_ahead |= loading.request.reconciler.precedes(epoch);
+            loading.epochs.finished = loading.epochs.finished.max(Some(epoch));
         }
         Some((number, control))
     }
@@ -434,27 +477,126 @@ impl Indexes {
     }
 }
 
+impl Start {
+    fn of(at: Offset, control: &ControlRecord) -> Option<Self> {
+        match *control {
+            ControlRecord::Snapshot { from, epoch } => {
+                Some(Self { at, from, epoch, summary: None })
+            }
+            ControlRecord::Summary { from, epoch, ref part } => {
+                let summary =
+                    (from..=at).contains(&part.below).then_some((part.below, part.checksum));
+                Some(Self { at, from, epoch, summary })
+            }
+            _ => None,
+        }
+    }
+}
+
 impl Loading {
+    fn new(request: LoadRequest, earliest: Offset) -> Self {
+        Self {
+            index: PartitionIndex::new(Arc::clone(&request.key)),
+            request,
+            earliest,
+            start: None,
+            later: Vec::new(),
+            is_rejected: false,
+            epochs: Epochs::default(),
+            backlog: 0,
+            foreign: Vec::new(),
+        }
+    }
+
+    fn summary(&self) -> Option<(Offset, u64)> {
+        self.start?.summary
+    }
+
+    /// The offsets to read.
     fn span(&self) -> Range<Offset> {
-        let from = self.start.map_or(self.earliest, |(_, from, _)| from.max(self.earliest));
-        from..self.request.claimed
+        let from = self.start.map(|it| it.summary.map_or(it.from, |(below, _)| below));
+        from.unwrap_or_default().max(self.earliest)..self.request.claimed
+    }
+
+    fn apply(&mut self, at: Offset, control: ControlRecord) {
+        if let ControlRecord::Finished { letters, .. } = &control {
+            self.backlog += letters.covered().min(at.get());
+        }
+        match self.summary() {
+            Some(_) => self.later.push((at, control)),
+            None => self.index.apply(at, control),
+        }
+    }
+
+    /// Adds the claim and what its owner has written, and restores the summary.
+    fn end_control_records(&mut self) {
+        let LoadRequest { claimed, epoch, .. } = self.request;
+        self.apply(claimed, ControlRecord::Claimed { epoch });
+        for control in self.request.control_records.clone() {
+            self.apply(claimed, control);
+        }
+        let Some(Start { from, summary: Some((below, checksum)), .. }) = self.start else { return };
+        let later = std::mem::take(&mut self.later);
+        let Some(Summary { epochs, index }) = Summary::read(checksum, &later) else {
+            self.is_rejected = true;
+            return;
+        };
+        self.epochs = Epochs { finished: epochs.finished.max(self.epochs.finished), ..epochs };
+        index.last_letters().for_each(|at| self.request.reconciler.note_present(at));
+        self.index.restore(index, below, later);
+        self.is_rejected = from < self.earliest
+            || !self.index.is_exact()
+            || self.checks_keys()
+            || !self.request.reconciler.see_summarized(&self.index);
+    }
+
+    fn checks_keys(&self) -> bool {
+        self.request.has_extractor && self.index.counts().1 > 0
+    }
+
+    /// Whether the load must be repeated without the summary. Only the letters can prove a loss.
+    fn needs_letters(&self) -> bool {
+        self.summary().is_some()
+            && (self.is_rejected || !self.index.is_exact() || self.loss().is_some())
+    }
+
+    fn loss(&self) -> Option<Loss> {
+        let from = self.start.map_or(self.earliest, |start| start.from.max(self.earliest));
+        self.request.reconciler.loss(self.earliest, from, self.request.claimed)
     }
 
     fn needs(&self, partition: Partition, at: Offset) -> bool {
         self.request.partition == partition && self.span().contains(&at)
     }
 
-    fn finish(self) -> LoadedIndex {
-        let span = self.span();
-        let Self { request, mut index, earliest, epoch_reused, mut foreign, is_ahead, .. } = self;
+    fn finish(self, record_bytes_max: usize) -> LoadedIndex {
+        let (span, loss) = (self.span(), self.loss());
+        let scanned = span.end.get().saturating_sub(span.start.get());
+        let long_scan = scanned > SHORT_SCAN_MAX && self.summary().is_none();
+        let is_wanted = self.request.summarizes
+            && scanned.max(self.backlog)
+                > SHORT_SCAN_MAX.max(self.index.entries() / ENTRIES_PER_OFFSET)
+            && !self.checks_keys();
+        let Self { request, mut index, epochs, mut foreign, backlog, .. } = self;
         foreign.retain(|at| !index.is_finished(*at));
-        let loss = request.reconciler.loss(earliest, span.start, span.end);
+        let is_ahead = epochs.finished.is_some_and(|epoch| request.reconciler.precedes(epoch));
+        // A restored store has issued the epoch twice.
+        let epoch_reused = epochs.letter == Some(request.epoch);
         let mut uncovered = request.reconciler.finish();
         // A finished copy later in the log also finishes the earlier one.
         uncovered.iter_mut().for_each(|letter| letter.waits = !index.is_finished(letter.at));
         let conflict = index.epoch().filter(|epoch| *epoch > request.epoch || epoch_reused);
+        // The next load does not see the summarized letters, so nothing may be left to do about them.
+        let is_settled = uncovered.is_empty()
+            && foreign.is_empty()
+            && loss.is_none()
+            && request.control_records.is_empty();
+        let summary = (is_wanted && is_settled).then(|| index.summarize(span.end)).flatten();
+        let summary = summary.map_or_else(Vec::new, |it| {
+            let start = index.start(span.end);
+            Summary { epochs, index: it }.write(&request.key, start, span.end, record_bytes_max)
+        });
         index.settle();
-        let long_scan = span.end.get().saturating_sub(span.start.get()) > SHORT_SCAN_MAX;
         LoadedIndex {
             index,
             partition: request.partition,
@@ -462,6 +604,8 @@ impl Loading {
             conflict,
             loss,
             long_scan,
+            backlog: if summary.is_empty() { backlog } else { 0 },
+            summary,
             foreign,
             is_ahead,
         }

@@ -8,6 +8,7 @@
 //! - `letter`, `control`: the two kinds of record.
 //! - `index`: the state that those records add up to; no I/O.
 //! - `load`, `batcher`, `scan`: read the indexes of many claims in shared passes.
+//! - `summary`, `encoding`: the stored result of a load, from which the next one continues.
 //! - `reconcile`: detects progress resets and deleted letters.
 //! - `replay`: retires letters whose records are replayed, and restores them if a seek abandons that.
 //! - `admin`, `selector`: [`Letters`] and [`Whose`].
@@ -15,6 +16,7 @@
 mod admin;
 mod batcher;
 mod control;
+mod encoding;
 #[cfg(test)]
 mod fuzz;
 mod index;
@@ -24,6 +26,7 @@ mod reconcile;
 mod replay;
 mod scan;
 mod selector;
+mod summary;
 
 pub use admin::{GroupLetters, Letters, Placed};
 pub use letter::{LETTER_HEADER, Letter};
@@ -40,4 +43,4 @@ pub(crate) use load::{
 };
 pub(crate) use reconcile::{Loss, Reconciler, Resolution, Uncovered};
 pub(crate) use replay::{Retired, restore_skipped, retire, unfinished_letters};
-pub(crate) use scan::{Spans, append_one, end_of, for_each, read_next};
+pub(crate) use scan::{Spans, append_one, end_of, for_each, offsets_of, read_next};

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use super::index::PartitionIndex;
 use super::letter::Letter;
 use crate::Error;
 use crate::types::{
@@ -164,6 +165,16 @@ impl Reconciler {
         Self { isolated: self.progress.isolated_under(rule), tenants: rule.cloned(), ..self }
     }
 
+    /// For a load that ends at `end`, although the progress may know later letters.
+    pub(crate) fn below(mut self, end: Offset) -> Self {
+        if let Some(Checkpoint { oldest, newest, .. }) = &mut self.checkpoint {
+            for offset in [&mut oldest.any, &mut oldest.held, newest] {
+                offset.take_if(|at| end <= *at);
+            }
+        }
+        Self { expects_held: false, ..self }
+    }
+
     pub(super) const fn tenants(&self) -> Option<&TenantRule> {
         self.tenants.as_ref()
     }
@@ -193,6 +204,27 @@ impl Reconciler {
         if let Some(checkpoint) = &mut self.checkpoint {
             checkpoint.newest.take_if(|newest| *newest == at);
         }
+    }
+
+    /// Takes the letters of an index that was restored from a summary. Returns false if some may be uncovered.
+    pub(super) fn see_summarized(&mut self, index: &PartitionIndex) -> bool {
+        self.expects_held &= index.groups().next().is_none();
+        let isolated = self.isolated.as_ref();
+        // The records of a held group finish in order, so the outer ones decide.
+        index.groups().all(|(group, entry)| {
+            let covers = |at| {
+                self.progress.covers(at) || isolated.is_some_and(|it| it.covers(at, group.as_ref()))
+            };
+            covers(entry.source)
+                && covers(entry.last_source)
+                && self
+                    .skipped
+                    .range(entry.source..)
+                    .next()
+                    .is_none_or(|at| entry.last_source < *at)
+        }) && index
+            .dead_sources()
+            .all(|at| self.progress.covers(at) || isolated.is_some_and(|it| it.others.covers(at)))
     }
 
     /// Takes the valid dead letter at offset `at`.

@@ -18,7 +18,7 @@ const SINGLE_QUERIES_MAX: usize = 8;
 pub(crate) type Spans = BTreeMap<Partition, Range<Offset>>;
 
 /// The offset at `position` in each of `partitions`.
-pub(super) async fn offsets_of(
+pub(crate) async fn offsets_of(
     log: &dyn Log,
     partitions: BTreeSet<Partition>,
     position: Position,

@@ -33,6 +33,7 @@ pub(crate) use marks::Marks;
 pub use one_or_many::{IntoIter as OneOrManyIntoIter, OneOrMany};
 pub(crate) use overflow::OverflowPointer;
 pub use progress::Progress;
+pub(crate) use progress::{put_varint, take_varint};
 pub use ranges::Ranges;
 pub use record::{EVENT_ID_HEADER, Headers, HeadersIter, LETTER_HEADER, Record, Stored};
 pub(crate) use tenant::TenantRule;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::{Either, select};
 
 use super::commit::{RETRY_AFTER, commit, commit_loop};
-use super::dead_letter::flush_control_records;
+use super::dead_letter::{flush_control_records, write_last_summaries};
 use super::wait::{changed_before, sleep, sleep_until, until, until_stopping};
 use crate::consumer::engine::Engine;
 use crate::consumer::state::StopReason;
@@ -53,8 +53,9 @@ pub(super) async fn commit_until_stopped(engine: &Arc<Engine>) -> Instant {
     };
     let result = last_commit(engine, deadline).await;
     let is_outage = result.as_ref().is_err_and(Error::is_transient);
-    if let Err(error) = result {
-        engine.fail(error);
+    match result {
+        Ok(()) => write_last_summaries(engine, deadline).await,
+        Err(error) => engine.fail(error),
     }
     let now = engine.runtime.now();
     if is_outage {

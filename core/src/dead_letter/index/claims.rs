@@ -18,6 +18,12 @@ impl ClaimHistory {
         self.0.last().copied()
     }
 
+    /// The claims that decide about the records at `from..to`.
+    pub(super) fn between(&self, from: Offset, to: Offset) -> &[(Offset, Epoch)] {
+        let below = |at| self.0.partition_point(|(claimed, _)| *claimed < at);
+        &self.0[below(from).saturating_sub(1)..below(to)]
+    }
+
     /// The highest epoch claimed below `at`.
     pub(super) fn epoch_below(&self, at: Offset) -> Option<Epoch> {
         let below = self.0.partition_point(|(claimed, _)| *claimed < at);

@@ -3,6 +3,7 @@
 //! A command covers the letters below an offset: those that the operator could have seen. The owner may park more
 //! records before it reads the command. They wait only because of the covered letters, so they run.
 
+use crate::dead_letter::encoding::{Encode, encode_fields};
 use crate::types::{LetterKind, Offset};
 
 /// An operator command that targets whole groups.
@@ -38,7 +39,11 @@ pub(crate) struct GroupEntry {
     pub(crate) last: Offset,
     /// A lower bound for the source offset of its first unfinished letter.
     pub(crate) source: Offset,
+    /// The highest source offset of its letters.
+    pub(crate) last_source: Offset,
     pub(crate) letters: u64,
+    /// The exclusive or of the [`digest`]s of the letters that were added.
+    pub(super) digest: u64,
     /// All of its source records below this offset are handled. Only letters that hold the group
     /// raise it: they are written in source order, so a lower one is a duplicate.
     pub(super) handled_below: Offset,
@@ -56,6 +61,20 @@ pub(crate) struct GroupEntry {
     redriven_below: Offset,
     /// The offset of the last redrive command.
     redriven_at: Offset,
+}
+
+// Commands set the other fields.
+encode_fields!(GroupEntry {
+    first, last, source, last_source, letters, digest, handled_below, held_as, held_below, last_failure;
+    ..Self::new(Offset::ZERO, Offset::ZERO)
+});
+
+/// The `SplitMix64` hash of a letter's offset. Summaries store it.
+pub(super) const fn digest(at: Offset) -> u64 {
+    let hash = at.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    hash ^ (hash >> 31)
 }
 
 /// The redrive state of a group.
@@ -96,7 +115,9 @@ impl GroupEntry {
             first: at,
             last: at,
             source,
+            last_source: source,
             letters: 0,
+            digest: 0,
             handled_below: Offset::ZERO,
             phase: Phase::Idle,
             held_as: LetterKind::Dead,
@@ -120,7 +141,9 @@ impl GroupEntry {
     /// `failed` is set if the letter's own record failed, and not just a predecessor.
     pub(super) fn add(&mut self, at: Offset, kind: LetterKind, source: Offset, failed: bool) {
         (self.last, self.source) = (at, self.source.min(source));
+        self.last_source = self.last_source.max(source);
         self.letters += 1;
+        self.digest ^= digest(at);
         if kind.holds() {
             (self.held_as, self.held_below) = (self.held_as.max(kind), at.after());
             self.handled_below = source.after();

@@ -30,6 +30,14 @@ impl OffsetSet {
         self.0.range(..=at).next_back().is_some_and(|(_, end)| at < *end)
     }
 
+    pub(super) fn has_above(&self, at: Offset) -> bool {
+        self.0.last_key_value().is_some_and(|(_, end)| at.after() < *end)
+    }
+
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (Offset, Offset)> {
+        self.0.iter().map(|(from, to)| (*from, *to))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use super::{Fate, Group, Letter, PartitionIndex, Phase};
+use crate::dead_letter::encoding::{Encode, encode_as};
 use crate::types::{GroupKey, Offset, RoutingEpoch};
 
 /// A command that has stopped in front of a letter.
@@ -22,11 +23,15 @@ pub(crate) struct Postponed {
 /// missed it, so it is watched until that partition is seen to wait for an operator, who will then see it too.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Following {
-    at: Offset,
+    pub(super) at: Offset,
     routing: RoutingEpoch,
     /// The next view of the earlier partitions may be older than the letter.
     is_new: bool,
 }
+
+encode_as!(Following, (Offset, u32), |it| (it.at, it.routing.get()), |(at, routing)| {
+    Some(Self { at, routing: RoutingEpoch::new(routing), is_new: true })
+});
 
 /// The state of a group in the partitions before a routing epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,11 +46,12 @@ impl PartitionIndex {
     pub(crate) fn postpone(&mut self, at: Offset, letter: &Letter, now: Instant) {
         let (routing, source) = (letter.stored.routing, letter.stored.offset);
         let group = letter.stored.key().map(GroupKey::detached);
+        let is_valid = self.was_added(at) && !self.finished.contains(at);
         let Some(entry) = self.groups.get_mut(&group) else { return };
         if entry.fate(at, letter.kind) != Fate::Keep
             && let Phase::Redriving { upto, open, read: read @ false, .. } = &mut entry.phase
-            && at <= *upto
-            && self.by_source.get(&source) == Some(&at)
+            && (entry.first..=*upto).contains(&at)
+            && is_valid
         {
             // A claim precedes every letter.
             (*upto, *read) = (Offset::new(at.get().saturating_sub(1)), true);

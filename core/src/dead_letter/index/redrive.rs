@@ -109,15 +109,17 @@ impl PartitionIndex {
             return Offer::Pass;
         }
         let (group, origin) = (letter.stored.key().cloned(), letter.stored.offset);
-        let Some(entry) = self.groups.get_mut(&group) else { return Offer::Pass };
+        let is_valid = self.was_added(at);
+        let Some(entry) = self.groups.get_mut(&group).filter(|it| it.first <= at) else {
+            return Offer::Pass;
+        };
         let fate = entry.fate(at, letter.kind);
         // Scans for other groups read this letter again.
         let Phase::Redriving { upto, open, read: read @ false, .. } = &mut entry.phase else {
             return Offer::Pass;
         };
         *read = at >= *upto;
-        let valid = self.by_source.get(&origin).copied();
-        let is_scanned = at <= *upto && valid == Some(at);
+        let is_scanned = at <= *upto && is_valid;
         if !is_scanned || fate == Fate::Keep {
             if *read && *open == 0 {
                 self.completed.push(group);
@@ -126,7 +128,7 @@ impl PartitionIndex {
                 entry.keep(at, letter.kind);
             }
             // An unknown letter is left alone: its writer adds it when the write completes.
-            if valid.is_some_and(|valid| valid != at) {
+            if !is_valid && (origin < entry.handled_below || self.dead.contains_key(&origin)) {
                 self.repeat(at);
             }
             return Offer::Pass;
@@ -164,8 +166,9 @@ impl PartitionIndex {
     /// Finishes an offered letter whose source offset is `origin`.
     pub(crate) fn done(&mut self, at: Offset, group: &Group, origin: Offset) {
         self.finish(at);
-        self.by_source.remove(&origin);
+        self.dead.remove(&origin);
         let Some(entry) = self.groups.get_mut(group) else { return };
+        self.letters -= entry.letters.min(1);
         entry.letters = entry.letters.saturating_sub(1);
         if let Phase::Redriving { open, read, kept, .. } = &mut entry.phase {
             if kept.is_none() {

@@ -5,6 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::super::letter::tests::{origin, stored};
 use super::*;
 use crate::Class;
+use crate::dead_letter::encoding::Encode;
 use crate::types::{Record, Timestamp};
 
 /// One partition of a dead-letter log, and its current owner's index.
@@ -14,6 +15,9 @@ struct Fixture {
     epoch: Epoch,
     /// Letters that a scan discarded or skipped.
     dropped: Vec<Offset>,
+    /// The last summary and its end, and the number of claims that have restored groups from one.
+    summary: Option<(Vec<u8>, Offset)>,
+    restored: usize,
 }
 
 enum Written {
@@ -37,8 +41,14 @@ fn source_offset(name: &str, n: u64) -> Offset {
 impl Fixture {
     fn new() -> Self {
         let index = PartitionIndex::new(Arc::new(origin()));
-        let mut fixture =
-            Self { written: Vec::new(), index, epoch: Epoch::FIRST, dropped: Vec::new() };
+        let mut fixture = Self {
+            written: Vec::new(),
+            index,
+            epoch: Epoch::FIRST,
+            dropped: Vec::new(),
+            summary: None,
+            restored: 0,
+        };
         fixture.claim();
         fixture
     }
@@ -65,14 +75,50 @@ impl Fixture {
         self.controls(from).for_each(|(at, control)| index.apply(at, control.clone()));
         let claimed = self.control(ControlRecord::Claimed { epoch: self.epoch });
         index.claimed(claimed, self.epoch);
-        for at in from.get()..claimed.get() {
-            if let Written::Letter(letter) = &self.written[at as usize] {
-                index.see(Offset::new(at), letter);
+        self.see(&mut index, from);
+        if let Some((bytes, below)) = &self.summary {
+            let mut short = PartitionIndex::new(Arc::new(origin()));
+            let later = self.controls(*below).map(|(at, control)| (at, control.clone()));
+            short.restore(Encode::take(&mut &bytes[..]).unwrap(), *below, later);
+            let has_groups = !short.groups.is_empty();
+            self.see(&mut short, *below);
+            if short.is_exact() {
+                assert_eq!(self.describe(short.clone()), self.describe(index));
+                self.restored += usize::from(has_groups);
+                index = short;
             }
+        }
+        if let Some(summary) = index.summarize(claimed) {
+            summary.put(&mut self.summary.insert((Vec::new(), claimed)).0);
         }
         index.settle();
         self.control(index.snapshot(claimed));
         self.index = index;
+    }
+
+    fn letters(&self, from: Offset) -> impl Iterator<Item = (Offset, &Letter)> {
+        let all = (0..).map(Offset::new).zip(&self.written).skip(from.get() as usize);
+        all.filter_map(|(at, written)| match written {
+            Written::Letter(letter) => Some((at, letter)),
+            Written::Control(_) => None,
+        })
+    }
+
+    fn see(&self, index: &mut PartitionIndex, from: Offset) {
+        self.letters(from).for_each(|(at, letter)| _ = index.see(at, letter));
+    }
+
+    /// The groups of a loaded index, and what a redrive of all would do with each letter.
+    fn describe(&self, mut index: PartitionIndex) -> String {
+        index.settle();
+        let groups: BTreeMap<_, _> = index.groups.clone().into_iter().collect();
+        let counts = index.counts();
+        index.apply(index.claimed_at(), ControlRecord::Redrive(Target::All, None));
+        index.settle();
+        index.begin_scan();
+        let offers: Vec<_> =
+            self.letters(Offset::ZERO).map(|(at, it)| index.offer(at, it)).collect();
+        format!("{groups:?} {counts:?} {offers:?}")
     }
 
     fn controls(&self, from: Offset) -> impl Iterator<Item = (Offset, &ControlRecord)> {
@@ -697,6 +743,7 @@ impl Walk {
 /// one. Each random walk ends with a redrive of everything.
 #[test]
 fn no_letter_is_forgotten_or_overtaken_however_often_the_owner_changes() {
+    let mut restored = 0;
     for seed in 0..200 {
         let mut walk = Walk {
             fixture: Fixture::new(),
@@ -726,7 +773,9 @@ fn no_letter_is_forgotten_or_overtaken_however_often_the_owner_changes() {
         }
         assert!(walk.fixture.known().is_empty(), "seed {seed}: {:?}", walk.fixture.known());
         assert_eq!(walk.gone, walk.moved, "seed {seed}");
+        restored += walk.fixture.restored;
     }
+    assert!(restored > 200, "only {restored} claims used a summary");
 }
 
 #[test]

@@ -120,6 +120,8 @@ async fn load_index(
         reconciler,
         control_records: Vec::new(),
         is_foreign: Arc::new(move |letter| is_foreign(&config, letter)),
+        has_extractor: engine.options().extractor.is_some(),
+        summarizes: true,
     };
     let (mut inherited, mut replay) = (replay_of(progress, info.uuid.into())?, None);
     loop {
@@ -181,11 +183,14 @@ async fn load_index(
                 }
                 write(&ControlRecord::Resumed).await?;
             }
-            if loaded.long_scan {
+            if loaded.long_scan && loaded.summary.is_empty() {
                 // The next claim must absorb the same letters if this one commits nothing.
                 let needed = absorbed.first().map_or(claimed, |letter| letter.at);
+                loaded.summary.push(loaded.index.snapshot(needed).write(key));
+            }
+            for record in std::mem::take(&mut loaded.summary) {
                 // Only shortens the next claim's scan, so its outcome does not matter.
-                drop(log.append(Batch::one(target, loaded.index.snapshot(needed).write(key))));
+                drop(log.append(Batch::one(target, record)));
             }
             let complete = || with_predecessors(engine, partition, progress, &absorbed).boxed();
             let mut uncovered = retry(engine, wanted, waits, complete).await?;

@@ -68,12 +68,13 @@ async fn read(engine: &Engine, job: &mut RedriveJob, from: Offset) -> Result<Off
         Err(error) if error.kind() == ErrorKind::Trimmed => return skip_trimmed(engine, job).await,
         result => result?,
     };
-    let Some(chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
+    let Some(mut chunk) = chunks.into_iter().next().filter(|it| it.next > from) else {
         return Ok(Offset::new(u64::MAX));
     };
     let letter = |stored: &Stored| Some((stored.offset, Letter::read_of(stored, &job.key)?));
-    let mut letters: Vec<_> = chunk.records.iter().filter_map(letter).collect();
-    engine.locked(|state| state.dead_letters().retain_wanted(job, &mut letters));
+    engine.locked(|state| state.dead_letters().retain_wanted(job, &mut chunk.records));
+    let mut letters = Vec::with_capacity(chunk.records.len());
+    letters.extend(chunk.records.iter().filter_map(letter));
     look_up_resizes(engine, job, &letters).await?;
     let (rekeyed, now) = (rekey(engine, job, &letters), engine.runtime.now());
     engine.update(|state, effects| state.schedule_redrive(job, letters, rekeyed, now, effects));

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{
-    DeadLetterState, FailedRecord, InDoubtWrite, Target, hold_of, index_id, index_mut, scopes,
+    DeadLetterState, FailedRecord, InDoubtWrite, OpenWrite, Target, hold_of, index_id, index_mut,
+    scopes,
 };
 use crate::dead_letter::Cause;
 use crate::executor::{GroupExecutor, GroupState, Hold, Rest, Scope, Turn, TurnId, Verdict};
@@ -142,8 +143,10 @@ impl DeadLetterState {
         let Some(key) = key.cloned() else { return stay };
         let in_doubt_from = failed.and_then(|it| it.in_doubt_from).or_else(|| Some(in_doubt?.from));
         let partition = owned.partition;
-        self.writing.insert(turn.id(), scope.partition);
-        self.queued.push(DivertWrite { turn, target, key, partition, in_doubt_from });
+        let write = DivertWrite { turn, target, key, partition, in_doubt_from };
+        let (log, from) = (write.target.log, self.write_position(&write));
+        self.writing.insert(write.turn.id(), OpenWrite { source: scope.partition, log, from });
+        self.queued.push(write);
         None
     }
 
@@ -161,7 +164,7 @@ impl DeadLetterState {
     /// anyway, the next owner finds it, or finds it void.
     pub(crate) fn cancel_writes(&mut self, of: impl Fn(PartitionId) -> bool) -> Vec<TurnId> {
         self.queued.retain(|write| !of(write.turn.partition()));
-        let cancelled = self.writing.extract_if(|_, partition| of(*partition));
+        let cancelled = self.writing.extract_if(|_, write| of(write.source));
         let mut turns: Vec<_> = cancelled.map(|(id, _)| id).collect();
         turns.sort_unstable();
         turns

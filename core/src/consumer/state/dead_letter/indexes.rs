@@ -4,7 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{DeadLetterState, Origin, OwnedIndex, Queues, Scans, Unread, index_id, log_of, scopes};
+use super::{
+    Backlog, DeadLetterState, Origin, OwnedIndex, Queues, Scans, Unread, index_id, log_of, scopes,
+};
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
@@ -30,7 +32,8 @@ impl DeadLetterState {
     ) -> Vec<Scope> {
         let mut groups = Vec::new();
         let loaded = self.loaded.remove(&claim).unwrap_or_default();
-        for (log, LoadedIndex { index, partition, uncovered, .. }) in loaded.into_iter().enumerate()
+        for (log, LoadedIndex { index, partition, uncovered, backlog, .. }) in
+            loaded.into_iter().enumerate()
         {
             groups.extend(index.groups().map(|(group, _)| group.clone()));
             uncovered.iter().filter(|letter| letter.waits).for_each(&mut absorbed);
@@ -50,6 +53,7 @@ impl DeadLetterState {
                 next_number: Offset::ZERO,
                 unwritten: Vec::new(),
                 flushing: false,
+                backlog: Backlog::new(backlog),
             };
             self.indexes.insert(id, owned);
         }
@@ -107,8 +111,12 @@ impl DeadLetterState {
     /// source logs. Returns the groups whose hold may have changed.
     pub(crate) fn apply(&mut self, log: usize, chunk: &Chunk, sources: usize) -> Vec<Scope> {
         let (mut changed, mut commanded) = (Vec::new(), BTreeSet::new());
+        let mut letters = 0;
         for stored in &chunk.records {
-            let Some((key, record)) = ControlRecord::read(stored) else { continue };
+            let Some((key, record)) = ControlRecord::read(stored) else {
+                letters += 1;
+                continue;
+            };
             let at = stored.offset;
             for source in (0..sources as u32).map(LogId::new) {
                 let source = PartitionId::new(source, key.partition);
@@ -137,6 +145,14 @@ impl DeadLetterState {
                     _ => {}
                 }
                 changed.extend(scopes(source, owned.index.settle()));
+            }
+        }
+        if letters > 0 {
+            // A claim also reads past the letters of other source partitions.
+            for (id, owned) in &mut self.indexes {
+                if (log_of(*id), owned.partition) == (log, chunk.partition) {
+                    owned.backlog.add(letters);
+                }
             }
         }
         commanded.into_iter().for_each(|id| self.cancel_back_offs(id));

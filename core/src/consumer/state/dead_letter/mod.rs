@@ -8,6 +8,7 @@
 //! ```
 //!
 //! `regrouped.rs` extends redrives to records whose key has another group now, and `unread.rs` keeps them behind commands.
+//! `summaries.rs` decides when to shorten the next claim.
 
 mod divert;
 mod indexes;
@@ -16,6 +17,7 @@ mod queues;
 mod redrive;
 mod regrouped;
 mod scans;
+mod summaries;
 #[cfg(test)]
 mod tests;
 mod unread;
@@ -23,6 +25,7 @@ mod unread;
 pub(crate) use divert::{DivertWrite, WriteEnd, WriteResult, Written};
 pub(crate) use redrive::ControlWrite;
 pub(crate) use scans::{RedriveJob, ScanStep};
+pub(crate) use summaries::SummaryJob;
 pub(crate) use unread::Unread;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -31,6 +34,7 @@ use std::time::Instant;
 
 use self::queues::Queues;
 use self::scans::Scans;
+use self::summaries::Backlog;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
 use crate::types::{
@@ -61,7 +65,7 @@ pub(crate) struct DeadLetterState {
     /// Writes that the driver has not taken yet.
     queued: Vec<DivertWrite>,
     /// Turns that are queued or being written.
-    writing: HashMap<TurnId, PartitionId>,
+    writing: HashMap<TurnId, OpenWrite>,
     in_doubt: HashMap<Scope, InDoubtWrite>,
     /// Logs whose failure to write has been reported.
     failing: HashSet<usize>,
@@ -108,6 +112,14 @@ struct OwnedIndex {
     flushing: bool,
     /// The claim has resumed a redrive, and must record a clean stop.
     resumed: bool,
+    backlog: Backlog,
+}
+
+struct OpenWrite {
+    source: PartitionId,
+    log: usize,
+    /// A lower bound for the offsets of its dead letters.
+    from: Offset,
 }
 
 /// Where a redriven record was in its source log, and where its dead letter is.

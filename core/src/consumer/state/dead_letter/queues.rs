@@ -145,7 +145,9 @@ impl Queues {
                 self.low.insert(group.as_ref().map(GroupKey::detached));
             }
         }
-        self.remove_if_finished(group, index);
+        if next.is_none() {
+            self.remove_if_finished(group, index);
+        }
         next
     }
 

@@ -273,7 +273,13 @@ impl DeadLetterState {
 
     /// The write is durable. Returns the groups that resume, or `None` if the claim has ended.
     pub(crate) fn finish_control_write(&mut self, write: ControlWrite) -> Option<Vec<Scope>> {
-        index_mut(&mut self.indexes, write.log, write.claim)?.index.finish_redrive(&write.resumed);
+        let owned = index_mut(&mut self.indexes, write.log, write.claim)?;
+        owned.index.finish_redrive(&write.resumed);
+        for record in &write.records {
+            if let ControlRecord::Finished { letters, .. } = record {
+                owned.backlog.add(letters.covered());
+            }
+        }
         Some(scopes(write.claim.partition, write.resumed).collect())
     }
 }

@@ -207,13 +207,13 @@ impl DeadLetterState {
         self.turns_ended |= std::mem::take(&mut self.awaits_turns);
     }
 
-    /// Drops the letters of other groups and of later redrives, so that nothing is looked up for them.
-    pub(crate) fn retain_wanted(&mut self, job: &RedriveJob, letters: &mut Vec<(Offset, Letter)>) {
+    /// Drops the letters of other groups and of later redrives, so that they are not parsed.
+    pub(crate) fn retain_wanted(&mut self, job: &RedriveJob, letters: &mut Vec<Stored>) {
         let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) else { return };
-        letters.retain(|(at, letter)| {
-            let group = letter.stored.key().cloned();
-            owned.queues.takes(&job.scan, &group, *at)
-                && owned.index.unread_upto(&group).is_some_and(|upto| *at <= upto)
+        letters.retain(|letter| {
+            let (at, group) = (letter.offset, letter.key().cloned());
+            owned.queues.takes(&job.scan, &group, at)
+                && owned.index.unread_upto(&group).is_some_and(|upto| at <= upto)
         });
     }
 
@@ -262,6 +262,7 @@ impl DeadLetterState {
                     let origin =
                         Origin { offset, sequence, letter: at, group: key, new_group, moved };
                     heads.extend(owned.queues.push(&group, (origin, stored)));
+                    continue;
                 }
             }
             owned.queues.remove_if_finished(&group, &owned.index);

@@ -20,6 +20,8 @@ fn parking(now: Instant) -> (DeadLetterState, DivertWrite) {
         conflict,
         loss,
         long_scan: false,
+        summary: Vec::new(),
+        backlog: 0,
         is_ahead: false,
         foreign: Vec::new(),
     };

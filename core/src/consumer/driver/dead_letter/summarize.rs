@@ -1,0 +1,96 @@
+//! Writes summaries of the dead-letter logs. They only shorten the next claim, so a failure is no error.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::{join_all, select};
+
+use crate::Error;
+use crate::consumer::driver::commit::commit;
+use crate::consumer::driver::overflow;
+use crate::consumer::driver::wait::{sleep, until, until_stopping};
+use crate::consumer::engine::Engine;
+use crate::consumer::state::SummaryJob;
+use crate::dead_letter::{LoadRequest, Reconciler, append_one, offsets_of};
+use crate::log::Position;
+
+/// The pause between two rounds.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The most that the last round adds to a shutdown.
+const LAST_WITHIN: Duration = Duration::from_secs(3);
+
+/// Runs until the consumer begins to stop.
+pub(super) async fn summary_loop(engine: &Arc<Engine>) {
+    let rounds = async {
+        loop {
+            let jobs = until(engine, || Some(due(engine, false)).filter(|it| !it.is_empty())).await;
+            round(engine, jobs, false).await;
+            sleep(engine, PAUSE).await;
+        }
+    };
+    select(pin!(until_stopping(engine)), pin!(rounds)).await;
+}
+
+/// Call it after the last commit.
+pub(crate) async fn write_last_summaries(engine: &Arc<Engine>, deadline: Instant) {
+    let within = deadline.saturating_duration_since(engine.runtime.now()).min(LAST_WITHIN);
+    select(pin!(round(engine, due(engine, true), true)), pin!(sleep(engine, within))).await;
+}
+
+fn due(engine: &Engine, last: bool) -> Vec<SummaryJob> {
+    let has_extractor = engine.options().extractor.is_some();
+    engine.locked(|state| state.dead_letters().due_summaries(last, has_extractor))
+}
+
+async fn round(engine: &Arc<Engine>, mut jobs: Vec<SummaryJob>, is_committed: bool) {
+    for jobs in jobs.chunk_by_mut(|a, b| a.log == b.log) {
+        let stored = summarize(engine, jobs, is_committed).await.unwrap_or_else(|error| {
+            let subscription = &*engine.config.subscription;
+            tracing::debug!(subscription, "cannot summarize the dead letters: {error}");
+            vec![false; jobs.len()]
+        });
+        for (job, is_stored) in jobs.iter().zip(stored) {
+            engine.locked(|state| state.dead_letters().end_summary(job, is_stored));
+        }
+    }
+}
+
+/// Loads these indexes of one log as their next owner would. Returns for each whether its summary was stored.
+async fn summarize(
+    engine: &Arc<Engine>,
+    jobs: &mut [SummaryJob],
+    is_committed: bool,
+) -> Result<Vec<bool>, Error> {
+    let (loader, options) = (&engine.loaders[jobs[0].log], engine.options());
+    let log = loader.log();
+    let ends =
+        offsets_of(log, jobs.iter().map(|job| job.partition).collect(), Position::End).await?;
+    let ends: Vec<_> = engine.locked(|state| {
+        let state = state.dead_letters();
+        jobs.iter_mut().map(|job| state.summary_end(job, ends[&job.partition])).collect()
+    });
+    if !is_committed {
+        commit(engine).await?;
+    }
+    let progress = join_all(jobs.iter().map(|job| overflow::read(engine, &job.key))).await;
+    let mut requests = Vec::new();
+    for ((job, below), progress) in jobs.iter().zip(ends).zip(progress) {
+        let reconciler = Reconciler::new(&progress?.unwrap_or_default(), log.info().uuid.into())?;
+        let reconciler = reconciler.with_tenants(options.tenant.as_ref()).below(below);
+        requests.push(LoadRequest {
+            has_extractor: options.extractor.is_some(),
+            // A newer owner may have one.
+            is_foreign: Arc::new(|letter| letter.ordering_key.is_some()),
+            summarizes: true,
+            ..LoadRequest::unclaimed(&job.key, (job.partition, below), reconciler)
+        });
+    }
+    let summaries = jobs.iter().zip(loader.summarize(requests).await?);
+    let writes = summaries.map(|(job, records)| async move {
+        let stored =
+            join_all(records.into_iter().map(|it| append_one(log, job.partition, it))).await;
+        !stored.is_empty() && stored.iter().all(Result::is_ok)
+    });
+    Ok(join_all(writes).await)
+}
