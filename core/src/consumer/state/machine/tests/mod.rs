@@ -36,6 +36,8 @@ fn state_at(options: Options, progress: Progress, end: Option<Offset>, now: Inst
         conflict: None,
         loss: None,
         long_scan: false,
+        summary: Vec::new(),
+        backlog: 0,
         is_ahead: false,
         foreign: Vec::new(),
     };
