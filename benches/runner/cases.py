@@ -44,6 +44,8 @@ HEADINGS = {
     },
     "client_cpu_us": "Client CPU µs per record",
     "server_cpu_us": "Server CPU µs per record",
+    "read_mib": "Read, MiB",
+    "restart_ms": "Restart, ms",
     "timers": "Timers",
     "set_per_s": "Set/s",
     "cancel_per_s": "Cancelled/s",
@@ -162,6 +164,10 @@ LOCAL = [
     LocalCase(
         "redrive", "Redrive of 100,000 records", "consuming", RATE,
         "failures --runs 1 --contenders back", "--parked 100000", "--parked 500",
+    ),
+    LocalCase(
+        "restart", "A restart with a park log", "restart", ("read_mib", "restart_ms"),
+        "failures --runs 1 --contenders back", "--parked 1000000", "--parked 500",
     ),
     LocalCase(
         "slow-group", "One slow group", "slow-group", ("others_ms", "ideal_ms", "nominal_ideal_ms"),

@@ -63,7 +63,7 @@ pub(super) fn run(stage: &Stage<'_>) -> Result<()> {
     }
     for (name, runs) in [("parked", parked), ("redriven", redriven)] {
         println!(
-            "restart={name} read_mib={:.2} restart_ms={:.0}",
+            "contender=all-{name} read_mib={:.2} restart_ms={:.0}",
             median(runs.iter().map(|run| run.0)),
             median(runs.iter().map(|run| run.1)),
         );
