@@ -322,7 +322,7 @@ async fn random_faults<DB: App>(inbox: Inbox<DB>, pool: &Pool<DB>, mut random: f
                                 tx,
                                 "INSERT OR ROLLBACK INTO effects (payload) VALUES ('bad')",
                             )
-                            .await
+                            .await;
                         }
                         4 => pending().await,
                         5..9 => stop.notify_one(),
