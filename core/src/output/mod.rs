@@ -4,7 +4,7 @@ mod emitter;
 mod event_id;
 mod rounds;
 
-pub(crate) use self::rounds::rounds;
+pub(crate) use self::rounds::Rounds;
 pub(crate) use emitter::{Buffered, Emitter, Source, Targets, not_declared};
 
 use std::fmt;

@@ -1,26 +1,44 @@
 //! Splits outputs into appends, for a log that may fail one record of a batch and store a later one.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use super::Emitted;
+use crate::executor::Order;
 use crate::types::GroupKey;
 
-/// The first outputs are round 0. A round is sent only after those before it are stored.
-///
-/// Each output comes with its source group. A group's outputs keep their order, and no round has two of them with the
-/// same key.
-pub(crate) fn rounds<'a>(
-    outputs: impl Iterator<Item = (Option<&'a GroupKey>, &'a Emitted)>,
-) -> Vec<u32> {
-    let (mut of_group, mut next_of_key) = (HashMap::new(), HashMap::new());
-    let round = |(group, output): (_, &'a Emitted)| {
-        let round: &mut u32 = of_group.entry((output.log, group)).or_default();
-        let next = next_of_key.entry((output.log, group, output.record.key())).or_default();
-        *round = (*round).max(*next);
-        *next = *round + 1;
+/// A round is sent only after those before it are stored. The outputs of a source group keep their order, and no round
+/// has two of them with the same key.
+#[derive(Clone, Default)]
+pub(crate) struct Rounds {
+    /// By [`Emitted::log`]. All outputs for another log are in round 0.
+    leaves_gaps: Arc<[bool]>,
+    order: Order,
+    /// The last round of each stream, and the first that is free for each of its keys.
+    last: HashMap<Stream, u32>,
+    free: HashMap<(Stream, Option<GroupKey>), u32>,
+}
+
+/// An output log and a source group.
+type Stream = (usize, Option<GroupKey>);
+
+impl Rounds {
+    pub(crate) fn new(leaves_gaps: Arc<[bool]>, order: Order) -> Self {
+        Self { leaves_gaps, order, ..Self::default() }
+    }
+
+    /// Returns the round of the partition's next output.
+    pub(crate) fn add(&mut self, group: Option<&GroupKey>, output: &Emitted) -> u32 {
+        if self.leaves_gaps.get(output.log) != Some(&true) {
+            return 0;
+        }
+        let stream = (output.log, group.filter(|_| self.order != Order::PerPartition).cloned());
+        let round = self.last.entry(stream.clone()).or_default();
+        let free = self.free.entry((stream, output.record.key().cloned())).or_default();
+        *round = (*round).max(*free);
+        *free = *round + 1;
         *round
-    };
-    outputs.map(round).collect()
+    }
 }
 
 #[cfg(test)]
@@ -30,11 +48,17 @@ mod tests {
 
     #[test]
     fn only_a_repeated_key_of_one_group_starts_a_round() {
-        let outputs = [("a", "x"), ("a", "y"), ("a", "x"), ("b", "x"), ("a", "z"), ("a", "x")].map(
-            |(group, key)| {
-                (GroupKey::from(group), Emitted::new(0, Partition::new(0), Record::new(key, "")))
-            },
-        );
-        assert_eq!(rounds(outputs.iter().map(|(group, it)| (Some(group), it))), [0, 0, 1, 0, 1, 2]);
+        let rounds = |log, order| {
+            let mut rounds = Rounds::new([true, false].into(), order);
+            [("a", "x"), ("a", "y"), ("a", "x"), ("b", "x"), ("a", "z"), ("a", "x")].map(
+                |(group, key)| {
+                    let output = Emitted::new(log, Partition::new(0), Record::new(key, ""));
+                    rounds.add(Some(&GroupKey::from(group)), &output)
+                },
+            )
+        };
+        assert_eq!(rounds(0, Order::PerGroup), [0, 0, 1, 0, 1, 2]);
+        assert_eq!(rounds(0, Order::PerPartition), [0, 0, 1, 2, 2, 3]);
+        assert_eq!(rounds(1, Order::PerGroup), [0; 6]);
     }
 }

@@ -77,10 +77,7 @@ async fn append(
     // What follows a record that was not stored must be sent again behind it.
     let mut broken: HashSet<(usize, Partition)> = HashSet::new();
     let target = &engine.config.output_logs[log];
-    // Only outputs have rounds, not the control records of dead-letter logs.
-    let has_rounds = log < engine.options().outputs.len() && !target.appends_without_gaps();
-    let round =
-        |claim: usize, position: usize| unsent[claim].rounds.get(position).filter(|_| has_rounds);
+    let round = |claim: usize, position: usize| unsent[claim].rounds[position];
     rest.sort_by_key(|it| round(it.0, it.1));
     while !rest.is_empty() {
         let continues = |(unsent, sent): (&Unsent, &Sent)| {

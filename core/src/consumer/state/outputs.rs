@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use super::dead_letter::ControlWrite;
 use crate::Error;
-use crate::executor::{Order, Scope, Turn, TurnId};
-use crate::output::{Buffered, Emitted, Emitter, Source, Targets, rounds};
+use crate::executor::{Scope, Turn, TurnId};
+use crate::output::{Buffered, Emitted, Emitter, Rounds, Source, Targets};
 use crate::types::{Budget, Claim, GroupKey, Offset, OneOrMany, PartitionId};
 
-/// With rounds, no turn starts while a group has this many outputs. That bounds the round trips of one commit.
-const GROUP_OUTPUTS_MAX: u64 = 128;
+/// No turn starts while a queue needs this many rounds, so that a hot key cannot make a commit take minutes.
+const ROUNDS_MAX: u32 = 128;
 
 pub(super) struct Outputs {
     targets: Arc<Targets>,
     /// No turn starts while the queues hold this much.
     limit: Budget,
     held: Budget,
-    /// Whether some log gets its outputs in [`rounds`].
-    has_rounds: bool,
-    /// The partitions in which a group has reached [`GROUP_OUTPUTS_MAX`].
-    at_group_limit: HashSet<PartitionId>,
+    /// The rounds of an empty queue.
+    no_rounds: Rounds,
+    /// The partitions that have reached [`ROUNDS_MAX`].
+    at_rounds_max: HashSet<PartitionId>,
     open: HashMap<TurnId, Open>,
     /// For each owned partition that has queued anything.
     queues: HashMap<PartitionId, Queue>,
@@ -35,7 +35,7 @@ pub(super) struct Outputs {
 pub(crate) struct Unsent {
     pub(crate) claim: Claim,
     pub(crate) records: Vec<Emitted>,
-    /// The round of each record; empty if no log needs them.
+    /// The round of each record.
     pub(crate) rounds: Vec<u32>,
 }
 
@@ -53,6 +53,7 @@ struct Open {
 #[derive(Default)]
 struct Queue {
     records: Vec<Queued>,
+    rounds: Rounds,
     by_group: HashMap<Option<GroupKey>, u64>,
     /// Each is durable once the records before its mark are.
     controls: VecDeque<(Mark, ControlWrite)>,
@@ -60,6 +61,7 @@ struct Queue {
 
 struct Queued {
     mark: Mark,
+    round: u32,
     emitted: Emitted,
     /// `None` for a control record of a dead-letter log.
     origin: Option<Origin>,
@@ -96,13 +98,13 @@ pub(super) enum Closed {
 }
 
 impl Outputs {
-    pub(super) fn new(targets: Targets, limit: Budget, has_rounds: bool) -> Self {
+    pub(super) fn new(targets: Targets, limit: Budget, no_rounds: Rounds) -> Self {
         Self {
             targets: Arc::new(targets),
             limit,
             held: Budget::default(),
-            has_rounds,
-            at_group_limit: HashSet::new(),
+            no_rounds,
+            at_rounds_max: HashSet::new(),
             open: HashMap::new(),
             queues: HashMap::new(),
             repeats: HashMap::new(),
@@ -165,11 +167,7 @@ impl Outputs {
         }
         let group = group.as_ref().map(GroupKey::detached);
         let queue = self.queues.entry(claim.partition).or_default();
-        let count = queue.by_group.entry(group.clone()).or_default();
-        *count += outputs.len() as u64;
-        if self.has_rounds && *count >= GROUP_OUTPUTS_MAX {
-            self.at_group_limit.insert(claim.partition);
-        }
+        *queue.by_group.entry(group.clone()).or_default() += outputs.len() as u64;
         for Buffered { emitted, source } in outputs {
             let origin = Origin { source, group: group.clone(), is_redriven: turn.is_redrive() };
             self.push(claim.partition, emitted, Some(origin));
@@ -188,20 +186,23 @@ impl Outputs {
 
     fn push(&mut self, partition: PartitionId, emitted: Emitted, origin: Option<Origin>) {
         self.held = self.held.plus(size(&emitted));
-        let queued = Queued { mark: self.next, emitted, origin };
-        self.queues.entry(partition).or_default().records.push(queued);
+        let mut queued = Queued { mark: self.next, round: 0, emitted, origin };
+        let queue = self.queues.entry(partition).or_default();
+        if queue.records.is_empty() {
+            queue.rounds = self.no_rounds.clone();
+        }
+        if queued.join(&mut queue.rounds) {
+            self.at_rounds_max.insert(partition);
+        }
+        queue.records.push(queued);
         self.next.0 += 1;
     }
 
     /// A copy of the partition's queue. Until it is released, only [`stored`](Self::stored) changes these positions.
-    pub(super) fn unsent(&self, claim: Claim, order: Order) -> Unsent {
-        let queue = self.records(claim.partition);
-        let grouped = queue.iter().map(|it| {
-            let origin = it.origin.as_ref().filter(|_| order != Order::PerPartition);
-            (origin.and_then(|origin| origin.group.as_ref()), &it.emitted)
-        });
-        let rounds = if self.has_rounds { rounds(grouped) } else { Vec::new() };
-        Unsent { claim, records: queue.iter().map(|it| it.emitted.clone()).collect(), rounds }
+    pub(super) fn unsent(&self, claim: Claim) -> Unsent {
+        let (records, rounds) =
+            self.records(claim.partition).iter().map(|it| (it.emitted.clone(), it.round)).unzip();
+        Unsent { claim, records, rounds }
     }
 
     /// Removes the records at the positions that `is_stored`, and returns how many of them are outputs.
@@ -210,7 +211,7 @@ impl Outputs {
         partition: PartitionId,
         is_stored: impl Fn(usize) -> bool,
     ) -> u64 {
-        let Some(Queue { records, by_group, .. }) = self.queues.get_mut(&partition) else {
+        let Some(Queue { records, rounds, by_group, .. }) = self.queues.get_mut(&partition) else {
             return 0;
         };
         let (mut positions, mut outputs) = (0.., 0);
@@ -223,8 +224,12 @@ impl Outputs {
                 _ => _ = by_group.remove(&group),
             }
         }
-        if by_group.values().all(|count| *count < GROUP_OUTPUTS_MAX) {
-            self.at_group_limit.remove(&partition);
+        *rounds = self.no_rounds.clone();
+        self.at_rounds_max.remove(&partition);
+        for queued in &mut *records {
+            if queued.join(rounds) {
+                self.at_rounds_max.insert(partition);
+            }
         }
         // A burst must not leave every partition with room for the whole budget.
         records.shrink_to(2 * records.len());
@@ -308,7 +313,7 @@ impl Outputs {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.limit.minus(self.held).is_spent() || !self.at_group_limit.is_empty()
+        self.limit.minus(self.held).is_spent() || !self.at_rounds_max.is_empty()
     }
 
     pub(super) fn is_half_full(&self) -> bool {
@@ -326,6 +331,15 @@ impl Outputs {
 
     fn records(&self, partition: PartitionId) -> &[Queued] {
         self.queues.get(&partition).map_or(&[], |queue| &queue.records)
+    }
+}
+
+impl Queued {
+    /// Sets its round, and returns whether that reaches [`ROUNDS_MAX`].
+    fn join(&mut self, rounds: &mut Rounds) -> bool {
+        let group = self.origin.as_ref().and_then(|origin| origin.group.as_ref());
+        self.round = rounds.add(group, &self.emitted);
+        self.round + 1 >= ROUNDS_MAX
     }
 }
 

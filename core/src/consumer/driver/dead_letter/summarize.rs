@@ -15,7 +15,7 @@ use crate::consumer::state::SummaryJob;
 use crate::dead_letter::{LoadRequest, Reconciler, append_one, offsets_of};
 use crate::log::Position;
 
-/// The pause between two rounds.
+/// The shortest pause between two rounds. Each round commits.
 const PAUSE: Duration = Duration::from_millis(250);
 /// The most that the last round adds to a shutdown.
 const LAST_WITHIN: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ pub(super) async fn summary_loop(engine: &Arc<Engine>) {
         loop {
             let jobs = until(engine, || Some(due(engine, false)).filter(|it| !it.is_empty())).await;
             round(engine, jobs, false).await;
-            sleep(engine, PAUSE).await;
+            sleep(engine, PAUSE.max(engine.options().commit_every)).await;
         }
     };
     select(pin!(until_stopping(engine)), pin!(rounds)).await;

@@ -60,7 +60,7 @@ use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
 use crate::executor::{Load, Turn};
 use crate::membership::{DrainState, Seat};
-use crate::output::Targets;
+use crate::output::{Rounds, Targets};
 use crate::signal::Signal;
 
 /// Everything behind the engine lock.
@@ -118,15 +118,22 @@ impl State {
                 .for_newest(options.keeps_newest)
         };
         let log_names = logs.iter().map(|log| log.info().uuid.into()).collect();
+        let order = executor.ordering();
         let outputs = || {
             let targets = Targets {
                 subscription: Arc::clone(&config.subscription),
                 logs: options.outputs.iter().map(|log| log.info().uuid).collect(),
                 bytes_max: options.budget.plus(options.outputs_budget).bytes,
             };
-            let has_rounds = !options.exactly_once
-                && !options.outputs.iter().all(|log| log.appends_without_gaps());
-            Box::new(Outputs::new(targets, options.outputs_budget, has_rounds))
+            let leaves_gaps = options
+                .outputs
+                .iter()
+                .map(|log| !options.exactly_once && !log.appends_without_gaps());
+            Box::new(Outputs::new(
+                targets,
+                options.outputs_budget,
+                Rounds::new(leaves_gaps.collect(), order),
+            ))
         };
         Self {
             executor,

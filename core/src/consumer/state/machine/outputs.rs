@@ -84,7 +84,7 @@ impl State {
             };
             if !self.config.options.exactly_once || snapshots.iter().any(covers) {
                 let claim = self.assignment.claim(partition);
-                unsent.extend(claim.map(|claim| outputs.unsent(claim, self.ordering())));
+                unsent.extend(claim.map(|claim| outputs.unsent(claim)));
                 continue;
             }
             snapshots.retain(|it| it.claim.partition != partition);
