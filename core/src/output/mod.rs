@@ -2,9 +2,7 @@
 
 mod emitter;
 mod event_id;
-mod rounds;
 
-pub(crate) use self::rounds::Rounds;
 pub(crate) use emitter::{Buffered, Emitter, Source, Targets, not_declared};
 
 use std::fmt;

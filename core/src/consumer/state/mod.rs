@@ -26,6 +26,7 @@ mod outputs;
 mod rates;
 mod reloads;
 mod retries;
+mod rounds;
 mod running;
 mod seeks;
 mod suspect_lease;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::dead_letter::ControlWrite;
+use super::rounds::Rounds;
 use crate::Error;
 use crate::executor::{Scope, Turn, TurnId};
-use crate::output::{Buffered, Emitted, Emitter, Rounds, Source, Targets};
+use crate::output::{Buffered, Emitted, Emitter, Source, Targets};
 use crate::types::{Budget, Claim, GroupKey, Offset, OneOrMany, PartitionId};
 
 /// No turn starts while a queue needs this many rounds, so that a hot key cannot make a commit take minutes.

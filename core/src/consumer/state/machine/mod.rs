@@ -50,6 +50,7 @@ use super::lifecycle::Lifecycle;
 use super::outputs::Outputs;
 use super::reloads::Reloads;
 use super::retries::Retries;
+use super::rounds::Rounds;
 use super::running::RunningTurns;
 use super::seeks::Seeks;
 use super::suspect_lease::SuspectLease;
@@ -60,7 +61,7 @@ use crate::consumer::config::Config;
 use crate::consumer::report::Summary;
 use crate::executor::{Load, Turn};
 use crate::membership::{DrainState, Seat};
-use crate::output::{Rounds, Targets};
+use crate::output::Targets;
 use crate::signal::Signal;
 
 /// Everything behind the engine lock.

@@ -3,14 +3,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Emitted;
 use crate::executor::Order;
+use crate::output::Emitted;
 use crate::types::GroupKey;
 
 /// A round is sent only after those before it are stored. The outputs of a source group keep their order, and no round
 /// has two of them with the same key.
 #[derive(Clone, Default)]
-pub(crate) struct Rounds {
+pub(super) struct Rounds {
     /// By [`Emitted::log`]. All outputs for another log are in round 0.
     leaves_gaps: Arc<[bool]>,
     order: Order,
@@ -23,12 +23,12 @@ pub(crate) struct Rounds {
 type Stream = (usize, Option<GroupKey>);
 
 impl Rounds {
-    pub(crate) fn new(leaves_gaps: Arc<[bool]>, order: Order) -> Self {
+    pub(super) fn new(leaves_gaps: Arc<[bool]>, order: Order) -> Self {
         Self { leaves_gaps, order, ..Self::default() }
     }
 
     /// Returns the round of the partition's next output.
-    pub(crate) fn add(&mut self, group: Option<&GroupKey>, output: &Emitted) -> u32 {
+    pub(super) fn add(&mut self, group: Option<&GroupKey>, output: &Emitted) -> u32 {
         if self.leaves_gaps.get(output.log) != Some(&true) {
             return 0;
         }
