@@ -197,7 +197,8 @@ impl OffsetStore for KafkaStore {
             let names: Vec<_> = groups.iter().map(String::as_str).collect();
             let names: Vec<_> = names.into_iter().filter(|name| !name.is_empty()).collect();
             // Use a new client: an old one may only know brokers that are gone.
-            let client = Consumer::new(&log.options().settings.client(&[], &[])).map_err(failed)?;
+            let client =
+                Consumer::for_admin(&log.options().settings.client(&[], &[])).map_err(failed)?;
             let found = committed_by(&client, &names, &all_partitions(&log), REQUEST_TIMEOUT);
             let found = found.map_err(|code| from_code("list subscriptions", code))?;
             let mut keys = Vec::new();

@@ -22,7 +22,7 @@ const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl MetadataClient {
     pub(crate) fn new(config: Config) -> KafkaResult<Self> {
-        let client = Mutex::new(Arc::new(Consumer::new(&config)?));
+        let client = Mutex::new(Arc::new(Consumer::for_admin(&config)?));
         Ok(Self { config, client })
     }
 
@@ -70,7 +70,7 @@ impl MetadataClient {
 
     /// Replaces the client.
     pub(crate) fn reconnect(&self) -> KafkaResult<()> {
-        let next = Arc::new(Consumer::new(&self.config)?);
+        let next = Arc::new(Consumer::for_admin(&self.config)?);
         let old = std::mem::replace(&mut *lock(&self.client), next);
         // Outside the lock: closing a client waits for its threads.
         drop(old);
@@ -91,11 +91,30 @@ pub(crate) fn sleep_before_retry(deadline: Instant) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rdkafka::TopicPartitionList;
     use rdkafka::mocking::MockCluster;
+    use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 
     use super::*;
     use crate::config::KafkaOptions;
-    use crate::native::assigned_partitions;
+    use crate::native::{assigned_partitions, committed_by};
+
+    #[test]
+    fn a_coordinator_that_has_moved_does_not_crash_the_process() {
+        let cluster = MockCluster::new(1).unwrap();
+        cluster.create_topic("topic", 1, 1).unwrap();
+        let options = KafkaOptions::new(cluster.bootstrap_servers(), "topic".to_owned());
+        let metadata_client = MetadataClient::new(options.settings.client(&[], &[])).unwrap();
+        let mut list = TopicPartitionList::new();
+        list.add_partition("topic", 0);
+        let moved = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR;
+        cluster.request_errors(RDKafkaApiKey::OffsetFetch, &[moved]);
+        let ask =
+            |client: &Consumer| committed_by(client, &["group"], &list, Duration::from_secs(30));
+        let found =
+            metadata_client.ask_coordinator(ask).or_else(|_| metadata_client.ask_coordinator(ask));
+        assert_eq!(found.unwrap()[0].len(), 1);
+    }
 
     #[test]
     fn a_request_that_the_coordinator_does_not_answer_ends_with_its_client() {

@@ -77,6 +77,19 @@ impl Consumer {
         Ok(Self(client))
     }
 
+    /// A client for admin requests about any group.
+    ///
+    /// When a coordinator has moved, librdkafka notifies the client's own group, and crashes if there is none. This
+    /// client has one, which is closed at once so that it opens no connection.
+    pub(crate) fn for_admin(config: &Config) -> KafkaResult<Self> {
+        let mut config = config.clone();
+        config.set("group.id", "procession-unused").set("enable.auto.commit", "false");
+        let consumer = Self::new(&config)?;
+        // SAFETY: the client is alive. It has not joined, so the call waits for no broker.
+        unsafe { bindings::rd_kafka_consumer_close(consumer.0.native_ptr()) };
+        Ok(consumer)
+    }
+
     pub(crate) const fn client(&self) -> &Client<Monitor> {
         &self.0
     }

@@ -19,7 +19,7 @@ use super::queue::Queue;
 use crate::support::time_left;
 
 /// What each of `groups` has committed for `partitions`. Sends one request per group, concurrently,
-/// and fails if any times out.
+/// and fails if any times out. The client must come from [`Consumer::for_admin`].
 pub(crate) fn committed_by(
     client: &Consumer,
     groups: &[&str],
