@@ -12,6 +12,7 @@ use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::{Config, Runner, thread};
 
 use crate::FileLog;
+use crate::append::pending::OnDrop;
 use crate::append::shared_writer::SharedWriter;
 use crate::append::write_group::{Entry, WriteGroup, WriteOutcome};
 use crate::disk::MemoryDisk;
@@ -129,7 +130,8 @@ fn blocking_appends_share_the_writer_with_its_thread_and_keep_their_order() {
             let append = |is_blocking| {
                 let batch = Batch::one(Partition::new(0), Record::new(key, "x"));
                 match is_blocking {
-                    true => appender.append_with(batch, |parker| handle.write_or_wake(parker)),
+                    true => appender
+                        .append_with(batch, OnDrop::Discard, |parker| handle.write_or_wake(parker)),
                     false => appender.append(batch),
                 }
             };
