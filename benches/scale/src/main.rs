@@ -2,6 +2,7 @@
 
 mod cases;
 mod child;
+mod instructions;
 mod isolation;
 mod meter;
 #[path = "../../src/process.rs"]
@@ -57,6 +58,8 @@ enum Command {
     HotKey(isolation::hot_key::Args),
     /// Time a status snapshot of a consumer that holds many groups
     Status(status::Args),
+    /// Count the instructions per record of appends and consumers, and check their limits; needs valgrind
+    Instructions(instructions::Args),
 }
 
 fn main() -> Result<()> {
@@ -65,6 +68,7 @@ fn main() -> Result<()> {
         Some(Command::Isolation(args)) => return isolation::run(args),
         Some(Command::HotKey(args)) => return isolation::hot_key::run(args),
         Some(Command::Status(args)) => return status::run(args),
+        Some(Command::Instructions(args)) => return instructions::run(args),
         None => {}
     }
     if let Some(job) = &args.child {
