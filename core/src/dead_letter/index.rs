@@ -55,6 +55,8 @@ pub(crate) struct PartitionIndex {
     /// Redrives of earlier owners that extend beyond their command and have not failed since.
     extended: HashMap<Group, Request>,
     commands: Vec<(Target, Request)>,
+    /// No discard covers a letter from this offset on.
+    discarded_below: Offset,
     /// The last command of each kind and target that was read while writes were in flight.
     deferred: HashMap<(Target, Command), Request>,
     /// How many owners in a row have resumed a redrive and ended without a result or a clean stop.
@@ -112,6 +114,7 @@ impl PartitionIndex {
             failed: HashMap::new(),
             extended: HashMap::new(),
             commands: Vec::new(),
+            discarded_below: Offset::ZERO,
             deferred: HashMap::new(),
             crashes: 0,
             groups: HashMap::new(),
@@ -319,6 +322,9 @@ impl PartitionIndex {
         let extended = std::mem::take(&mut self.extended).into_iter();
         let resumed = extended.map(|(group, request)| (Target::Group(group), request));
         for (target, request) in resumed.chain(std::mem::take(&mut self.commands)) {
+            if request.command == Command::Discard {
+                self.discarded_below = self.discarded_below.max(request.below);
+            }
             let groups = match target {
                 Target::All => self.groups.keys().cloned().collect(),
                 Target::Group(group) => vec![group],
@@ -461,7 +467,8 @@ impl PartitionIndex {
 
     /// Whether a redrive must finish this letter without running it.
     pub(crate) fn is_dropped(&self, at: Offset, group: &Group) -> bool {
-        self.skips(at) || self.groups.get(group).is_some_and(|entry| entry.is_discarded(at))
+        let entry = || self.groups.get(group);
+        self.skips(at) || at < self.discarded_below && entry().is_some_and(|it| it.is_discarded(at))
     }
 
     pub(crate) fn is_finished(&self, at: Offset) -> bool {

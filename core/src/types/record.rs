@@ -87,12 +87,20 @@ impl Record {
         self
     }
 
-    /// A copy that shares no buffer.
+    /// The key as maps of groups store it, for a lookup without a clone.
+    pub(crate) const fn group(&self) -> &Option<GroupKey> {
+        &self.key
+    }
+
+    /// A copy with one buffer of its own.
     pub(crate) fn detached(&self) -> Self {
+        let key = self.key.as_ref().map_or(&[][..], AsRef::as_ref);
+        let payload = self.payload.as_deref().unwrap_or_default();
+        let mut rest = Bytes::from([key, payload, &self.headers.encoded].concat());
         Self {
-            key: self.key.as_ref().map(GroupKey::detached),
-            payload: self.payload.as_deref().map(Bytes::copy_from_slice),
-            headers: Headers { encoded: Bytes::copy_from_slice(&self.headers.encoded) },
+            key: self.key.as_ref().map(|_| rest.split_to(key.len()).into()),
+            payload: self.payload.as_ref().map(|_| rest.split_to(payload.len())),
+            headers: Headers { encoded: rest },
             ..*self
         }
     }

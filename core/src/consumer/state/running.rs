@@ -14,9 +14,12 @@ pub(crate) const SLOW_AFTER: Duration = Duration::from_secs(30);
 /// The most turns that one message names.
 const NAMED_MAX: usize = 5;
 
+/// A map whose keys are numbers that the consumer has assigned.
+pub(super) type IdMap<K, V> = HashMap<K, V, BuildHasherDefault<IdHasher>>;
+
 #[derive(Default)]
 pub(crate) struct RunningTurns {
-    turns: HashMap<TurnId, Started, BuildHasherDefault<IdHasher>>,
+    turns: IdMap<TurnId, Started>,
     /// The driver has a timer for the oldest turn that was not reported.
     is_armed: bool,
 }
@@ -104,7 +107,7 @@ impl Started {
 /// The executor chooses the ids, so they need no protection against collisions. SipHash would cost more than the rest
 /// of the table.
 #[derive(Default)]
-struct IdHasher(u64);
+pub(super) struct IdHasher(u64);
 
 impl Hasher for IdHasher {
     fn finish(&self) -> u64 {
@@ -116,6 +119,10 @@ impl Hasher for IdHasher {
     }
 
     fn write_u32(&mut self, number: u32) {
-        self.0 = (self.0 ^ u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.write_u64(number.into());
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 }

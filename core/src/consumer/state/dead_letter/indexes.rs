@@ -1,12 +1,13 @@
 //! Keeps the indexes of owned partitions in step with their claims and with the dead-letter logs.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{
     Backlog, DeadLetterState, Origin, OwnedIndex, Queues, Scans, Unread, index_id, log_of, scopes,
 };
+use crate::consumer::state::running::IdMap;
 use crate::dead_letter::{ControlRecord, LoadedIndex, Spans, Uncovered};
 use crate::executor::{GroupExecutor, Scope};
 use crate::log::Chunk;
@@ -49,7 +50,7 @@ impl DeadLetterState {
                 superseded: None,
                 scans: Scans::default(),
                 queues: Queues::default(),
-                redriving: HashMap::new(),
+                redriving: IdMap::default(),
                 next_number: Offset::ZERO,
                 unwritten: Vec::new(),
                 flushing: false,

@@ -35,6 +35,7 @@ use std::time::Instant;
 use self::queues::Queues;
 use self::scans::Scans;
 use self::summaries::Backlog;
+use super::running::IdMap;
 use crate::dead_letter::{Cause, ControlRecord, Group, LoadedIndex, PartitionIndex};
 use crate::executor::{Chains, ChainsOptions, Hold, Scope, TurnId};
 use crate::types::{
@@ -74,7 +75,7 @@ pub(crate) struct DeadLetterState {
 
     /// Schedules the next letter of each redriven group. Its partitions are index ids, and its offsets are redrive numbers.
     redrive: Chains,
-    redrive_turns: HashMap<TurnId, RedriveTurn>,
+    redrive_turns: IdMap<TurnId, RedriveTurn>,
     /// The groups that redriven records have reserved, by index id and redrive number.
     regrouped: HashMap<(PartitionId, Offset), Vec<Scope>>,
     /// A redrive job waits for turns to end.
@@ -104,7 +105,7 @@ struct OwnedIndex {
     scans: Scans,
     queues: Queues,
     /// The dead letters in the redrive executor, by redrive number.
-    redriving: HashMap<Offset, Origin>,
+    redriving: IdMap<Offset, Origin>,
     next_number: Offset,
     /// Control records to write.
     unwritten: Vec<ControlRecord>,
@@ -202,7 +203,7 @@ impl DeadLetterState {
             failing: HashSet::new(),
             retry_logged: HashMap::new(),
             redrive: Chains::new(options),
-            redrive_turns: HashMap::new(),
+            redrive_turns: IdMap::default(),
             regrouped: HashMap::new(),
             awaits_turns: false,
             turns_ended: false,

@@ -9,7 +9,7 @@
 //! that run low later share one scan again.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use super::Origin;
 use crate::dead_letter::{Group, PartitionIndex};
@@ -19,8 +19,8 @@ use crate::types::{Budget, GroupKey, Offset, Stored};
 #[derive(Default)]
 pub(super) struct Queues {
     groups: HashMap<Group, Queue>,
-    /// The groups outside a scan that have used half of their share.
-    low: BTreeSet<Group>,
+    /// The groups outside a scan that have used half of their share. Only those count whose queue still `is_low`.
+    low: Vec<Group>,
     /// One of them has used three quarters.
     needs_refill: bool,
     held: Budget,
@@ -50,6 +50,7 @@ pub(super) struct Scan {
 struct Queue {
     /// The executor has its first letter.
     is_active: bool,
+    is_low: bool,
     letters: VecDeque<Queued>,
     held: Budget,
     share: Budget,
@@ -105,7 +106,8 @@ impl Queues {
     pub(super) fn begin_refill(&mut self, share: Budget) -> Scan {
         self.needs_refill = false;
         let groups = std::mem::take(&mut self.low).into_iter().filter_map(|group| {
-            let queue = self.groups.get_mut(&group)?;
+            let queue = self.groups.get_mut(&group).filter(|it| it.is_low)?;
+            queue.is_low = false;
             (queue.share, queue.scan) = (share, Some((ScanKind::Refill, share)));
             Some((queue.from, group))
         });
@@ -141,8 +143,8 @@ impl Queues {
         // Only here, so that a group that is stuck causes no reads.
         if queue.scan.is_none() && queue.holds_at_most(2) && index.unread_upto(group).is_some() {
             self.needs_refill |= queue.holds_at_most(4);
-            if !self.low.contains(group) {
-                self.low.insert(group.as_ref().map(GroupKey::detached));
+            if !std::mem::replace(&mut queue.is_low, true) {
+                self.low.push(group.as_ref().map(GroupKey::detached));
             }
         }
         if next.is_none() {
@@ -160,12 +162,13 @@ impl Queues {
     }
 
     pub(super) fn remove(&mut self, group: &Group) {
-        self.low.remove(group);
         if let Some(queue) = self.groups.remove(group) {
             self.held = self.held.minus(queue.held);
         }
         if self.groups.is_empty() {
             *self = Self::default();
+        } else if self.low.len() > 2 * self.groups.len() {
+            self.low.retain(|group| self.groups.get(group).is_some_and(|it| it.is_low));
         }
     }
 

@@ -211,9 +211,9 @@ impl DeadLetterState {
     pub(crate) fn retain_wanted(&mut self, job: &RedriveJob, letters: &mut Vec<Stored>) {
         let Some(owned) = index_mut(&mut self.indexes, job.log, job.claim) else { return };
         letters.retain(|letter| {
-            let (at, group) = (letter.offset, letter.key().cloned());
-            owned.queues.takes(&job.scan, &group, at)
-                && owned.index.unread_upto(&group).is_some_and(|upto| at <= upto)
+            let (at, group) = (letter.offset, letter.record.group());
+            owned.queues.takes(&job.scan, group, at)
+                && owned.index.unread_upto(group).is_some_and(|upto| at <= upto)
         });
     }
 
