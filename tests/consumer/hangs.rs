@@ -1,10 +1,11 @@
 //! A turn or a request that never ends is reported, without any setting.
 
 use std::future::pending;
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 
 use futures::StreamExt;
-use procession::{ConsumerBuilder, Failure, Letters, Policy, Turn};
+use procession::{ConsumerBuilder, Error, ErrorKind, Failure, Letters, Policy, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 use procession_slots::{Slots, SlotsOptions};
 
@@ -108,4 +109,26 @@ fn a_store_that_does_not_answer_is_reported() {
             },
         );
     }
+}
+
+#[test]
+fn each_cause_of_a_claim_that_keeps_failing_is_reported_once() {
+    let ((world, log), (sender, warnings)) = (setup(5), mpsc::channel());
+    let attempts = Arc::new(AtomicUsize::new(0));
+    let store = Hooked::new(MemoryStore::new()).before(Call::Claim, async move || {
+        let cause = match attempts.fetch_add(1, Ordering::Relaxed) {
+            0 => "a timeout".to_owned(),
+            1..20 => "too few brokers".to_owned(),
+            attempt @ 20..40 => format!("attempt {attempt}"),
+            _ => return Ok(()),
+        };
+        Err(Error::new(ErrorKind::Unavailable, "claim").with_hint(cause))
+    });
+    let builder = ConsumerBuilder::new("test", log, store).runtime(world.clone());
+    let builder = builder.on_warning(move |it| sender.send(it.to_string()).unwrap());
+    run_during(&world, builder, async |_| Ok(()), async |_| world.sleep(ms(60_000)).await);
+    let warnings: Vec<_> = warnings.try_iter().collect();
+    let causes = ["a timeout", "too few brokers", "attempt 20", "attempt 21"];
+    assert_eq!(warnings.len(), causes.len(), "{warnings:?}");
+    assert!(warnings.iter().zip(causes).all(|(it, cause)| it.contains(cause)), "{warnings:?}");
 }

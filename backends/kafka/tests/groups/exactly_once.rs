@@ -649,6 +649,7 @@ fn a_cluster_without_a_transaction_coordinator_is_reported_with_the_settings_to_
     let _member = Member::start(builder.build().unwrap(), |consumer| {
         block_on(consumer.run(|_| async { Ok::<_, Failure>(()) }))
     });
-    let mut warnings = std::iter::from_fn(|| warnings.recv_timeout(PATIENCE).ok());
+    let warnings = std::iter::from_fn(|| warnings.recv_timeout(PATIENCE).ok());
+    let mut warnings = warnings.inspect(|it| println!("warning: {it}"));
     assert!(warnings.any(|it| it.contains("transaction.state.log.replication.factor")));
 }

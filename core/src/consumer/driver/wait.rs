@@ -17,6 +17,8 @@ use crate::signal::Seen;
 
 /// The wait before a request to a log, a store or a fence is repeated.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The most causes that are reported for one request. The text of an error may differ with each attempt.
+const CAUSES_MAX: usize = 4;
 
 pub(super) async fn sleep_until(timer: &mut dyn Timer, at: Instant) {
     poll_fn(|cx| timer.poll_at(at, cx)).await;
@@ -97,16 +99,18 @@ pub(super) async fn report_if_slow<F: Future + Unpin>(
     }
 }
 
-/// Repeats a request after transient errors, as long as it is `wanted`. The first error or long wait is reported.
+/// Repeats a request after transient errors, as long as it is `wanted`. Each cause, or long wait, is reported
+/// once: the first may be transient, and a later one the reason why the request keeps failing.
 pub(super) async fn retry<'a, T>(
     engine: &Engine,
     wanted: impl Fn() -> bool,
     warning: impl Fn(String) -> Warning,
     request: impl Fn() -> BoxFuture<'a, Result<T, Error>>,
 ) -> Result<T, Error> {
-    let mut unreported = Some(warning);
-    let mut warn = move |error| {
-        if let Some(warning) = unreported.take() {
+    let mut reported = Vec::new();
+    let mut warn = move |error: String| {
+        if reported.len() < CAUSES_MAX && !reported.contains(&error) {
+            reported.push(error.clone());
             engine.warn(&warning(error));
         }
     };
