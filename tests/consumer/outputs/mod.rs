@@ -61,6 +61,15 @@ fn progress_waits_for_the_outputs_and_the_next_turn_does_not() {
 }
 
 #[test]
+fn an_output_log_that_does_not_answer_is_named() {
+    let site = Site::new(round_robin(1, 5));
+    site.set_fault(Fault::Hangs);
+    let builder = site.without_outputs().output(&Output::new(MemoryLog::new(1)));
+    site.crash_after(ms(60_000), builder.output(&site.output), async |turn| site.copy(&turn));
+    assert_eq!(site.warned(|it| it.to_string().contains("log \"target\": no answer for 30s")), 1);
+}
+
+#[test]
 fn an_attempt_that_fails_sends_nothing() {
     let site = Site::new(round_robin(1, 3));
     let builder = site.builder().turn_timeout(ms(100)).on_exhausted(Policy::Skip);

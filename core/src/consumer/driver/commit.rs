@@ -18,6 +18,7 @@ use crate::observe::CommitEnd;
 use crate::runtime::later;
 use crate::signal::Seen;
 use crate::store::{Commit, Committed};
+use crate::sync::{Mutex, lock};
 use crate::types::{Claim, Epoch};
 use crate::{Error, ErrorKind};
 
@@ -78,13 +79,20 @@ async fn run(
 ) -> Result<(), Error> {
     let now = engine.runtime.now();
     engine.locked(|state| state.commits().note_request(now));
+    let appending = Mutex::new(None);
     let report_slow = |error| {
+        let name =
+            lock(&appending).map(|log: usize| engine.config.output_logs[log].info().name.clone());
+        let error = match name {
+            Some(name) => format!("cannot send outputs to log \"{name}\": {error}"),
+            None => error,
+        };
         if engine.locked(|state| state.commits().record_result(true)) {
             engine.warn(&Warning::CommitFailed { error });
         }
     };
-    let result =
-        report_if_slow(&engine, pin!(store_all(&engine, snapshots, &unsent)), report_slow).await;
+    let stored = pin!(store_all(&engine, snapshots, &unsent, &appending));
+    let result = report_if_slow(&engine, stored, report_slow).await;
     #[cfg(feature = "metrics")]
     {
         let (took, error) = (
@@ -116,11 +124,12 @@ async fn store_all(
     engine: &Engine,
     mut snapshots: Vec<Snapshot>,
     unsent: &[Unsent],
+    appending: &Mutex<Option<usize>>,
 ) -> Result<(), Error> {
     if unsent.is_empty() || engine.options().exactly_once {
         return store(engine, &snapshots, unsent).await;
     }
-    let sent = outputs::send(engine, unsent, &mut snapshots).await;
+    let sent = outputs::send(engine, unsent, &mut snapshots, appending).await;
     if !snapshots.is_empty() {
         store(engine, &snapshots, &[]).await?;
     }

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use crate::consumer::engine::Engine;
 use crate::consumer::state::{Snapshot, Unsent};
 use crate::log::{Batch, Outcome};
+use crate::sync::{Mutex, lock};
 use crate::types::{Claim, Partition};
 use crate::{Error, ErrorKind};
 
@@ -20,20 +21,24 @@ struct Sent {
     failure: Option<Error>,
 }
 
-/// Removes the snapshots of claims that have records left, which the next commit sends again.
+/// Removes the snapshots of claims that have records left, which the next commit sends again. Meanwhile `appending` has
+/// the number of the log that it waits for.
 pub(super) async fn send(
     engine: &Engine,
     unsent: &[Unsent],
     snapshots: &mut Vec<Snapshot>,
+    appending: &Mutex<Option<usize>>,
 ) -> Result<(), Error> {
     let new = |it: &Unsent| Sent { stored: vec![false; it.records.len()], ..Sent::default() };
     let mut sent: Vec<_> = unsent.iter().map(new).collect();
     // Dead-letter logs come last, so that a redrive is recorded as finished only after its outputs.
     for log in 0..engine.config.output_logs.len() {
+        *lock(appending) = Some(log);
         append(engine, log, RECORDS_MAX, unsent, &mut sent).await;
         // A log may refuse a whole batch for one record, so only the refusal of a single record counts.
         append(engine, log, 1, unsent, &mut sent).await;
     }
+    *lock(appending) = None;
     let mut result = Ok(());
     for (&Unsent { claim, .. }, sent) in unsent.iter().zip(sent) {
         let Sent { stored, refused, failure } = sent;
