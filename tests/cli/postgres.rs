@@ -44,6 +44,9 @@ fn a_refused_url_is_not_repeated() {
         format!("cat a {url}"),
         "status jdbc:postgresql://127.0.0.1/db?password=secret".to_owned(),
         format!("verify {url}?log=a"),
+        format!("send orders --key order --file {url}"),
+        format!("send orders --key order --file={url}?log=a"),
+        format!("admin status --url 127.0.0.1:1 --token-file {url}"),
     ] {
         let ended = Folder::new().run(&words);
         assert!(ended.code != Some(0) && !ended.err.contains("secret"), "{ended:?}");

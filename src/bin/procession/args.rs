@@ -96,6 +96,21 @@ fn hide_urls(mut error: clap::Error) -> clap::Error {
     error
 }
 
+/// An error names a file that it cannot read, and a URL may have been given in its place.
+pub(crate) fn hide_passwords(message: String) -> String {
+    std::env::args_os().fold(message, |message, argument| {
+        let argument = argument.to_string_lossy();
+        let option = argument.strip_prefix("--").and_then(|it| it.split_once('='));
+        let value = option.map_or(&*argument, |(_, value)| value);
+        let Some((scheme, rest)) = value.split_once("://") else { return message };
+        let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
+        match login.contains(':') || rest.contains("password=") {
+            true => message.replace(value, &format!("{scheme}:…")),
+            false => message,
+        }
+    })
+}
+
 fn definition() -> clap::Command {
     // Both kinds share their commands, so adapt the examples in the help for `dead`.
     Cli::command().mut_subcommand("dead", |dead| {

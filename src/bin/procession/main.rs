@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     match futures::executor::block_on(args::parse().run()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            output::note(&error);
+            output::note(&args::hide_passwords(error.to_string()));
             ExitCode::FAILURE
         }
     }
