@@ -32,8 +32,11 @@ pub(crate) fn among_sources<'a>(error: &'a (dyn StdError + 'static)) -> Option<&
 /// Wraps an error of one of this crate's own statements.
 pub(crate) fn failed(operation: impl Into<Cow<'static, str>>, error: sqlx::Error) -> Error {
     let kind = kind_of(&error);
+    let lacks_tls =
+        matches!(&error, sqlx::Error::Tls(cause) if cause.to_string().contains("without TLS"));
     let wrapped = Error::new(kind, operation).caused_by(error);
     match kind {
+        _ if lacks_tls => wrapped.with_hint("TLS needs the cargo feature `postgres-tls`"),
         ErrorKind::NotFound => wrapped.with_hint(MIGRATE_HINT),
         ErrorKind::Config => wrapped.with_hint("the database refused the request"),
         _ => wrapped,

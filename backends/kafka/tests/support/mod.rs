@@ -30,7 +30,7 @@ pub(crate) use site::{Member, PATIENCE, Place, Site, Step, Story, progress_in, s
 /// The address of the brokers that `scripts/kafka` started. Tests that call this are `#[ignore]`d.
 #[track_caller]
 pub(crate) fn broker() -> String {
-    // Before a plain rdkafka client can enable OpenSSL's cleanup at exit; see docs/kafka.md.
+    // Before a plain rdkafka client can enable OpenSSL's cleanup at exit; see docs/limits.md.
     #[cfg(feature = "ssl")]
     openssl_sys::init();
     variable("PROCESSION_KAFKA").expect(

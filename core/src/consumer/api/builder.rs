@@ -234,7 +234,7 @@ impl ConsumerBuilder {
     }
 
     /// Parks blocked or retrying groups in `log` when they fill their partition. By default, they are
-    /// [isolated](Self::isolated_groups_max) instead, which is limited to a few groups.
+    /// [isolated](Self::isolated_groups_max) instead, as far as the limits of isolation allow.
     ///
     /// The groups are parked as by [`Policy::Park`] and wait for a redrive. Their backoff is cut
     /// short, and each is reported as [`Warning::GroupParked`]. There are two triggers:
@@ -351,8 +351,8 @@ impl ConsumerBuilder {
     /// the oldest unfinished record, so lag counts everything above it.
     ///
     /// A cursor takes up to 17 bytes of every commit of its partition, which allows about 140 on Kafka. A member
-    /// isolates at most one group per 2 records, or 8 batches, of its budget, and at most 200,000. Beyond these limits it
-    /// reports [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the
+    /// isolates at most three groups per 4 records, or one per 8 batches, of its budget, and at most 200,000. Beyond these
+    /// limits it reports [`Warning::IsolationFull`], and the partition waits. Isolation requires [`Order::PerGroup`] and the
     /// default executor.
     ///
     /// If more groups lag than can be isolated, only those with at least four times the backlog of

@@ -122,7 +122,8 @@ pub enum GroupCondition {
     TenantLimit,
     /// Its first unfinished record is not due yet; see [`delay_by`](crate::ConsumerBuilder::delay_by).
     Delayed,
-    /// It waits because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget.
+    /// It waits because unsent [outputs](crate::ConsumerBuilder::output) fill their part of the budget, or need 128
+    /// round trips.
     OutputsFull,
 }
 

@@ -12,6 +12,8 @@ use crate::output::phrases::count;
 use crate::output::table::Side::Left;
 use crate::output::table::Table;
 
+const NO_OUTBOX: &str = "the admin server has no outbox; add one with `Admin::outbox`";
+
 /// List the timers that are not delivered yet, or cancel one
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -89,6 +91,9 @@ fn find<'a>(
 ) -> Result<(&'a Value, &'a Value), CliError> {
     let outboxes = items(&found["outboxes"]);
     require_answers(outboxes)?;
+    if outboxes.is_empty() {
+        return Err(NO_OUTBOX.into());
+    }
     let timers = outboxes
         .iter()
         .flat_map(|it| items(&it["timers"]).iter().map(move |timer| (&it["name"], timer)));
@@ -110,7 +115,7 @@ fn list(server: &Server, query: Query, out: Output) -> Result<(), CliError> {
     let mut texts =
         Vec::from_iter(outboxes.iter().filter(|it| it["error"].is_null()).map(describe));
     if outboxes.is_empty() {
-        texts.push("the admin server has no outbox; add one with `Admin::outbox`\n".to_owned());
+        texts.push(format!("{NO_OUTBOX}\n"));
     }
     out.report(&answer, &texts.join("\n"))?;
     require_answers(outboxes)
