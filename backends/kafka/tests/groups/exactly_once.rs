@@ -644,6 +644,8 @@ fn a_cluster_without_a_transaction_coordinator_is_reported_with_the_settings_to_
         Api::InitProducerId,
         &[Answer::RD_KAFKA_RESP_ERR_COORDINATOR_NOT_AVAILABLE; 10_000],
     );
+    // librdkafka retries this error without a backoff, and must not use up the list before the claim fails.
+    cluster.faults().broker_round_trip_time(1, Duration::from_millis(10)).unwrap();
     let builder = site.builder("m1").output(&output).exactly_once();
     let builder = builder.on_warning(move |it| drop(warn.send(it.to_string())));
     let _member = Member::start(builder.build().unwrap(), |consumer| {
