@@ -46,6 +46,7 @@ fn a_refused_url_is_not_repeated() {
         format!("verify {url}?log=a"),
         format!("send orders --key order --file {url}"),
         format!("send orders --key order --file={url}?log=a"),
+        "send orders --key order --file password=secret".to_owned(),
         format!("admin status --url 127.0.0.1:1 --token-file {url}"),
     ] {
         let ended = Folder::new().run(&words);

@@ -102,10 +102,9 @@ pub(crate) fn hide_passwords(message: String) -> String {
         let argument = argument.to_string_lossy();
         let option = argument.strip_prefix("--").and_then(|it| it.split_once('='));
         let value = option.map_or(&*argument, |(_, value)| value);
-        let Some((scheme, rest)) = value.split_once("://") else { return message };
-        let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
-        match login.contains(':') || rest.contains("password=") {
-            true => message.replace(value, &format!("{scheme}:…")),
+        let login = value.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
+        match login.is_some_and(|(login, _)| login.contains(':')) || value.contains("password=") {
+            true => message.replace(value, "(a connection string)"),
             false => message,
         }
     })
