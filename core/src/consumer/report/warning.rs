@@ -137,7 +137,7 @@ pub enum Warning {
         offset: Offset,
     },
     /// A partition cannot be claimed because a store, fence or log is unavailable. The claim is
-    /// retried. Reported once per claim.
+    /// retried. Each cause is reported once per claim, up to four.
     ClaimWaits {
         /// The partition.
         partition: PartitionId,
