@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::{Either, select};
 use procession::{Class, Error, ErrorKind, Failure, Offset, Retry, Turn};
 use procession_memory::{MemoryLog, MemoryStore};
 
@@ -183,7 +184,7 @@ fn classify_judges_the_users_own_errors_and_a_failure_may_ask_for_a_delay() {
 fn a_panic_is_contained_and_tried_again() {
     let (world, log, store) = (Virtual::new(), MemoryLog::new(1), MemoryStore::new());
     let effects = Effects::default();
-    let summary = world.block_on(async {
+    let run = Box::pin(async {
         fill(log.clone(), round_robin(5, 50)).await;
         let seen = effects.clone();
         builder(&world, &log, &store)
@@ -200,6 +201,11 @@ fn a_panic_is_contained_and_tried_again() {
             .await
             .unwrap()
     });
+    // A consumer with unfinished records has periodic timers, so a lost turn would keep the clock running.
+    let limit = Box::pin(world.sleep(ms(600_000)));
+    let Either::Left((summary, _)) = world.block_on(select(run, limit)) else {
+        panic!("a turn that panicked did not run again");
+    };
     effects.assert_ordered_and_complete(50);
     assert_eq!(summary.turns_panicked, 3);
 }
