@@ -39,6 +39,10 @@ struct Record {
     failed: bool,
     /// It is a plain or released dead letter, so its key continues without it.
     detached: bool,
+    /// It was only waiting during a release, so it may have become no letter at all.
+    may_be_in_source: bool,
+    /// `park_when_full` has reported it. A turn that was taken before can still begin.
+    is_being_parked: bool,
     /// A skip reported it as finished, so only a redrive may run it.
     finished: bool,
     version: Version,
@@ -175,7 +179,9 @@ impl<'a> Model<'a> {
             Event::Ended { key, done, rejected } => self.turn_ended(*key, done, *rejected),
             Event::ParkedWhenFull(place) | Event::RedriveRefused(place) => {
                 if let Some((&id, _)) = self.places.iter().find(|(_, it)| *it == place) {
-                    self.record(id).failed = true;
+                    let record = self.record(id);
+                    record.failed = true;
+                    record.is_being_parked = matches!(event, Event::ParkedWhenFull(_));
                 }
             }
             Event::Started(member) => _ = self.members.insert(*member),
@@ -216,8 +222,9 @@ impl<'a> Model<'a> {
             return Err(Fault::new("ran although filtered", format!("record {id}")));
         }
         let record = self.record(id);
-        record.failed = false;
+        record.failed &= std::mem::take(&mut record.is_being_parked) && !redriven;
         record.detached &= redriven;
+        record.may_be_in_source = false;
         let rule = match record.need {
             Need::Never(rule) => rule,
             Need::Done => "ran again or late without a crash",
@@ -246,6 +253,9 @@ impl<'a> Model<'a> {
                 (false, true) => false,
             };
             match record.need {
+                Need::Must if other < id && replaces && record.may_be_in_source => {
+                    record.make_optional();
+                }
                 _ if is_before || !is_ordered || self.scenario.filters(other) => {}
                 // It may still run, until its successor has succeeded.
                 Need::Must | Need::May if other < id && replaces && !(parks && record.failed) => {
@@ -273,7 +283,7 @@ impl<'a> Model<'a> {
                 }
             }
             let record = self.record(*id);
-            record.succeeded = true;
+            (record.succeeded, record.failed) = (true, false);
             if !matches!(record.need, Need::Never(_)) {
                 record.need = Need::Done;
             }
@@ -371,7 +381,9 @@ impl<'a> Model<'a> {
                 held.insert(record.key);
             }
             if is_letter || held.contains(&record.key) {
+                let was_detached = record.detached;
                 cover(record);
+                record.may_be_in_source |= record.detached && !was_detached && !is_letter;
             }
         }
     }
