@@ -74,6 +74,11 @@ fn seeds_that_found_rare_faults_pass() {
             Scenario::draw(seed, false).with_options().with_live_commands()
         });
     }
+    // A seek abandons a replay of parked records, whose keys a resize has moved.
+    check(1837..1838, |seed| Scenario::draw(seed, false).with_options().with_delay());
+    check(3284..3285, |seed| {
+        Scenario::draw(seed, false).with_options().with_delay().with_live_commands()
+    });
 }
 
 #[cfg(feature = "kafka")]

@@ -77,6 +77,16 @@ impl Loader {
         let info = self.log.info();
         let progress = &progress.with_renamed_log(self.log.former_uuid(), info.uuid);
         let reconciler = Reconciler::new(progress, info.uuid.into())?;
+        let undecided = |why| {
+            // The partition's owner decides what happens to these groups.
+            let operation = format!("find the held groups of {key} in log \"{}\"", info.name);
+            Error::new(ErrorKind::Unavailable, operation).with_hint(why)
+        };
+        if reconciler.abandons_replay() {
+            return Err(undecided(
+                "its next claim restores dead letters whose replay a seek has skipped",
+            ));
+        }
         if !reconciler.expects_letters() {
             return Ok(None);
         }
@@ -93,9 +103,7 @@ impl Loader {
         let mut groups = HashMap::new();
         for loaded in load(Arc::clone(&self.log), vec![request]).await.map_err(retry_if_trimmed)? {
             if loaded.loss == Some(Loss::HeldRecords) {
-                // The partition's owner decides what happens to their groups.
-                let operation = format!("find the held groups of {key} in log \"{}\"", info.name);
-                return Err(Error::new(ErrorKind::Unavailable, operation).with_hint(
+                return Err(undecided(
                     "parked or cascaded records are missing; check the log's retention",
                 ));
             }

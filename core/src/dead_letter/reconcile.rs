@@ -184,6 +184,11 @@ impl Reconciler {
         self.expects_held || self.checkpoint.is_some_and(|it| it.oldest.any.is_some())
     }
 
+    /// Whether a seek has passed records whose letters were retired for a replay. No claim has restored those yet.
+    pub(super) fn abandons_replay(&self) -> bool {
+        self.checkpoint.is_some_and(|it| it.abandons_replay(self.progress.next, self.progress.next))
+    }
+
     /// The partition of the dead-letter log, if the progress records it.
     pub(crate) fn partition(&self) -> Option<Partition> {
         self.checkpoint.map(|checkpoint| checkpoint.partition)

@@ -10,7 +10,7 @@ use crate::Error;
 use crate::dead_letter::{end_of, read_next};
 use crate::log::{Chunk, Position};
 use crate::resize::{Barrier, Growth, Predecessor};
-use crate::types::{IsolatedProgress, Offset, Partition, Progress, Timestamp};
+use crate::types::{IsolatedProgress, Marks, Offset, Partition, Progress, Timestamp};
 
 const ACROSS_RESIZE: &str = "a replay from before the resize must move all partitions at once; seek to a later \
                              position, or leave one member running and repeat the seek for all partitions";
@@ -126,6 +126,10 @@ impl<'a> Planned<'a> {
                     "may wait for parked records in partition {partition}; first redrive or discard the keys that \
                      are parked there"
                 ),
+                None if abandons_replay(progress, moved) => format!(
+                    "may wait for dead letters in partition {partition}, which return if their replay is skipped; \
+                     first let that replay finish"
+                ),
                 None => continue,
             };
             return Ok(Some((records.start, cause)));
@@ -164,7 +168,7 @@ impl<'a> Planned<'a> {
                     )));
                 }
                 let is_behind = moved.unwrap_or(progress.next).max(*start) < other_end;
-                if is_behind || progress.has_parked_groups() {
+                if is_behind || progress.has_parked_groups() || abandons_replay(progress, moved) {
                     passed = passed.min(own_end.max(from));
                 }
             }
@@ -190,4 +194,11 @@ impl<'a> Planned<'a> {
             }
         })
     }
+}
+
+/// Whether the next claim may restore dead letters, because the partition is or will be `moved` past their replay.
+fn abandons_replay(progress: &Progress, moved: Option<Offset>) -> bool {
+    let marks = Marks::from_bytes(&progress.other_marks()).unwrap_or_default();
+    let mut checkpoints = marks.checkpoints.into_iter().flatten();
+    checkpoints.any(|it| it.abandons_replay(progress.next, moved.unwrap_or(progress.next)))
 }

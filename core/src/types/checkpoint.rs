@@ -71,6 +71,14 @@ impl Checkpoint {
     /// The longest encoding, including `newest` and the head of its mark.
     pub(crate) const BYTES_MAX: usize = (4 + 10 + 5 + 10 + 10) + (2 + 4 + 10);
 
+    /// Whether records of its replay are skipped if progress that is stored at `next` continues at `to`.
+    pub(crate) fn abandons_replay(&self, next: Offset, to: Offset) -> bool {
+        // A seek sets that epoch. Otherwise the records below `next` have run.
+        let is_moved = self.epoch == Epoch::LAST;
+        let left = if is_moved { self.replay } else { self.replay.and_then(|it| it.after(next)) };
+        left.is_some_and(|replay| replay.from < to)
+    }
+
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.log.0.to_be_bytes());
         put_varint(out, self.epoch.get());
