@@ -70,3 +70,34 @@ fn a_live_replay_across_a_resize_needs_all_partitions_and_waits_at_the_barriers_
     );
     assert_eq!(site.done("g1"), [0, 1, 2, 3, 4, 5].repeat(2));
 }
+
+#[test]
+fn letters_that_return_after_an_abandoned_replay_hold_their_moved_group() {
+    let (site, parked) = (Site::new(1), MemoryLog::new(1));
+    let member = || site.member().on_exhausted(Policy::park(parked.clone()));
+    let seek = |to| site.log.offsets("test").seek(to);
+    site.backlog(2, 2, &[2]);
+    site.run_to_end(member(), true);
+    site.world.block_on(seek(SeekTo::Earliest).execute()).unwrap();
+    // The claim retires the letters of `g1`, and their records do not run.
+    let pause = async |handle: &procession::Handle| {
+        handle.pause();
+        site.world.sleep(ms(1_000)).await;
+    };
+    run_during(&site.world, member(), |it| site.slowly(it), pause);
+
+    let error = site.world.block_on(seek(SeekTo::Latest).execute()).unwrap_err();
+    assert!(error.to_string().contains("first let that replay finish"), "{error}");
+    site.world.block_on(seek(SeekTo::Latest).partition(Partition::new(0)).execute()).unwrap();
+    run_during(
+        &site.world,
+        member(),
+        |it| site.slowly(it),
+        async |_| site.world.sleep(ms(5_000)).await,
+    );
+    assert_eq!(site.done("g1"), [0_u64; 0]);
+
+    site.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
+    site.run_to_end(member(), false);
+    assert_eq!(site.done("g1"), [0, 1, 2, 3]);
+}
