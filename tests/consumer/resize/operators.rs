@@ -1,6 +1,7 @@
 //! Seeks and skips that would let a record pass a barrier.
 
 use futures::executor::block_on;
+use procession::{Epoch, Fence, Key};
 
 use super::*;
 
@@ -89,15 +90,27 @@ fn letters_that_return_after_an_abandoned_replay_hold_their_moved_group() {
     let error = site.world.block_on(seek(SeekTo::Latest).execute()).unwrap_err();
     assert!(error.to_string().contains("first let that replay finish"), "{error}");
     site.world.block_on(seek(SeekTo::Latest).partition(Partition::new(0)).execute()).unwrap();
+    let late = member().fence(DelaysFirstPartition(site.world.clone()));
     run_during(
         &site.world,
-        member(),
+        late,
         |it| site.slowly(it),
-        async |_| site.world.sleep(ms(5_000)).await,
+        async |_| site.world.sleep(ms(9_000)).await,
     );
     assert_eq!(site.done("g1"), [0_u64; 0]);
 
     site.world.block_on(Letters::new(parked.clone()).redrive_all()).unwrap();
     site.run_to_end(member(), false);
     assert_eq!(site.done("g1"), [0, 1, 2, 3]);
+}
+
+/// Lets the other partitions start before partition 0 is claimed.
+struct DelaysFirstPartition(Virtual);
+
+#[async_trait]
+impl Fence for DelaysFirstPartition {
+    async fn raise(&self, key: &Key, epoch: Epoch) -> Result<Epoch, Error> {
+        self.0.sleep(ms(if key.partition.get() == 0 { 2_000 } else { 0 })).await;
+        Ok(epoch)
+    }
 }
