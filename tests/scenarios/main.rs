@@ -92,7 +92,9 @@ fn every_receipt_and_command_is_honoured_on_kafka() {
 #[test]
 #[ignore = "needs scripts/postgres"]
 fn every_receipt_and_command_is_honoured_on_postgres() {
-    check(seeds(0..4), |seed| sometimes_delayed(Scenario::on_postgres(seed).with_options()));
+    check_on_postgres(seeds(0..4), |seed| {
+        sometimes_delayed(Scenario::on_postgres(seed).with_options())
+    });
 }
 
 #[cfg(any(feature = "kafka", feature = "postgres"))]
@@ -104,7 +106,17 @@ fn sometimes_delayed(scenario: Scenario) -> Scenario {
 #[test]
 #[ignore = "needs scripts/postgres"]
 fn outputs_are_complete_ordered_and_unique_on_postgres() {
-    check(seeds(0..2), |seed| Scenario::on_postgres(seed).with_options().with_outputs());
+    check_on_postgres(seeds(0..2), |seed| {
+        Scenario::on_postgres(seed).with_options().with_outputs()
+    });
+}
+
+/// Runs one test at a time, because a server with default settings accepts only 100 connections.
+#[cfg(feature = "postgres")]
+fn check_on_postgres(seeds: Range<u64>, draw: fn(u64) -> Scenario) {
+    static SERVER: Mutex<()> = Mutex::new(());
+    let _alone = SERVER.lock();
+    check(seeds, draw);
 }
 
 #[test]
