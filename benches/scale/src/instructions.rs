@@ -12,6 +12,8 @@ use crate::records::{Keys, Records};
 use crate::site::{Environment, Location};
 
 const RECORDS: u64 = 200_000;
+/// With few keys, the consumer isolates some at times that depend on the load, and its count varies by a third.
+const KEYS: u64 = 10_000;
 const PAYLOAD_BYTES: usize = 100;
 
 #[derive(Debug, clap::Args)]
@@ -31,20 +33,19 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let limits = std::fs::read_to_string(&args.limits)
         .with_context(|| format!("cannot read {}", args.limits.display()))?;
     let sites = [
-        ("file", 10_000, args.environment.folder()?),
-        ("file", 10, args.environment.folder()?),
-        ("kafka", 10_000, args.environment.topics(8, None, PAYLOAD_BYTES)?),
+        ("file", args.environment.folder()?),
+        ("kafka", args.environment.topics(8, None, PAYLOAD_BYTES)?),
     ];
     let mut exceeded = Vec::new();
-    for (backend, keys, site) in sites {
-        let count = |step| count(args, site.location(), keys, step);
+    for (backend, site) in sites {
+        let count = |step| count(args, site.location(), step);
         let consume = |records| count(Step::Consume(0..records, Handler::default()));
         // A run without records has the cost of opening the log.
         let opening = count(Step::Append(0..0))?;
         let appended = count(Step::Append(0..RECORDS))?.saturating_sub(opening);
         let consumed = consume(RECORDS)?.saturating_sub(consume(0)?);
         for (step, total) in [("append", appended), ("consume", consumed)] {
-            let path = format!("{backend}-{step}-{keys}-keys");
+            let path = format!("{backend}-{step}");
             let limit =
                 limits.lines().find_map(|line| line.strip_prefix(&path)?.trim().parse().ok());
             let limit: u64 = limit.with_context(|| format!("there is no limit for {path}"))?;
@@ -64,8 +65,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 }
 
 /// Uses cachegrind, which is faster than callgrind: a consumer that runs slowly may isolate groups.
-fn count(args: &Args, location: &Location, keys: u64, step: Step) -> Result<u64> {
-    let records = Records { count: RECORDS, payload_bytes: PAYLOAD_BYTES, keys: Keys::Cycle(keys) };
+fn count(args: &Args, location: &Location, step: Step) -> Result<u64> {
+    let records = Records { count: RECORDS, payload_bytes: PAYLOAD_BYTES, keys: Keys::Cycle(KEYS) };
     let limits = args.environment.set_up_limits();
     let job = Job { location: location.clone(), records, step, limits, metrics: false };
     let counts = tempfile::NamedTempFile::new()?;
