@@ -73,6 +73,7 @@ impl Producer {
         }
         let (records, durability) = (OneOrMany::Many(records), self.shared.durability);
         let batch = Batch { records, durability, stamp: None, permit: None };
-        sending.push_batch(self.shared.queue.submit(batch, bytes, caller), tracking);
+        sending
+            .push_batch(self.shared.queue.submit(&self.shared.log, batch, bytes, caller), tracking);
     }
 }

@@ -9,14 +9,21 @@ use shuttle::thread::{self, JoinHandle};
 use super::queue::{Caller, SendQueue};
 use super::sending::Sending;
 use crate::interleavings::{Quiet, explore};
-use crate::log::Batch;
+use crate::log::{Batch, Log};
 use crate::signal::Seen;
 use crate::types::{Partition, Record};
 
 /// Sends a record that counts as `bytes`. The tests bound the queue at 20 bytes.
-fn send(queue: &Arc<SendQueue>, sender: usize, number: u8, bytes: u64) -> Sending {
+fn send(
+    queue: &Arc<SendQueue>,
+    log: &Arc<Quiet>,
+    sender: usize,
+    number: u8,
+    bytes: u64,
+) -> Sending {
     let record = Record::new(["a", "b"][sender], vec![number]);
-    Sending::new(queue.submit(Batch::one(Partition::new(0), record), bytes, Caller::Async))
+    let log: Arc<dyn Log> = Arc::<Quiet>::clone(log);
+    Sending::new(queue.submit(&log, Batch::one(Partition::new(0), record), bytes, Caller::Async))
 }
 
 /// The numbers of each sender, in the order in which the log got them.
@@ -57,14 +64,15 @@ fn log_thread(log: &Arc<Quiet>, holds: bool, enough: fn(&Numbers) -> bool) -> Jo
 fn sends_keep_the_order_of_their_thread_whoever_makes_room_for_them() {
     explore(5_000, || {
         let log = Quiet::new();
-        let queue = SendQueue::new(Arc::<Quiet>::clone(&log), 20, crate::AbsentKey::Reject);
+        let queue = SendQueue::new(20, crate::AbsentKey::Reject);
         let takes = log_thread(&log, false, |[first, _]| first.len() == 4);
         let gives_up = {
-            let queue = Arc::clone(&queue);
-            thread::spawn(move || drop(send(&queue, 1, 0, 5)))
+            let (queue, log) = (Arc::clone(&queue), Arc::clone(&log));
+            thread::spawn(move || drop(send(&queue, &log, 1, 0, 5)))
         };
         let sends = [20, 5, 5, 5].into_iter().zip(0..);
-        let sends: Vec<_> = sends.map(|(bytes, number)| send(&queue, 0, number, bytes)).collect();
+        let sends: Vec<_> =
+            sends.map(|(bytes, number)| send(&queue, &log, 0, number, bytes)).collect();
         block_on(join_all(sends));
         gives_up.join().unwrap();
         let [numbers, _] = takes.join().unwrap();
@@ -82,8 +90,12 @@ fn sends_keep_the_order_of_their_thread_whoever_makes_room_for_them() {
 fn a_send_that_is_given_up_lets_those_behind_it_go() {
     explore(5_000, || {
         let log = Quiet::new();
-        let queue = SendQueue::new(Arc::<Quiet>::clone(&log), 20, crate::AbsentKey::Reject);
-        let sends = (send(&queue, 0, 0, 10), send(&queue, 0, 1, 20), send(&queue, 0, 2, 10));
+        let queue = SendQueue::new(20, crate::AbsentKey::Reject);
+        let sends = (
+            send(&queue, &log, 0, 0, 10),
+            send(&queue, &log, 0, 1, 20),
+            send(&queue, &log, 0, 2, 10),
+        );
         let takes = log_thread(&log, true, |[first, _]| first.len() == 2);
         let drops = thread::spawn(move || drop(sends.1));
         block_on(sends.0).unwrap_err();

@@ -163,7 +163,7 @@ impl ProducerBuilder {
 
     fn build_with(self, enlisted: Option<Enlisted>) -> Producer {
         let Self { log, absent_key, durability, bytes_max, .. } = self;
-        let queue = SendQueue::new(Arc::clone(&log), bytes_max, absent_key);
+        let queue = SendQueue::new(bytes_max, absent_key);
         let next_spread = AtomicU32::new(0);
         let shared = Shared {
             log,
@@ -369,7 +369,7 @@ impl Producer {
         let stamp =
             self.shared.enlisted.map(|e| Stamp { producer: e.producer, epoch: e.epoch, base });
         let batch = Batch { records, durability: self.shared.durability, stamp, permit: None };
-        Sending::new(self.shared.queue.submit(batch, bytes, caller))
+        Sending::new(self.shared.queue.submit(&self.shared.log, batch, bytes, caller))
     }
 
     /// Sends the record with the number that the observer assigns, and reports its outcome.
@@ -406,8 +406,8 @@ impl Producer {
     /// # Cancel safety
     /// Cancel safe: dropping the future stops only the wait.
     pub fn flush(&self) -> impl Future<Output = ()> + Send + use<> {
-        let queue = Arc::clone(&self.shared.queue);
-        async move { queue.idle().await }
+        let shared = Arc::clone(&self.shared);
+        async move { shared.queue.idle().await }
     }
 
     fn is_refused(&self, record: &Record) -> bool {

@@ -12,9 +12,11 @@ use crate::sync::{Mutex, lock};
 use crate::types::{AbsentKey, Credit, OneOrMany, Partition, Permit};
 
 /// Passes batches to the log in call order, while they fit into `bytes_max`.
+///
+/// Only waiting sends hold the log. The log's own thread uses the queue after it has answered a send, and would
+/// otherwise keep the log open when the sender has dropped its last handle.
 pub(super) struct SendQueue {
     permit_source: Arc<dyn Credit>,
-    log: Arc<dyn Log>,
     bytes_max: u64,
     absent_key: AbsentKey,
     state: Mutex<QueueState>,
@@ -70,10 +72,9 @@ impl Drop for Submitted {
 }
 
 impl SendQueue {
-    pub(super) fn new(log: Arc<dyn Log>, bytes_max: u64, absent_key: AbsentKey) -> Arc<Self> {
+    pub(super) fn new(bytes_max: u64, absent_key: AbsentKey) -> Arc<Self> {
         Arc::new_cyclic(|queue| Self {
             permit_source: Arc::new(PermitSource(Weak::clone(queue))),
-            log,
             bytes_max,
             absent_key,
             state: Mutex::default(),
@@ -82,12 +83,18 @@ impl SendQueue {
     }
 
     /// Appends the batch now if it fits and no earlier send is waiting; otherwise queues it.
-    pub(super) fn submit(self: &Arc<Self>, batch: Batch, bytes: u64, caller: Caller) -> Submitted {
+    pub(super) fn submit(
+        self: &Arc<Self>,
+        log: &Arc<dyn Log>,
+        batch: Batch,
+        bytes: u64,
+        caller: Caller,
+    ) -> Submitted {
         {
             let mut state = lock(&self.state);
             let first = state.waiting.is_empty() && !state.dispatching;
             if !(first && self.fits(&state, bytes)) {
-                let send_state = Mutex::new(SendState::Queued(batch, None));
+                let send_state = Mutex::new(SendState::Queued((Arc::clone(log), batch), None));
                 let send =
                     Arc::new(QueuedSend { bytes, queue: Arc::clone(self), state: send_state });
                 state.waiting.push_back(Arc::clone(&send));
@@ -97,7 +104,7 @@ impl SendQueue {
         }
         // Append without the lock: a log may drop the permit inside `append`, which locks again.
         // One thread's sends stay in order, because this call returns only after the append.
-        Submitted::Appending(self.append(batch, bytes, caller))
+        Submitted::Appending(self.append(&**log, batch, bytes, caller))
     }
 
     pub(super) const fn bytes_max(&self) -> u64 {
@@ -112,23 +119,23 @@ impl SendQueue {
         }
     }
 
-    fn append(&self, mut batch: Batch, bytes: u64, caller: Caller) -> Appending {
+    fn append(&self, log: &dyn Log, mut batch: Batch, bytes: u64, caller: Caller) -> Appending {
         batch.permit = Some(Permit::new(Arc::clone(&self.permit_source), bytes));
         match caller {
-            Caller::Async => self.log.append(batch),
-            Caller::Blocking => self.log.append_blocking(batch),
+            Caller::Async => log.append(batch),
+            Caller::Blocking => log.append_blocking(batch),
         }
     }
 
     /// The log may have been resized while the send waited. One that does not use `LogInfo::reroute` cannot
     /// know that the records without a key are a group.
-    fn reroute(&self, mut batch: Batch) -> Batch {
+    fn reroute(&self, log: &dyn Log, mut batch: Batch) -> Batch {
         if self.absent_key == AbsentKey::Serial {
             let records = match &mut batch.records {
                 OneOrMany::One(one) => std::slice::from_mut(one),
                 OneOrMany::Many(many) => many,
             };
-            let info = self.log.info();
+            let info = log.info();
             for (partition, _) in records.iter_mut().filter(|(_, record)| record.key().is_none()) {
                 *partition = Partition::new(info.router.route(b"", info.partitions));
             }
@@ -151,14 +158,17 @@ impl SendQueue {
                 break;
             }
             let Some(first) = state.waiting.pop_front() else { break };
-            let Some(batch) = first.take_batch() else {
+            let Some((log, batch)) = first.take_batch() else {
                 state.cancelled = state.cancelled.saturating_sub(1);
                 continue;
             };
             state.in_flight_bytes += first.bytes;
             drop(state);
             // This is not the sender's thread, so it must not block.
-            first.set_appended(self.append(self.reroute(batch), first.bytes, Caller::Async));
+            let appending =
+                self.append(&*log, self.reroute(&*log, batch), first.bytes, Caller::Async);
+            drop(log);
+            first.set_appended(appending);
             state = lock(&self.state);
         }
         state.dispatching = false;
@@ -216,7 +226,7 @@ pub(super) struct QueuedSend {
 
 enum SendState {
     /// The thread that frees capacity will append it.
-    Queued(Batch, Option<Waker>),
+    Queued((Arc<dyn Log>, Batch), Option<Waker>),
     /// A thread is inside `Log::append` with it.
     Dispatching(Option<Waker>),
     Appended(Appending),
@@ -252,7 +262,7 @@ impl QueuedSend {
     }
 
     /// Takes the batch to append it; `None` if the send was cancelled.
-    fn take_batch(&self) -> Option<Batch> {
+    fn take_batch(&self) -> Option<(Arc<dyn Log>, Batch)> {
         let mut state = lock(&self.state);
         match mem::replace(&mut *state, SendState::Cancelled) {
             SendState::Queued(batch, waker) => {

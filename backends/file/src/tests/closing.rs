@@ -1,6 +1,7 @@
 //! The folder is somebody else's only once everything of the log has ended.
 
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Barrier, Mutex, mpsc};
+use std::task::{Context, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
@@ -77,4 +78,31 @@ fn a_log_whose_last_handle_goes_on_its_own_thread_keeps_its_folder_until_it_has_
     last.send(log).unwrap();
     assert!(locked.recv_timeout(Duration::from_secs(60)).unwrap(), "it was free too early");
     assert!(matches!(block_on(behind).as_slice(), [Outcome::Stored(_)]));
+}
+
+/// The waker of a flush runs on the writer's thread, while that thread returns a permit to the producer.
+#[test]
+fn the_writer_holds_no_handle_of_the_log_after_it_has_answered_a_send() {
+    struct Pause(Barrier);
+    impl Wake for Pause {
+        fn wake(self: Arc<Self>) {
+            self.0.wait();
+            self.0.wait();
+        }
+    }
+    let log = Arc::new(open(&MemoryDisk::new()));
+    let (resume, paused) = mpsc::channel::<()>();
+    block_on(append_and_then(&log, move || _ = paused.recv()));
+    let producer = Producer::builder(Arc::clone(&log)).build();
+    let sending = producer.send(record("a", "2"));
+    let (mut flush, pause) = (Box::pin(producer.flush()), Arc::new(Pause(Barrier::new(2))));
+    let waker = Waker::from(Arc::clone(&pause));
+    assert!(flush.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
+    drop(resume);
+    block_on(sending).unwrap();
+    pause.0.wait();
+    drop((flush, producer));
+    let handles = Arc::strong_count(&log);
+    pause.0.wait();
+    assert_eq!(handles, 1);
 }
